@@ -1,6 +1,6 @@
-//! A proxy with one route, for measuring the request path alone.
+//! A standalone proxy with one route, for profiling the request path without a store or gossip.
 //!
-//! `one_route LISTEN UPSTREAM [WORKERS]`: no store, no mesh.
+//! Usage: `one_route LISTEN UPSTREAM [WORKERS]`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

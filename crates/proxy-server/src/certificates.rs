@@ -1,8 +1,8 @@
-//! The TLS of this node's listeners and clusters: loaded when config comes into force, Secrets with it,
-//! and again when files change.
+//! Loads the TLS certificates of listeners and clusters when a config is applied, and reloads them
+//! when their files change.
 //!
-//! Owns one thread that looks at the files; it is no worker, so a file system that hangs holds
-//! nobody up. What cannot be loaded leaves what was in force before.
+//! A dedicated thread polls the files, so a hung file system does not block a worker. If loading
+//! fails, the previous certificates stay active.
 
 pub(crate) mod private_keys;
 
@@ -26,7 +26,7 @@ use crate::certificates::private_keys::PrivateKeys;
 use crate::cluster::ClusterShared;
 use crate::context::Snapshot;
 
-/// The TLS of listeners, by name: loaded, or why not.
+/// Each TLS listener's acceptor, or the reason it could not be loaded, by listener name.
 pub(crate) type ListenerAcceptors = BTreeMap<ResourceName, Result<Arc<ServerContext>, LoadError>>;
 
 /// A cluster whose TLS files or Secrets cannot be used on this node. Its previous TLS settings stay
@@ -39,20 +39,20 @@ pub struct ClusterError {
     pub error: LoadError,
 }
 
-/// All of them.
+/// The loaded TLS state of all listeners and clusters.
 #[derive(Debug)]
 pub(crate) struct Certificates {
     loaded: Arc<Mutex<Loaded>>,
     keys: Arc<dyn PrivateKeys>,
 }
 
-/// What is in force, and what should be.
+/// The state shared with the reload thread.
 #[derive(Debug, Default)]
 pub(crate) struct Loaded {
     acceptors: BTreeMap<ResourceName, Arc<ServerContext>>,
-    /// What was loaded last, and for which listeners.
+    /// The most recently loaded acceptor of each listener, with the config it was loaded for.
     last_loaded: BTreeMap<ResourceName, (Arc<Listener>, Arc<ServerContext>)>,
-    /// By the clusters' keys.
+    /// By cluster key.
     clusters: BTreeMap<Arc<str>, ClusterEntry>,
     /// The clusters that have an error.
     errors: watch::Sender<Vec<ClusterError>>,
@@ -80,12 +80,12 @@ struct ClusterEntry {
     name: ResourceName,
     desired: Arc<ClusterTls>,
     shared: Arc<ClusterShared>,
-    /// Why what is wanted is not in force, if so.
+    /// Why `desired` is not active, if it is not.
     error: Option<LoadError>,
 }
 
 impl Certificates {
-    /// Starts the thread, which looks so often and ends when this is dropped.
+    /// Starts the reload thread, which exits when this is dropped.
     pub(crate) fn start(reload_interval: Duration, keys: Arc<dyn PrivateKeys>) -> io::Result<Self> {
         let loaded = Arc::<Mutex<Loaded>>::default();
         let (watched, thread_keys) = (Arc::downgrade(&loaded), Arc::clone(&keys));
@@ -95,7 +95,7 @@ impl Certificates {
         Ok(Self { loaded, keys })
     }
 
-    /// The TLS of a config's listeners. What stays as it is, is not loaded again.
+    /// Loads the acceptors of a config's TLS listeners. Unchanged ones are reused.
     pub(crate) fn load_listeners(&self, config: &CompiledConfig) -> ListenerAcceptors {
         let configured = config.listeners.values();
         let configured = configured.filter_map(|listener| Some((listener, listener.tls.as_ref()?)));
@@ -124,8 +124,8 @@ impl Certificates {
         acceptors
     }
 
-    /// Whether that is what was loaded for a listener with the same TLS. To compare terms, every private
-    /// key has to be opened.
+    /// Whether `acceptor` was loaded for a listener with the same TLS config. This avoids comparing
+    /// the resolved settings, which requires decrypting every private key.
     fn is_loaded_for(&self, acceptor: &Arc<ServerContext>, listener: &Listener) -> bool {
         let loaded = lock(&self.loaded);
         let entry = loaded.last_loaded.get(&listener.name);
@@ -134,7 +134,7 @@ impl Certificates {
         })
     }
 
-    /// These listeners are served with TLS from now on.
+    /// Sets the active acceptors, whose files are polled from now on.
     pub(crate) fn set_listeners(&self, listeners: BTreeMap<ResourceName, Arc<ServerContext>>) {
         let mut loaded = lock(&self.loaded);
         loaded
@@ -143,8 +143,8 @@ impl Certificates {
         loaded.acceptors = listeners;
     }
 
-    /// Puts the TLS of the clusters in force that are not as in the config `before`, and retries those
-    /// that have an error.
+    /// Loads the TLS settings of the clusters that changed since the config `before`, and retries
+    /// the clusters that have an error.
     pub(crate) fn update_clusters(&self, before: &CompiledConfig, now: &Snapshot) {
         for change in now.config.clusters.changed_since(&before.clusters) {
             if let Some(before) = change.before {
@@ -177,7 +177,7 @@ impl Certificates {
         lock(&self.loaded).errors.subscribe()
     }
 
-    /// The state of each listener's certificates.
+    /// The certificate status of each TLS listener.
     pub(crate) fn listener_statuses(&self) -> Vec<CertificateStatus> {
         let loaded = lock(&self.loaded);
         let listeners = loaded.acceptors.iter();
@@ -187,7 +187,7 @@ impl Certificates {
         listeners.map(status).collect()
     }
 
-    /// The state of what is loaded for each cluster that is called with TLS.
+    /// The certificate status of each TLS cluster.
     pub(crate) fn cluster_statuses(&self) -> Vec<CertificateStatus> {
         let loaded = lock(&self.loaded);
         let status = |entry: &ClusterEntry| {
@@ -203,16 +203,16 @@ impl Certificates {
     }
 }
 
-/// How the certificates of a listener or a cluster are.
+/// The status of a listener's or cluster's certificates, for metrics.
 #[derive(Debug)]
 pub(crate) struct CertificateStatus {
-    /// Whose they are.
+    /// The name of the listener or cluster.
     pub(crate) name: String,
-    /// When those that this node shows end.
+    /// When the certificates that this node presents expire.
     pub(crate) expiries: Vec<Expiry>,
-    /// How often new files came into force.
+    /// The number of successful reloads.
     pub(crate) reloads: u64,
-    /// Whether what should be in force cannot be used.
+    /// Whether the latest files or settings were rejected.
     pub(crate) is_rejected: bool,
 }
 
@@ -228,7 +228,8 @@ impl CertificateStatus {
 }
 
 impl ClusterEntry {
-    /// Loads what is wanted; `None`: that is in force. Reads files, so nothing may be locked.
+    /// Loads the desired settings, or returns `None` if they are already active. Reads files, so
+    /// the caller must not hold the lock.
     fn load(&self, keys: &dyn PrivateKeys) -> Result<Option<ClientContext>, LoadError> {
         let settings = connector_settings(&self.desired, keys)?;
         let current = self.shared.connector();
@@ -239,7 +240,7 @@ impl ClusterEntry {
         Ok(Some(connector.with_failure_log(self.name.to_string())))
     }
 
-    /// Puts in force what was loaded.
+    /// Activates the result of [`Self::load`], and logs when the error changes.
     fn activate(&mut self, loaded: Result<Option<ClientContext>, LoadError>) {
         let error = match loaded {
             Ok(None) => None,
@@ -252,9 +253,11 @@ impl ClusterEntry {
         match &error {
             _ if error == self.error => {}
             Some(error) => {
-                tracing::error!(cluster = %self.name, fault = %error, "the TLS of a cluster cannot be used")
+                tracing::error!(cluster = %self.name, fault = %error, "failed to load the cluster's TLS settings")
             }
-            None => tracing::info!(cluster = %self.name, "the TLS of a cluster is usable now"),
+            None => {
+                tracing::info!(cluster = %self.name, "loaded the cluster's TLS settings after an earlier failure")
+            }
         }
         self.error = error;
     }
@@ -264,14 +267,14 @@ fn lock(loaded: &Mutex<Loaded>) -> MutexGuard<'_, Loaded> {
     loaded.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Looks at all files again and again, for as long as somebody holds what is loaded.
+/// Polls all certificate files until the [`Certificates`] are dropped.
 fn watch_files(watched: &Weak<Mutex<Loaded>>, reload_interval: Duration, keys: &dyn PrivateKeys) {
     loop {
         thread::sleep(reload_interval);
         let Some(loaded) = watched.upgrade() else {
             return;
         };
-        // Files are read while nothing is locked.
+        // The lock is not held while files are read.
         let listeners: Vec<_> = lock(&loaded).acceptors.values().cloned().collect();
         for acceptor in listeners {
             acceptor.reload();
@@ -288,7 +291,7 @@ fn watch_files(watched: &Weak<Mutex<Loaded>>, reload_interval: Duration, keys: &
     }
 }
 
-/// Loads the TLS of every cluster that has an error again: a file or a data key may have arrived.
+/// Retries every cluster whose TLS settings failed to load: a file or a data key may have arrived.
 fn retry_clusters(loaded: &Mutex<Loaded>, keys: &dyn PrivateKeys) {
     let failed: Vec<_> = {
         let loaded = lock(loaded);
@@ -297,7 +300,7 @@ fn retry_clusters(loaded: &Mutex<Loaded>, keys: &dyn PrivateKeys) {
     };
     for (key, entry) in &failed {
         let result = entry.load(keys);
-        // Another config, or another retry, may have come first.
+        // A newer config or another retry may have won the race.
         if let Some(now) = lock(loaded).clusters.get_mut(key)
             && Arc::ptr_eq(&now.desired, &entry.desired)
             && now.error.is_some()
@@ -331,7 +334,7 @@ fn acceptor_settings(
     })
 }
 
-/// How the endpoints of a cluster are called.
+/// Resolves a cluster's TLS config into settings for the `tls` crate, decrypting its private key.
 pub(crate) fn connector_settings(
     tls: &ClusterTls,
     keys: &dyn PrivateKeys,
@@ -403,7 +406,7 @@ mod tests {
 
     use super::*;
 
-    /// Opens nothing, and tells whether others could go on meanwhile.
+    /// Fails to open any key, and reports whether the lock was free during the call.
     #[derive(Debug)]
     struct LockProbe {
         loaded: Weak<Mutex<Loaded>>,
@@ -416,7 +419,7 @@ mod tests {
                 let _ = self.is_unlocked.try_send(loaded.try_lock().is_ok());
             }
             let named = PemSource::inline("private_key", "Secret/shop", "");
-            Err(named.error("it is not here yet", "wait for it"))
+            Err(named.error("it has not arrived yet", "wait for it"))
         }
     }
 
@@ -456,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_locked_while_a_cluster_is_tried_again() {
+    fn the_lock_is_free_while_a_cluster_is_retried() {
         let loaded = Arc::<Mutex<Loaded>>::default();
         lock(&loaded)
             .clusters

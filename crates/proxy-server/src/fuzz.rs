@@ -1,6 +1,7 @@
-//! What must hold for whatever bytes a client or an upstream sends first: targets of `fuzz/`.
+//! Fuzz targets for the parsers of downstream and upstream input, run by `fuzz/`.
 //!
-//! Owns these claims; a claim that does not hold panics. Not part of the product.
+//! Each target checks invariants and panics if one is violated. This module is not in release
+//! builds.
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Method, Version};
@@ -19,7 +20,7 @@ use crate::protocol::http1::{
 
 type FuzzFn = fn(&[u8]);
 
-/// By name.
+/// The fuzz targets, by name.
 pub const TARGETS: &[(&str, FuzzFn)] = &[
     ("http1_request", check_request),
     ("http1_response", check_response),
@@ -35,7 +36,8 @@ pub const TARGETS: &[(&str, FuzzFn)] = &[
 
 const HEAD_BYTES_MAX: usize = 4096;
 
-/// The head at the front of `bytes` that arrive in pieces of `piece`, and how many bytes it took.
+/// Feeds `bytes` in pieces of `piece` bytes. Returns the first head and the number of bytes
+/// consumed.
 fn head(bytes: &[u8], piece: usize, line_ends: LineEnds) -> Option<(Bytes, usize)> {
     let limits = HeadLimits {
         bytes_max: HEAD_BYTES_MAX,
@@ -48,12 +50,15 @@ fn head(bytes: &[u8], piece: usize, line_ends: LineEnds) -> Option<(Bytes, usize
         if let Some(head) = take_head(&mut buffer, &mut scanned, limits).ok()? {
             return Some((head, arrived - buffer.len()));
         }
-        assert!(buffer.len() <= HEAD_BYTES_MAX, "it waits without end");
+        assert!(
+            buffer.len() <= HEAD_BYTES_MAX,
+            "the parser buffers without a limit"
+        );
     }
     None
 }
 
-/// A request is understood alike however it is cut, and what is passed on is understood as it was.
+/// A request parses the same for any fragmentation, and again after it has been serialised.
 fn check_request(bytes: &[u8]) {
     let whole = head(bytes, HEAD_BYTES_MAX, LineEnds::Strict);
     assert_eq!(whole, head(bytes, 7, LineEnds::Strict));
@@ -81,11 +86,11 @@ fn check_request(bytes: &[u8]) {
     assert_eq!(request_framing(&head), request_framing(&again));
 }
 
-/// A head as an upstream of HTTP/1 reads it: the same.
+/// Serialises a head, parses it as an HTTP/1 upstream would, and checks that nothing changed.
 fn reparse(head: &RequestHead, version: Version) -> RequestHead {
     let first = format!("{} {} {version:?}\r\n", head.method, head.target());
     let mut again = RequestHead::default();
-    parse_request(&serialize(&first, &head.headers), &mut again).expect("it was understood before");
+    parse_request(&serialize(&first, &head.headers), &mut again).expect("the head parsed before");
     assert_eq!(
         (&head.method, &head.target, &head.headers),
         (&again.method, &again.target, &again.headers)
@@ -93,14 +98,14 @@ fn reparse(head: &RequestHead, version: Version) -> RequestHead {
     again
 }
 
-/// Whatever frames come, no request of them is another one over HTTP/1.1.
+/// Every request accepted over HTTP/2 has the same meaning when it is forwarded over HTTP/1.1.
 fn check_frames(bytes: &[u8]) {
     requests(bytes, |head| {
         reparse(head, Version::HTTP_11);
     });
 }
 
-/// The same of an answer.
+/// A response parses the same for any fragmentation, and again after it has been serialised.
 fn check_response(bytes: &[u8]) {
     let whole = head(bytes, HEAD_BYTES_MAX, LineEnds::Lenient);
     assert_eq!(whole, head(bytes, 7, LineEnds::Lenient));
@@ -112,7 +117,7 @@ fn check_response(bytes: &[u8]) {
     let first = format!("{:?} {}\r\n", head.version, head.status.as_str());
     let mut again = ResponseHead::default();
     parse_response(&serialize(&first, &head.headers), FIELDS_MAX, &mut again)
-        .expect("it was understood before");
+        .expect("the head parsed before");
     assert_eq!(head.headers, again.headers);
     for method in [Method::GET, Method::HEAD] {
         let framings = [&head, &again].map(|head| response_framing(&method, head));
@@ -130,7 +135,7 @@ fn serialize(first: &str, headers: &HeaderMap) -> Bytes {
     out.into()
 }
 
-/// What a chunked body says: its data, its trailers and how many bytes are behind it.
+/// A chunked body's data, its trailers, and the number of bytes after it.
 type DecodedBody = (Vec<u8>, Option<HeaderMap>, usize);
 
 fn body(
@@ -157,7 +162,7 @@ fn body(
     }
 }
 
-/// A body is the same however it is cut, and is read back as it was written.
+/// A chunked body decodes the same for any fragmentation, and again after it has been encoded.
 fn check_chunks(bytes: &[u8]) {
     check_chunks_with(bytes, BodyDecoder::new);
     check_chunks_with(bytes, BodyDecoder::lenient);
@@ -179,11 +184,12 @@ fn check_chunks_with(bytes: &[u8], new: fn(Framing) -> BodyDecoder) {
         write_chunk_end(&mut out);
     }
     write_trailers(&mut out, trailers.as_ref());
-    let (again, _, rest) = body(&out, out.len(), BodyDecoder::new).expect("it was written so");
+    let (again, _, rest) =
+        body(&out, out.len(), BodyDecoder::new).expect("the encoder's output is valid");
     assert_eq!((again, rest), (data, 0));
 }
 
-/// What more bytes cannot change is said once and for all.
+/// Once the PROXY header parser has a result, more input does not change it.
 fn check_proxy_header(bytes: &[u8]) {
     let results = (0..=bytes.len()).map(|length| parse_header(&bytes[..length]));
     let first = results
@@ -191,11 +197,14 @@ fn check_proxy_header(bytes: &[u8]) {
         .find(|(_, result)| *result != ProxyHeader::Partial);
     match first {
         Some((_, first)) => assert_eq!(first, parse_header(bytes)),
-        None => assert!(bytes.len() < 16 + 65_535, "it waits without end"),
+        None => assert!(
+            bytes.len() < 16 + 65_535,
+            "the parser buffers without a limit"
+        ),
     }
 }
 
-/// The same of a first message of TLS.
+/// Once the ClientHello parser has a result, more input does not change it.
 fn check_client_hello(bytes: &[u8]) {
     let mut reader = ClientHelloParser::default();
     let mut results = (0..=bytes.len()).map(|length| reader.parse(&bytes[..length]));
@@ -213,6 +222,6 @@ fn check_client_hello(bytes: &[u8]) {
 mod replay;
 
 #[test]
-fn what_was_found_stays_mended() {
+fn replays_the_fuzz_corpus() {
     replay::replay(TARGETS);
 }

@@ -1,8 +1,7 @@
-//! Active health checks: this node's share of them, and what they find.
+//! Active health checks: runs the checks assigned to this node and publishes their verdicts.
 //!
-//! Owns one timer task for each endpoint that this node probes, and the reports that come of it.
-//! Never chooses which endpoints are its share and never merges what others find (`mesh-health`
-//! does both); never runs on a worker's runtime.
+//! Each endpoint has one task, on the caller's runtime and never on a worker's. The `mesh-health`
+//! crate assigns endpoints to nodes and merges the nodes' reports.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -35,19 +34,19 @@ pub use mesh_health::Reports;
 
 use connectors::Connectors;
 
-/// Probes under way at one time; more wait for their turn, so that a large share cannot take the
-/// process's file descriptors.
+/// The limit of concurrent health checks. Further ones wait, so that a large assignment cannot
+/// exhaust the process's file descriptors.
 pub const CHECKS_IN_FLIGHT_MAX: usize = 256;
 
-/// The first probe of an endpoint comes at random within this time (or one period, if shorter), so
-/// that a new config does not send all probes at once.
+/// An endpoint's first check is delayed at random by up to this much (or one interval, if that is
+/// shorter), so that a new config does not start all checks at once.
 const INITIAL_JITTER: Duration = Duration::from_secs(1);
 
-/// A period is shortened at random by up to one so-manyth, so that probers drift apart. Never
-/// lengthened: an endpoint's death is found within the promised time.
+/// Each interval is shortened at random by up to `1 / JITTER_DIVISOR`, so that nodes drift apart.
+/// It is never lengthened, so a dead endpoint is detected within the configured time.
 const JITTER_DIVISOR: u32 = 10;
 
-/// Runs this node's share of the probes. Dropping it ends them.
+/// Runs the health checks assigned to this node. Dropping it stops them.
 #[derive(Debug)]
 pub struct HealthChecker {
     running: BTreeMap<EndpointKey, RunningCheck>,
@@ -58,7 +57,7 @@ pub struct HealthChecker {
 #[derive(Debug)]
 struct RunningCheck {
     probe: HealthCheck,
-    /// Set before the task is aborted: what it finds after that is not wanted.
+    /// Set before the task is aborted, so that a late result is discarded.
     cancelled: Arc<AtomicBool>,
     task: AbortHandle,
 }
@@ -74,7 +73,7 @@ enum OutcomeLabel {
     Failure,
 }
 
-/// What all tasks share.
+/// The state shared by all check tasks.
 #[derive(Debug)]
 struct Shared {
     reports: watch::Sender<Arc<Reports>>,
@@ -91,12 +90,12 @@ impl Default for HealthChecker {
 }
 
 impl HealthChecker {
-    /// A prober without any share.
+    /// Creates a health checker with no assignment.
     pub fn new() -> Self {
         Self::with_keys(Arc::new(PlaintextKeys))
     }
 
-    /// The same, with who opens the private keys of Secrets.
+    /// Like [`Self::new`], with a way to unseal the private keys of Secrets.
     pub fn with_keys(private_keys: Arc<dyn PrivateKeys>) -> Self {
         let shared = Shared {
             reports: watch::channel(Arc::default()).0,
@@ -112,9 +111,11 @@ impl HealthChecker {
         }
     }
 
-    /// Makes `share` all that this node probes. A probe that stays the same runs on; one that
-    /// changed begins anew from the old verdict; verdicts on other endpoints leave the reports at
-    /// once. Must be called within the runtime that shall probe.
+    /// Replaces this node's assignment.
+    ///
+    /// An unchanged check keeps running. A changed one restarts from its last verdict. Verdicts on
+    /// endpoints that are no longer assigned are removed from the reports immediately. Must be
+    /// called on the runtime that is to run the checks.
     pub fn assign(&mut self, assignment: BTreeMap<EndpointKey, HealthCheck>) {
         let probed = self.running.keys();
         let mut clusters: BTreeMap<Arc<str>, BTreeMap<EndpointKey, HealthCheck>> = probed
@@ -129,8 +130,7 @@ impl HealthChecker {
         }
     }
 
-    /// Makes `share` all that this node probes of one cluster, at the cost of that cluster. Else as
-    /// [`HealthChecker::assign`].
+    /// Like [`Self::assign`], for one cluster. The cost depends only on the size of that cluster.
     pub fn assign_cluster(
         &mut self,
         cluster: &Arc<str>,
@@ -149,7 +149,7 @@ impl HealthChecker {
         self.start_missing(assignment);
     }
 
-    /// Begins with those that are not probed yet.
+    /// Starts the checks that are not running yet.
     fn start_missing(&mut self, assignment: BTreeMap<EndpointKey, HealthCheck>) {
         while self.tasks.try_join_next().is_some() {}
         for (endpoint, probe) in assignment {
@@ -171,20 +171,24 @@ impl HealthChecker {
         }
     }
 
-    /// What this node found; changes only when a verdict does.
+    /// Subscribes to this node's reports, which change only when a verdict does.
     pub fn reports(&self) -> watch::Receiver<Arc<Reports>> {
         self.shared.reports.subscribe()
     }
 
-    /// Adds the metrics to `registry`, below `skein_probe_`.
+    /// Registers the metrics, with the prefix `skein_probe_`.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("skein_probe");
         let probes = self.shared.probes.clone();
-        registry.register("probes", "Probes that this node made, by outcome", probes);
+        registry.register(
+            "probes",
+            "Health checks run by this node, by outcome",
+            probes,
+        );
         let transitions = self.shared.transitions.clone();
         registry.register(
             "transitions",
-            "Changes of this node's verdicts",
+            "Changes of this node's health check verdicts",
             transitions,
         );
     }
@@ -197,7 +201,7 @@ impl RunningCheck {
     }
 }
 
-/// The probes of one cluster.
+/// The running checks of one cluster.
 fn of_cluster<'a>(
     running: &'a BTreeMap<EndpointKey, RunningCheck>,
     cluster: &'a Arc<str>,
@@ -233,7 +237,7 @@ fn retain(
 }
 
 impl Shared {
-    /// Drops the verdicts on all endpoints of a cluster but those of `share`.
+    /// Drops the verdicts on the endpoints of `cluster` that are not in `assignment`.
     fn retain_assigned(&self, cluster: &Arc<str>, assignment: &BTreeMap<EndpointKey, HealthCheck>) {
         let keeps = |address: &SocketAddr| {
             assignment.contains_key(&EndpointKey {
@@ -269,7 +273,8 @@ impl Shared {
     fn publish(&self, task: &CheckTask, verdict: Verdict) {
         let EndpointKey { cluster, address } = &task.endpoint;
         self.reports.send_if_modified(|reports| {
-            // This and `keep_cluster` hold the channel's lock: nothing is filed after it was dropped.
+            // This and `retain_assigned` hold the channel's lock, so a dropped verdict cannot
+            // reappear.
             if task.cancelled.load(Ordering::Relaxed) {
                 return false;
             }
@@ -280,7 +285,7 @@ impl Shared {
     }
 }
 
-/// One endpoint's task.
+/// The task that checks one endpoint.
 #[derive(Debug)]
 struct CheckTask {
     endpoint: EndpointKey,
@@ -290,14 +295,14 @@ struct CheckTask {
 }
 
 impl CheckTask {
-    /// Probes until aborted. A panic ends a round, not the watch: nobody would see this endpoint
-    /// die. The next round begins after a pause, thus not in a hot loop.
+    /// Runs checks until aborted. After a panic it restarts, or this endpoint's failure would go
+    /// unnoticed. The pause prevents a hot loop.
     async fn run_forever(self) {
         loop {
             let run = AssertUnwindSafe(self.run()).catch_unwind();
             if run.await.is_err() {
                 let EndpointKey { cluster, address } = &self.endpoint;
-                tracing::error!(%cluster, %address, "a probe panicked; it begins anew");
+                tracing::error!(%cluster, %address, "a health check panicked; restarting it");
                 tokio::time::sleep(self.probe.every.min(INITIAL_JITTER)).await;
             }
         }
@@ -312,7 +317,8 @@ impl CheckTask {
         } = self.probe;
         let inherited = self.shared.verdict(&self.endpoint);
         let mut threshold = Threshold::new(unhealthy_after, healthy_after, inherited);
-        // Held endpoints are probed at once, or after a start the first to pass would get all traffic.
+        // Held endpoints are checked immediately. Otherwise the first one to pass after start-up
+        // would get all traffic.
         if !self.probe.hold_new_endpoints || inherited.is_some() {
             tokio::time::sleep(every.min(INITIAL_JITTER).mul_f32(rand::random())).await;
         }
@@ -320,8 +326,9 @@ impl CheckTask {
         loop {
             let started = Instant::now();
             let observation = self.check_once(&mut threshold).await;
-            // First probes come close together. One period of random length spreads the later ones
-            // evenly; it follows a success, so that failures in a row keep their distance.
+            // The first checks run close together, and one interval of random length spreads the
+            // later ones evenly. It follows a success, so that consecutive failures stay a full
+            // interval apart.
             let spreads = !is_spread && observation == Observation::Success;
             is_spread |= spreads;
             let max_jitter = if spreads {
@@ -335,7 +342,7 @@ impl CheckTask {
     }
 
     async fn check_once(&self, threshold: &mut Threshold) -> Observation {
-        // The semaphore is never closed; without a permit there would be no probe, only no limit.
+        // The semaphore is never closed. If it were, checks would still run, without a limit.
         let permit = self.shared.permits.acquire().await;
         // Boxed, so that an idle task does not hold the memory of a handshake.
         let (address, connectors) = (self.endpoint.address, &self.shared.connectors);
@@ -348,15 +355,18 @@ impl CheckTask {
         };
         self.shared.probes.get_or_create(&Outcome { outcome }).inc();
         if matches!(result, Err(HealthCheckError::Files(_))) {
-            // This node cannot load the cluster's CA or key, which says nothing about the endpoint.
+            // This node cannot load the cluster's CA or key, which implies nothing about the
+            // endpoint.
             *threshold = Threshold::new(self.probe.unhealthy_after, self.probe.healthy_after, None);
             self.shared.withdraw(self);
         } else if let Some(verdict) = threshold.observe(observation) {
             self.shared.transitions.inc();
             let EndpointKey { cluster, address } = &self.endpoint;
             match result {
-                Ok(()) => tracing::info!(%cluster, %address, ?verdict, "probe"),
-                Err(error) => tracing::warn!(%cluster, %address, ?verdict, fault = %error, "probe"),
+                Ok(()) => tracing::info!(%cluster, %address, ?verdict, "health check passed"),
+                Err(error) => {
+                    tracing::warn!(%cluster, %address, ?verdict, fault = %error, "health check failed")
+                }
             }
             self.shared.publish(self, verdict);
         }

@@ -1,7 +1,23 @@
-//! The data plane: worker threads that proxy HTTP, TCP and TLS by the compiled config.
+//! The data plane: worker threads that proxy HTTP, TCP, TLS and UDP according to a compiled config.
 //!
-//! Owns sockets, pools and everything on the path of a request. Never parses config, never judges
-//! health, never knows where either comes from.
+//! [`ProxyServer`] starts the workers and receives config, endpoint health and discovered endpoints
+//! from the node. This crate does not parse config or aggregate health, and does not know where
+//! either comes from.
+//!
+//! Each module depends only on those above it in this table:
+//!
+//! | module | contents |
+//! |---|---|
+//! | `net` | sockets, buffered I/O, timers, the PROXY protocol and ClientHello parsers |
+//! | `stats` | counters, response flags and the access log |
+//! | `protocol` | HTTP/1.1, HTTP/2 and gRPC on the wire |
+//! | `cluster` | the cluster manager, connection pools, circuit breakers, outlier detection |
+//! | `certificates` | loading and reloading the TLS certificates of listeners and clusters |
+//! | [`health_check`] | active health checks |
+//! | `context` | the per-worker state that connections and requests run against |
+//! | `http` | the request pipeline: routing, filters, forwarding, local replies |
+//! | `downstream` | accepting connections and serving their protocol |
+//! | `runtime` | the server handle, the worker loop, listener lifecycle and metrics |
 
 mod certificates;
 mod cluster;

@@ -1,6 +1,6 @@
-//! The private keys of Secrets, which reach the proxy as the mesh keeps them: sealed.
+//! Access to the private keys of Secrets, which reach the proxy sealed.
 //!
-//! Owns what the proxy asks for. Never knows a data key, and shows no private key.
+//! The node implements [`PrivateKeys`], so the proxy never sees a data key.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,24 +9,26 @@ use proxy_config::PrivateKey;
 use proxy_config::compiled::ResourceName;
 use tls::{LoadError, PemSource};
 
-/// Opens the private keys of Secrets.
+/// Unseals the private keys of Secrets.
 pub trait PrivateKeys: fmt::Debug + Send + Sync {
-    /// That of a Secret, in PEM. May block.
+    /// Returns a Secret's private key in PEM format. May block.
     ///
     /// # Errors
-    /// It is sealed, and cannot be opened here now.
+    /// The key is sealed, and this node cannot unseal it at the moment.
     fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, LoadError>;
 }
 
-/// Takes those that are not sealed: what a proxy without a mesh has.
+/// Accepts only keys that are not sealed. The default for a standalone proxy.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PlaintextKeys;
 
 impl PrivateKeys for PlaintextKeys {
     fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, LoadError> {
         key.pem().cloned().ok_or_else(|| {
-            PemSource::inline("private_key", &format!("Secret/{secret}"), "")
-                .error("it is sealed", "give it in PEM to a proxy without a mesh")
+            PemSource::inline("private_key", &format!("Secret/{secret}"), "").error(
+                "it is sealed",
+                "a standalone proxy needs the key in PEM format",
+            )
         })
     }
 }

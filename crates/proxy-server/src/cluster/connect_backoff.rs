@@ -1,7 +1,7 @@
-//! Endpoints that could not be reached a moment ago, and are passed by where there are others.
+//! Connect back-off: an endpoint that has just failed to connect is skipped while others are
+//! available.
 //!
-//! Owns for how long that is so. Each worker finds it out for itself, and tells the node for explanations. Never
-//! chooses an endpoint.
+//! Each worker tracks this by itself, and reports it to the node for `explain`.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -11,15 +11,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// An endpoint that could not be reached is passed by for so long.
+/// How long an endpoint is skipped after a connect failure.
 const BACKOFF: Duration = Duration::from_secs(1);
 
-/// Which endpoints of a cluster the workers of a node pass by, and until when. The lock is taken for those alone.
+/// The endpoints of a cluster that are in back-off on any worker, and until when. The lock is taken
+/// only for those endpoints.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectBackoffs(Mutex<BTreeSet<(SocketAddr, Instant)>>);
 
 impl ConnectBackoffs {
-    /// For how long after `now` some worker still passes this one by, if one does.
+    /// The longest back-off remaining for this endpoint on any worker, if there is one.
     pub(crate) fn remaining(&self, address: SocketAddr, now: Instant) -> Option<Duration> {
         let all = self.lock();
         let entries = all.range((address, now)..);
@@ -32,11 +33,11 @@ impl ConnectBackoffs {
     }
 }
 
-/// Whether a worker can reach an endpoint.
+/// One endpoint's back-off state on one worker.
 #[derive(Debug)]
 pub(crate) struct ConnectBackoff {
     address: SocketAddr,
-    /// Until when it is passed by, if it could not be reached the last time.
+    /// The end of the back-off, if the last connection attempt failed.
     until: Cell<Option<Instant>>,
     shared: Arc<ConnectBackoffs>,
 }
@@ -50,18 +51,18 @@ impl ConnectBackoff {
         }
     }
 
-    /// Takes in whether it could be reached.
+    /// Records whether the endpoint was reached.
     pub(crate) fn record(&self, reached: bool) {
         self.set((!reached).then(|| Instant::now() + BACKOFF));
     }
 
-    /// Whether it could not be reached a moment before `now`.
+    /// Whether the back-off is in effect at `now`.
     pub(super) fn is_active(&self, now: Instant) -> bool {
         self.until.get().is_some_and(|until| now < until)
     }
 
-    /// Whether another one is to be tried before it. When that time is over one request finds out whether it can be
-    /// reached again, and the others wait for what comes of that.
+    /// Whether another endpoint should be tried first. When the back-off expires, one request is
+    /// let through to test the endpoint, and the back-off is renewed for the others.
     pub(super) fn should_skip(&self) -> bool {
         let Some(until) = self.until.get() else {
             return false;
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_node_knows_for_as_long_as_any_worker_passes_by() {
+    fn the_node_reports_a_backoff_while_any_worker_has_one() {
         let shared = Arc::<ConnectBackoffs>::default();
         let [lower, address, higher] =
             [1, 2, 3].map(|port| SocketAddr::from(([10, 0, 0, 1], port)));

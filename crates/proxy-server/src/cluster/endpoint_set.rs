@@ -1,6 +1,5 @@
-//! A cluster's endpoints and who of them may be chosen, worked out once for all workers of a node.
-//!
-//! Owns the hand-over from the thread that works it out to the workers. Never works anything out.
+//! A cluster's endpoints and their eligibility, which the cluster manager computes once and
+//! publishes to all workers.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,30 +11,30 @@ use proxy_config::compiled::{Cluster, Endpoint};
 
 use super::outlier::counters::OutlierCounters;
 
-/// What workers serve a cluster by. Immutable: a change makes a new one.
+/// An immutable snapshot of a cluster's endpoints.
 #[derive(Debug)]
 pub(crate) struct EndpointSet {
-    /// As the config has it.
+    /// The cluster as configured.
     pub(crate) configured: Arc<Cluster>,
-    /// With the endpoints that were found.
+    /// The cluster with its discovered endpoints.
     pub(crate) cluster: Arc<Cluster>,
-    /// Of the endpoints of that cluster.
+    /// The eligible endpoints of the cluster and of each subset.
     pub(crate) groups: EndpointGroups,
-    /// Where workers count what outliers are known by, in the order of these endpoints; empty where
-    /// nobody looks for outliers.
+    /// By endpoint index. Empty without outlier detection.
     pub(crate) outlier_counters: Arc<[Arc<OutlierCounters>]>,
-    /// Since when each of these endpoints may be chosen; `None`: it may not.
+    /// Since when each endpoint has been eligible, or `None` if it is not.
     pub(crate) eligible_since: Box<[Option<Instant>]>,
 }
 
-/// [`EndpointSet::eligible_since`]: who could be chosen `before` can be since then.
+/// Computes [`EndpointSet::eligible_since`]. Endpoints that were eligible in `before` keep their
+/// time.
 pub(crate) fn eligible_since(
     cluster: &Cluster,
     groups: &EndpointGroups,
     before: Option<&EndpointSet>,
     now: Instant,
 ) -> Box<[Option<Instant>]> {
-    // Another host at the same address is another endpoint.
+    // A different host name at the same address is a different endpoint.
     let name = |endpoint: &Endpoint| (endpoint.address, endpoint.hostname.clone());
     let known = before.into_iter().flat_map(|before| {
         let endpoints = before.cluster.endpoints.iter();
@@ -52,27 +51,27 @@ pub(crate) fn eligible_since(
     since.into()
 }
 
-/// The newest members of a cluster. The lock is taken when they change, never for a request.
+/// A cluster's latest endpoint set. The lock is taken when it changes, never per request.
 #[derive(Debug, Default)]
 pub(crate) struct PublishedEndpointSet {
-    /// Grows with each change, so that who looks for news takes no lock where there are none.
+    /// Incremented by each change, so that checking for one takes no lock.
     version: AtomicU64,
     newest: Mutex<Option<Arc<EndpointSet>>>,
 }
 
 impl PublishedEndpointSet {
     pub(crate) fn publish(&self, endpoint_set: Arc<EndpointSet>) {
-        // Whoever panicked here left what was there before.
+        // A panic while the lock was held leaves the previous value intact.
         *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(endpoint_set);
         self.version.fetch_add(1, Ordering::Release);
     }
 
-    /// How often they changed.
+    /// The number of sets published so far.
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// The newest ones; `None`: none were worked out yet.
+    /// The latest set, or `None` if none has been built yet.
     pub(crate) fn newest(&self) -> Option<Arc<EndpointSet>> {
         let newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         newest.clone()

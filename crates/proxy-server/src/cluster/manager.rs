@@ -1,9 +1,9 @@
-//! What is worked out about clusters aside from requests: which endpoints were found, who is ejected
-//! as an outlier, who may be chosen, and the tables of balancers that hash.
+//! The cluster manager: merges discovered endpoints, ejects outliers, and builds each cluster's
+//! [`EndpointSet`], including the tables of hashing load balancers.
 //!
-//! Owns one thread, which is no worker: a table of many endpoints takes a while, and meanwhile the
-//! workers serve by the one before. What it is told replaces what it was told before, so nothing
-//! queues up: however often health changes while a table is made, one more is made for all of that.
+//! It runs on a dedicated thread, because a large table takes a while to build. In the meantime the
+//! workers use the previous endpoint set. Each input replaces the previous one instead of queueing,
+//! so any number of health changes during a build cause only one more build.
 
 pub(crate) mod discovery;
 pub(crate) mod hold;
@@ -38,32 +38,33 @@ use sweeps::SweepSchedule;
 pub use updates::ClusterUpdates;
 pub(crate) use updates::UpdateLog;
 
-/// What the node shares of the clusters of a config, by their keys. Cloning shares all of it.
+/// The node-wide state of a config's clusters, by cluster key. Clones share their structure.
 pub(crate) type SharedClusters = OrdMap<Arc<str>, Arc<ClusterShared>>;
 
-/// Works out who may be chosen among these endpoints on a node of this zone.
+/// Computes the eligible endpoints of a cluster for a node in the given zone. Tests replace it.
 type BuildGroups = dyn Fn(&Cluster, &Availability, Option<&str>) -> EndpointGroups + Send;
 
-/// The handle of the thread. Dropping it stops nothing: it ends with the last worker.
+/// The handle to the cluster manager's thread. The thread exits with the last worker, not when this
+/// is dropped.
 #[derive(Debug)]
 pub(crate) struct ClusterManager {
     inbox: Arc<Mutex<Inbox>>,
     thread: Thread,
 }
 
-/// What the thread was told and has not seen yet.
+/// The latest inputs that the thread has not processed yet.
 #[derive(Debug, Default)]
 struct Inbox {
     health: Option<Arc<HealthView>>,
     config: Option<(Arc<CompiledConfig>, SharedClusters)>,
     discovered: BTreeMap<DiscoveryTarget, Arc<[Endpoint]>>,
-    /// Told when the clusters of the config can be served.
+    /// Signalled when the config's clusters are ready to serve.
     waiting: Vec<oneshot::Sender<()>>,
 }
 
 impl ClusterManager {
-    /// Starts the thread. `moved` hears which clusters got other members; when nobody listens there
-    /// any more, the thread ends.
+    /// Starts the thread. It announces changed endpoint sets on `updates`, and exits when that
+    /// channel has no receivers left.
     pub(crate) fn start(updates: channel::Sender<UpdateLog>) -> io::Result<Self> {
         Self::start_with(updates, Box::new(EndpointGroups::new))
     }
@@ -81,12 +82,12 @@ impl ClusterManager {
         Ok(Self { inbox, thread })
     }
 
-    /// Puts a view of health in force, soon.
+    /// Updates endpoint health asynchronously.
     pub(crate) fn set_health(&self, view: Arc<HealthView>) {
         self.submit(|orders| orders.health = Some(view));
     }
 
-    /// Puts other endpoints in force, soon: all that there are at each of these origins now.
+    /// Replaces the discovered endpoints of each of these origins asynchronously.
     pub(crate) fn set_discovered(
         &self,
         discovered: impl IntoIterator<Item = (DiscoveryTarget, Arc<[Endpoint]>)>,
@@ -94,7 +95,7 @@ impl ClusterManager {
         self.submit(|orders| orders.discovered.extend(discovered));
     }
 
-    /// Takes over the clusters of a config, and returns when each of them can be served.
+    /// Applies a config's clusters, and returns when each of them has an endpoint set.
     pub(crate) async fn apply(&self, config: &Arc<CompiledConfig>, clusters: &SharedClusters) {
         let (ready, done) = oneshot::channel();
         self.submit(|orders| {
@@ -112,52 +113,52 @@ impl ClusterManager {
 
 impl Drop for ClusterManager {
     fn drop(&mut self) {
-        // It looks whether there are workers left.
+        // Make the thread check whether any workers are left.
         self.thread.unpark();
     }
 }
 
-/// Whoever panicked with it left whole orders: each change of them is one assignment, or a map that
-/// has some more entries.
+/// Ignores poisoning: every change is one assignment or adds entries, so a panic leaves the inbox
+/// consistent.
 fn lock(orders: &Mutex<Inbox>) -> MutexGuard<'_, Inbox> {
     orders.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What the thread knows.
+/// The state of the cluster manager's thread.
 struct ManagerThread {
     inbox: Arc<Mutex<Inbox>>,
     updates: channel::Sender<UpdateLog>,
     build_groups: Box<BuildGroups>,
-    /// The clusters whose members were published, and the workers have not been told.
+    /// The clusters whose new endpoint sets have not been announced to the workers yet.
     unannounced: Vec<Arc<str>>,
     waiting: Vec<oneshot::Sender<()>>,
     health: Arc<HealthView>,
-    /// Whose clusters are known.
+    /// The config that `clusters` reflects.
     config: Arc<CompiledConfig>,
     clusters: BTreeMap<Arc<str>, ManagedCluster>,
-    /// The clusters where outliers are looked for.
+    /// The clusters that have outlier detection.
     sweeps: SweepSchedule,
     discovery: Discovery,
     queue: RebuildQueue,
-    /// Rung by workers that saw an endpoint fail too often in a row.
+    /// Signalled by a worker when an endpoint reaches a consecutive-failure threshold.
     waker: Arc<ManagerWaker>,
     rng: SmallRng,
 }
 
-/// A cluster of the config.
+/// The manager's state for one cluster.
 struct ManagedCluster {
-    /// As the config has it.
+    /// The cluster as configured.
     configured: Arc<Cluster>,
-    /// With the endpoints that were found.
+    /// The cluster with its discovered endpoints.
     cluster: Arc<Cluster>,
     shared: Arc<ClusterShared>,
-    /// Where outliers are looked for.
+    /// Present if outlier detection is enabled.
     detector: Option<OutlierDetector>,
     hold: Hold,
 }
 
 impl ManagerThread {
-    /// On its own thread, which the bell is to wake.
+    /// Must be called on the manager's thread, which the waker captures.
     fn new(
         orders: Arc<Mutex<Inbox>>,
         updates: channel::Sender<UpdateLog>,
@@ -188,7 +189,7 @@ impl ManagerThread {
             if let Some(key) = &next {
                 self.rebuild(key);
             }
-            // Workers are woken for all that is quickly done at once, and for each table.
+            // Wake the workers once per batch of cheap rebuilds, and once per hash table.
             if !self.unannounced.is_empty() && !self.queue.has_cheap() {
                 let keys = self.unannounced.drain(..);
                 self.updates
@@ -208,7 +209,7 @@ impl ManagerThread {
         }
     }
 
-    /// Takes in what was ordered, and notes what has to be done for it.
+    /// Applies the pending inputs and queues the rebuilds that they require.
     fn process_inbox(&mut self) {
         let orders = std::mem::take(&mut *lock(&self.inbox));
         self.waiting.extend(orders.waiting);
@@ -231,7 +232,7 @@ impl ManagerThread {
                 changed.extend(self.discovery.subscribers(&origin));
             }
         }
-        // A cluster that is new takes in what was found with its first look.
+        // A new cluster picks up its discovered endpoints when it is added.
         if let Some((config, clusters)) = orders.config {
             self.apply_config(config, &clusters);
         }
@@ -240,7 +241,7 @@ impl ManagerThread {
         }
     }
 
-    /// Takes over what differs from the config before.
+    /// Applies the clusters that differ from the previous config.
     fn apply_config(&mut self, config: Arc<CompiledConfig>, shared_clusters: &SharedClusters) {
         let before = std::mem::replace(&mut self.config, config.clone());
         for change in config.clusters.changed_since(&before.clusters) {
@@ -259,7 +260,7 @@ impl ManagerThread {
         }
     }
 
-    /// A cluster of the config is new, or compiled anew.
+    /// Adds a new or recompiled cluster, keeping the outlier and hold state of `previous`.
     fn add_cluster(
         &mut self,
         cluster: &Arc<Cluster>,
@@ -284,7 +285,8 @@ impl ManagerThread {
         self.update_detector(&cluster.key);
     }
 
-    /// Looks for outliers among the endpoints that a cluster has now.
+    /// Updates a cluster's outlier detector for its current endpoints, and schedules its next
+    /// sweep.
     fn update_detector(&mut self, key: &Arc<str>) {
         let Some(known) = self.clusters.get_mut(key) else {
             return;
@@ -296,7 +298,7 @@ impl ManagerThread {
         );
     }
 
-    /// Takes in what was found for a cluster of the config that is known.
+    /// Merges the latest discovered endpoints into a cluster.
     fn merge_discovered(&mut self, key: &Arc<str>) {
         let Some(known) = self.clusters.get_mut(key) else {
             return;
@@ -311,7 +313,8 @@ impl ManagerThread {
         self.update_detector(key);
     }
 
-    /// Looks for outliers where workers rang, or it is time.
+    /// Runs outlier detection: for all clusters if a worker signalled, otherwise for those whose
+    /// sweep is due.
     fn detect_outliers(&mut self) {
         let (now, was_woken) = (Instant::now(), self.waker.take_woken());
         let keys = if was_woken {
@@ -335,7 +338,7 @@ impl ManagerThread {
         }
     }
 
-    /// Waits for an order, a bell or the next sweep.
+    /// Waits for an input, a worker's signal or the next sweep.
     fn park(&self) {
         match self.sweeps.next() {
             Some(next) => thread::park_timeout(next.saturating_duration_since(Instant::now())),
@@ -343,14 +346,14 @@ impl ManagerThread {
         }
     }
 
-    /// Works out a cluster's members and publishes them. A panic ends this work alone: the workers
-    /// keep what they have.
+    /// Builds and publishes a cluster's endpoint set. After a panic the workers keep the previous
+    /// set, and other clusters are unaffected.
     fn rebuild(&mut self, key: &Arc<str>) {
         let Some(known) = self.clusters.get(key) else {
             return;
         };
         if known.is_published() && known.is_up_to_date(&self.health) {
-            // It is as before again.
+            // The change was reverted before it was processed.
             return;
         }
         let build = AssertUnwindSafe(|| {
@@ -366,15 +369,14 @@ impl ManagerThread {
                 self.unannounced.push(key.clone());
             }
             Err(_) => {
-                tracing::error!(cluster = %key, "choosing endpoints panicked; it goes on as before");
+                tracing::error!(cluster = %key, "building the endpoint set panicked; the previous one stays active");
             }
         }
     }
 }
 
 impl ManagedCluster {
-    /// Looks for outliers among the endpoints that there are now; what is known of those that stay,
-    /// stays.
+    /// Updates the outlier detector for the current endpoints. Those that remain keep their state.
     fn update_detector(&mut self, waker: &Arc<ManagerWaker>) {
         let before = self.detector.take();
         let had_detector = before.is_some();
@@ -400,7 +402,7 @@ impl ManagedCluster {
             let watch = self.detector.as_ref();
             watch.is_some_and(|watch| watch.is_ejected(address))
         };
-        // What a probe saw that is no more is of no account: nobody would correct it.
+        // Ignore the verdicts of a health check that has been removed: nothing would update them.
         let fitness = match &self.cluster.probe {
             Some(_) => Availability::new(&self.cluster, health, ejected),
             None => Availability::new(&self.cluster, &HealthView::default(), ejected),
@@ -408,8 +410,7 @@ impl ManagedCluster {
         self.hold.apply(&self.cluster, fitness)
     }
 
-    /// Ends the ejections of those that were unhealthy and are not any more, as probes say: they saw
-    /// it recover.
+    /// Ends the ejection of endpoints that health checks saw go from unhealthy to healthy.
     fn release_recovered(&mut self, before: &HealthView, after: &HealthView) {
         let Some(watch) = &mut self.detector else {
             return;
@@ -427,13 +428,13 @@ impl ManagedCluster {
         }
     }
 
-    /// Whether what is published is of this config.
+    /// Whether the published endpoint set was built from the current cluster.
     fn is_published(&self) -> bool {
         let newest = self.shared.endpoint_set.newest();
         newest.is_some_and(|endpoint_set| Arc::ptr_eq(&endpoint_set.cluster, &self.cluster))
     }
 
-    /// Whether what is published is still true.
+    /// Whether the published endpoint set matches the current health and ejections.
     fn is_up_to_date(&self, health: &HealthView) -> bool {
         let newest = self.shared.endpoint_set.newest();
         newest.is_some_and(|endpoint_set| endpoint_set.groups.is_current(&self.fitness(health)))

@@ -1,7 +1,7 @@
-//! Connections to one endpoint: those in use are counted, idle ones wait to be used again.
+//! One worker's connection pool for one endpoint.
 //!
-//! Owns the idle stack (last in, first out, so that what is not needed grows old and goes). Never
-//! connects.
+//! Idle connections are reused last in, first out, so that surplus ones age and are closed. This
+//! module does not open connections.
 
 pub(crate) mod client_session;
 
@@ -22,35 +22,35 @@ use super::upstream::http2::Http2Pool;
 use crate::net::io::{Reader, Writer, reset};
 use crate::stats::counters::Counter;
 
-/// A worker keeps at most so many idle connections to one endpoint; one more is closed instead.
+/// A worker's limit of idle connections per endpoint.
 const IDLE_MAX: usize = 512;
-/// A connection that is for one client alone waits for its next request for so long: nobody tells when
-/// that client has left.
+/// The idle timeout of a connection whose PROXY header ties it to one client. The pool is not
+/// notified when that client disconnects.
 const PROXY_PROTOCOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An upstream address with this worker's connections to it.
+/// An endpoint, with one worker's connections to it.
 #[derive(Debug)]
 pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,
     /// The path of the Unix socket, if it is one.
     pub(crate) socket: Option<Arc<str>>,
-    /// The name of its host, if it has one.
+    /// The DNS name that it was resolved from, if any.
     pub(crate) hostname: Option<Arc<str>>,
     /// The address as text, for the access log.
     pub(crate) label: Box<str>,
     active: Cell<u32>,
-    /// How long its answers take.
+    /// The moving average of its response times.
     pub(super) ewma: Cell<Ewma>,
-    /// Since when it may be chosen, if it may.
+    /// Since when it has been eligible, if it is.
     pub(super) eligible_since: Cell<Option<Instant>>,
-    /// The oldest first.
+    /// Oldest first.
     idle: RefCell<Vec<Idle>>,
-    /// Where HTTP/2 is spoken to it.
+    /// Its HTTP/2 connections.
     pub(super) http2: Http2Pool,
-    /// Where it is agreed on: the last time it was HTTP/1.1.
+    /// With `http: auto`, whether the last handshake negotiated HTTP/1.1.
     pub(super) speaks_http1: Cell<bool>,
     pub(crate) backoff: ConnectBackoff,
-    /// Since when the cluster has it no more; requests from before may still use it.
+    /// When it was removed from the cluster. Requests that started earlier may still use it.
     retired: Cell<Option<Instant>>,
 }
 
@@ -61,7 +61,7 @@ struct Idle {
 }
 
 impl Idle {
-    /// Whether it can still take a request, if connections may be idle for `limit`.
+    /// Whether it can take another request under the idle timeout `limit`.
     fn is_usable(&self, now: Instant, limit: Duration) -> bool {
         let connection = &self.connection;
         let limit = match connection.proxied_client {
@@ -89,11 +89,11 @@ pub(super) struct PoolKey<'a> {
 pub(crate) struct Connection {
     pub(crate) reader: Reader,
     pub(crate) writer: Writer,
-    /// Whether it served a request before: if so, the other side may have just closed it.
+    /// Whether it has served a request before. If so, the endpoint may have just closed it.
     pub(crate) reused: bool,
-    /// The client that it was introduced as, if the cluster wants to know: it is for that one alone.
+    /// The client address in its PROXY header, if it sent one. It serves only that client.
     pub(super) proxied_client: Option<SocketAddr>,
-    /// The host that the endpoint was called by, if requests say that: it is for that host alone.
+    /// Its server name, if the cluster has `auto_sni`. It serves only that host.
     pub(super) sni: Option<Box<str>>,
     /// The client that it is private to, because it may be authenticated as that client.
     pub(crate) owner: Option<Owner>,
@@ -118,12 +118,12 @@ impl Connection {
         self.owner.as_ref().is_some_and(Owner::is_gone)
     }
 
-    /// Closes it so that the other side sees that it broke.
+    /// Closes it with a TCP reset.
     pub(crate) fn reset(self) {
         reset(self.reader, self.writer);
     }
 
-    /// Closes it while nothing flows.
+    /// Closes an idle connection cleanly.
     pub(super) fn close(self) {
         self.send_close_notify();
     }
@@ -133,17 +133,17 @@ impl Connection {
     }
 }
 
-/// How long a connection may be used.
+/// A connection's remaining lifetime, in requests and in time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Lifetime {
-    /// Requests that it may still carry, if there is a limit.
+    /// The number of requests left, if limited.
     requests: Option<u32>,
-    /// When it is too old, if ever.
+    /// When it expires, if ever.
     until: Option<Instant>,
 }
 
 impl Lifetime {
-    /// That of a connection which is made now.
+    /// The lifetime of a connection opened now.
     pub(super) fn new(connections: &Connections) -> Self {
         let max_duration = connections.max_duration;
         Self {
@@ -152,13 +152,13 @@ impl Lifetime {
         }
     }
 
-    /// Takes in that a request ended on it. Whether it may be used once more.
+    /// Counts a finished HTTP/1.1 request. Returns whether the connection may be reused.
     pub(super) fn finish_request(&mut self, now: Instant) -> bool {
         self.requests = self.requests.map(|left| left.saturating_sub(1));
         self.requests != Some(0) && !self.is_expired_at(now)
     }
 
-    /// Takes in that a request begins on it, beside others. Whether one more may.
+    /// Counts a new HTTP/2 stream. Returns whether another may be opened.
     pub(super) fn start_request(&mut self) -> bool {
         self.requests = self.requests.map(|left| left.saturating_sub(1));
         self.requests != Some(0)
@@ -168,7 +168,7 @@ impl Lifetime {
         self.until.is_some_and(|until| until <= now)
     }
 
-    /// The clock is read only where there is a limit.
+    /// Reads the clock only if there is a time limit.
     pub(super) fn is_expired(self) -> bool {
         self.until.is_some() && self.is_expired_at(Instant::now())
     }
@@ -199,7 +199,7 @@ impl Drop for OpenConnection {
     }
 }
 
-/// Counts a request as active at its endpoint, which is what least_request looks at.
+/// Counts a request as in flight at its endpoint, for `least_request`.
 #[derive(Debug)]
 pub(crate) struct InUse(Rc<Endpoint>);
 
@@ -237,22 +237,22 @@ impl Endpoint {
         }
     }
 
-    /// This worker's requests and connections at it right now.
+    /// The number of this worker's in-flight requests and TCP connections.
     pub(crate) fn active(&self) -> u32 {
         self.active.get()
     }
 
-    /// Whether the balancer may choose it, as far as is known now.
+    /// Whether the load balancer may pick it.
     pub(crate) fn is_eligible(&self) -> bool {
         self.eligible_since.get().is_some()
     }
 
-    /// Since when the cluster has it no more, if so.
+    /// When it was removed from the cluster, if it was.
     pub(crate) fn retired_since(&self) -> Option<Instant> {
         self.retired.get()
     }
 
-    /// Counts one more until the result is dropped.
+    /// Counts an in-flight request until the guard is dropped.
     pub(crate) fn enter(self: &Rc<Self>) -> InUse {
         self.active.set(self.active.get() + 1);
         InUse(self.clone())
@@ -272,20 +272,20 @@ impl Endpoint {
         }
     }
 
-    /// Whether it has a connection that others can use, by a name of which this is true.
+    /// Whether it has a reusable connection whose server name satisfies the predicate.
     pub(super) fn has_connection(&self, matches_sni: impl Fn(Option<&str>) -> bool) -> bool {
         let idle = self.idle.borrow();
         let mut idle = idle.iter().map(|one| one.connection.sni.as_deref());
         idle.any(&matches_sni) || self.http2.has_any(matches_sni)
     }
 
-    /// Keeps a connection for later.
+    /// Returns a connection to the pool, or closes it if the pool is full.
     pub(super) fn put(&self, mut connection: Connection, now: Instant) {
         connection.reader.shrink();
         let mut idle = self.idle.borrow_mut();
         let is_private = |connection: &Connection| connection.key() != PoolKey::default();
         if idle.len() >= IDLE_MAX && (is_private(&connection) || is_private(&idle[0].connection)) {
-            // Who the oldest is for has most likely left.
+            // Evict the oldest. If it is private, its client has most likely disconnected.
             idle.remove(0).connection.close();
         }
         if idle.len() < IDLE_MAX && self.retired.get().is_none() {
@@ -298,7 +298,8 @@ impl Endpoint {
         }
     }
 
-    /// Closes the idle connections that are unused for longer than `limit`, are too old, or were closed by the other side.
+    /// Closes the idle connections that are unused for longer than `limit`, have expired, or were
+    /// closed by the endpoint.
     pub(super) fn sweep(&self, now: Instant, limit: Duration) {
         self.retain_idle(|idle| idle.is_usable(now, limit));
         self.http2.sweep(now, limit);
@@ -327,15 +328,16 @@ impl Endpoint {
         self.http2.close_all_idle();
     }
 
-    /// Closes all connections as soon as what is under way on them is over: nobody would sweep them any more. Those of
-    /// HTTP/2 that requests from before still open go with the last of these.
+    /// Closes idle connections now and the others when their requests finish, because a removed
+    /// endpoint is no longer swept. HTTP/2 connections that earlier requests still open are closed
+    /// with the last of those requests.
     pub(super) fn retire(&self) {
         self.retired.set(Some(Instant::now()));
         self.clear();
         self.http2.clear();
     }
 
-    /// Closes one idle connection, the oldest; whether there was one.
+    /// Closes the oldest idle connection. Returns whether there was one.
     pub(super) fn close_oldest(&self) -> bool {
         let mut idle = self.idle.borrow_mut();
         if idle.is_empty() {
@@ -355,10 +357,10 @@ mod tests {
     use crate::net::io::Stream;
 
     #[tokio::test]
-    async fn a_connection_for_one_host_is_kept_in_place_of_the_oldest() {
+    async fn a_private_connection_evicts_the_oldest_from_a_full_pool() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        // Nobody accepts: that would take as many files again.
+        // Accepting the connections would double the number of open files.
         let listener = socket.listen(1024).unwrap();
         let address = listener.local_addr().unwrap();
         let endpoint = Endpoint::new(

@@ -1,7 +1,8 @@
-//! What may be in flight to a cluster from the whole node.
+//! A cluster's node-wide state, and its circuit breakers.
 //!
-//! Owns the numbers that all workers share. They change when connections are made, requests have to
-//! wait or are tried again, never on the path of a request that finds an idle connection.
+//! The circuit breakers limit connections, pending requests, in-flight requests, retries and
+//! tunnels across all workers. An HTTP/1.1 request that finds an idle connection touches none of
+//! them.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,15 +15,15 @@ use super::endpoint_set::PublishedEndpointSet;
 use super::outlier::ejections::SharedEjections;
 use crate::stats::counters::ClusterCounters;
 
-/// A cluster's numbers, shared by all workers and kept over config changes.
+/// A cluster's state that all workers share. It persists across config changes.
 #[derive(Debug)]
 pub(crate) struct ClusterShared {
-    /// By the number of the worker.
+    /// By worker index.
     pub(crate) workers: Box<[ClusterCounters]>,
     pub(crate) endpoint_set: PublishedEndpointSet,
     pub(crate) ejections: SharedEjections,
     pub(crate) connect_backoffs: Arc<ConnectBackoffs>,
-    /// How its endpoints are called with TLS. The lock is taken for new connections only.
+    /// The TLS connector. The lock is taken only for new connections.
     connector: Mutex<Option<Arc<ClientContext>>>,
     connections: AtomicU32,
     pending: AtomicU32,
@@ -32,7 +33,7 @@ pub(crate) struct ClusterShared {
     tunnels: AtomicU32,
 }
 
-/// What a [`Permit`] is for.
+/// The resource that a [`Permit`] counts against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Resource {
     Connection,
@@ -43,7 +44,7 @@ enum Resource {
     Tunnel,
 }
 
-/// Holds one place within a limit, and gives it back when dropped.
+/// One unit of a circuit breaker's limit, released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
     shared: Arc<ClusterShared>,
@@ -68,13 +69,13 @@ impl ClusterShared {
         }
     }
 
-    /// How its endpoints are called with TLS, if that could be loaded.
+    /// The TLS connector, if it has been loaded.
     pub(crate) fn connector(&self) -> Option<Arc<ClientContext>> {
         let connector = self.connector.lock();
         connector.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// From now on they are called so.
+    /// Sets the TLS connector for new connections.
     pub(crate) fn set_connector(&self, connector: Arc<ClientContext>) {
         let mut current = self
             .connector
@@ -83,18 +84,18 @@ impl ClusterShared {
         *current = Some(connector);
     }
 
-    /// A place among the connections; `None` at the limit.
+    /// A permit for a connection, or `None` at the limit.
     pub(crate) fn connection_permit(self: &Arc<Self>, limits: &Limits) -> Option<Permit> {
         self.acquire(Resource::Connection, limits.connections)
     }
 
-    /// A place among the requests that wait for a connection; `None` at the limit.
+    /// A permit for a request to wait for a connection, or `None` at the limit.
     pub(crate) fn pending_permit(self: &Arc<Self>, limits: &Limits) -> Option<Permit> {
         self.acquire(Resource::Pending, limits.pending)
     }
 
-    /// A place among the retries, which is held from the decision (so back-off counts) to the end
-    /// of the try; `None` when the budget is used up.
+    /// A permit for a retry, or `None` if the retry budget is exhausted. It is held from the
+    /// decision to retry until the attempt ends, so back-off counts.
     pub(crate) fn retry_permit(self: &Arc<Self>, limits: &Limits) -> Option<Permit> {
         let workers = self.workers.iter();
         let active: u64 = workers.map(|worker| worker.requests_active.read()).sum();
@@ -103,27 +104,27 @@ impl ClusterShared {
         self.acquire(Resource::Retry, share.max(limits.retries))
     }
 
-    /// A place among the requests under way; `None` at the limit.
+    /// A permit for an in-flight request, or `None` at the limit.
     pub(crate) fn request_permit(self: &Arc<Self>, limits: &Limits) -> Option<Permit> {
         self.acquire(Resource::Request, limits.requests)
     }
 
-    /// A permit for a tunnel; `None` if there are `max` already.
+    /// A permit for a tunnel, or `None` if there are already `max`.
     pub(crate) fn tunnel_permit(self: &Arc<Self>, max: u32) -> Option<Permit> {
         self.acquire(Resource::Tunnel, max)
     }
 
-    /// Counts a request that waits because the limit of connections is reached.
+    /// Counts a request that is waiting at the connection limit.
     pub(crate) fn starve(self: &Arc<Self>) -> Option<Permit> {
         self.acquire(Resource::Starving, u32::MAX)
     }
 
-    /// How many requests of the node wait because of that limit.
+    /// The number of requests on this node that are waiting at the connection limit.
     pub(crate) fn starving(&self) -> u32 {
         self.starving.load(Ordering::Relaxed)
     }
 
-    /// Connections, waiting requests and retries, for metrics.
+    /// The numbers of connections, pending requests and retries, for metrics.
     pub(crate) fn in_use(&self) -> [u32; 3] {
         [Resource::Connection, Resource::Pending, Resource::Retry]
             .map(|held| self.counter(held).load(Ordering::Relaxed))
@@ -153,7 +154,7 @@ impl ClusterShared {
 }
 
 impl Permit {
-    /// Gives it back before it is dropped.
+    /// Releases the permit early.
     pub(super) fn release(&mut self) {
         if let Some(held) = self.held.take() {
             self.shared.counter(held).fetch_sub(1, Ordering::Relaxed);
@@ -184,7 +185,7 @@ mod tests {
     };
 
     #[test]
-    fn permits_end_at_the_limit_and_come_back() {
+    fn permits_run_out_at_the_limit_and_return_on_drop() {
         let shared = shared();
         let first = shared.connection_permit(&LIMITS).unwrap();
         let _second = shared.connection_permit(&LIMITS).unwrap();
@@ -193,14 +194,14 @@ mod tests {
         assert!(shared.connection_permit(&LIMITS).is_some());
         let _pending = shared.pending_permit(&LIMITS).unwrap();
         assert!(shared.pending_permit(&LIMITS).is_none());
-        // It may wait for something else than the limit of connections.
+        // A pending request is not necessarily waiting at the connection limit.
         assert_eq!((shared.starving(), shared.in_use()), (0, [1, 1, 0]));
         let _starving = shared.starve();
         assert_eq!(shared.starving(), 1);
     }
 
     #[test]
-    fn the_retry_budget_is_a_share_of_the_active_with_a_floor() {
+    fn the_retry_budget_is_a_share_of_active_requests_with_a_minimum() {
         let shared = shared();
         let held = || {
             let mut held = Vec::new();

@@ -1,7 +1,7 @@
-//! One cluster as one worker sees it: its endpoints, their connections, and the choice among them.
+//! One worker's view of a cluster: its load balancers and its endpoints with their connection
+//! pools.
 //!
-//! Owns balancer state and pools, all of one thread. Never parses HTTP and never decides about
-//! retries. Limits that hold for the whole node are in `limits`.
+//! All of it belongs to one thread. The node-wide limits are in [`ClusterShared`].
 
 pub(crate) mod connect;
 pub(crate) mod http2;
@@ -25,48 +25,51 @@ use crate::cluster::pool::{Connection, Endpoint};
 use crate::cluster::shared::{ClusterShared, Permit};
 use crate::stats::counters::ClusterCounters;
 
-/// A cluster has as many requests under way as it may have.
+/// The cluster's limit of in-flight requests or tunnels has been reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Overflow;
 
-/// A cluster in one worker. A change of its config or endpoints makes a new one that takes over the
-/// endpoints which stay; requests under way finish with the one that they started with.
+/// A cluster on one worker.
+///
+/// A change of its config or endpoints creates a new `Upstream`, which takes over the endpoints
+/// that remain. In-flight requests finish on the one they started with.
 #[derive(Debug)]
 pub(crate) struct Upstream {
-    /// As the config has it.
+    /// The cluster as configured.
     pub(crate) configured: Arc<Cluster>,
-    /// With the endpoints that were found.
+    /// The cluster with its discovered endpoints.
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) shared: Arc<ClusterShared>,
-    /// In the order of the cluster's.
+    /// In the same order as `cluster.endpoints`.
     pub(crate) endpoints: Box<[Rc<Endpoint>]>,
     worker: usize,
-    /// By the number of the group.
+    /// By group index.
     balancers: RefCell<Box<[Balancer]>>,
     pub(super) groups: RefCell<EndpointGroups>,
-    /// By endpoint, where outliers are looked for.
+    /// By endpoint index. Empty without outlier detection.
     outlier_counters: Arc<[Arc<OutlierCounters>]>,
-    /// The version of the members that it serves by.
+    /// The version of the endpoint set in use.
     version: Cell<u64>,
-    /// Since when the youngest of the eligible endpoints is eligible.
+    /// When the most recently eligible endpoint became eligible, for slow start.
     youngest_since: Cell<Option<Instant>>,
-    /// When what is under way to it is cut, once the config has it no more. The same for all that take each other's
-    /// place.
+    /// When in-flight requests are terminated, once the cluster has been removed from the config.
+    /// Shared with this upstream's successors.
     pub(crate) drain_deadline: Rc<Cell<Option<Instant>>>,
-    /// Requests of this worker that wait for a connection.
+    /// The number of this worker's requests that are waiting at the connection limit.
     waiting: Cell<u32>,
     freed: Notify,
 }
 
 impl Upstream {
-    /// The cluster for the worker of this number, by its newest members; `None` while there are
-    /// none. Endpoints of `previous` that stay keep their connections and what is known of them.
+    /// Builds a worker's upstream from the latest endpoint set, or returns `None` if there is none
+    /// yet. Endpoints that remain from `previous` keep their connections and statistics.
     pub(crate) fn new(
         shared: Arc<ClusterShared>,
         worker: usize,
         previous: Option<&Self>,
     ) -> Option<Self> {
-        // In this order: if they change in between, they are taken again.
+        // Read the version first, so that a set published in between is picked up by the next
+        // refresh.
         let version = shared.endpoint_set.version();
         let endpoint_set = shared.endpoint_set.newest()?;
         Some(Self::from_endpoint_set(
@@ -77,7 +80,7 @@ impl Upstream {
         ))
     }
 
-    /// The same cluster with other members.
+    /// A successor with another endpoint set.
     fn with_endpoint_set(&self, endpoint_set: &EndpointSet, version: u64) -> Self {
         Self::from_endpoint_set(
             endpoint_set,
@@ -97,7 +100,7 @@ impl Upstream {
         let now = Instant::now();
         let drain_deadline =
             previous.map_or_else(Rc::default, |previous| previous.drain_deadline.clone());
-        // What is spoken to an endpoint does not change within a connection.
+        // Existing connections cannot change their TLS, PROXY protocol or HTTP settings.
         let previous = previous.filter(|previous| {
             let known = &previous.cluster;
             known.tls == cluster.tls
@@ -111,15 +114,15 @@ impl Upstream {
         let unmeasured = Ewma::new(&measured, now.into_std());
         let endpoints = cluster.endpoints.iter().map(|endpoint| {
             let kept = known.get(&endpoint.address);
-            // Its connections were made to who has that name.
+            // Its connections were verified for that host name.
             let kept = kept.filter(|kept| kept.hostname == endpoint.hostname);
             let kept = kept.map(|kept| Rc::clone(kept));
             let new = || Endpoint::new(endpoint, unmeasured, shared.connect_backoffs.clone());
             kept.unwrap_or_else(|| Rc::new(new()))
         });
         let endpoints = endpoints.collect();
-        // Workers must not march in step, or all of them would start at the same endpoint; nor may
-        // all turns begin with the same one where endpoints change often.
+        // Vary the seed by worker, or all workers would start at the same endpoint. Vary it by
+        // version, or frequent endpoint changes would always restart at the same one.
         let seed = (worker as u64) ^ version.rotate_left(32);
         let balancer = |_| Balancer::new(&cluster, seed);
         let balancers = endpoint_set.groups.iter().map(balancer).collect();
@@ -142,7 +145,7 @@ impl Upstream {
         upstream
     }
 
-    /// This one takes the place of `before`, whose other endpoints are no more.
+    /// Retires the endpoints of `before` that this upstream no longer has.
     pub(crate) fn take_over_from(&self, before: &Self) {
         let kept: HashSet<_> = self.endpoints.iter().map(Rc::as_ptr).collect();
         let gone = |endpoint: &&Rc<Endpoint>| !kept.contains(&Rc::as_ptr(endpoint));
@@ -150,14 +153,14 @@ impl Upstream {
         gone.for_each(|endpoint| endpoint.retire());
     }
 
-    /// The cluster is no more.
+    /// Retires all endpoints, because the cluster has been removed.
     pub(crate) fn retire(&self) {
         self.endpoints.iter().for_each(|endpoint| endpoint.retire());
     }
 
-    /// A place among the requests under way, where they have a limit; none is left: that is counted.
+    /// A permit for one in-flight request, if the cluster limits those. An overflow is counted.
     pub(crate) fn request_permit(&self) -> Result<Option<Permit>, Overflow> {
-        // Over HTTP/1.1 each takes a connection, and those have a limit of their own.
+        // Over HTTP/1.1 each request takes a connection, so the connection limit applies instead.
         if self.cluster.http == UpstreamHttp::H1 {
             return Ok(None);
         }
@@ -177,7 +180,8 @@ impl Upstream {
         permit.ok_or(Overflow)
     }
 
-    /// The connection with this permit has become a tunnel, and may no longer count as a connection.
+    /// Releases the permit of a connection that has become a tunnel, unless tunnels count as
+    /// connections.
     pub(crate) fn tunnel_established(&self, permit: &mut Permit) {
         if !self.cluster.tunnels.count_as_connections {
             permit.release();
@@ -190,9 +194,9 @@ impl Upstream {
         &self.shared.workers[self.worker]
     }
 
-    /// Takes a connection back that can serve another request. Closes it instead when another
-    /// worker is waiting for one (the limit is the node's, the pool is ours), or when it has served
-    /// its time.
+    /// Returns a reusable connection to the pool. Closes it instead if it has reached its lifetime,
+    /// or if another worker is waiting for a connection: the limit is per node, but pools are per
+    /// worker.
     pub(crate) fn release(&self, endpoint: &Endpoint, mut connection: Connection, now: Instant) {
         let is_expired = !connection.lifetime.finish_request(now);
         if is_expired || self.shared.starving() > self.waiting.get() {
@@ -203,15 +207,15 @@ impl Upstream {
         self.wake_one();
     }
 
-    /// A connection or its permit is free again.
+    /// Wakes one waiting request, because a connection or a permit has been freed.
     pub(crate) fn wake_one(&self) {
         if self.waiting.get() > 0 {
             self.freed.notify_one();
         }
     }
 
-    /// Closes what has been idle for too long or was closed by the other side, and all of it when
-    /// another worker starves.
+    /// Closes idle connections that have expired or were closed by the endpoint. Closes all idle
+    /// ones if another worker is waiting at the connection limit.
     pub(crate) fn sweep(&self, now: Instant) {
         let starved_elsewhere = self.shared.starving() > self.waiting.get();
         for endpoint in &self.endpoints {

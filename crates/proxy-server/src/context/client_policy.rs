@@ -1,6 +1,7 @@
-//! On what terms a listener lets clients in, and whether those who came in before may stay when they change.
+//! The requirements that a listener places on clients, and whether connected clients still meet
+//! them after a change.
 //!
-//! Owns the comparison. Never lets anybody in, which is `accept`'s, and never sends anybody away.
+//! This module only compares policies. `downstream::handshake` enforces them.
 
 use std::sync::Arc;
 
@@ -9,16 +10,16 @@ use tls::HandshakePolicy;
 
 use crate::context::listener::ActiveListener;
 
-/// What a client had to do before its protocol began.
+/// What a client must pass before the listener's protocol starts: TLS and the PROXY protocol.
 #[derive(Debug)]
 pub(crate) struct ClientPolicy {
     config: Arc<Listener>,
-    /// What it was asked for by TLS, if that is spoken. It changes with the files of the CAs.
+    /// The TLS requirements, if the listener has TLS. They change when the CA files are reloaded.
     admission: Option<Arc<HandshakePolicy>>,
 }
 
 impl ClientPolicy {
-    /// Those of right now.
+    /// The listener's current policy.
     pub(crate) fn of(active: &ActiveListener) -> Self {
         Self {
             config: active.config.clone(),
@@ -26,13 +27,14 @@ impl ClientPolicy {
         }
     }
 
-    /// Whether files were read since `before`, which is all that changes while the listener stays the same.
+    /// Whether the CA files were reloaded since `before`. Nothing else can change without a new
+    /// config.
     pub(crate) fn is_reloaded_since(&self, before: &Self) -> bool {
         let identity = |policy: &Self| policy.admission.as_ref().map(Arc::as_ptr);
         identity(self) != identity(before)
     }
 
-    /// Whether everybody who came in by `before` has done what is asked for now.
+    /// Whether every client admitted under `before` also satisfies this policy.
     pub(crate) fn admits_clients_of(&self, before: &Self) -> bool {
         let admission = self.admission.as_ref();
         (self.accepts_plaintext() || !before.accepts_plaintext())
@@ -43,14 +45,15 @@ impl ClientPolicy {
             }
     }
 
-    /// Whether clients may come without TLS.
+    /// Whether clients may connect without TLS.
     fn accepts_plaintext(&self) -> bool {
         let tls = self.config.tls.as_ref();
         tls.is_none_or(|tls| tls.is_optional)
     }
 }
 
-/// Whether all whose word was taken for who their client is may still give it, and all others may still come.
+/// Whether every source whose PROXY header was trusted is still trusted, and every client admitted
+/// without a header is still admitted.
 fn proxy_protocol_admits(now: &ProxyProtocolPolicy, before: Option<&ProxyProtocolPolicy>) -> bool {
     let Some(before) = before else {
         return now.mode == ProxyProtocol::Optional;

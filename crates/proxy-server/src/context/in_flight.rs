@@ -1,22 +1,22 @@
-//! Requests under way: whom to wake when the config changed, and with it perhaps the time that is left to them.
+//! The wakers of a worker's in-flight requests.
 //!
-//! Owns nothing but their wakers, without a lock. Limits are asked whenever a request is polled, so to wake it
-//! is all that it takes.
+//! A config change can move a request's deadlines. They are evaluated on every poll, so waking the
+//! request is enough.
 
 use std::cell::{Cell, RefCell};
 use std::task::Waker;
 
 use slab::Slab;
 
-/// Those of one worker.
+/// One worker's in-flight requests.
 #[derive(Debug, Default)]
 pub(crate) struct InFlightRequests {
     wakers: RefCell<Slab<Waker>>,
-    /// How often all were woken.
+    /// The number of calls to [`Self::wake_all`].
     generation: Cell<u32>,
 }
 
-/// The place of one, from the first time that it waits on.
+/// One request's entry. It takes a slot in the slab only when the request first waits.
 #[derive(Debug)]
 pub(crate) struct Entry<'a> {
     all: &'a InFlightRequests,
@@ -25,7 +25,7 @@ pub(crate) struct Entry<'a> {
 }
 
 impl InFlightRequests {
-    /// One that began.
+    /// Adds a request.
     pub(crate) fn enter(&self) -> Entry<'_> {
         Entry {
             all: self,
@@ -34,7 +34,7 @@ impl InFlightRequests {
         }
     }
 
-    /// Lets all look at their limits.
+    /// Wakes all requests, so that they re-evaluate their deadlines.
     pub(crate) fn wake_all(&self) {
         self.generation.set(self.generation.get().wrapping_add(1));
         for (_, waker) in &*self.wakers.borrow() {
@@ -44,13 +44,13 @@ impl InFlightRequests {
 }
 
 impl Entry<'_> {
-    /// Whether all were woken since this was asked last.
+    /// Whether [`InFlightRequests::wake_all`] has run since the last call.
     pub(crate) fn was_woken(&mut self) -> bool {
         let generation = self.all.generation.get();
         std::mem::replace(&mut self.seen_generation, generation) != generation
     }
 
-    /// It waits, and is to be woken by this.
+    /// Registers the request's waker.
     pub(crate) fn register(&mut self, waker: &Waker) {
         let mut all = self.all.wakers.borrow_mut();
         match self.key {

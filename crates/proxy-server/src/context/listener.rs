@@ -1,7 +1,4 @@
-//! One worker's share of a listener: it accepts, serves, and drains when the listener closes.
-//!
-//! Owns the accept loop and the tasks of the connections that it accepted. Never binds a socket
-//! (that is `bind`) and never speaks a protocol.
+//! A listener's state on one worker: its active config, and the progress of its drain.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -35,52 +32,53 @@ use crate::net::timer::earlier;
 use crate::stats::counters::ListenerCounters;
 use crate::stats::flags::ResponseFlag;
 
-/// The first pause after the system refused a connection (out of files or memory); it doubles.
+/// The initial back-off after `accept` fails for lack of file descriptors or memory. It doubles
+/// after each failure.
 const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(10);
-/// The longest such pause.
+/// The maximum back-off after `accept` fails.
 const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// After the drain time a connection gets so long to end by itself.
+/// How long connections get after the drain deadline to respond, log and close by themselves.
 pub(crate) const DRAIN_GRACE: Duration = Duration::from_millis(100);
 
-/// What is served at an address right now, the same for all workers.
+/// The listener that is served at an address. The same for all workers.
 #[derive(Debug, Clone)]
 pub(crate) struct ActiveListener {
     pub(crate) config: Arc<Listener>,
-    /// Where it is bound.
+    /// The bound address.
     pub(crate) address: SocketAddr,
     /// The listener's name.
     pub(crate) label: Arc<str>,
-    /// Kept over config changes.
+    /// One set per worker. They persist across config changes.
     pub(crate) counters: Arc<[ListenerCounters]>,
-    /// Its certificates, if it speaks TLS.
+    /// Present if the listener terminates TLS and its certificates are loaded.
     pub(crate) acceptor: Option<Arc<ServerContext>>,
 }
 
 impl ActiveListener {
-    /// The counters of the worker of this number.
+    /// The counters of the worker with this index.
     pub(crate) fn counters(&self, worker: usize) -> &ListenerCounters {
         &self.counters[worker]
     }
 }
 
-/// A listener in one worker.
+/// A listener's state on one worker.
 #[derive(Debug)]
 pub(crate) struct WorkerListener {
-    /// The worker's number.
+    /// The worker's index.
     pub(crate) worker: usize,
-    /// Counted by this worker alone: the shared count would travel between the cores' caches.
+    /// An `Rc` per worker, because a shared reference count would bounce between CPU caches.
     active: RefCell<Rc<ActiveListener>>,
-    /// Those that everybody who is connected came in on, or stricter ones.
+    /// A policy that every connected client satisfies.
     client_policy: RefCell<ClientPolicy>,
-    /// Where its drain goes by what was in force before: that.
+    /// The previous routing state, while the listener drains under it.
     drain_routing: RefCell<Option<Rc<Routing>>>,
     drain_started: Cell<Option<Instant>>,
     drain_deadline: Cell<Option<Instant>>,
-    /// Wakes the connections when a drain begins, its end comes nearer, or it is called off.
+    /// Notified when a drain starts, is shortened or is cancelled.
     pub(crate) drain_changed: Notify,
-    /// How often it did.
+    /// The number of notifications on `drain_changed` so far.
     drain_version: Cell<u32>,
-    /// Those without a request for a while.
+    /// The idle connections that are parked.
     pub(crate) parked: ParkedConnections,
 }
 
@@ -99,56 +97,58 @@ impl WorkerListener {
         }
     }
 
-    /// What is served right now.
+    /// The listener that is currently served.
     pub(crate) fn active(&self) -> Rc<ActiveListener> {
         self.active.borrow().clone()
     }
 
-    /// Whether all who are connected would be let in by this. Else they may not see what only others are meant to.
+    /// Whether `active` would admit every connected client. If not, they must not be served under
+    /// its config.
     pub(crate) fn admits_existing_clients(&self, active: &ActiveListener) -> bool {
         ClientPolicy::of(active).admits_clients_of(&self.client_policy.borrow())
     }
 
-    /// From the next request on, serve this.
+    /// Serves `active` from the next request on.
     pub(crate) fn replace(&self, active: &ActiveListener) {
         self.client_policy.replace(ClientPolicy::of(active));
         self.active.replace(Rc::new(active.clone()));
     }
 
-    /// It is about to close, and goes on by this.
+    /// Keeps using `routing` during the coming drain, even after a new config is applied.
     pub(crate) fn pin_routing(&self, routing: &Rc<Routing>) {
         self.drain_routing.replace(Some(routing.clone()));
     }
 
-    /// What it goes by in the place of what is in force, if it does.
+    /// The routing state that overrides the worker's during a drain, if any.
     pub(crate) fn pinned_routing(&self) -> Option<Rc<Routing>> {
         self.drain_routing.borrow().clone()
     }
 
-    /// Whether files changed by which clients are let in.
+    /// Whether the CA files that client certificates are verified against were reloaded.
     pub(crate) fn has_reloaded_client_cas(&self) -> bool {
         ClientPolicy::of(&self.active()).is_reloaded_since(&self.client_policy.borrow())
     }
 
-    /// When the listener closed, if it did.
+    /// When the drain started, if the listener is draining.
     pub(crate) fn drain_started(&self) -> Option<Instant> {
         self.drain_started.get()
     }
 
-    /// When the time of its drain is over, if it closed: requests end then, and are logged.
+    /// When the drain ends, if the listener is draining. Remaining requests are then terminated and
+    /// logged.
     pub(crate) fn drain_deadline(&self) -> Option<Instant> {
         self.drain_deadline.get()
     }
 
-    /// It closed now, and what is under way has so long.
+    /// Starts a drain that gives in-flight work `limit` to finish.
     pub(crate) fn start_drain(&self, limit: Duration) {
         self.drain_started.set(Some(Instant::now()));
         self.shorten_drain(limit);
         self.parked.evict_all();
     }
 
-    /// Its address is served again, by this. Calls the drain off if there is time left, and all who are still
-    /// connected would be let in; whether it did.
+    /// Cancels the drain because the address is served again, by `active`. Returns false and does
+    /// nothing if the deadline has passed or `active` would not admit every connected client.
     pub(crate) fn cancel_drain(&self, active: &ActiveListener) -> bool {
         let is_in_time = self.drain_deadline().is_none_or(|at| Instant::now() < at);
         let is_cancelled = is_in_time && self.admits_existing_clients(active);
@@ -162,7 +162,7 @@ impl WorkerListener {
         is_cancelled
     }
 
-    /// What is under way has no longer than this from now on.
+    /// Moves the drain deadline to at most `limit` from now.
     pub(crate) fn shorten_drain(&self, limit: Duration) {
         self.drain_deadline.set(earlier(
             self.drain_deadline.get(),
@@ -177,7 +177,8 @@ impl WorkerListener {
         self.drain_changed.notify_waiters();
     }
 
-    /// Runs `work`, which any news of a drain wakes, wherever it waits. That costs a poll one comparison.
+    /// Runs `work` and wakes it whenever the drain state changes, whatever it is waiting for. Costs
+    /// one comparison per poll.
     pub(crate) async fn wake_on_drain<F: Future>(&self, mut work: Pin<&mut F>) -> F::Output {
         let mut changed = pin!(self.drain_changed.notified());
         let mut seen_version = None;
@@ -192,7 +193,7 @@ impl WorkerListener {
         .await
     }
 
-    /// Waits until all has ended, or the time of the drain is over; whether all has ended.
+    /// Waits for `ended` or the drain deadline. Returns whether `ended` completed first.
     pub(crate) async fn wait_drained(&self, ended: impl Future<Output = ()>) -> bool {
         let mut ended = pin!(ended);
         loop {
@@ -205,21 +206,21 @@ impl WorkerListener {
             tokio::select! {
                 biased;
                 () = &mut ended => return true,
-                // It may have come nearer, or be called off.
+                // The deadline may have been shortened or cancelled.
                 () = self.drain_changed.notified() => {}
                 () = deadline => return false,
             }
         }
     }
 
-    /// Calls those who have rested for as long as they may.
+    /// Evicts the parked connections whose idle timeout has expired.
     pub(crate) fn expire_parked(&self, now: Instant, defaults: &Defaults) {
         if let Some(limit) = now.checked_sub(self.timeouts(defaults).idle) {
             self.parked.evict_until(limit);
         }
     }
 
-    /// How long its clients may take.
+    /// The downstream timeouts.
     pub(crate) fn timeouts(&self, defaults: &Defaults) -> ClientTimeouts {
         match &self.active().config.protocol {
             Protocol::Http(http) => http.clients.timeouts(defaults),
@@ -227,7 +228,7 @@ impl WorkerListener {
         }
     }
 
-    /// How many proxies in front of it are believed.
+    /// The number of proxies in front of this listener whose forwarding headers are trusted.
     pub(crate) fn trusted_hops(&self, defaults: &Defaults) -> u32 {
         match &self.active().config.protocol {
             Protocol::Http(http) => http.clients.trusted_hops(defaults),
@@ -235,7 +236,7 @@ impl WorkerListener {
         }
     }
 
-    /// When its clients of HTTP/2 are asked whether they are still there, if ever.
+    /// The PING keepalive settings for HTTP/2 clients, if enabled.
     pub(crate) fn keepalive(&self) -> Option<ConnectionKeepalive> {
         match &self.active().config.protocol {
             Protocol::Http(http) => http.clients.keepalive,
@@ -243,24 +244,25 @@ impl WorkerListener {
         }
     }
 
-    /// Whether the listener closed.
+    /// Whether the listener is draining.
     pub(crate) fn is_draining(&self) -> bool {
         self.drain_started.get().is_some()
     }
 }
 
-/// An order to close.
+/// Tells a listener's task to stop accepting and to drain.
 #[derive(Debug)]
 pub(crate) struct CloseCommand {
-    /// The time for what is under way.
+    /// How long in-flight work may take.
     pub(crate) drain_timeout: Duration,
-    /// Whether the socket is to stay open, for others to accept from.
+    /// Whether to return the socket instead of closing it, so that a successor can accept from it.
     pub(crate) keep_socket: bool,
-    /// Told when the socket is closed, or given it; connections may still be draining.
+    /// Signalled when accepting has stopped, with the socket if it is kept. Connections may still
+    /// be draining.
     pub(crate) closed: oneshot::Sender<Option<ListenSocket>>,
 }
 
-/// Accepts and serves until it is told to close, then drains.
+/// Accepts and serves connections until it receives a [`CloseCommand`], then drains.
 pub(crate) async fn run(
     worker: Rc<Worker>,
     listener: Rc<WorkerListener>,
@@ -270,7 +272,7 @@ pub(crate) async fn run(
     let mut connections = JoinSet::new();
     let close = accept(&worker, &listener, &socket, &mut connections, close).await;
     let kept_socket = if close.keep_socket {
-        // Who waits in its queue comes in on the terms of those others.
+        // Connections in the accept queue are admitted under the successor's policy.
         socket.into_std().ok().map(ListenSocket::Tcp)
     } else {
         accept_backlog(&worker, &listener, socket, &mut connections);
@@ -281,7 +283,7 @@ pub(crate) async fn run(
     if listener.wait_drained(join_all(&mut connections)).await {
         return;
     }
-    // Who has a story to tell tells it.
+    // Let the remaining connections send a local reply and write their access log lines.
     if timeout(DRAIN_GRACE, join_all(&mut connections))
         .await
         .is_err()
@@ -289,7 +291,7 @@ pub(crate) async fn run(
         tracing::info!(
             listener = &*listener.active().label,
             connections = connections.len(),
-            "the drain time is over; closing what is left"
+            "drain timeout expired; closing the remaining connections"
         );
         let counters = &listener.active().counters[listener.worker];
         counters.flags[ResponseFlag::DrainTimeout.index()].add(connections.len() as u64);
@@ -303,7 +305,7 @@ pub(crate) async fn join_all(connections: &mut JoinSet<()>) {
     }
 }
 
-/// Accepts until there is an order to close. Without anybody who could give one it goes on.
+/// Accepts connections until a [`CloseCommand`] arrives. Keeps accepting if its sender is dropped.
 async fn accept(
     worker: &Rc<Worker>,
     listener: &Rc<WorkerListener>,
@@ -332,8 +334,8 @@ async fn accept(
                 }
                 Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
-                    tracing::warn!(%error, listener = &*listener.active().label, "cannot accept; \
-                        raise the limit of open files (ulimit -n) if it is reached");
+                    tracing::warn!(%error, listener = &*listener.active().label, "cannot accept connections; raise the open file limit (ulimit -n) if it \
+                         has been reached");
                     sleep(pause).await;
                     pause = (pause * 2).min(ACCEPT_PAUSE_MAX);
                 }
@@ -342,7 +344,7 @@ async fn accept(
     }
 }
 
-/// Errors of the one connection that was being accepted, not of accepting.
+/// Whether the error concerns only the connection being accepted, not the listening socket.
 fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -353,15 +355,16 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
-/// Closes the socket, but takes what the kernel accepted before: those clients are connected.
+/// Serves the connections in the kernel's accept queue, whose clients are already connected, and
+/// closes the socket.
 fn accept_backlog(
     worker: &Rc<Worker>,
     listener: &Rc<WorkerListener>,
     socket: TcpListener,
     connections: &mut JoinSet<()>,
 ) {
-    // The runtime's socket only looks where it was told that something is; the plain one sees what
-    // came since.
+    // Tokio's socket accepts only after a readiness event. The standard one also sees connections
+    // that arrived since the last event.
     let Ok(socket) = socket.into_std() else {
         return;
     };
@@ -382,8 +385,8 @@ fn serve(
     peer: SocketAddr,
     connections: &mut JoinSet<()>,
 ) {
-    // Small pieces of an answer must not wait for acknowledgements. If it fails, the connection is
-    // gone, and the first read will tell.
+    // Small writes must not wait for acknowledgements. If this fails the connection is dead, which
+    // the first read reports.
     let _ = stream.set_nodelay(true);
     let (room, listener) = (worker.connection_permit(), listener.clone());
     let active = listener.active();
@@ -394,15 +397,16 @@ fn serve(
     let stream = Stream::from(stream);
     let is_http = matches!(active.config.protocol, Protocol::Http(_));
     if is_http {
-        // A task lies at a multiple of 128 bytes, for which the allocator takes up to so many more; a box in
-        // it does not.
+        // Tasks are aligned to 128 bytes, which costs the allocator up to that much padding. A
+        // boxed future avoids this.
         connections.spawn_local(Box::pin(http::serve(room, listener, stream, peer)));
     } else {
         connections.spawn_local(tcp::serve(room, listener, stream, peer));
     }
 }
 
-/// Sends a client away. Only one of HTTP can be told why, and not too many at a time.
+/// Rejects a client because the worker is at its connection limit. A limited number of HTTP clients
+/// get a local reply; all others are just closed.
 fn reject_overloaded(
     worker: &Rc<Worker>,
     listener: &Rc<WorkerListener>,
@@ -419,21 +423,21 @@ fn reject_overloaded(
     }
 }
 
-/// Serves a connection that begins with something else than its protocol.
+/// Serves a connection that starts with a PROXY header or a TLS handshake.
 async fn serve_prepared(
     room: ConnectionPermit,
     listener: Rc<WorkerListener>,
     stream: TcpStream,
     peer: SocketAddr,
 ) {
-    // Only what an idle connection needs has its place in here.
+    // Boxed, so that an idle connection's task does not hold the handshake's state.
     let prepared = Box::pin(prepare(&room, &listener, stream, peer)).await;
     let Some((stream, peer)) = prepared else {
         return;
     };
     match listener.active().config.protocol {
         Protocol::Http(_) => http::serve(room, listener, stream, peer).await,
-        // The socket is one of TCP; the listener became another one.
+        // This is a TCP socket; the listener has changed its protocol since it was accepted.
         Protocol::Udp(_) => {}
         Protocol::Tcp(_) | Protocol::TlsPassthrough(_) => {
             Box::pin(tcp::serve(room, listener, stream, peer)).await;
@@ -441,11 +445,11 @@ async fn serve_prepared(
     }
 }
 
-/// A connection ended. A panic there is a fault of ours and has cost that connection only.
+/// Logs a panic in a connection's task. It is a bug, but affects only that connection.
 pub(crate) fn log_panic(ended: Result<(), JoinError>) {
     if let Err(error) = ended
         && error.is_panic()
     {
-        tracing::error!(%error, "a connection's task panicked; that connection is lost");
+        tracing::error!(%error, "a connection task panicked; its connection was closed");
     }
 }

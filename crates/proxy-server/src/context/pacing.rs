@@ -1,10 +1,9 @@
-//! Which goes first where a worker has more to do than time: what is under way, or what is new.
+//! Paces new HTTP/1 requests, so that a busy worker also makes progress on those in flight.
 //!
-//! Owns how many requests of HTTP/1 begin between two looks at the sockets. Never refuses one, and where
-//! there is nothing else to do, holds none back for longer than the looks take.
-//!
-//! After a burst or a stall many requests are there at once. Were all of them passed on before any answer is,
-//! the first would wait for the last.
+//! After a burst or a stall, many requests are ready at once. If all were forwarded before any
+//! response, the first would wait for the last. The pacer limits how many start between two polls
+//! of the sockets. It never rejects a request, and on an otherwise idle worker it adds no more
+//! delay than the polls take.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -13,23 +12,23 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::yield_now;
 
-/// At least so many requests begin between two looks, each of which is a system call.
+/// The minimum number of requests admitted between two polls, each of which is a system call.
 const BATCH_MIN: usize = 8;
-/// And one for each such time that the worker was busy with others since the last: else the line would starve
-/// beside many busy connections.
+/// One request is admitted for each such interval that the worker spent on other work since the
+/// last poll. Otherwise many busy connections could starve the queue.
 pub(crate) const ADMIT_INTERVAL: Duration = Duration::from_micros(50);
 
-/// The line of new requests.
+/// The queue of requests waiting to start.
 #[derive(Debug, Default)]
 pub(crate) struct RequestPacer {
-    /// So many more may begin before the next look; none while any waits.
+    /// How many more requests may start before the next poll. Zero while any are queued.
     credits: Cell<usize>,
     queue: RefCell<VecDeque<oneshot::Sender<()>>>,
     enqueued: Notify,
 }
 
 impl RequestPacer {
-    /// Waits until a request may begin; first come, first served.
+    /// Waits until a request may start. Requests are admitted in arrival order.
     pub(crate) async fn admit(&self) {
         if let Some(credits) = self.credits.get().checked_sub(1) {
             return self.credits.set(credits);
@@ -40,14 +39,14 @@ impl RequestPacer {
         let _ = admitted.await;
     }
 
-    /// Calls those who wait, for ever; `every` is as [`ADMIT_INTERVAL`].
+    /// Admits queued requests forever. `interval` is [`ADMIT_INTERVAL`] except in tests.
     pub(crate) async fn run(&self, interval: Duration) {
         loop {
             while self.queue.borrow().is_empty() {
                 self.enqueued.notified().await;
             }
             let started = Instant::now();
-            // The runtime looks at the sockets, and whom that wakes runs before this goes on.
+            // The runtime polls the sockets, and the tasks that this wakes run first.
             yield_now().await;
             let mut queue = self.queue.borrow_mut();
             let earned = started.elapsed().div_duration_f32(interval) as usize;
@@ -70,7 +69,8 @@ mod tests {
 
     use super::*;
 
-    /// So many requests come at once, and the first is answered at once: how many begin before that is seen.
+    /// Starts `count` requests at once, of which the first gets an immediate response. Returns how
+    /// many start before that response is seen.
     fn started_before_first_response(count: usize, interval: Duration) -> usize {
         let mut builder = Builder::new_current_thread();
         let runtime = builder.enable_io().build_local(LocalOptions::default());
@@ -86,7 +86,7 @@ mod tests {
                 let (turns, upstream, started) = (turns.clone(), upstream.clone(), started.clone());
                 requests.spawn_local(async move {
                     turns.admit().await;
-                    assert_eq!(started.replace(index + 1), index, "in their order");
+                    assert_eq!(started.replace(index + 1), index, "requests start in order");
                     if index == 0 {
                         upstream.try_send(b"200").unwrap();
                     }
@@ -102,13 +102,13 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_does_not_wait_for_all_requests_that_came_with_its_own() {
+    fn a_response_does_not_wait_for_the_whole_burst() {
         assert_eq!(started_before_first_response(1, Duration::MAX), 1);
         assert_eq!(started_before_first_response(40, Duration::MAX), BATCH_MIN);
     }
 
     #[test]
-    fn more_begin_where_the_last_turn_is_long_ago() {
+    fn admits_more_requests_after_a_long_poll_interval() {
         assert_eq!(
             started_before_first_response(40, Duration::from_nanos(1)),
             40

@@ -1,7 +1,7 @@
-//! Clients' connections that wait for their next request: whom to wake when it does not come.
+//! Parked connections: idle downstream connections that wait for their next request.
 //!
-//! Owns their order, those without a request for longest first. Takes a few bytes for each, where timers and
-//! notifications of its own would be half of what an idle connection needs.
+//! They are kept in one map, longest idle first, at a few bytes each. A timer and a notification
+//! per connection would make up half of an idle connection's memory.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -9,17 +9,17 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::time::Instant;
 
-/// Who rests at one listener of one worker.
+/// The parked connections of one listener on one worker.
 #[derive(Debug, Default)]
 pub(crate) struct ParkedConnections {
-    /// By when the last request ended, and a number that nobody else has.
+    /// Keyed by the end of the last request, and a unique id.
     wakers: RefCell<BTreeMap<Key, Waker>>,
     next_id: Cell<u64>,
 }
 
 type Key = (Instant, u64);
 
-/// The place of one that rests.
+/// A parked connection's entry. Dropping it removes the entry.
 #[derive(Debug)]
 pub(crate) struct ParkingTicket<'a> {
     parked: &'a ParkedConnections,
@@ -27,7 +27,7 @@ pub(crate) struct ParkingTicket<'a> {
 }
 
 impl ParkedConnections {
-    /// A place for one that has had no request since then.
+    /// Parks a connection that has been idle since `since`.
     pub(crate) fn park(&self, since: Instant) -> ParkingTicket<'_> {
         let key = (since, self.next_id.get());
         self.next_id.set(key.1 + 1);
@@ -35,12 +35,12 @@ impl ParkedConnections {
         ParkingTicket { parked: self, key }
     }
 
-    /// Since when the one has rested that has for longest.
+    /// Since when the longest-idle connection has been idle.
     pub(crate) fn oldest(&self) -> Option<Instant> {
         self.wakers.borrow().first_key_value().map(|(key, _)| key.0)
     }
 
-    /// Calls the one that has rested longest.
+    /// Wakes the longest-idle connection so that it closes.
     pub(crate) fn evict_oldest(&self) {
         let first = self.wakers.borrow_mut().pop_first();
         if let Some((_, waker)) = first {
@@ -48,14 +48,14 @@ impl ParkedConnections {
         }
     }
 
-    /// Calls all who have rested since then or for longer.
+    /// Evicts the connections that have been idle since `cutoff` or earlier.
     pub(crate) fn evict_until(&self, cutoff: Instant) {
         while self.oldest().is_some_and(|since| since <= cutoff) {
             self.evict_oldest();
         }
     }
 
-    /// Calls everybody.
+    /// Evicts all connections.
     pub(crate) fn evict_all(&self) {
         let all = self.wakers.take();
         all.into_values().for_each(Waker::wake);
@@ -63,7 +63,7 @@ impl ParkedConnections {
 }
 
 impl ParkingTicket<'_> {
-    /// Ready once it was called.
+    /// Ready once the connection has been evicted.
     pub(crate) fn poll_evicted(&self, cx: &Context<'_>) -> Poll<()> {
         match self.parked.wakers.borrow_mut().get_mut(&self.key) {
             Some(waker) => {
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_goes_first_and_nobody_takes_anothers_place() {
+    fn evicts_the_longest_idle_first_and_never_reuses_a_key() {
         let (resting, now) = (ParkedConnections::default(), Instant::now());
         let mut cx = Context::from_waker(Waker::noop());
         let at = |seconds| now + Duration::from_secs(seconds);
@@ -101,7 +101,7 @@ mod tests {
 
         resting.evict_oldest();
         assert_eq!(evicted(&mut cx), [false, true, false, false, false]);
-        // Another one whose last request ended just then.
+        // A new connection with the same idle time as the evicted one.
         let other = resting.park(at(1));
         assert!(tickets[1].poll_evicted(&cx).is_ready() && other.poll_evicted(&cx).is_pending());
         resting.evict_until(at(2));

@@ -1,7 +1,7 @@
-//! What a worker looks things up in: the config in force and its clusters.
+//! A worker's routing state: the active config and its [`Upstream`] for each cluster.
 //!
-//! Owns the way from a route's cluster to the worker's state for it. That is made when the first request
-//! asks for it, so clusters without traffic cost a worker nothing, and a new config costs what differs.
+//! An upstream is created by the first request that needs it, so clusters without traffic cost a
+//! worker nothing. Applying a config costs time only for the clusters that changed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -16,40 +16,42 @@ use crate::cluster::{SharedClusters, Upstream};
 use crate::context::listener::ActiveListener;
 use crate::net::bind::BindAddress;
 
-/// What all workers are given.
+/// The applied config, as sent to all workers.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
     pub(crate) config: Arc<CompiledConfig>,
     pub(crate) clusters: SharedClusters,
-    /// By where it is bound.
+    /// By bound address.
     pub(crate) listeners: BTreeMap<BindAddress, ActiveListener>,
 }
 
-/// The config as a worker sees it.
+/// One worker's view of a config.
 #[derive(Debug, Default)]
 pub(crate) struct Routing {
     pub(crate) config: Arc<CompiledConfig>,
     clusters: SharedClusters,
     worker: usize,
-    /// The same for all configs of a worker.
+    /// Shared by the worker's successive configs.
     upstreams: Rc<RefCell<Upstreams>>,
     drain_deadlines: Rc<DrainDeadlines>,
-    /// How many clusters are told who their clients are.
+    /// The number of clusters that send a PROXY header.
     proxy_protocol_clusters: usize,
 }
 
-/// The clusters of the newest config that a worker has had requests for.
+/// The upstreams of the latest config that this worker has used.
 #[derive(Debug, Default, Clone)]
 struct Upstreams {
     config: Arc<CompiledConfig>,
     by_key: HashMap<Arc<str>, Rc<Upstream>>,
-    /// By the address of the compiled cluster, which the upstream keeps alive: a route is one
-    /// cheap look-up away from its cluster's state.
+    /// Keyed by the address of the compiled cluster, which the upstream keeps alive, so that a
+    /// route finds its upstream without hashing a string.
     by_pointer: HashMap<usize, Rc<Upstream>, BuildHasherDefault<PointerHasher>>,
 }
 
-/// When what is under way to each cluster is cut, by its key: no time while the config has it. One for all configs of a
-/// worker, so that a cluster that comes back calls its drain off, whichever of them a request began with.
+/// The drain deadline of each cluster, by key. It is unset while the cluster is in the config.
+///
+/// All of a worker's configs share this, so re-adding a cluster cancels its drain whichever config
+/// a request started under.
 #[derive(Debug, Default)]
 struct DrainDeadlines(RefCell<HashMap<Arc<str>, DrainDeadline>>);
 
@@ -66,7 +68,7 @@ impl DrainDeadlines {
         }
     }
 
-    /// Forgets those that nobody goes by, nor may yet.
+    /// Removes the deadlines that no upstream holds and that are unset or have passed.
     fn sweep(&self, now: Instant) {
         let mut deadlines = self.0.borrow_mut();
         deadlines
@@ -93,7 +95,7 @@ impl Upstreams {
         }
     }
 
-    /// Takes other members of a cluster over, if there are any.
+    /// Picks up a cluster's latest endpoint set.
     fn refresh(&mut self, key: &str) {
         let next = self.by_key.get(key).and_then(|upstream| upstream.refresh());
         if let Some(next) = next {
@@ -107,7 +109,7 @@ fn address(cluster: &Arc<Cluster>) -> usize {
 }
 
 impl Routing {
-    /// That of another config. Clusters that were used and are still there keep their connections.
+    /// The routing state for a new config. Clusters that remain keep their connections.
     pub(crate) fn new(snapshot: &Snapshot, worker: usize, previous: &Self) -> Self {
         let mut used = previous.upstreams.borrow_mut();
         used.config = snapshot.config.clone();
@@ -150,7 +152,7 @@ impl Routing {
         }
     }
 
-    /// The same for those who go on by it when another config is in force: their clusters stay as they are now.
+    /// A copy for a draining listener, whose upstreams are not affected by later configs.
     pub(crate) fn detached(&self) -> Self {
         let used = self.upstreams.borrow().clone();
         Self {
@@ -163,12 +165,12 @@ impl Routing {
         }
     }
 
-    /// Whether there is a cluster that is told who its clients are.
+    /// Whether any cluster sends a PROXY header.
     pub(crate) fn sends_proxy_protocol(&self) -> bool {
         self.proxy_protocol_clusters > 0
     }
 
-    /// This worker's state of a route's cluster.
+    /// This worker's upstream for a route's cluster.
     pub(crate) fn upstream(&self, cluster: &Arc<Cluster>) -> Option<Rc<Upstream>> {
         let used = self.upstreams.borrow();
         let found = used.by_pointer.get(&address(cluster));
@@ -186,12 +188,13 @@ impl Routing {
         if Arc::ptr_eq(&used.config, &self.config) {
             Some(used.put(upstream))
         } else {
-            // A request that began with a config before; its cluster may be gone from the newest.
+            // The request started under an older config, and the latest may not have this cluster.
             Some(Rc::new(upstream))
         }
     }
 
-    /// Other endpoints of these clusters may be chosen now; of any, if it is not known of which.
+    /// Picks up the latest endpoint sets of the `updated` clusters, or of all clusters if it is
+    /// `None`.
     pub(crate) fn refresh(&self, updated: Option<&[Arc<str>]>) {
         let mut used = self.upstreams.borrow_mut();
         match updated {
@@ -203,7 +206,7 @@ impl Routing {
         }
     }
 
-    /// Closes idle connections that are too old, and forgets drains that are over.
+    /// Closes expired idle connections, and forgets finished drains.
     pub(crate) fn sweep(&self, now: Instant) {
         for upstream in self.upstreams.borrow().by_key.values() {
             upstream.sweep(now);
@@ -212,8 +215,8 @@ impl Routing {
     }
 }
 
-/// Spreads addresses (Fibonacci hashing; Knuth, The Art of Computer Programming, 6.4). They are
-/// ours, so nobody can make them collide.
+/// Fibonacci hashing for pointers (Knuth, The Art of Computer Programming, 6.4). Clients cannot
+/// choose them, so they cannot force collisions.
 #[derive(Debug, Default)]
 struct PointerHasher(u64);
 

@@ -1,7 +1,7 @@
-//! One worker: a thread with a runtime, listeners, pools and balancers of its own.
+//! The state that a worker's tasks share.
 //!
-//! Owns everything that requests touch, so that none of it needs a lock. Hears of new config and
-//! members of clusters through channels; when whoever sends there is gone, it keeps serving what it has.
+//! Each worker is one thread, so nothing here needs a lock. The thread's main loop is in
+//! `runtime::worker`.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::io;
@@ -30,42 +30,44 @@ use crate::net::clock::WallClock;
 use crate::runtime::listeners::Listeners;
 use crate::stats::access_log::{AccessLog, LogQueue};
 
-/// So many commands may wait for a worker; whoever sends more waits.
+/// The capacity of a worker's command channel.
 pub(crate) const COMMANDS_MAX: usize = 16;
-/// A node serves so many clients' connections at a time (Envoy's practice at the edge).
+/// A node's limit of concurrent downstream connections, as Envoy recommends for edge proxies.
 pub(crate) const CONNECTIONS_MAX: usize = 50_000;
-/// So many clients' connections of a worker may keep the room that a request takes between two of them.
+/// Above this many unparked connections on a worker, idle ones are parked immediately to free their
+/// buffers.
 const UNPARKED_MAX: usize = 128;
-/// A worker looks so often for idle connections to close and log lines to hand over.
+/// How often a worker closes expired idle connections and flushes its access log.
 const TICK: Duration = Duration::from_millis(500);
 
-/// An order to a worker.
+/// A command to a worker.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// Put this in force.
+    /// Apply a config.
     Apply(Apply),
-    /// Close all listeners, let what is under way end within the limit, and stop.
+    /// Close all listeners, give in-flight work the timeout to finish, and stop.
     Drain {
         drain_timeout: Duration,
         done: oneshot::Sender<()>,
     },
 }
 
-/// What is to be put in force.
+/// A config and the listener changes that go with it.
 #[derive(Debug)]
 pub(crate) struct Apply {
     pub(crate) snapshot: Arc<Snapshot>,
-    /// New sockets, by where they are bound.
+    /// This worker's newly bound sockets.
     pub(crate) open: Vec<(BindAddress, ListenSocket)>,
-    /// Where sockets are to close.
+    /// The addresses to stop listening on.
     pub(crate) close: Vec<BindAddress>,
-    /// Where others are to be: what was closed there has to end.
+    /// The addresses that new listeners are waiting for. UDP sessions still draining there are
+    /// aborted.
     pub(crate) awaited: Vec<BindAddress>,
-    /// Told when it is in force here.
+    /// Signalled when this worker has applied the config.
     pub(crate) done: oneshot::Sender<()>,
 }
 
-/// What the tasks of a worker share.
+/// The state that a worker's tasks share.
 #[derive(Debug)]
 pub(crate) struct Worker {
     pub(crate) index: usize,
@@ -74,22 +76,22 @@ pub(crate) struct Worker {
     rng: RefCell<SmallRng>,
     clock: RefCell<WallClock>,
     connections: Cell<usize>,
-    /// Those of them that rest.
+    /// How many of the connections are parked.
     parked: Cell<usize>,
-    /// The open listeners' shares, where they do.
+    /// The open listeners, which hold the parked connections.
     pub(crate) listeners: RefCell<Vec<Rc<WorkerListener>>>,
-    /// Wakes those who live long, some time after the config changed.
+    /// Wakes long-lived connections on the tick after a config change.
     pub(crate) config_changed: Notify,
     pub(crate) in_flight: InFlightRequests,
     pub(crate) pacer: RequestPacer,
-    /// Copies of requests under way.
+    /// The number of mirrored requests in flight.
     pub(crate) mirrors: Cell<usize>,
-    /// Clients that are being told that there is no room.
+    /// The number of clients that are being sent an overload reply.
     pub(crate) overload_replies: Cell<usize>,
     connections_max: usize,
 }
 
-/// A connection's place among those that a worker may have.
+/// Counts a downstream connection against its worker's limit. Dereferences to the worker.
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit(Rc<Worker>);
 
@@ -107,7 +109,7 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// A connection without a request, which could make room for another.
+/// An idle connection that is parked, and may be evicted to make capacity for a new one.
 #[derive(Debug)]
 pub(crate) struct Parked<'a> {
     worker: &'a Worker,
@@ -115,8 +117,8 @@ pub(crate) struct Parked<'a> {
 }
 
 impl Parked<'_> {
-    /// Ready when the connection is to go: it has rested for as long as it may, its place is needed, or its
-    /// listener closes.
+    /// Ready when the connection must close: its idle timeout has expired, its capacity is needed,
+    /// or its listener is draining.
     pub(crate) fn poll_evicted(&self, cx: &Context<'_>) -> Poll<()> {
         self.ticket.poll_evicted(cx)
     }
@@ -129,33 +131,34 @@ impl Drop for Parked<'_> {
 }
 
 impl Worker {
-    /// What is in force.
+    /// The active routing state.
     pub(crate) fn routing(&self) -> Rc<Routing> {
         self.routing.borrow().clone()
     }
 
-    /// What is in force for the requests of a listener.
+    /// The routing state for a listener's requests. A draining listener may use an older one.
     pub(crate) fn routing_of(&self, listener: &WorkerListener) -> Rc<Routing> {
         listener.pinned_routing().unwrap_or_else(|| self.routing())
     }
 
-    /// The worker's source of randomness. Not to be held while waiting.
+    /// The worker's random number generator. Do not hold it across an `await`.
     pub(crate) fn rng(&self) -> RefMut<'_, SmallRng> {
         self.rng.borrow_mut()
     }
 
-    /// The worker's wall clock. Not to be held while waiting.
+    /// The worker's wall clock. Do not hold it across an `await`.
     pub(crate) fn clock(&self) -> RefMut<'_, WallClock> {
         self.clock.borrow_mut()
     }
 
-    /// Whether another client's connection can be served. If need be, one that rests makes room for it.
+    /// Whether another downstream connection can be served. At the limit, evicts the longest-parked
+    /// connection if there is one.
     pub(crate) fn make_capacity(&self) -> bool {
         let connections = self.connections.get();
         if connections < self.connections_max {
             return true;
         }
-        // Each that was woken counts until it is gone.
+        // An evicted connection counts until its task has closed it.
         let can_evict = connections - self.parked.get() < self.connections_max;
         if can_evict {
             let slots = self.listeners.borrow();
@@ -169,7 +172,7 @@ impl Worker {
         can_evict
     }
 
-    /// Ends the rest of those for whom it is over.
+    /// Evicts the parked connections whose idle timeout has expired.
     fn expire_parked(&self, now: Instant) {
         let routing = self.routing();
         for listener in &*self.listeners.borrow() {
@@ -177,12 +180,13 @@ impl Worker {
         }
     }
 
-    /// Whether many connections have the room that a request takes: those without one should not keep it.
+    /// Whether so many connections hold request buffers that idle ones should be parked
+    /// immediately.
     pub(crate) fn is_crowded(&self) -> bool {
         self.connections.get() - self.parked.get() > UNPARKED_MAX
     }
 
-    /// Lets a connection of this listener rest, which has had no request since then.
+    /// Parks a connection of this listener that has been idle since `since`.
     pub(crate) fn park<'a>(&'a self, listener: &'a WorkerListener, since: Instant) -> Parked<'a> {
         self.parked.set(self.parked.get() + 1);
         Parked {
@@ -191,34 +195,34 @@ impl Worker {
         }
     }
 
-    /// Its listener closed: nobody rests there any more.
+    /// Unregisters a listener that has closed.
     pub(crate) fn remove_listener(&self, listener: &Rc<WorkerListener>) {
         let mut slots = self.listeners.borrow_mut();
         slots.retain(|other| !Rc::ptr_eq(other, listener));
     }
 
-    /// Counts a client's connection.
+    /// Counts a downstream connection until the permit is dropped.
     pub(crate) fn connection_permit(self: &Rc<Self>) -> ConnectionPermit {
         self.connections.set(self.connections.get() + 1);
         ConnectionPermit(self.clone())
     }
 }
 
-/// How a worker is started.
+/// The parameters of a worker thread.
 #[derive(Debug)]
 pub(crate) struct WorkerStart {
     pub(crate) index: usize,
-    /// Clients' connections that it may have.
+    /// This worker's share of the downstream connection limit.
     pub(crate) connections_max: usize,
     pub(crate) log: LogQueue,
     pub(crate) commands: mpsc::Receiver<Command>,
-    /// Changes when members of clusters did.
+    /// Announces new endpoint sets.
     pub(crate) cluster_updates: ClusterUpdates,
 }
 
 impl WorkerStart {
-    /// Starts the thread, which lives until it is told to drain. What its runtime measures can be
-    /// read without waking it.
+    /// Starts the thread, which runs until it receives [`Command::Drain`]. The returned metrics can
+    /// be read without waking it.
     pub(crate) fn spawn(self) -> io::Result<RuntimeMetrics> {
         let (started_sender, started) = std::sync::mpsc::channel();
         let thread = thread::Builder::new().name(format!("worker-{}", self.index));
@@ -227,9 +231,10 @@ impl WorkerStart {
             match builder.enable_all().build_local(LocalOptions::default()) {
                 Ok(runtime) => {
                     let _ = started_sender.send(Ok(runtime.metrics()));
-                    // A task like the others: it has its turns among them, and its panic is caught.
+                    // Run the loop as a task, so that it is scheduled fairly and its panic is
+                    // caught.
                     let running = runtime.spawn_local(self.run());
-                    // It panicked, or ended as it should; either way that was told.
+                    // A panic has already been reported by the panic hook.
                     let _ = runtime.block_on(running);
                 }
                 Err(error) => drop(started_sender.send(Err(error))),
@@ -269,7 +274,7 @@ impl WorkerStart {
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                // A closed channel leaves its branch out; the others go on.
+                // A closed channel disables its branch, and the worker keeps serving.
                 Some(command) = commands.recv() => match command {
                     Command::Apply(apply) => listeners.apply(apply).await,
                     Command::Drain { drain_timeout: limit, done } => {
@@ -285,7 +290,8 @@ impl WorkerStart {
                     worker.routing().sweep(now);
                     worker.expire_parked(now);
                     listeners.check_client_cas().await;
-                    // Not for each of many changes: there may be many to wake.
+                    // Once per tick rather than per change, because there may be many tasks to
+                    // wake.
                     if std::mem::take(&mut listeners.has_unannounced_change) {
                         worker.config_changed.notify_waiters();
                         worker.in_flight.wake_all();

@@ -1,7 +1,6 @@
-//! From an accepted socket to a connection that a codec can take.
+//! The handshakes that precede a listener's protocol: the PROXY protocol header, then TLS.
 //!
-//! Owns what comes before the first byte of a protocol, within a time limit, and why that came to
-//! nothing. Never speaks the protocol itself.
+//! Each has a timeout, and failures are counted by cause.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,12 +18,12 @@ use crate::net::io::{HandshakeError, Stream};
 use crate::net::proxy_protocol::{ProxyHeader, parse_header};
 use crate::stats::counters::ListenerCounters;
 
-/// The first byte of a record with a handshake (RFC 8446, 5.1); no request of HTTP begins so.
+/// The content type of a TLS handshake record (RFC 8446, 5.1). No HTTP request starts with it.
 const CONTENT_HANDSHAKE: u8 = 22;
-/// Room for the first bytes of a connection: most requests and handshakes need no more.
+/// The buffer size for a connection's first bytes. Most requests and handshakes fit.
 const INITIAL_BUFFER_BYTES: usize = 2 * 1024;
 
-/// Why there was no TLS connection.
+/// Why a downstream TLS handshake failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HandshakeFailure {
     Tls(TlsErrorKind),
@@ -33,10 +32,10 @@ pub(crate) enum HandshakeFailure {
 }
 
 impl HandshakeFailure {
-    /// So many there are.
+    /// The number of distinct values.
     pub(crate) const COUNT: usize = TlsErrorKind::ALL.len() + 2;
 
-    /// Its place among them.
+    /// The index of its counter.
     pub(crate) fn index(self) -> usize {
         match self {
             Self::Tls(class) => class as usize,
@@ -45,15 +44,17 @@ impl HandshakeFailure {
         }
     }
 
-    /// Words for labels, in the order of their places.
+    /// The metric label values, in index order.
     pub(crate) fn labels() -> impl Iterator<Item = &'static str> {
         let classes = TlsErrorKind::ALL.into_iter().map(TlsErrorKind::label);
         classes.chain(["closed", "timeout"])
     }
 }
 
-/// Makes ready what a listener wants before its protocol begins; `None` if that came to nothing.
-/// The address is that of the client, whoever passed its connection on.
+/// Reads the PROXY header and completes the TLS handshake, if the listener has them.
+///
+/// Returns the stream and the client's address, which a PROXY header overrides. Returns `None` if
+/// the connection must be closed.
 pub(crate) async fn prepare(
     worker: &Worker,
     listener: &WorkerListener,
@@ -67,11 +68,11 @@ pub(crate) async fn prepare(
     let is_trusted = settings.is_none_or(|it| it.trusts(peer.ip()));
     let mode = settings.map(|it| it.mode);
     if !is_trusted && mode == Some(ProxyProtocol::Required) {
-        tracing::debug!(%peer, "a connection is of none who may speak for others");
+        tracing::debug!(%peer, "rejected a connection from outside the PROXY protocol's trusted sources");
         counters.proxy_protocol_rejected.increment();
         return None;
     }
-    // Whoever is not trusted speaks for itself, whatever it begins with.
+    // A PROXY header from an untrusted source is not interpreted.
     if let Some(mode) = mode.filter(|_| is_trusted) {
         let head_timeout = worker.routing().config.defaults.head_timeout;
         let header = read_proxy_header(&mut stream, &mut read_ahead, mode);
@@ -79,7 +80,7 @@ pub(crate) async fn prepare(
             Ok(Ok(source)) => peer = source.unwrap_or(peer),
             Ok(Err(ProxyHeaderError::Closed)) => return None,
             Ok(Err(ProxyHeaderError::Rejected)) | Err(_) => {
-                tracing::debug!(%peer, "a connection does not begin with the PROXY protocol");
+                tracing::debug!(%peer, "rejected a connection without a valid PROXY protocol header");
                 counters.proxy_protocol_rejected.increment();
                 return None;
             }
@@ -98,19 +99,19 @@ pub(crate) async fn prepare(
             Some((tls_stream, peer))
         }
         (_, None) => Some((Stream::with_read_ahead(stream, read_ahead), peer)),
-        // Its certificates are not there, for whatever reason: nobody comes in, least of all without TLS.
+        // The certificates are not loaded. Reject the client rather than fall back to plaintext.
         (None, Some(_)) => None,
     }
 }
 
-/// Why nobody is introduced by a PROXY header.
 enum ProxyHeaderError {
-    /// The connection ended before it said anything.
+    /// The peer closed the connection without sending anything.
     Closed,
     Rejected,
 }
 
-/// Reads the PROXY header; the source, if there is one. What follows it stays in `ahead`.
+/// Reads the PROXY header and returns its source address, if it has one. Bytes after the header
+/// stay in `read_ahead`.
 async fn read_proxy_header(
     stream: &mut TcpStream,
     read_ahead: &mut BytesMut,
@@ -138,7 +139,7 @@ async fn read_proxy_header(
     }
 }
 
-/// Whether a connection begins with TLS, as its first byte tells; `None`: there was none.
+/// Detects TLS from the first byte. Returns `None` if no byte arrives.
 async fn starts_with_tls(
     stream: &mut TcpStream,
     read_ahead: &mut BytesMut,
@@ -159,7 +160,7 @@ async fn starts_with_tls(
     Some(read_ahead.first() == Some(&CONTENT_HANDSHAKE))
 }
 
-/// Makes the connection a TLS one; `None` if that came to nothing.
+/// Runs the server side of the TLS handshake. A failure is logged and counted.
 async fn accept_tls(
     stream: TcpStream,
     records: &[u8],
@@ -176,22 +177,22 @@ async fn accept_tls(
             }
             return Some(stream);
         }
-        // Who only looks whether somebody is here, as load balancers do, is no failure.
+        // A bare connect, such as a load balancer's TCP health check, is not a failure.
         Ok(Err(HandshakeError::ClosedBeforeStart)) => return None,
         Ok(Err(HandshakeError::Tls(cause))) => {
             if acceptor.should_warn(&cause) {
-                tracing::warn!(%peer, breach = %cause, "a TLS handshake failed");
+                tracing::warn!(%peer, breach = %cause, "TLS handshake failed");
             } else {
-                tracing::debug!(%peer, breach = %cause, "a TLS handshake failed");
+                tracing::debug!(%peer, breach = %cause, "TLS handshake failed");
             }
             HandshakeFailure::Tls(cause.kind())
         }
         Ok(Err(HandshakeError::Closed(error))) => {
-            tracing::debug!(%peer, %error, "a TLS handshake broke off");
+            tracing::debug!(%peer, %error, "connection closed during the TLS handshake");
             HandshakeFailure::Closed
         }
         Err(_) => {
-            tracing::debug!(%peer, "a TLS handshake took too long");
+            tracing::debug!(%peer, "TLS handshake timed out");
             HandshakeFailure::TimedOut
         }
     };
@@ -204,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_failure_has_a_place_and_a_label() {
+    fn every_handshake_failure_has_an_index_and_a_label() {
         let all = TlsErrorKind::ALL.into_iter().map(HandshakeFailure::Tls);
         let all = all.chain([HandshakeFailure::Closed, HandshakeFailure::TimedOut]);
         let indices: Vec<_> = all.map(HandshakeFailure::index).collect();

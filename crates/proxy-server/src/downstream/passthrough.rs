@@ -1,7 +1,6 @@
-//! TLS that is passed on as it is: where a connection goes is read from its first message.
+//! TLS passthrough: routes a connection by its ClientHello without terminating TLS.
 //!
-//! Owns the waiting for that message, and what is told where nobody takes it. Never ends TLS; the
-//! bytes stay where they are, for `tcp` to pass them on.
+//! The inspected bytes stay in the read buffer, and the TCP proxy forwards them.
 
 use proxy_config::compiled::{ClientHelloInfo, Split, TlsPassthrough};
 use tokio::time::Instant;
@@ -12,10 +11,10 @@ use crate::net::timer::Timer;
 use crate::stats::counters::ListenerCounters;
 use crate::stats::flags::ResponseFlag;
 
-/// The alert that nobody of that name is here (RFC 6066, 3), in a record of its own.
+/// A TLS record with the fatal alert `unrecognized_name` (RFC 6066, 3).
 pub(crate) const UNRECOGNIZED_NAME: &[u8] = &[21, 3, 1, 0, 2, 2, 112];
 
-/// What the first message of a connection told.
+/// The result of inspecting a connection's ClientHello.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InspectionResult {
     SniFound,
@@ -28,7 +27,7 @@ pub(crate) enum InspectionResult {
 }
 
 impl InspectionResult {
-    /// All of them, in the order of [`InspectionResult::index`].
+    /// All values, in the order of [`Self::index`].
     pub(crate) const ALL: [Self; 7] = [
         Self::SniFound,
         Self::SniNotFound,
@@ -39,12 +38,12 @@ impl InspectionResult {
         Self::Closed,
     ];
 
-    /// Its place in [`InspectionResult::ALL`].
+    /// The position in [`Self::ALL`].
     pub(crate) fn index(self) -> usize {
         self as usize
     }
 
-    /// The value of the metric's label; Envoy's words where it has them.
+    /// The metric label value. Envoy's name is used where it has one.
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::SniFound => "sni_found",
@@ -57,7 +56,7 @@ impl InspectionResult {
         }
     }
 
-    /// What is told of a connection that goes nowhere therefore.
+    /// The response flag of a connection that is not routed after this result.
     fn flag(self) -> Option<ResponseFlag> {
         match self {
             Self::SniFound | Self::SniNotFound => Some(ResponseFlag::NoRoute),
@@ -70,15 +69,16 @@ impl InspectionResult {
     }
 }
 
-/// Why a connection goes nowhere.
+/// Why a connection cannot be routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Unroutable {
     pub(crate) flag: Option<ResponseFlag>,
-    /// It began well, and can be told.
+    /// The client sent a valid ClientHello, so it can be sent an alert.
     pub(crate) is_tls: bool,
 }
 
-/// Where a connection goes, and the name that it asked for. What was read stays in the reader.
+/// Reads the ClientHello and returns the matching destination and the requested server name. The
+/// bytes stay in the reader's buffer.
 pub(crate) async fn route<'a>(
     listener: &'a TlsPassthrough,
     reader: &mut Reader,
@@ -95,7 +95,7 @@ pub(crate) async fn route<'a>(
         flag: result.flag(),
         is_tls: parsed.is_ok(),
     };
-    // Who only looks whether somebody is here, as load balancers do, is no failure.
+    // A bare connect, such as a load balancer's TCP health check, is not a failure.
     if result == InspectionResult::Closed && reader.buffer.is_empty() {
         let flag = None;
         return (Err(Unroutable { flag, ..unroutable }), None);
@@ -115,7 +115,6 @@ pub(crate) async fn route<'a>(
     (to.ok_or(unroutable), hello.server_name)
 }
 
-/// Waits for the first message.
 async fn read_client_hello(
     reader: &mut Reader,
     timer: &mut Timer,
@@ -146,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_that_is_told_is_listed_at_its_index() {
+    fn every_inspection_result_is_listed_at_its_index() {
         for (index, result) in InspectionResult::ALL.iter().enumerate() {
             assert_eq!(result.index(), index);
         }

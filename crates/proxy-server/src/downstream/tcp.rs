@@ -1,7 +1,7 @@
-//! TCP proxying: a client's connection is joined to one of an upstream's.
+//! The TCP proxy: relays bytes between a downstream and an upstream connection.
 //!
-//! Owns the copying both ways, with half-close: an end in one direction is passed on, and the other
-//! direction goes on. Never looks at the bytes.
+//! Half-close is supported: when one direction ends, that is forwarded and the other direction
+//! stays open.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -33,14 +33,14 @@ use crate::stats::access_log::Line;
 use crate::stats::counters::GaugeGuard;
 use crate::stats::flags::ResponseFlag;
 
-/// A client's connection is tried at so many endpoints at most.
+/// The maximum number of endpoints tried for one downstream connection.
 const CONNECT_ATTEMPTS_MAX: usize = 3;
-/// What is told a client that goes nowhere must be taken within this time.
+/// The timeout for sending a TLS alert to a client that cannot be routed.
 const ALERT_TIMEOUT: Duration = Duration::from_secs(1);
-/// After a read of this size the next one is prepared for more.
+/// After a read of this size, the next one uses a large buffer.
 const LARGE_READ_BYTES: usize = 4 * 1024;
 
-/// Serves a connection to its end.
+/// Serves a connection until it closes.
 pub(crate) async fn serve(
     room: ConnectionPermit,
     listener: Rc<WorkerListener>,
@@ -57,7 +57,7 @@ pub(crate) async fn serve(
     let record = ConnectionRecord::default();
     let (mut reader, writer) = stream.split();
     let target = match &active.config.protocol {
-        // The listener became another one; its old clients come again.
+        // The listener has changed its protocol since the accept. The client has to reconnect.
         Protocol::Http(_) | Protocol::Udp(_) => return,
         Protocol::Tcp(tcp) => Ok((&tcp.to, tcp.idle_timeout)),
         Protocol::TlsPassthrough(tls) => {
@@ -106,7 +106,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Ends a connection that goes nowhere; if it speaks TLS, it is told why.
+/// Closes a connection that cannot be routed. A TLS client gets an alert; any other gets a reset.
 async fn reject((reader, mut writer): (Reader, Writer), timer: &mut Timer, is_tls: bool) {
     let is_alerted = is_tls && {
         let deadline = Instant::now() + ALERT_TIMEOUT;
@@ -122,15 +122,15 @@ async fn reject((reader, mut writer): (Reader, Writer), timer: &mut Timer, is_tl
     }
 }
 
-/// What is told of a connection.
+/// The access log data of one connection.
 #[derive(Debug, Default)]
 struct ConnectionRecord {
     received: Cell<u64>,
     sent: Cell<u64>,
     upstream: RefCell<Option<Rc<Upstream>>>,
-    /// The number of the endpoint that was tried last.
+    /// The index of the last endpoint tried.
     endpoint: Cell<Option<usize>>,
-    /// What it asked for, where TLS is passed on.
+    /// The SNI of a passthrough connection.
     server_name: RefCell<Option<Box<str>>>,
 }
 
@@ -165,7 +165,8 @@ impl ConnectionRecord {
     }
 }
 
-/// Connects and copies; why it ended, unless both sides ended in good order.
+/// Connects to an endpoint and relays bytes. Returns a response flag unless both sides closed
+/// cleanly.
 async fn proxy(
     (worker, listener): (&Worker, &WorkerListener),
     ((to, idle_timeout), ends): ((&Split, Option<Duration>), &AddressPair),
@@ -193,7 +194,7 @@ async fn proxy(
     {
         Ok(opened) => opened,
         Err(flag) => {
-            // A reset tells the client more than an end would.
+            // Unlike a close, a reset signals the failure to the client.
             reset(reader, writer);
             return Some(flag);
         }
@@ -212,7 +213,8 @@ async fn proxy(
             let to = (&mut connection.writer, endpoint);
             match copy((&mut reader, client), to, &progress, &record.received).await {
                 Ok(()) => sent_all.set(true),
-                // It takes no more, and may have said why: that is still to be read.
+                // The upstream has stopped reading, but may have sent an error that the client
+                // should get.
                 Err((flag, _)) if flag == endpoint => write_error.set(Some(flag)),
                 Err(failure) => return Err(failure),
             }
@@ -235,8 +237,9 @@ async fn proxy(
         timer.until(|| earlier(idle(), drained.get()), both).await
     };
     match ended {
-        // Half of what it had to say is not to pass for the whole. (Many end TLS without a word: that is an end. And
-        // a client keeps what is on its way to it, whatever became of the upstream.)
+        // Reset the upstream, so that it does not take truncated input for complete. A TLS close
+        // without `close_notify` is common and counts as a normal close. The client is never reset,
+        // so that it receives the bytes in transit.
         Ok(Err((ResponseFlag::DownstreamTermination, kind)))
             if !sent_all.get() && kind != ErrorKind::UnexpectedEof =>
         {
@@ -255,8 +258,8 @@ async fn proxy(
     }
 }
 
-/// Sets when a connection, or a session, is over whose listener closed, or leads to its cluster no more: after the
-/// time that drains have.
+/// Keeps `deadline` up to date for a connection or UDP session. It is set to the end of the drain
+/// when the listener closes or no longer routes to `cluster`, and cleared if that is reverted.
 pub(crate) async fn track_drain_deadline(
     worker: &Worker,
     slot: &WorkerListener,
@@ -268,13 +271,14 @@ pub(crate) async fn track_drain_deadline(
     loop {
         if let Some(end) = slot.drain_deadline() {
             deadline.set(earlier(deadline.get(), Some(end)));
-            // The drain may be called off.
+            // The drain may be cancelled.
             checked = None;
             slot.drain_changed.notified().await;
             continue;
         }
         let listener = slot.active().config.clone();
-        // Most changes are of other listeners, and this one may have many routes and connections.
+        // Most config changes concern other listeners, and this one may have many routes and
+        // connections.
         if checked
             .as_ref()
             .is_some_and(|it| Arc::ptr_eq(it, &listener))
@@ -305,7 +309,7 @@ pub(crate) async fn track_drain_deadline(
     }
 }
 
-/// A connection to an endpoint; after a failure, to another one.
+/// Connects to an endpoint, and tries another after a failure.
 async fn connect_with_retries(
     worker: &Worker,
     (upstream, subset): (&Rc<Upstream>, Option<&Labels>),
@@ -357,7 +361,8 @@ async fn connect_with_retries(
     }
 }
 
-/// Copies one direction until it ends, and passes the end on. If a side breaks, returns the flag that it is given with, and how.
+/// Copies one direction until it ends, then shuts down the writer. An error has the flag of the
+/// side that failed.
 async fn copy(
     (from, source): (&mut Reader, ResponseFlag),
     (to, sink): (&mut Writer, ResponseFlag),
@@ -365,10 +370,10 @@ async fn copy(
     copied: &Cell<u64>,
 ) -> Result<(), (ResponseFlag, ErrorKind)> {
     let tag_error = |flag| move |error: io::Error| (flag, error.kind());
-    // A connection that carries little keeps a small buffer; there may be many of them.
+    // There may be many low-traffic connections, so they keep a small buffer.
     let mut size = ReadSize::Small;
     loop {
-        // Something may have come along with the end of a handshake.
+        // Data may have arrived together with the end of a handshake.
         let count = match from.buffer.len() {
             0 => from.fill(size).await.map_err(tag_error(source))?,
             read_ahead => read_ahead,

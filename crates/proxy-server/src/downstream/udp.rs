@@ -1,8 +1,7 @@
-//! UDP proxying: datagrams of one client are a session with one upstream, until it falls silent.
+//! The UDP proxy: each client's datagrams form a session with one endpoint, until it goes idle.
 //!
-//! Owns one worker's share of a listener: its socket, and the sessions by the addresses of clients.
-//! The system gives the datagrams of a client to the same worker each time. Never looks at the bytes,
-//! and never waits for room: what cannot be sent at once is lost, as on any way that is full.
+//! Each worker has its own socket and sessions; the kernel delivers a client's datagrams to the
+//! same worker every time. Sends never wait: a datagram that cannot be sent immediately is dropped.
 
 pub(crate) mod session;
 
@@ -31,30 +30,31 @@ pub(crate) use crate::net::udp::enable_packet_info;
 use crate::stats::flags::ResponseFlag;
 use session::Session;
 
-/// The largest datagram: what a length of 16 bits can tell. None is ever cut.
+/// The largest size that UDP's 16-bit length allows, so no datagram is truncated.
 const DATAGRAM_BYTES_MAX: usize = 64 * 1024;
-/// So many datagrams are taken in before others have their turn.
+/// The number of datagrams received before yielding to other tasks.
 const BATCH: usize = 64;
-/// A worker whose sessions are over looks so often whether those of others are.
+/// How often a draining worker without sessions checks whether the other workers still have any.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 thread_local! {
-    /// Where datagrams arrive. They are sent on at once, so all sessions of a thread share it.
+    /// The receive buffer. Datagrams are forwarded immediately, so all sessions of a thread share
+    /// it.
     static RECEIVE_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; DATAGRAM_BYTES_MAX].into());
 }
 
-/// A listener in one worker.
+/// A UDP listener on one worker.
 #[derive(Debug)]
 struct UdpListener {
     worker: Rc<Worker>,
     listener: Rc<WorkerListener>,
     socket: UdpSocket,
     sessions: RefCell<HashMap<Flow, Rc<Session>>>,
-    /// How many sessions all workers have at this address.
+    /// The number of sessions at this address, across all workers.
     session_count: Arc<AtomicUsize>,
 }
 
-/// Counts a session among those of all workers.
+/// Counts a session in [`UdpListener::session_count`] until it is dropped.
 struct SessionGuard(Arc<AtomicUsize>);
 
 impl SessionGuard {
@@ -70,7 +70,7 @@ impl Drop for SessionGuard {
     }
 }
 
-/// Takes in and sends on until it is told to close, then lets the sessions end.
+/// Forwards datagrams until it receives a [`CloseCommand`], then drains the sessions.
 pub(crate) async fn run(
     worker: Rc<Worker>,
     listener: Rc<WorkerListener>,
@@ -91,29 +91,30 @@ pub(crate) async fn run(
             biased;
             command = &mut close, if !orphaned => match command {
                 Ok(command) => break command,
-                // Without anybody who could give an order it goes on.
+                // Keep serving if the sender is dropped.
                 Err(_) => orphaned = true,
             },
             () = udp.step(&mut tasks) => {}
         }
     };
     udp.listener.start_drain(command.drain_timeout);
-    // The address stays taken: who has a session is answered from it.
+    // The socket stays bound, because existing sessions respond from it.
     let _ = command.closed.send(None);
-    // When a socket closes, the system shares the clients out anew: all stay until the last session is over.
+    // Closing one socket makes the kernel redistribute the clients, so all sockets stay open until
+    // the last session on any worker ends.
     let finished = async {
         while !tasks.is_empty() || udp.session_count.load(Ordering::Relaxed) > 0 {
             let _ = timeout(DRAIN_POLL_INTERVAL, udp.step(&mut tasks)).await;
         }
     };
     if !udp.listener.wait_drained(finished).await {
-        // Each session sees that by itself.
+        // Each session sees the drain deadline by itself.
         let _ = timeout(DRAIN_GRACE, join_all(&mut tasks)).await;
     }
 }
 
 impl UdpListener {
-    /// Waits for one thing and deals with it.
+    /// Waits for one event and handles it.
     async fn step(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
         tokio::select! {
             Some(ended) = tasks.join_next(), if !tasks.is_empty() => log_panic(ended),
@@ -121,7 +122,7 @@ impl UdpListener {
                 if ready.is_ok() {
                     self.receive_batch(tasks);
                 }
-                // There may always be more: others have their turn.
+                // More datagrams may always be ready, so let other tasks run.
                 tokio::task::yield_now().await;
             }
         }
@@ -133,10 +134,10 @@ impl UdpListener {
                 match crate::net::udp::receive(&self.socket, buffer) {
                     Ok((count, path)) => self.forward(path, &buffer[..count], tasks),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                    // What became of an earlier answer, as some systems tell; there is no session
-                    // that it could be known by.
+                    // Some systems report an ICMP error for an earlier send here. It cannot be
+                    // attributed to a session.
                     Err(error) => {
-                        tracing::debug!(%error, "a UDP listener cannot receive");
+                        tracing::debug!(%error, "failed to receive on a UDP listener");
                         return;
                     }
                 }
@@ -144,15 +145,15 @@ impl UdpListener {
         });
     }
 
-    /// Sends a client's datagram to its upstream; one without a session gets one.
+    /// Forwards a client's datagram to its endpoint, opening a session if necessary.
     fn forward(self: &Rc<Self>, path: Flow, datagram: &[u8], tasks: &mut JoinSet<()>) {
         let active = self.listener.active();
         let counters = active.counters(self.listener.worker);
         counters.udp.received.increment();
         counters.bytes_received.add(datagram.len() as u64);
         let existing = self.sessions.borrow().get(&path).cloned();
-        // An endpoint that is not well loses its sessions with their next datagrams; one that is gone does, too,
-        // after the time that drains have.
+        // A session with an ineligible endpoint ends at its next datagram. So does one with a
+        // removed endpoint, after the drain timeout.
         let drain = || self.worker.routing().config.defaults.drain_timeout;
         if let Some(session) = existing
             && session.is_usable(drain)
@@ -185,7 +186,7 @@ impl UdpListener {
         }
     }
 
-    /// A session for this client, with an endpoint of its own.
+    /// Picks an endpoint and opens a session to it.
     fn open(&self, path: Flow) -> Result<Rc<Session>, ResponseFlag> {
         let active = self.listener.active();
         let Protocol::Udp(listener) = &active.config.protocol else {
@@ -212,7 +213,7 @@ impl UdpListener {
         Ok(Session::new(path, (&upstream, endpoint), socket))
     }
 
-    /// Sends an answer to a client; whether that could be done.
+    /// Sends a datagram to a client. Returns whether it was sent.
     fn send_to_client(&self, path: Flow, datagram: &[u8]) -> bool {
         let sent = crate::net::udp::send(&self.socket, datagram, path);
         let active = self.listener.active();
@@ -227,7 +228,7 @@ impl UdpListener {
         sent.is_ok()
     }
 
-    /// Forgets a session, unless its client has a newer one.
+    /// Removes a session, unless a newer one has replaced it.
     fn remove(&self, session: &Rc<Session>) {
         let mut sessions = self.sessions.borrow_mut();
         let is_same = |known: &Rc<Session>| Rc::ptr_eq(known, session);

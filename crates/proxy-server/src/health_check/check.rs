@@ -1,6 +1,4 @@
-//! One probe: a connection, and for HTTP one request and the head of its answer, or a call of gRPC.
-//!
-//! Owns the I/O, bounded in time and bytes. Never counts, never repeats.
+//! Runs one health check: a TCP connect, an HTTP request or a gRPC call, limited in time and bytes.
 
 mod grpc;
 mod http2;
@@ -20,44 +18,45 @@ use crate::cluster::server_name;
 use crate::net::io::{Alpn, HandshakeError, Stream, connect_unix};
 use crate::net::proxy_protocol::{AddressPair, encode_header};
 
-/// The most bytes of answer that are read: heads are far shorter.
+/// The limit on response bytes read. Real heads are far shorter.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
-/// Why an endpoint failed a probe.
+/// Why a health check failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HealthCheckError {
-    /// No connection, or it broke.
+    /// The connection failed or broke.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// Its certificates and ours do not come together, or it speaks no TLS.
+    /// The TLS handshake failed.
     #[error("{0}")]
     Tls(String),
-    /// The files for TLS cannot be used here.
+    /// This node cannot load the cluster's TLS files or Secrets.
     #[error("{0}")]
     Files(#[from] tls::LoadError),
-    /// No complete answer in time.
-    #[error("no answer in time")]
+    /// No complete response arrived within the timeout.
+    #[error("timed out waiting for a response")]
     TimedOut,
-    /// Nobody listens: the system connected the socket to itself, as it may on loopback.
-    #[error("nobody listens there")]
+    /// The port is closed, and the kernel connected the socket to itself, which can happen on
+    /// loopback.
+    #[error("nothing is listening on the port")]
     SelfConnect,
-    /// It closed before the end of the answer's head.
-    #[error("it closed without an answer")]
+    /// The endpoint closed the connection before the end of the response head.
+    #[error("the connection closed before a response")]
     Closed,
-    /// The answer is not HTTP/1, or its head never ends.
-    #[error("its answer is not HTTP/1")]
+    /// The response is not HTTP/1, or its head is too large.
+    #[error("the response is not valid HTTP/1")]
     NotHttp,
-    /// It responded with a status that does not count as healthy.
-    #[error("it answered {0}")]
+    /// The response status does not count as healthy.
+    #[error("unexpected status {0}")]
     Status(u16),
-    /// It broke the rules of HTTP/2, or reset the call.
+    /// The endpoint violated HTTP/2 or reset the stream.
     #[error("{0}")]
     Http2(#[from] h2::Error),
-    /// The call of the health service failed with this status of gRPC.
-    #[error("its health service answered with the status {0}")]
+    /// The call to the gRPC health service failed with this gRPC status.
+    #[error("the gRPC health service returned status {0}")]
     Grpc(String),
-    /// Its health service says so.
-    #[error("it says that it is not serving")]
+    /// The gRPC health service reported a status other than `SERVING`.
+    #[error("the gRPC health service reports that it is not serving")]
     NotServing,
 }
 
@@ -67,7 +66,7 @@ impl From<HandshakeError> for HealthCheckError {
     }
 }
 
-/// Probes `address` once.
+/// Checks `address` once.
 pub(super) async fn check(
     address: SocketAddr,
     probe: &HealthCheck,
@@ -133,13 +132,14 @@ pub(super) async fn check(
         .unwrap_or(Err(HealthCheckError::TimedOut))
 }
 
-/// Whether a probe only connects, and has no name that a certificate could be checked for.
+/// Whether this is a connect-only check with no name to verify a certificate against. Such a check
+/// skips TLS.
 fn lacks_server_name(probe: &HealthCheck, tls: &ClusterTls) -> bool {
     let has_name = probe.hostname.is_some() || !tls.subject_alt_names.is_empty();
     probe.kind == HealthCheckKind::Tcp && tls.auto_sni && !has_name
 }
 
-/// The host that a probe asks for, where requests say by which host an endpoint is called.
+/// The server name to send if the cluster has `auto_sni`: the check's configured host.
 fn auto_sni_host<'a>(tls: &ClusterTls, kind: &'a HealthCheckKind) -> Option<Cow<'a, str>> {
     match kind {
         HealthCheckKind::Http { host, .. } | HealthCheckKind::Grpc { host, .. } if tls.auto_sni => {
@@ -149,7 +149,7 @@ fn auto_sni_host<'a>(tls: &ClusterTls, kind: &'a HealthCheckKind) -> Option<Cow<
     }
 }
 
-/// The host of who has none of its own.
+/// The host to send if the check does not configure one.
 fn default_host(address: SocketAddr, probe: &HealthCheck) -> String {
     match (&probe.hostname, &probe.socket) {
         (Some(name), _) => name.to_string(),
@@ -158,7 +158,7 @@ fn default_host(address: SocketAddr, probe: &HealthCheck) -> String {
     }
 }
 
-/// `stream`, unless it is connected to itself.
+/// Fails if `stream` is connected to itself.
 fn reject_self_connect(stream: TcpStream) -> Result<TcpStream, HealthCheckError> {
     if stream.local_addr()? == stream.peer_addr()? {
         return Err(HealthCheckError::SelfConnect);
@@ -177,7 +177,7 @@ async fn get_status(mut stream: Stream, path: &str, host: &str) -> Result<u16, H
     loop {
         while let Some(end) = head_end(&response) {
             match status(&response).ok_or(HealthCheckError::NotHttp)? {
-                // An interim answer: the real one follows.
+                // Skip an interim response.
                 100 | 102..=199 => response.drain(..end),
                 status => return Ok(status),
             };
@@ -193,7 +193,7 @@ async fn get_status(mut stream: Stream, path: &str, host: &str) -> Result<u16, H
     }
 }
 
-/// Where the first head in `answer` ends.
+/// The offset just past the first head in `response`.
 fn head_end(response: &[u8]) -> Option<usize> {
     response
         .windows(4)
@@ -216,7 +216,7 @@ fn status(head: &[u8]) -> Option<u16> {
     }
 }
 
-/// A status is the one that its head spells, whatever follows that: a claim for `fuzz/`.
+/// A fuzz target: the parsed status is the one in the head, whatever follows the head.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn fuzz_status(response: &[u8]) {
     let Some(end) = head_end(response) else {
@@ -257,7 +257,7 @@ mod tests {
         }
     }
 
-    /// Answers one connection with `answer`; gives the result and the request.
+    /// Checks a server that sends `response`. Returns the result and the request that it received.
     async fn probe(
         response: &'static [u8],
         probe: HealthCheck,
@@ -270,7 +270,7 @@ mod tests {
             let length = stream.read(&mut request).await.unwrap();
             request.truncate(length);
             for part in response.chunks(7) {
-                // The prober may have seen enough already.
+                // The check may already have closed the connection.
                 let _ = stream.write_all(part).await;
             }
             String::from_utf8(request).unwrap()
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn any_2xx_is_a_success_and_the_request_is_complete() {
+    async fn any_2xx_passes_and_the_request_is_well_formed() {
         let (result, request) = probe(b"HTTP/1.1 204 No Content\r\nx: y\r\n\r\n", http()).await;
         assert!(result.is_ok(), "{result:?}");
         assert!(
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn interim_answers_are_passed_over() {
+    async fn skips_interim_responses() {
         let response = b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early\r\na: b\r\n\r\n\
             HTTP/1.1 200 OK\r\n\r\n";
         assert!(probe(response, http()).await.0.is_ok());
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_answers_are_faults() {
+    async fn other_responses_fail() {
         let status = probe(b"HTTP/1.1 302 Found\r\n\r\n", http()).await.0;
         assert!(
             matches!(status, Err(HealthCheckError::Status(302))),
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_spoken_to_by_http2_is_probed_by_it() {
+    async fn an_http2_cluster_is_checked_over_http2() {
         for (status, good) in [(204, true), (404, true), (200, false), (503, false)] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
@@ -376,15 +376,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_endless_head_is_cut_off() {
+    async fn rejects_an_oversized_head() {
         static ENDLESS: [u8; HEAD_BYTES_MAX + 100] = [b'x'; HEAD_BYTES_MAX + 100];
         let error = probe(&ENDLESS, http()).await.0;
-        // With bytes unread, our closing may reset the connection under the server, never under us.
+        // Closing with unread bytes may reset the server's end, but never ours.
         assert!(matches!(error, Err(HealthCheckError::NotHttp)), "{error:?}");
     }
 
     #[tokio::test]
-    async fn silence_times_out() {
+    async fn a_silent_endpoint_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let probe = HealthCheck {
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tcp_needs_a_connection_only() {
+    async fn a_tcp_check_only_connects() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let tcp = HealthCheck {
@@ -414,8 +414,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_connected_to_itself_is_nobody() {
-        // Bound and connected to one address: what the system does by chance, done on purpose.
+    async fn detects_a_socket_connected_to_itself() {
+        // Force the self-connection that the kernel otherwise makes by chance.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap();

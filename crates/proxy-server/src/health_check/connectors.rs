@@ -1,7 +1,6 @@
-//! The TLS of the probes of this node.
+//! A cache of TLS connectors for health checks.
 //!
-//! Owns what is loaded for the clusters that are probed, and loads it again when files change.
-//! Never holds up the runtime: files are read aside.
+//! Files are loaded and reloaded on the blocking thread pool, so they never stall the runtime.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
@@ -15,7 +14,7 @@ use tokio::time::Instant;
 use crate::certificates::connector_settings;
 use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
 
-/// The ways to call the clusters with TLS that are probed.
+/// The TLS connectors of the clusters that this node checks.
 #[derive(Debug)]
 pub(super) struct Connectors {
     cache: Mutex<Cache>,
@@ -24,10 +23,10 @@ pub(super) struct Connectors {
 
 #[derive(Debug, Default)]
 struct Cache {
-    /// By the address of a cluster's settings, so that a probe finds its caller without a search. The
-    /// weak pointer keeps that address from being reused.
+    /// Keyed by the address of a cluster's settings, so that a check finds its entry without a
+    /// search. The weak pointer keeps that address from being reused.
     by_address: HashMap<usize, (Weak<ClusterTls>, Arc<Entry>)>,
-    /// Clusters with equal settings share one caller.
+    /// Clusters with equal settings share one entry.
     distinct: Vec<(ClusterTls, Arc<Entry>)>,
     /// Unused entries are dropped when `by_address` has grown to this size.
     prune_at: usize,
@@ -36,8 +35,8 @@ struct Cache {
 #[derive(Debug)]
 struct Entry {
     connector: OnceLock<Arc<ClientContext>>,
-    /// When files were read last. Held meanwhile: where they hang, that takes one thread, and not one for
-    /// each probe.
+    /// When the files were last read. The lock is held while reading, so a hung file system blocks
+    /// one thread rather than one per check.
     last_read: Arc<Turn<Instant>>,
 }
 
@@ -55,7 +54,7 @@ impl Connectors {
         }
     }
 
-    /// How to call a cluster with this TLS.
+    /// The connector for these settings, loaded on first use.
     pub(super) async fn get(&self, tls: &Arc<ClusterTls>) -> Result<Arc<ClientContext>, LoadError> {
         let entry = self.entry(tls);
         if let Some(connector) = entry.connector.get() {
@@ -66,7 +65,7 @@ impl Connectors {
         let (settings, keys) = (tls.clone(), self.keys.clone());
         let loading = spawn_blocking(move || {
             let mut guard = guard;
-            // Whoever had the turn before may have loaded it.
+            // The previous holder of the lock may have loaded it.
             if let Some(connector) = entry.connector.get() {
                 return Ok(connector.clone());
             }
@@ -78,7 +77,7 @@ impl Connectors {
             Ok(loaded) => loaded,
             Err(join_error) => match join_error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
-                // The runtime ends, and this with it.
+                // The runtime is shutting down, and will drop this task.
                 Err(_) => std::future::pending().await,
             },
         }
@@ -123,7 +122,7 @@ impl Cache {
 }
 
 impl Entry {
-    /// Looks at the files, if it is time to. Nobody waits for that.
+    /// Reloads changed files in the background if the reload interval has passed.
     fn reload_if_due(&self, connector: &Arc<ClientContext>) {
         if let Ok(mut last_read) = self.last_read.clone().try_lock_owned()
             && last_read.elapsed() >= RELOAD_INTERVAL
@@ -148,14 +147,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_hang_take_one_thread() {
+    fn a_hung_file_blocks_only_one_thread() {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .max_blocking_threads(2)
             .enable_all()
             .build()
             .unwrap();
-        // To open a pipe that nobody writes to hangs, as on a network drive that is gone.
+        // Opening a FIFO without a writer hangs, like a file on an unreachable network drive.
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("ca.pem");
         mknodat(CWD, &file, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
@@ -170,9 +169,12 @@ mod tests {
                 assert!(timeout(Duration::from_millis(5), probe).await.is_err());
             }
             let other = timeout(Duration::from_secs(10), spawn_blocking(|| ()));
-            other.await.expect("a thread is left").unwrap();
+            other
+                .await
+                .expect("a blocking thread is still free")
+                .unwrap();
         });
-        // Whoever reads may go on: there is nothing.
+        // Unblock the reader, which then sees an empty file.
         std::fs::OpenOptions::new().write(true).open(&file).unwrap();
     }
 }

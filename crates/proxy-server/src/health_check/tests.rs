@@ -1,4 +1,4 @@
-//! The prober against real listeners.
+//! Tests of the health checker against real sockets.
 
 use std::net::SocketAddr;
 
@@ -58,7 +58,7 @@ fn verdict(reports: &Reports, cluster: &str, address: SocketAddr) -> Option<Verd
 }
 
 #[tokio::test]
-async fn an_endpoint_that_dies_and_returns_is_seen_to() {
+async fn detects_that_an_endpoint_fails_and_recovers() {
     let (listener, address) = listen("127.0.0.1:0").await;
     let mut checker = HealthChecker::new();
     let mut reports = checker.reports();
@@ -77,7 +77,7 @@ async fn an_endpoint_that_dies_and_returns_is_seen_to() {
 }
 
 #[tokio::test]
-async fn verdicts_outside_the_share_are_dropped_and_the_others_kept() {
+async fn drops_only_the_verdicts_outside_the_assignment() {
     let (_a, a) = listen("127.0.0.1:0").await;
     let (_b, b) = listen("127.0.0.1:0").await;
     let mut checker = HealthChecker::new();
@@ -97,10 +97,10 @@ async fn verdicts_outside_the_share_are_dropped_and_the_others_kept() {
 }
 
 #[tokio::test]
-async fn a_probe_that_panics_begins_anew() {
+async fn restarts_a_check_that_panics() {
     let (_listener, address) = listen("127.0.0.1:0").await;
     let mut checker = HealthChecker::new();
-    // No clock reaches the next round: the task panics when it looks for it.
+    // Computing the next check's time overflows, so the task panics.
     let endless = HealthCheck {
         every: Duration::MAX,
         ..tcp(1)
@@ -116,11 +116,11 @@ async fn a_probe_that_panics_begins_anew() {
     };
     tokio::time::timeout(TIMEOUT, again)
         .await
-        .expect("probed again after the panic");
+        .expect("a second check after the panic");
 }
 
 #[tokio::test]
-async fn a_changed_probe_begins_from_the_old_verdict() {
+async fn a_changed_check_starts_from_the_previous_verdict() {
     let (listener, address) = listen("127.0.0.1:0").await;
     let mut checker = HealthChecker::new();
     let mut reports = checker.reports();
@@ -130,7 +130,7 @@ async fn a_changed_probe_begins_from_the_old_verdict() {
         |wanted| move |reports: &Reports| verdict(reports, "default/a", address) == Some(wanted);
     until(&mut reports, "unhealthy", is(Verdict::Unhealthy)).await;
     let (_listener, _) = listen(&address.to_string()).await;
-    // One success would be enough for an endpoint without a verdict; this one needs very many.
+    // An endpoint without a verdict would need one success. This one needs `u32::MAX`.
     let strict = HealthCheck {
         healthy_after: u32::MAX,
         ..tcp(1)
@@ -151,7 +151,7 @@ async fn a_changed_probe_begins_from_the_old_verdict() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert!(is(Verdict::Unhealthy)(&checker.reports().borrow()));
-    // The same assignment again disturbs nothing.
+    // Repeating the assignment does not restart the task.
     let task = checker.running[&key("default/a", address)].task.id();
     checker.assign(BTreeMap::from([(key("default/a", address), strict)]));
     assert_eq!(checker.running[&key("default/a", address)].task.id(), task);
@@ -159,7 +159,7 @@ async fn a_changed_probe_begins_from_the_old_verdict() {
 }
 
 #[tokio::test]
-async fn probes_that_confirm_a_verdict_change_no_report() {
+async fn checks_that_confirm_a_verdict_do_not_change_the_reports() {
     let (_listener, address) = listen("127.0.0.1:0").await;
     let mut checker = HealthChecker::new();
     let mut reports = checker.reports();
@@ -177,7 +177,7 @@ async fn probes_that_confirm_a_verdict_change_no_report() {
 }
 
 #[tokio::test]
-async fn one_cluster_is_assigned_anew_and_the_others_go_on() {
+async fn reassigning_one_cluster_leaves_the_others_running() {
     let (_a, first) = listen("127.0.0.1:0").await;
     let (_b, second) = listen("127.0.0.1:0").await;
     let mut checker = HealthChecker::new();
@@ -198,7 +198,7 @@ async fn one_cluster_is_assigned_anew_and_the_others_go_on() {
     checker.assign_cluster(&b.into(), BTreeMap::new());
     assert!(!reports.borrow().contains_key(b));
     assert_eq!(reports.borrow().len(), 2);
-    // The same again changes nothing.
+    // Repeating the assignment changes nothing.
     checker.assign_cluster(&a.into(), [(key(a, first), tcp(1))].into());
     assert_eq!([task(&checker, a), task(&checker, c)], before);
 }

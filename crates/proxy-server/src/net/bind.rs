@@ -1,8 +1,8 @@
-//! Binds listeners: one socket per worker on one address, and nobody else's.
+//! Binds a listener's address exclusively, with one socket per worker.
 //!
-//! Owns the guard against silent sharing. SO_REUSEPORT lets any process of the same user join an
-//! address; so the first socket binds without it, which fails if anybody is there, and is opened to
-//! its siblings only then. Never accepts.
+//! `SO_REUSEPORT` lets any process of the same user silently share an address. The first socket
+//! therefore binds without it, which fails if the address is in use, and enables it only afterwards
+//! for the other workers' sockets.
 
 use std::fmt;
 use std::io;
@@ -12,19 +12,19 @@ use std::sync::atomic::AtomicUsize;
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// Connections that the kernel holds per socket until they are accepted; more are not answered.
+/// The kernel's accept queue length, per socket.
 const BACKLOG: i32 = 1024;
-/// What a socket for datagrams may hold.
+/// The requested receive buffer size of a UDP socket.
 const UDP_BUFFER_BYTES: usize = 1 << 20;
 
-/// What carries a listener's bytes: each has addresses of its own.
+/// A transport protocol. TCP and UDP have separate port spaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Transport {
     Tcp,
     Udp,
 }
 
-/// Where a listener is.
+/// A listener's transport and socket address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BindAddress {
     pub(crate) transport: Transport,
@@ -56,14 +56,14 @@ impl fmt::Display for BindAddress {
 #[derive(Debug)]
 pub(crate) enum ListenSocket {
     Tcp(TcpListener),
-    /// With what counts the sessions of all its siblings.
+    /// The counter holds the number of sessions on all workers' sockets at this address.
     Udp(UdpSocket, Arc<AtomicUsize>),
 }
 
-/// Why a listener cannot be opened as it should be.
+/// Why a listener could not be opened as configured.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BindError {
-    /// Another socket, of this process or another one, has the address.
+    /// Another socket, in this or another process, is bound to the address.
     #[error(
         "{0} is in use; stop the process that listens there (`ss -ltnp`) or bind another address"
     )]
@@ -71,14 +71,16 @@ pub enum BindError {
     /// No interface has the address.
     #[error("{0} is not an address of this machine; bind one that is, or `:port` for all")]
     NotAvailable(SocketAddr),
-    /// A port below 1024 without the right to it.
+    /// The port is below 1024 and the process lacks the privilege to bind it.
     #[error(
-        "{0} needs a privilege; run with CAP_NET_BIND_SERVICE or bind a port of 1024 or higher"
+        "permission denied to bind {0}; run with CAP_NET_BIND_SERVICE or bind a port of 1024 or \
+         higher"
     )]
     Denied(SocketAddr),
-    /// Another listener of the same config binds it.
+    /// Another listener in the same config has the same address.
     #[error(
-        "{address} is bound by listener {other_listener} too; give one of them another address"
+        "{address} is already bound by listener {other_listener}; give one of them another \
+         address"
     )]
     Conflict {
         /// The address.
@@ -86,15 +88,15 @@ pub enum BindError {
         /// The other listener.
         other_listener: String,
     },
-    /// Its certificates cannot be used. What was served before, is still.
+    /// The listener's certificates cannot be loaded. Its previous config, if any, stays active.
     #[error("{0}")]
     Tls(tls::LoadError),
-    /// Anything else that the system says.
-    #[error("{address} cannot be bound: {error}; check the address and the system's limits")]
+    /// Any other operating system error.
+    #[error("failed to bind {address}: {error}; check the address and the system's limits")]
     Other {
         /// The address.
         address: SocketAddr,
-        /// The system's words.
+        /// The operating system's message.
         error: String,
     },
 }
@@ -113,7 +115,8 @@ impl BindError {
     }
 }
 
-/// So many sockets on `place`, and the place with its port if that was 0.
+/// Binds `sockets` sockets to one address. The returned address has the actual port if port 0 was
+/// requested.
 pub(crate) fn bind(
     place: BindAddress,
     sockets: usize,
@@ -121,7 +124,8 @@ pub(crate) fn bind(
     bind_all(place, sockets).map_err(|error| BindError::new(place.address, &error))
 }
 
-/// Whether nobody but this process, and others of its user that share, has a socket in the way.
+/// Whether every socket that conflicts with this address has `SO_REUSEPORT` set and belongs to this
+/// user. If so, it may be one of our own that is about to close.
 pub(crate) fn is_shareable(place: BindAddress) -> bool {
     let bind_shared = || -> io::Result<()> {
         let socket = open(place)?;
@@ -159,7 +163,7 @@ fn finish(
             ListenSocket::Tcp(socket.into())
         }
         Transport::Udp => {
-            // Bursts are held while others have their turn; the kernel gives what its limit allows.
+            // Absorbs bursts while the worker is busy. The kernel caps the size at its own limit.
             let _ = socket.set_recv_buffer_size(UDP_BUFFER_BYTES);
             ListenSocket::Udp(socket.into(), sessions.clone())
         }
@@ -173,14 +177,14 @@ fn open(BindAddress { transport, address }: BindAddress) -> io::Result<Socket> {
     };
     let socket = Socket::new(Domain::for_address(address), kind, Some(protocol))?;
     if transport == Transport::Tcp {
-        // Connections of an earlier process that linger must not keep us from the address. (Of UDP,
-        // this would let others take it.)
+        // A previous process's connections in TIME_WAIT must not block the address. On a UDP socket
+        // this option would let other processes take the address.
         socket.set_reuse_address(true)?;
     } else {
         crate::downstream::udp::enable_packet_info(&socket, address.ip())?;
     }
     if address.is_ipv6() {
-        // `[::]` means IPv6; IPv4 has listeners of its own.
+        // `[::]` means IPv6 only. IPv4 needs a separate listener.
         socket.set_only_v6(true)?;
     }
     socket.set_nonblocking(true)?;
@@ -206,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn siblings_share_and_strangers_are_refused() {
+    fn workers_share_an_address_and_other_binds_fail() {
         for transport in BOTH {
             let (bound, sockets) = bind(bind_address(transport, "127.0.0.1:0"), 3).unwrap();
             assert_eq!(sockets.len(), 3);
@@ -228,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sharing_stranger_is_noticed_too() {
+    fn detects_another_socket_that_uses_reuseport() {
         for transport in BOTH {
             let any = bind_address(transport, "127.0.0.1:0");
             let other = open(any).unwrap();
@@ -243,19 +247,19 @@ mod tests {
     }
 
     #[test]
-    fn the_transports_have_their_own_ports() {
+    fn tcp_and_udp_have_separate_ports() {
         let (tcp, _sockets) = bind(bind_address(Transport::Tcp, "127.0.0.1:0"), 1).unwrap();
         let udp = BindAddress {
             transport: Transport::Udp,
             ..tcp
         };
         assert!(!udp.overlaps(tcp));
-        // Somebody else's may be there; ours is not in its way.
+        // This may fail if another process has the UDP port, but never because of the TCP socket.
         let _ = bind(udp, 1);
     }
 
     #[test]
-    fn foreign_addresses_are_named() {
+    fn reports_an_address_that_is_not_local() {
         for transport in BOTH {
             let foreign = bind_address(transport, "192.0.2.1:0");
             let error = BindError::NotAvailable(foreign.address);

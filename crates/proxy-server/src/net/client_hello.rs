@@ -1,14 +1,14 @@
-//! The first message of a TLS connection: which name it asks for, and which protocols it offers.
-//! (RFC 8446, 4.1.2 and 5.1; RFC 6066, 3; RFC 7301, 3.1)
+//! Parses the server name (SNI) and the ALPN protocols out of a TLS ClientHello (RFC 8446, 4.1.2
+//! and 5.1; RFC 6066, 3; RFC 7301, 3.1).
 //!
-//! Owns the reading of it, of any version from SSL 3 on, and whatever is in it beyond that: who
-//! answers it decides what is acceptable. What could be read in two ways is refused, though, for the
-//! upstream must not read another name than we did. Never ends TLS and never reads from a socket.
+//! Any version from SSL 3 on and any other extension is accepted, because the upstream decides what
+//! it supports. Ambiguous messages are rejected, so that the upstream cannot see a different name
+//! than the proxy routed by. This module does no I/O.
 
-/// A first message takes so many bytes at most, with the records around it (Envoy's).
+/// The size limit of a ClientHello, including record headers. The same as Envoy's.
 pub(crate) const HELLO_BYTES_MAX: usize = 16 * 1024;
 const RECORD_HEADER_BYTES: usize = 5;
-/// What a record may carry (RFC 8446, 5.1).
+/// The maximum payload of a record (RFC 8446, 5.1).
 const RECORD_BYTES_MAX: usize = 16 * 1024;
 const CONTENT_HANDSHAKE: u8 = 22;
 const MAJOR_VERSION: u8 = 3;
@@ -19,31 +19,31 @@ const SESSION_ID_BYTES_MAX: usize = 32;
 const EXTENSION_SERVER_NAME: u16 = 0;
 const EXTENSION_ALPN: u16 = 16;
 const NAME_TYPE_HOST: u8 = 0;
-/// The longest name, with the dot of the root.
+/// The longest DNS name, including a trailing dot.
 const NAME_BYTES_MAX: usize = 254;
 
-/// What a connection asks for.
+/// The fields of a ClientHello that routing uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct ClientHello {
-    /// In lower case, without a dot at its end.
+    /// Lower case, without a trailing dot.
     pub(crate) server_name: Option<Box<str>>,
-    /// The list as it was sent, each name behind its length.
+    /// The ALPN list in wire format: each name is prefixed by its length.
     alpn: Box<[u8]>,
 }
 
-/// Why it cannot be known what a connection asks for.
+/// Why a ClientHello could not be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClientHelloError {
-    #[error("it does not begin with TLS")]
+    #[error("the connection does not start with a TLS handshake")]
     NotTls,
-    #[error("its first message is longer than {HELLO_BYTES_MAX} bytes")]
+    #[error("the ClientHello is longer than {HELLO_BYTES_MAX} bytes")]
     TooLarge,
-    #[error("its first message is not one of TLS, or could be read in two ways")]
+    #[error("the ClientHello is malformed or ambiguous")]
     Malformed,
 }
 
 impl ClientHello {
-    /// Whether it offers a protocol.
+    /// Whether the client offers this ALPN protocol.
     pub(crate) fn offers(&self, protocol: &str) -> bool {
         let mut list = Cursor(&self.alpn);
         while let Some(name) = list.u8_prefixed() {
@@ -99,7 +99,7 @@ impl ClientHello {
     }
 }
 
-/// The one name of the list, which there has to be.
+/// Parses the server name extension, which must hold exactly one host name.
 fn server_name(data: &mut Cursor<'_>) -> Option<Box<str>> {
     let mut list = Cursor(data.u16_prefixed()?);
     let [NAME_TYPE_HOST] = list.take(1)? else {
@@ -115,7 +115,7 @@ fn server_name(data: &mut Cursor<'_>) -> Option<Box<str>> {
     (!name.is_empty()).then(|| name.to_ascii_lowercase().into())
 }
 
-/// The list of protocols, whose names are whole and not empty.
+/// Validates the ALPN extension and returns its list. No name may be empty or truncated.
 fn protocols<'a>(data: &mut Cursor<'a>) -> Option<&'a [u8]> {
     let all = data.u16_prefixed()?;
     let mut list = Cursor(all);
@@ -125,17 +125,17 @@ fn protocols<'a>(data: &mut Cursor<'a>) -> Option<&'a [u8]> {
     (data.0.is_empty() && !all.is_empty()).then_some(all)
 }
 
-/// Reads the first message while it arrives.
+/// An incremental ClientHello parser.
 #[derive(Debug, Default)]
 pub(crate) struct ClientHelloParser {
-    /// What whole records carried so far.
+    /// The concatenated payloads of the complete records so far.
     message: Vec<u8>,
-    /// The bytes of these records.
+    /// The number of input bytes that those records took.
     consumed: usize,
 }
 
 impl ClientHelloParser {
-    /// Looks at all bytes of a connection so far, those that it was shown before among them. `None`:
+    /// Parses all bytes received so far, including those passed to earlier calls. Returns `None` if
     /// more are needed.
     pub(crate) fn parse(&mut self, bytes: &[u8]) -> Result<Option<ClientHello>, ClientHelloError> {
         loop {
@@ -167,7 +167,7 @@ impl ClientHelloParser {
         }
     }
 
-    /// The message, if it is whole.
+    /// Parses the message if it is complete.
     fn complete_message(&self) -> Result<Option<ClientHello>, ClientHelloError> {
         let Some((header, body)) = self.message.split_first_chunk::<MESSAGE_HEADER_BYTES>() else {
             return Ok(None);
@@ -182,7 +182,7 @@ impl ClientHelloParser {
         }
         match body.len() {
             have if have < length => Ok(None),
-            // Nothing can follow it in its record: the other side has to answer first.
+            // Nothing may follow in the same record, because the server has to respond first.
             have if have > length => Err(ClientHelloError::Malformed),
             _ => ClientHello::parse(body)
                 .map(Some)
@@ -190,7 +190,7 @@ impl ClientHelloParser {
         }
     }
 
-    /// Waits for so many bytes behind those taken, if they may come.
+    /// Asks for `bytes` more bytes, unless that would exceed the size limit.
     fn need_more(&self, bytes: usize) -> Result<Option<ClientHello>, ClientHelloError> {
         match self.consumed + bytes > HELLO_BYTES_MAX {
             true => Err(ClientHelloError::TooLarge),
@@ -199,7 +199,7 @@ impl ClientHelloParser {
     }
 }
 
-/// What is left to read.
+/// The unparsed rest of a buffer.
 struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
@@ -215,14 +215,14 @@ impl<'a> Cursor<'a> {
         Some(u16::from_be_bytes(*number))
     }
 
-    /// What stands behind its length of one byte.
+    /// Reads a vector with a one-byte length prefix.
     fn u8_prefixed(&mut self) -> Option<&'a [u8]> {
         let (length, rest) = self.0.split_first()?;
         self.0 = rest;
         self.take(usize::from(*length))
     }
 
-    /// What stands behind its length of two bytes.
+    /// Reads a vector with a two-byte length prefix.
     fn u16_prefixed(&mut self) -> Option<&'a [u8]> {
         let length = self.read_u16()?;
         self.take(usize::from(length))

@@ -1,15 +1,15 @@
-//! The wall clock of a worker: the Date header and time stamps of the access log.
+//! Formats wall-clock time for the `Date` header and the access log.
 //!
-//! Owns their text, rendered at most once a second. Never used for time limits.
+//! A worker renders the header at most once a second. Timeouts use the monotonic clock instead.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use chrono::{DateTime, Datelike, Timelike};
 
-/// The last second of the year 9999. Neither format has room for a later one.
+/// The last second of the year 9999. Neither format can represent a later time.
 const LATEST: Duration = Duration::from_secs(253_402_300_799);
 
-/// The last rendered second.
+/// Caches the `Date` header for the current second.
 #[derive(Debug, Default)]
 pub(crate) struct WallClock {
     second: Option<u64>,
@@ -17,7 +17,7 @@ pub(crate) struct WallClock {
 }
 
 impl WallClock {
-    /// Now as IMF-fixdate (RFC 9110, 5.6.7): `Sun, 06 Nov 1994 08:49:37 GMT`.
+    /// The current time as IMF-fixdate (RFC 9110, 5.6.7): `Sun, 06 Nov 1994 08:49:37 GMT`.
     pub(crate) fn date(&mut self) -> &str {
         self.date_at(SystemTime::now())
     }
@@ -33,7 +33,7 @@ impl WallClock {
     }
 }
 
-/// `at` as RFC 3339 in UTC with milliseconds: `1994-11-06T08:49:37.123Z`.
+/// Formats `at` as RFC 3339 in UTC with milliseconds: `1994-11-06T08:49:37.123Z`.
 pub fn timestamp(at: SystemTime) -> String {
     let since = since_epoch(at);
     let time = DateTime::from_timestamp(since.as_secs().cast_signed(), 0).unwrap_or_default();
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_are_right_at_the_edges() {
+    fn formats_timestamps_at_calendar_boundaries() {
         for (seconds, expected) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (784_111_777, "1994-11-06T08:49:37.000Z"),
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn the_date_header_has_its_fixed_form() {
+    fn formats_the_date_header_as_imf_fixdate() {
         let mut clock = WallClock::default();
         let second = Duration::from_secs(1);
         let start = UNIX_EPOCH + 784_111_777 * second;

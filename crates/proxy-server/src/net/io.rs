@@ -1,7 +1,7 @@
-//! The two directions of a connection with their buffers.
+//! Buffered reading and writing on a plaintext or TLS connection.
 //!
-//! Owns buffer sizes and the gathering of writes. Never knows what the bytes mean and never waits
-//! longer than its caller does (time limits are `deadline`'s).
+//! This module sizes the buffers and coalesces small writes. It has no timeouts; callers use
+//! `net::timer`.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -30,22 +30,22 @@ pub(crate) use unix::connect_unix;
 use stream::Transport;
 use tls::{RECORD_BYTES_SMALL, TlsStream};
 
-/// A connection reads at least so many bytes at a time.
+/// The size of a small read.
 const READ_BYTES_MIN: usize = 4 * 1024;
-/// While bodies flow, a connection reads so many bytes at a time; nothing more is buffered before
-/// the other side took them, which is the back-pressure.
+/// The size of a body read. Nothing more is buffered until the other side has taken it, which
+/// provides back-pressure.
 const READ_BYTES_BODY: usize = 64 * 1024;
-/// Data up to this size is copied behind what waits to be written, so that one system call writes
-/// both; larger data is written from where it lies.
+/// Data up to this size is appended to the pending bytes, so that one system call writes both.
+/// Larger data is written without a copy.
 const GATHER_BYTES_MAX: usize = 16 * 1024;
-/// So many bytes may wait to be written before they are.
+/// Pending bytes are flushed when they reach this size.
 const PENDING_BYTES_MAX: usize = 32 * 1024;
 
-/// The reading direction.
+/// The read half of a connection.
 #[derive(Debug)]
 pub(crate) struct Reader {
     half: ReadHalf,
-    /// What arrived and was not used yet.
+    /// Bytes received but not yet consumed.
     pub(crate) buffer: BytesMut,
 }
 
@@ -55,16 +55,16 @@ enum ReadHalf {
     Tls(SharedTls),
 }
 
-/// The writing direction.
+/// The write half of a connection.
 #[derive(Debug)]
 pub(crate) struct Writer {
     half: WriteHalf,
-    /// What waits to be written. Whoever adds to it calls [`Writer::flush`] before waiting for an
-    /// answer to it.
+    /// Bytes not yet written. Call [`Writer::flush`] before waiting for a response to them.
     pub(crate) pending: Vec<u8>,
-    /// Bytes written so far; of TLS, those in records of which at least a part was written.
+    /// The number of bytes written so far. With TLS, a write counts in full once any of its records
+    /// is partly sent.
     pub(crate) written: u64,
-    /// Bytes of body among what it was given; whoever gives them counts them.
+    /// The number of body bytes passed to the writer. The caller maintains it.
     pub(crate) body_bytes: u64,
 }
 
@@ -74,11 +74,11 @@ enum WriteHalf {
     Tls(SharedTls),
 }
 
-/// Both directions of a TLS connection work on one session. They belong to one thread, and neither
-/// is in the midst of anything while the other is polled.
+/// Both halves of a TLS connection share one session. They belong to one thread, and neither holds
+/// a borrow while the other is polled.
 type SharedTls = Rc<RefCell<TlsStream>>;
 
-/// The two directions of `stream`.
+/// Splits `stream` into its halves.
 fn split(stream: Stream) -> (Reader, Writer) {
     let (read, write) = match stream.transport {
         Transport::Tcp(tcp) => {
@@ -103,25 +103,25 @@ fn split(stream: Stream) -> (Reader, Writer) {
     (reader, writer)
 }
 
-/// The two directions of one connection in one again. What is pending must be flushed before.
+/// Joins the halves of a connection. Pending bytes must have been flushed.
 pub(crate) fn reunite(reader: Reader, writer: Writer) -> Stream {
-    debug_assert!(writer.pending.is_empty(), "nobody would write it");
+    debug_assert!(writer.pending.is_empty(), "pending bytes would be lost");
     let read_ahead = match reader.buffer.is_empty() {
-        // Its memory is not kept for nothing.
+        // Free the empty buffer.
         true => BytesMut::new(),
         false => reader.buffer,
     };
     let transport = match (reader.half, writer.half) {
         (ReadHalf::Tcp(read), WriteHalf::Tcp(write)) => {
             let stream = read.reunite(write);
-            Transport::Tcp(stream.expect("both are of one connection"))
+            Transport::Tcp(stream.expect("the halves belong to one connection"))
         }
         (ReadHalf::Tls(read), WriteHalf::Tls(write)) => {
             drop(read);
-            let tls = Rc::into_inner(write).expect("both are of one connection");
+            let tls = Rc::into_inner(write).expect("the halves belong to one connection");
             Transport::Tls(Box::new(tls.into_inner()))
         }
-        _ => unreachable!("both are of one connection"),
+        _ => unreachable!("the halves belong to one connection"),
     };
     Stream {
         transport,
@@ -129,8 +129,8 @@ pub(crate) fn reunite(reader: Reader, writer: Writer) -> Stream {
     }
 }
 
-/// Drops a connection so that the other side sees that it broke: an end would look like that of
-/// something whole.
+/// Closes a connection with a TCP reset, so that the peer does not take a truncated message for a
+/// complete one.
 pub(crate) fn reset(reader: Reader, writer: Writer) {
     let reset_on_close = |stream: &TcpStream| {
         let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
@@ -144,7 +144,7 @@ pub(crate) fn reset(reader: Reader, writer: Writer) {
     }
 }
 
-/// How much a read asks for.
+/// How many bytes a read asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReadSize {
     /// A head, or a body that may be small.
@@ -154,12 +154,12 @@ pub(crate) enum ReadSize {
 }
 
 impl Reader {
-    /// Reads once. 0: the other side ended its direction.
+    /// Reads once into the buffer. Returns 0 at the end of the stream.
     pub(crate) async fn fill(&mut self, size: ReadSize) -> io::Result<usize> {
         poll_fn(|cx| self.poll_fill(cx, size)).await
     }
 
-    /// [`Reader::fill`] for those who wait for several things.
+    /// The polling form of [`Reader::fill`].
     pub(crate) fn poll_fill(
         &mut self,
         cx: &mut Context<'_>,
@@ -172,21 +172,22 @@ impl Reader {
         let half = match &mut self.half {
             ReadHalf::Tcp(half) => half,
             ReadHalf::Tls(tls) => {
-                // What a record is around its text costs little, and its room nothing.
+                // The record buffer is shared, so reading a whole record costs no memory per
+                // connection.
                 let records = bytes.max(RECORD_BYTES_SMALL);
                 return tls.borrow_mut().poll_fill(cx, &mut self.buffer, records);
             }
         };
-        // Room is only added when little is left: reads do not make the buffer grow.
+        // Reserve only when little capacity is left, so that repeated reads do not grow the buffer.
         if self.buffer.capacity() - self.buffer.len() < bytes / 2 {
             self.buffer.reserve(bytes);
         }
-        // The future has no state of its own, so it may be made anew for each poll.
+        // The future is stateless, so it can be recreated for each poll.
         pin!(half.read_buf(&mut self.buffer)).poll(cx)
     }
 
-    /// Ready when the connection ended or broke although nothing is expected from it. Bytes that
-    /// arrive instead (a pipelined request) are kept, and then it stays pending.
+    /// Ready when the peer closes or resets the connection. If bytes arrive instead, such as a
+    /// pipelined request, they are buffered and this stays pending.
     pub(crate) fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.buffer.is_empty() {
             return Poll::Pending;
@@ -197,8 +198,8 @@ impl Reader {
         }
     }
 
-    /// Whether an idle connection can still be used: nothing arrived and it did not end. Costs no
-    /// system call while the poller saw nothing.
+    /// Whether an idle connection is still usable: it is open and has received nothing. Makes no
+    /// system call unless the poller has seen an event.
     pub(crate) fn is_quiet(&self) -> bool {
         let is_quiet = match &self.half {
             ReadHalf::Tcp(half) => {
@@ -210,7 +211,7 @@ impl Reader {
         is_quiet && self.buffer.is_empty()
     }
 
-    /// What the ends agreed to speak, if they said so.
+    /// The protocol negotiated by ALPN, if any.
     pub(crate) fn alpn(&self) -> Option<Alpn> {
         match &self.half {
             ReadHalf::Tcp(_) => None,
@@ -218,7 +219,8 @@ impl Reader {
         }
     }
 
-    /// This end's address as the other side knows it: `bound`, unless that stands for all.
+    /// The local address that the peer connected to. This is `bound`, unless that is a wildcard
+    /// address.
     pub(crate) fn local_address(&self, bound: SocketAddr) -> SocketAddr {
         if !bound.ip().is_unspecified() {
             return bound;
@@ -230,7 +232,7 @@ impl Reader {
         actual.unwrap_or(bound)
     }
 
-    /// Gives the memory of a buffer that a body made large back, while nothing is in it.
+    /// Frees the buffer if it is empty and a body has made it large.
     pub(crate) fn shrink(&mut self) {
         if self.buffer.is_empty() && self.buffer.capacity() > 2 * READ_BYTES_MIN {
             self.buffer = BytesMut::new();
@@ -239,7 +241,7 @@ impl Reader {
 }
 
 impl Writer {
-    /// Writes `data`, together with what was pending. Small data may stay pending.
+    /// Writes the pending bytes and `data`. Small writes may stay pending.
     pub(crate) async fn send(&mut self, data: &[u8]) -> io::Result<()> {
         if data.len() <= GATHER_BYTES_MAX {
             self.pending.extend_from_slice(data);
@@ -269,7 +271,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes what is pending.
+    /// Writes the pending bytes.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         match &mut self.half {
             WriteHalf::Tcp(half) => {
@@ -289,13 +291,14 @@ impl Writer {
         Ok(())
     }
 
-    /// Seals what is pending, and `data` behind it, and writes it.
+    /// Encrypts and writes the pending bytes, followed by `data`.
     async fn write_encrypted(&mut self, data: &[u8]) -> io::Result<()> {
         let WriteHalf::Tls(tls) = &self.half else {
             return Ok(());
         };
         let pieces = [IoSlice::new(&self.pending), IoSlice::new(data)];
-        // Counted when some of it is gone: what surely was not sent may be sent elsewhere.
+        // Counted only once something is sent: a request that was certainly not sent is safe to
+        // retry.
         let mut unsent = (self.pending.len() + data.len()) as u64;
         tls.borrow_mut().encrypt(&pieces);
         self.pending.clear();
@@ -310,7 +313,7 @@ impl Writer {
         .await
     }
 
-    /// Ends this direction, so that the other side reads an end, and knows that nothing is missing.
+    /// Shuts down the write direction cleanly, with `close_notify` over TLS.
     pub(crate) async fn shutdown(&mut self) -> io::Result<()> {
         match &mut self.half {
             WriteHalf::Tcp(half) => poll_fn(|cx| Pin::new(&mut *half).poll_shutdown(cx)).await,
@@ -321,20 +324,21 @@ impl Writer {
         }
     }
 
-    /// Says the end of a connection that is given up while nothing flows, without waiting: what the
-    /// socket does not take at once is left out.
+    /// Sends `close_notify` on an idle TLS connection, if the socket takes it without blocking.
     pub(crate) fn send_close_notify(&self) {
         if let WriteHalf::Tls(tls) = &self.half {
             tls.borrow_mut().send_close_notify();
         }
     }
 
-    /// Whether some of what was written waits for the other side to make room.
+    /// Whether the kernel still holds written bytes that the peer's window has not allowed it to
+    /// send.
     pub(crate) fn has_unsent(&self) -> bool {
         self.with_socket(unsent::has_unsent)
     }
 
-    /// Waits until that is not so any more. Only for the end: it slows later writes.
+    /// Waits until the kernel has sent everything. Use it only before closing, because it slows
+    /// later writes.
     pub(crate) async fn wait_sent(&self) {
         poll_fn(|cx| self.with_socket(|socket| unsent::poll_sent(socket, cx))).await;
     }
@@ -346,7 +350,7 @@ impl Writer {
         }
     }
 
-    /// Whether an end has to be said: one without [`Writer::shutdown`] looks like a cut.
+    /// Whether a close without [`Writer::shutdown`] looks like truncation to the peer.
     pub(crate) fn needs_close_notify(&self) -> bool {
         matches!(self.half, WriteHalf::Tls(_))
     }

@@ -1,8 +1,7 @@
-//! The header of the PROXY protocol, versions 1 and 2: who a connection really comes from.
-//! (<https://www.haproxy.org/download/3.2/doc/proxy-protocol.txt>)
+//! The PROXY protocol, versions 1 and 2, which carries a client's original address
+//! (<https://www.haproxy.org/download/3.2/doc/proxy-protocol.txt>).
 //!
-//! Owns the reading of it, strictly: what is nearly a header is none, and the writing. Never touches a
-//! socket and never decides whom to believe.
+//! The parser is strict. This module does no I/O and does not decide which peers to trust.
 
 mod encode;
 
@@ -10,41 +9,41 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 pub(crate) use encode::{AddressPair, encode_header};
 
-/// The longest header of version 1, with its end of line.
+/// The longest version 1 header, including its line ending.
 const V1_BYTES_MAX: usize = 107;
 const V1_PREFIX: &[u8] = b"PROXY ";
 const V2_SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
-/// The signature, the version, the family, and the length of the rest.
+/// The signature, the version and command, the family, and the length of the rest.
 const V2_FIXED_BYTES: usize = 16;
-/// Version 2 with its two commands: the sender's own connection, or one that it relays.
+/// Version 2 with its two commands: LOCAL for the sender's own connection, PROXY for a relayed one.
 const V2_LOCAL: u8 = 0x20;
 const V2_PROXY: u8 = 0x21;
 /// Address families.
 const V2_IPV4: u8 = 1;
 const V2_IPV6: u8 = 2;
 const V2_UNIX: u8 = 3;
-/// The first and the last transport protocol; between them is the stream.
+/// The lowest and highest transport protocol codes. STREAM lies between them.
 const V2_UNSPECIFIED: u8 = 0;
 const V2_DATAGRAM: u8 = 2;
 
-/// What a connection begins with.
+/// The result of parsing the start of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProxyHeader {
-    /// A header may be on its way.
+    /// More bytes are needed.
     Partial,
     /// There is no header.
     Absent,
-    /// A header of this many bytes. Without a source the sender speaks for itself, as health checks
-    /// do, or does not know.
+    /// A header of `bytes` bytes. It has no source if the connection is the sender's own, as for a
+    /// health check, or if the sender does not know the source.
     Complete {
         source: Option<SocketAddr>,
         bytes: usize,
     },
-    /// It begins like a header and is none.
+    /// The bytes start like a header but are invalid.
     Malformed,
 }
 
-/// Looks at the first bytes of a connection.
+/// Parses the first bytes of a connection.
 pub(crate) fn parse_header(bytes: &[u8]) -> ProxyHeader {
     let starts_with = |whole: &[u8]| {
         let length = bytes.len().min(whole.len());
@@ -72,13 +71,13 @@ pub(crate) fn parse_header(bytes: &[u8]) -> ProxyHeader {
     }
 }
 
-/// The source in a line of version 1.
+/// Parses a version 1 line into its optional source address. Returns `None` if it is malformed.
 fn parse_v1(line: &[u8]) -> Option<Option<SocketAddr>> {
     let line = std::str::from_utf8(line).ok()?;
     let mut words = line.split(' ').skip(1);
     let family = words.next()?;
     if family == "UNKNOWN" {
-        // Whatever follows is to be passed over.
+        // The specification says to ignore the rest of the line.
         return Some(None);
     }
     let address = |text: &str| -> Option<IpAddr> {
@@ -98,7 +97,7 @@ fn parse_v1(line: &[u8]) -> Option<Option<SocketAddr>> {
     }
 }
 
-/// Digits only, and no more of them than needed.
+/// Parses a port: digits only, without leading zeros.
 fn port(text: &str) -> Option<u16> {
     let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit());
     let is_canonical = text == "0" || !text.starts_with('0');
@@ -127,14 +126,14 @@ fn parse_v2(bytes: &[u8]) -> Option<ProxyHeader> {
         _ if is_local || transport == V2_UNSPECIFIED => None,
         V2_IPV4 => Some(v2_source::<4, 12>(rest)?),
         V2_IPV6 => Some(v2_source::<16, 36>(rest)?),
-        // A Unix path is no client address, so the connection's own is used.
+        // A Unix path is not a client address, so the connection's peer address is used.
         _ => None,
     };
     let bytes = V2_FIXED_BYTES + length;
     Some(ProxyHeader::Complete { source, bytes })
 }
 
-/// The source among addresses of `IP` bytes each, which are `ALL` bytes with their ports.
+/// Reads the source from an address block of `ALL` bytes whose IP addresses have `IP` bytes each.
 fn v2_source<const IP: usize, const ALL: usize>(rest: &[u8]) -> Option<SocketAddr>
 where
     IpAddr: From<[u8; IP]>,
@@ -191,7 +190,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_at_any_cut(
+        fn parses_headers_at_any_fragmentation(
             (source, to) in pair(),
             extra in proptest::collection::vec(any::<u8>(), 0..50),
             tail in proptest::collection::vec(any::<u8>(), 0..20),
@@ -208,21 +207,21 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_survived_and_never_wait_for_ever(
+        fn arbitrary_bytes_never_panic_or_wait_forever(
             prefix in 0_usize..3,
             bytes in proptest::collection::vec(any::<u8>(), 0..200),
         ) {
             let prefix: &[u8] = [b"".as_slice(), V1_PREFIX, V2_SIGNATURE][prefix];
             let mut bytes = [prefix, &bytes].concat();
             parse_header(&bytes);
-            // However it begins, so much is enough to tell.
+            // This many bytes are enough to decide, whatever the prefix.
             bytes.resize(V2_FIXED_BYTES + usize::from(u16::MAX), b'x');
             prop_assert_ne!(parse_header(&bytes), ProxyHeader::Partial);
         }
     }
 
     #[test]
-    fn what_is_nearly_a_header_is_none() {
+    fn rejects_malformed_headers() {
         for line in [
             "PROXY TCP4 1.2.3.4 5.6.7.8 1 2 3\r\n",
             "PROXY TCP4 1.2.3.4 5.6.7.8 1\r\n",
@@ -249,7 +248,8 @@ mod tests {
             "6.7.8.9:1".parse().unwrap(),
             &[],
         );
-        // Version 3, command 2, an unassigned family and transport, addresses that are not all there.
+        // Version 3, command 2, an unassigned family, an unassigned transport, and truncated
+        // addresses.
         for (at, value) in [(12, 0x31), (12, 0x22), (13, 0x41), (13, 0x13), (15, 11)] {
             let mut header = header.clone();
             header[at] = value;
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn senders_may_speak_for_themselves() {
+    fn accepts_headers_without_a_source() {
         let unknown = b"PROXY UNKNOWN ffff::1 whatever\r\n";
         let bytes = unknown.len();
         let local_command = ProxyHeader::Complete {

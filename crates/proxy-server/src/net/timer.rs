@@ -1,8 +1,7 @@
-//! Time limits of one connection with one timer.
+//! One timer for all of a connection's deadlines.
 //!
-//! Owns the trick that makes limits cheap: a limit that moves further away costs nothing, because
-//! the timer is left where it is and set again only when it fires early. Never decides how long
-//! anything may take.
+//! Moving a deadline later costs nothing: the timer stays where it is, and is reset only if it
+//! fires early.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -12,11 +11,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// The time was up.
+/// The deadline passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Elapsed;
 
-/// The one timer of a connection.
+/// A connection's timer.
 #[derive(Debug)]
 pub(crate) struct Timer {
     sleep: Pin<Box<Sleep>>,
@@ -24,7 +23,7 @@ pub(crate) struct Timer {
 }
 
 impl Timer {
-    /// A timer that is set when it is first needed. `now` is the caller's reading of the clock.
+    /// Creates a timer that is armed on first use. Takes `now` to save a clock read.
     pub(crate) fn new(now: Instant) -> Self {
         let armed = now + Duration::from_secs(3600);
         Self {
@@ -33,11 +32,11 @@ impl Timer {
         }
     }
 
-    /// Runs `work` until it is done or `limit` has passed. `limit` is asked again at each poll, so
-    /// it may move while the work goes on; `None`: no limit.
+    /// Runs `work` until it completes or the deadline passes. `deadline` is evaluated on every
+    /// poll, so it may move in the meantime; `None` means no deadline.
     ///
-    /// What is large is better given pinned (`pin!`): a future that an `async fn` takes has its place
-    /// there twice.
+    /// Pin a large future first (`pin!`): an `async fn` stores a future that it takes by value
+    /// twice.
     pub(crate) async fn until<F: Future>(
         &mut self,
         deadline: impl Fn() -> Option<Instant>,
@@ -68,7 +67,7 @@ impl Timer {
             if self.sleep.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }
-            // It fired; the limit may have moved since it was set.
+            // The timer fired, but the deadline may have moved since it was armed.
             due = match deadline() {
                 None => return Poll::Pending,
                 Some(due) if due <= Instant::now() => return Poll::Ready(Elapsed),
@@ -84,33 +83,33 @@ impl Timer {
     }
 }
 
-/// When something last moved, for limits on standing still.
+/// The time of the last I/O progress, for idle timeouts.
 #[derive(Debug)]
 pub(crate) struct Progress(Cell<Instant>);
 
 impl Progress {
-    /// Starts with the caller's reading of the clock.
+    /// Starts at `now`.
     pub(crate) fn new(now: Instant) -> Self {
         Self(Cell::new(now))
     }
 
-    /// Something moved.
+    /// Records progress at the current time.
     pub(crate) fn mark(&self) {
         self.0.set(Instant::now());
     }
 
-    /// Something moves from now on; the caller's reading of the clock.
+    /// Records progress at `now`, which saves a clock read.
     pub(crate) fn restart(&self, now: Instant) {
         self.0.set(now);
     }
 
-    /// When it will have stood still for `limit`.
+    /// When an idle timeout of this length expires.
     pub(crate) fn deadline(&self, limit: Duration) -> Instant {
         self.0.get() + limit
     }
 }
 
-/// The earlier of two limits.
+/// The earlier of two optional deadlines.
 pub(crate) fn earlier(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),
@@ -127,7 +126,7 @@ mod tests {
     const MILLI: Duration = Duration::from_millis(1);
 
     #[tokio::test]
-    async fn limits_may_come_nearer_and_move_away() {
+    async fn deadlines_may_move_in_both_directions() {
         let mut timer = Timer::new(Instant::now());
         for millis in [20, 5, 40, 10] {
             let before = Instant::now();
@@ -140,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn progress_moves_the_limit() {
+    async fn progress_postpones_the_idle_deadline() {
         let start = Instant::now();
         let mut timer = Timer::new(start);
         let progress = Progress::new(start);

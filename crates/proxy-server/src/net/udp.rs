@@ -1,7 +1,8 @@
-//! A listener's socket, which answers from the address that was asked.
+//! UDP I/O that responds from the address that the client sent to.
 //!
-//! At all addresses (`0.0.0.0`) the kernel would choose by its routes, and a client takes no answer from another one
-//! than it asked. Owns the control messages for that (`IP_PKTINFO`; RFC 3542, 6). Never waits.
+//! On a wildcard socket (`0.0.0.0`) the kernel would choose the source address by its routing
+//! table, and clients ignore responses from an unexpected address. `IP_PKTINFO` control messages
+//! (RFC 3542, 6) set it explicitly. Nothing here blocks.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,19 +16,19 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-/// The two ends of a client's datagrams.
+/// A client's address and the local address that it sends to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Flow {
     pub(crate) client: SocketAddr,
-    /// The address that it asked; `None`: the kernel knows which one answers.
+    /// `None` if the kernel chooses the right source address by itself.
     destination: Option<IpAddr>,
 }
 
-/// Room for the larger of both control messages, aligned as their headers are.
+/// A buffer for the larger of the two control messages, aligned for their headers.
 #[repr(align(8))]
 struct Control([u8; cmsg_space::<in6_pktinfo>()]);
 
-/// Has a socket that is to be bound to this address tell where each datagram was sent, if that can differ.
+/// Makes a socket report each datagram's destination, if it is to be bound to a wildcard address.
 pub(crate) fn enable_packet_info(socket: &impl AsFd, address: IpAddr) -> io::Result<()> {
     match address {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => setsockopt(socket, sockopt::Ipv4PacketInfo, &true)?,
@@ -39,7 +40,7 @@ pub(crate) fn enable_packet_info(socket: &impl AsFd, address: IpAddr) -> io::Res
     Ok(())
 }
 
-/// Takes the next datagram into `room`; its length, and the way that it came.
+/// Receives the next datagram into `buffer`. Returns its length and its flow.
 pub(crate) fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Flow)> {
     socket.try_io(Interest::READABLE, || {
         let (mut slices, mut control) = ([IoSliceMut::new(buffer)], Control([0; _]));
@@ -54,7 +55,8 @@ pub(crate) fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usiz
     })
 }
 
-/// Sends a datagram back that way. The runtime's own way would wait until it heard that there is room.
+/// Sends a datagram to the flow's client. Tokio's `try_send_to` would fail until the runtime has
+/// seen the socket become writable.
 pub(crate) fn send(socket: &UdpSocket, datagram: &[u8], path: Flow) -> io::Result<()> {
     let send = |control: &[ControlMessage<'_>]| {
         let (datagram, to) = ([IoSlice::new(datagram)], SockaddrStorage::from(path.client));
@@ -97,7 +99,8 @@ fn destination(message: ControlMessageOwned) -> Option<IpAddr> {
             Some(Ipv4Addr::from_bits(u32::from_be(info.ipi_spec_dst.s_addr)).into())
         }
         ControlMessageOwned::Ipv6PacketInfo(info) => {
-            // Nothing can be sent from a group, and the client's scope tells the link.
+            // A multicast address cannot be a source, and for a link-local one the client's scope
+            // id selects the link.
             let destination = Ipv6Addr::from(info.ipi6_addr.s6_addr);
             (!destination.is_multicast() && !destination.is_unicast_link_local())
                 .then_some(destination.into())

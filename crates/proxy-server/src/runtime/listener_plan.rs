@@ -1,7 +1,7 @@
-//! Which listeners are served where, for a config that is about to come into force.
+//! Plans which listeners are served at which addresses under a new config.
 //!
-//! Owns what becomes of a listener whose new address cannot be had: it goes on where it was. Binds sockets,
-//! and never closes one.
+//! A listener whose new address cannot be bound keeps its old one. This module binds sockets but
+//! never closes them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,23 +14,23 @@ use super::server::{BoundListener, ListenerOutcome, NewSockets};
 use crate::certificates::ListenerAcceptors;
 use crate::net::bind::{BindAddress, BindError, Transport, bind, is_shareable};
 
-/// What is to be done for a config.
+/// The listener changes for one config.
 pub(super) struct ListenerPlan {
-    /// What will be served.
+    /// The listeners that will be served.
     pub(super) active: Vec<BoundListener>,
     pub(super) opened: NewSockets,
-    /// Listeners whose address is in use, perhaps by one that is about to close.
+    /// Listeners whose address is in use, possibly by a socket of ours that is about to close.
     pub(super) blocked: Vec<Blocked>,
     failed: Vec<(ResourceName, SocketAddr, BindError)>,
     configured: Vec<(ResourceName, SocketAddr)>,
     acceptors: ListenerAcceptors,
 }
 
-/// A listener that waits for an address.
+/// A listener that is waiting for its address to be freed.
 pub(super) struct Blocked {
-    /// What it is to be there.
+    /// The listener at its new address.
     next: BoundListener,
-    /// What it was before, and is again if that comes to nothing.
+    /// The listener at its previous address, which is restored if the new one cannot be bound.
     old: Option<BoundListener>,
 }
 
@@ -84,7 +84,8 @@ impl ListenerPlan {
         plan
     }
 
-    /// Binds its address, or finds out what it has to wait for. If that comes to nothing it goes on as `old`.
+    /// Binds the listener's address, or marks the listener as blocked. On failure it falls back to
+    /// `old`.
     fn open(
         &mut self,
         name: &ResourceName,
@@ -95,7 +96,7 @@ impl ListenerPlan {
     ) {
         let next = self.bound_at(name, listener, bind_address(listener));
         let configured = next.configured;
-        // At its old address, but as what it is now.
+        // The fallback has the old address and the new config.
         let old = old.map(|old| match old.bound.transport == configured.transport {
             true => BoundListener {
                 config: listener.clone(),
@@ -104,7 +105,7 @@ impl ListenerPlan {
             },
             false => old,
         });
-        // One that was closed before may still answer its clients from there.
+        // A UDP listener that was closed earlier may still be draining sessions on this address.
         let conflicts = |a: &BoundListener| a.bound.overlaps(configured);
         let may_be_freed = configured.transport == Transport::Udp || before.iter().any(conflicts);
         let failed_before = old
@@ -121,7 +122,7 @@ impl ListenerPlan {
             Err(BindError::InUse(_))
                 if may_be_freed && !failed_before && is_shareable(configured) =>
             {
-                // Meanwhile, too, if it is not in its own way.
+                // Keep serving at the old address in the meantime, unless that is the conflict.
                 let stays = old.iter().filter(|old| !conflicts(old));
                 self.active.extend(stays.cloned());
                 self.blocked.push(Blocked { next, old });
@@ -137,7 +138,7 @@ impl ListenerPlan {
         self.active.push(self.bound_at(name, listener, at));
     }
 
-    /// The listener as it should be, at this place.
+    /// The listener with its new config, bound to `at`.
     fn bound_at(
         &self,
         name: &ResourceName,
@@ -154,31 +155,32 @@ impl ListenerPlan {
         }
     }
 
-    /// What was loaded for it.
+    /// The acceptor that was loaded for this listener.
     fn acceptor(&self, name: &ResourceName) -> Option<Arc<ServerContext>> {
         self.acceptors.get(name)?.as_ref().ok().cloned()
     }
 
-    /// The certificates that will be shown.
+    /// The acceptors of the listeners that will be served.
     pub(super) fn active_acceptors(&self) -> BTreeMap<ResourceName, Arc<ServerContext>> {
         let active = self.active.iter();
         let acceptors = active.filter_map(|one| Some((one.name.clone(), one.acceptor.clone()?)));
         acceptors.collect()
     }
 
-    /// Where was served before and is not any more.
+    /// The addresses in `before` that are no longer served.
     pub(super) fn closing(&self, before: &[BoundListener]) -> Vec<BindAddress> {
         let stays = |place| self.active.iter().any(|active| active.bound == place);
         let addresses = before.iter().map(|known| known.bound);
         addresses.filter(|place| !stays(*place)).collect()
     }
 
-    /// What is blocked wants these places, whoever still answers from there.
+    /// The addresses that blocked listeners are waiting for. Draining sessions must release them.
     pub(super) fn awaited(&self) -> Vec<BindAddress> {
         self.blocked.iter().map(|it| it.next.bound).collect()
     }
 
-    /// Binds what was blocked. What still is waits for its old address, if that was closed for it.
+    /// Binds the blocked listeners. One that fails again is queued for its old address, if that was
+    /// closed.
     pub(super) fn open_blocked(&mut self, workers: usize) -> NewSockets {
         let mut opened = Vec::new();
         for Blocked { next, old } in std::mem::take(&mut self.blocked) {
@@ -228,7 +230,7 @@ impl ListenerPlan {
     }
 }
 
-/// What a listener was before, unless another one wants to be there now.
+/// The listener's previous binding, unless the new config gives that address to another listener.
 fn unclaimed(
     name: &ResourceName,
     before: &[BoundListener],
@@ -240,7 +242,7 @@ fn unclaimed(
     (!is_claimed).then(|| old.clone())
 }
 
-/// Where a listener wants to be.
+/// The listener's configured address.
 fn bind_address(listener: &Listener) -> BindAddress {
     let transport = match listener.is_udp() {
         true => Transport::Udp,

@@ -1,6 +1,4 @@
-//! The listeners of one worker, and how they follow the config.
-//!
-//! Owns which are open and which drain. Never binds an address, and never serves a client.
+//! Opens, updates and drains one worker's listeners as the config changes.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,15 +13,15 @@ use crate::context::{Apply, CloseCommand, Routing, Snapshot, Worker, WorkerListe
 use crate::downstream::udp;
 use crate::net::bind::{BindAddress, ListenSocket, Transport};
 
-/// The listeners of a worker.
+/// One worker's listeners.
 pub(crate) struct Listeners {
     worker: Rc<Worker>,
-    /// What is in force.
+    /// The active config.
     snapshot: Arc<Snapshot>,
     open: Vec<OpenListener>,
-    /// Closed ones whose connections are still draining.
+    /// Closed listeners whose connections are still draining.
     draining: Vec<DrainingListener>,
-    /// Whether there was a change that not everybody has heard of.
+    /// Whether long-lived connections have yet to be woken for a config change.
     pub(crate) has_unannounced_change: bool,
 }
 
@@ -40,7 +38,7 @@ struct OpenListener {
     task: JoinHandle<()>,
 }
 
-/// Whether clients of this listener would not all be let in by what is to be served at its place.
+/// Whether the new listener at this address would reject some of the connected clients.
 fn becomes_stricter(snapshot: &Snapshot, open: &OpenListener) -> bool {
     let active = snapshot.listeners.get(&open.place);
     active.is_some_and(|active| !open.listener.admits_existing_clients(active))
@@ -67,7 +65,7 @@ impl Listeners {
         } = apply;
         let previous = self.worker.routing();
         self.snapshot = snapshot;
-        // Before the clusters change, which may go along with a listener.
+        // Do this before the clusters change, because a listener's clusters may be removed with it.
         self.pin_routing(&previous, &close);
         let routing = Routing::new(&self.snapshot, self.worker.index, &previous);
         *self.worker.routing.borrow_mut() = Rc::new(routing);
@@ -82,7 +80,8 @@ impl Listeners {
         let _ = done.send(());
     }
 
-    /// Lets the listeners that close, or ask more of their clients than before, go on by what was in force.
+    /// Pins the routing state `before` on the listeners that close or become stricter, for their
+    /// drain.
     fn pin_routing(&self, before: &Routing, close: &[BindAddress]) {
         let leaves = |known: &&OpenListener| {
             close.contains(&known.place) || becomes_stricter(&self.snapshot, known)
@@ -94,12 +93,12 @@ impl Listeners {
         }
     }
 
-    /// Serves at each place what is in force. Where more is asked of clients than before, those who are connected
-    /// drain as if their listener had closed.
+    /// Switches each open listener to the active config. If it has become stricter, its connected
+    /// clients drain as if it had closed.
     async fn replace(&mut self) {
         let is_stricter = |known: &mut OpenListener| becomes_stricter(&self.snapshot, known);
         let leaving: Vec<OpenListener> = self.open.extract_if(.., is_stricter).collect();
-        // All of them at once: nobody is served by old routes and new clusters.
+        // Switch them all before any `await`, so that no request sees old routes with new clusters.
         for known in &self.open {
             if let Some(active) = self.snapshot.listeners.get(&known.place) {
                 known.listener.replace(active);
@@ -114,9 +113,10 @@ impl Listeners {
         }
     }
 
-    /// Sees to files by which clients are let in, which change without a config.
+    /// Handles reloaded client CA files, which can make a listener stricter without a config
+    /// change.
     pub(crate) async fn check_client_cas(&mut self) {
-        // What they went by is not to be kept for longer than they take.
+        // Free the pinned routing state of finished drains.
         self.draining.retain(|one| !one.task.is_finished());
         if self
             .open
@@ -132,7 +132,8 @@ impl Listeners {
         let Some(active) = self.snapshot.listeners.get(&place) else {
             return;
         };
-        // Those who still drain here belong to it again. (Sessions of UDP had to give their socket up.)
+        // TCP connections still draining at this address rejoin the listener. UDP sessions have had
+        // to give up their socket.
         let drains_here =
             |one: &&DrainingListener| one.place == place && place.transport == Transport::Tcp;
         let mut before = self
@@ -163,27 +164,28 @@ impl Listeners {
                 });
             }
             Err(error) => {
-                tracing::error!(%error, %place, "a worker cannot watch its socket");
+                tracing::error!(%error, %place, "failed to register a listener's socket with the worker");
                 listener.start_drain(self.snapshot.config.defaults.drain_timeout);
             }
         }
     }
 
-    /// Ends the sessions of closed listeners that keep others from these places.
+    /// Aborts the draining UDP listeners that block these addresses.
     async fn vacate(&mut self, awaited: &[BindAddress]) {
         let is_awaited = |place: BindAddress| awaited.iter().any(|other| other.overlaps(place));
         for one in &mut self.draining {
             if one.place.transport == Transport::Udp && is_awaited(one.place) {
                 one.task.abort();
                 let _ = (&mut one.task).await;
-                // Its sessions have the socket, too, and end when they have their turn.
+                // The aborted sessions also hold the socket, and are dropped when the runtime next
+                // runs them.
                 yield_now().await;
             }
         }
         self.draining.retain(|one| !one.task.is_finished());
     }
 
-    /// Closes the sockets at these places; their connections drain on.
+    /// Closes the sockets at the chosen addresses. Their connections keep draining.
     async fn close(&mut self, chosen: impl Fn(BindAddress) -> bool, limit: Duration) {
         let (closing, open) = self
             .open
@@ -195,7 +197,7 @@ impl Listeners {
         }
     }
 
-    /// Lets the connections of a listener drain. Its socket is closed, or left for others.
+    /// Starts draining a listener. Its socket is closed, or returned if `keep_socket` is set.
     async fn retire(
         &mut self,
         known: OpenListener,
@@ -223,7 +225,7 @@ impl Listeners {
     }
 
     pub(crate) async fn drain(mut self, limit: Duration) {
-        // What was closed before may have had more time.
+        // Listeners that closed earlier may have a later deadline.
         self.draining
             .iter()
             .for_each(|one| one.listener.shorten_drain(limit));

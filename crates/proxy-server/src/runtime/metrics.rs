@@ -1,6 +1,6 @@
-//! The proxy's metrics, named after Envoy's.
+//! The proxy's Prometheus metrics, named after Envoy's.
 //!
-//! Owns names, help texts and labels. Reads the workers' counters when it is asked and adds them.
+//! Defines names, help texts and labels, and sums the workers' counters on each scrape.
 
 mod clusters;
 mod outlier;
@@ -27,23 +27,23 @@ use crate::stats::counters::{BUCKETS_MICROS, Counter, Histogram, ListenerCounter
 use crate::stats::flags::ResponseFlag;
 use crate::stats::rejection::RejectReason;
 
-/// What is measured: everything that the workers count, as far as it is still in the config.
+/// The counters and state of the listeners and clusters in the active config.
 #[derive(Debug, Default)]
 pub(crate) struct MetricSources {
     pub(crate) config: Arc<CompiledConfig>,
     pub(crate) health: Arc<HealthView>,
-    /// By name.
+    /// By listener name.
     pub(crate) listeners: BTreeMap<String, Arc<[ListenerCounters]>>,
-    /// By the clusters' keys.
+    /// By cluster key.
     pub(crate) clusters: SharedClusters,
 }
 
-/// The proxy's metrics. Cheap to clone; all clones tell the same.
+/// The proxy's metrics. Clones are cheap and share their state.
 #[derive(Debug, Clone)]
 pub struct ProxyMetrics {
     sources: Arc<Mutex<MetricSources>>,
     log: LogQueue,
-    /// By the number of the worker.
+    /// By worker index.
     workers: Arc<[RuntimeMetrics]>,
     certificates: Arc<Certificates>,
 }
@@ -62,7 +62,7 @@ impl ProxyMetrics {
         }
     }
 
-    /// For how long each worker has been at work.
+    /// Each worker's total busy time.
     pub(crate) fn busy_time(&self) -> impl Iterator<Item = Duration> {
         // A worker's runtime has one thread.
         self.workers
@@ -75,7 +75,7 @@ impl ProxyMetrics {
         registry.register_collector(Box::new(self.clone()));
     }
 
-    /// Only control work locks this; no worker does.
+    /// Locked by the control plane and by scrapes, never by a worker.
     pub(crate) fn sources(&self) -> MutexGuard<'_, MetricSources> {
         self.sources.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -88,7 +88,7 @@ impl Collector for ProxyMetrics {
         clusters::encode(&mut encoder, &sources)?;
         tls::encode(&mut encoder, &sources, &self.certificates)?;
         udp::encode(&mut encoder, &sources)?;
-        let help = "Time that a worker was at work, not waiting for anything to do";
+        let help = "Time that a worker spent working rather than waiting for events";
         let mut metric =
             encoder.encode_descriptor("worker_busy_seconds", help, None, MetricType::Counter)?;
         for (worker, busy) in self.busy_time().enumerate() {
@@ -97,7 +97,7 @@ impl Collector for ProxyMetrics {
             series.encode_counter::<NoLabelSet, _, u64>(&busy.as_secs_f64(), None)?;
         }
         let dropped = self.log.dropped();
-        let help = "Access log lines lost because the output did not keep up";
+        let help = "Access log lines dropped because the output was too slow or failed";
         let mut metric =
             encoder.encode_descriptor("access_log_dropped", help, None, MetricType::Counter)?;
         metric.encode_counter::<NoLabelSet, _, u64>(&dropped, None)
@@ -106,7 +106,7 @@ impl Collector for ProxyMetrics {
 
 type Labels<'a> = [(&'static str, &'a str); 2];
 
-/// A counter of a listener: name, help, and where it is.
+/// A metric's name, its help text, and the accessor for its counter.
 type Definition<T> = (&'static str, &'static str, fn(&T) -> &Counter);
 
 const LISTENER_COUNTERS: &[Definition<ListenerCounters>] = &[
@@ -116,12 +116,12 @@ const LISTENER_COUNTERS: &[Definition<ListenerCounters>] = &[
     ("http_downstream_rq", "Requests received", |c| &c.requests),
     (
         "http_rq_redirect",
-        "Requests that a route redirected",
+        "Requests handled by a redirect route",
         |c| &c.redirects,
     ),
     (
         "http_rq_direct_response",
-        "Requests that a route answered itself",
+        "Requests handled by a direct response route",
         |c| &c.direct_responses,
     ),
     ("http_downstream_cx_rx_bytes", "Body bytes received", |c| {
@@ -133,17 +133,21 @@ const LISTENER_COUNTERS: &[Definition<ListenerCounters>] = &[
 ];
 
 const LISTENER_GAUGES: &[Definition<ListenerCounters>] = &[
-    ("http_downstream_cx_active", "Connections open", |c| {
-        &c.connections_active
-    }),
+    (
+        "http_downstream_cx_active",
+        "Open downstream connections",
+        |c| &c.connections_active,
+    ),
     (
         "http_downstream_cx_resting",
-        "HTTP/1 connections open that rest: without a request for a second, or less where many are open",
+        "Idle HTTP/1 connections that are parked: after one second, or sooner under load",
         |c| &c.connections_parked,
     ),
-    ("http_downstream_rq_active", "Requests under way", |c| {
-        &c.requests_active
-    }),
+    (
+        "http_downstream_rq_active",
+        "Downstream requests in flight",
+        |c| &c.requests_active,
+    ),
 ];
 
 fn encode_listeners(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
@@ -168,7 +172,7 @@ fn encode_listeners(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources
     }
     let mut metric = encoder.encode_descriptor(
         "http_downstream_rq_xx",
-        "Responses by class of status",
+        "Responses by status class",
         None,
         MetricType::Counter,
     )?;
@@ -195,7 +199,7 @@ fn encode_listeners(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources
         }
     }
     encode_rejected(encoder, sources)?;
-    let help = "Time from a request's head to the end of its response";
+    let help = "Time from the request head to the end of the response";
     let mut metric = encoder.encode_descriptor(
         "http_downstream_rq_time_seconds",
         help,
@@ -208,11 +212,11 @@ fn encode_listeners(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources
     Ok(())
 }
 
-/// What came to a listener and was no request that can be served.
+/// Encodes the requests that were rejected as invalid.
 fn encode_rejected(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let mut metric = encoder.encode_descriptor(
         "http_downstream_rq_refused",
-        "Requests that are no HTTP, or doubtful, by what is wrong with them",
+        "Requests rejected as malformed, ambiguous, too large or too slow, by reason",
         None,
         MetricType::Counter,
     )?;
@@ -300,7 +304,7 @@ mod tests {
     use crate::certificates::private_keys::PlaintextKeys;
 
     #[test]
-    fn workers_are_added_up() {
+    fn sums_the_counters_of_all_workers() {
         let metrics = ProxyMetrics::new(
             LogQueue::start(Box::new(std::io::sink())).unwrap(),
             Arc::default(),

@@ -1,6 +1,4 @@
-//! What a proxy is started with, and why it may not start.
-//!
-//! Owns the defaults of a proxy by itself. Never starts anything.
+//! The proxy's start-up options and errors.
 
 use std::io;
 use std::sync::Arc;
@@ -9,17 +7,17 @@ use std::time::Duration;
 use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
 use crate::context::CONNECTIONS_MAX;
 
-/// How to start a proxy.
+/// The options of [`ProxyServer::start`](crate::ProxyServer::start).
 pub struct ProxyOptions {
-    /// Worker threads; 0: as many as there are cores.
+    /// The number of worker threads; 0 means one per core.
     pub workers: usize,
-    /// Clients' connections at a time, 50,000 at most; more are turned away.
+    /// The limit of concurrent downstream connections, at most 50,000. Further ones are rejected.
     pub connections: usize,
-    /// Where the access log goes, when the config turns it on.
+    /// The access log's output, used if the config enables the log.
     pub access_log: Box<dyn io::Write + Send>,
-    /// How often the files with certificates are looked at.
+    /// How often certificate files are checked for changes.
     pub reload_interval: Duration,
-    /// Who opens the private keys of Secrets.
+    /// Decrypts the private keys of Secrets.
     pub private_keys: Arc<dyn PrivateKeys>,
 }
 
@@ -35,10 +33,10 @@ impl Default for ProxyOptions {
     }
 }
 
-/// Why the proxy did not start.
+/// Why the proxy failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A thread or its poller could not be made.
-    #[error("cannot start a worker thread; raise the limits of threads and open files")]
+    /// A thread or its event loop could not be created.
+    #[error("failed to start a worker thread; raise the limits of threads and open files")]
     Thread(#[from] io::Error),
 }

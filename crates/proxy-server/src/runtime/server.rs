@@ -1,7 +1,8 @@
-//! The proxy's handle: starts the workers and gives them config, health and the end.
+//! [`ProxyServer`], the control plane's handle to the proxy.
 //!
-//! Owns what is bound and by whom. Lives on the control runtime; nothing of it is on the path of a
-//! request. Dropping it stops nothing: traffic goes on until [`ProxyServer::drain`].
+//! It binds listeners and passes config, health and shutdown to the workers. It runs on the
+//! caller's runtime and is not on the request path. Dropping it does not stop traffic;
+//! [`ProxyServer::drain`] does.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,19 +31,19 @@ use crate::runtime::metrics::ProxyMetrics;
 use crate::runtime::options::{ProxyOptions, StartError};
 use crate::stats::access_log::LogQueue;
 
-/// What became of one listener of a config.
+/// The result of applying one listener of a config.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerOutcome {
-    /// The listener.
+    /// The listener's name.
     pub name: ResourceName,
-    /// The address it asks for.
+    /// The configured address.
     pub bind: SocketAddr,
-    /// The address that serves it: the same, with the real port if it asks for port 0. If the new
-    /// address could not be bound, the listener goes on at its old one, if it had one.
+    /// The bound address, which has the actual port if port 0 was configured. After an error the
+    /// listener keeps serving at its previous address, if it had one.
     pub result: Result<SocketAddr, BindError>,
 }
 
-/// The proxy of this node.
+/// This node's proxy.
 #[derive(Debug)]
 pub struct ProxyServer {
     workers: Vec<mpsc::Sender<Command>>,
@@ -50,26 +51,27 @@ pub struct ProxyServer {
     certificates: Arc<Certificates>,
     metrics: ProxyMetrics,
     cluster_updates: ClusterUpdates,
-    /// What is bound right now.
+    /// The listeners that are currently bound.
     bound: Mutex<Vec<BoundListener>>,
     outcomes: watch::Sender<Vec<ListenerOutcome>>,
 }
 
-/// A listener that is served.
+/// A listener that is bound and served.
 #[derive(Debug, Clone)]
 pub(super) struct BoundListener {
     pub(super) name: ResourceName,
-    /// As the config has it.
+    /// The address in the config.
     pub(super) configured: BindAddress,
-    /// As the sockets have it.
+    /// The address of the sockets.
     pub(super) bound: BindAddress,
     pub(super) config: Arc<Listener>,
     pub(super) acceptor: Option<Arc<ServerContext>>,
-    /// Its address was given up for this one, which could not be had: that is not to happen again and again.
+    /// An address for which this listener closed its sockets and which it then failed to bind. The
+    /// sockets are not closed for it again.
     pub(super) failed_move: Option<BindAddress>,
 }
 
-/// Sockets to hand to the workers.
+/// Newly bound sockets, one per worker for each address.
 pub(super) type NewSockets = Vec<(BindAddress, Vec<ListenSocket>)>;
 
 impl ProxyServer {
@@ -111,10 +113,11 @@ impl ProxyServer {
         })
     }
 
-    /// Puts a config in force and returns when all workers serve it. Listeners that stay keep their
-    /// sockets and connections; new ones are opened; those that are gone are closed and drained for
-    /// the config's `drain_timeout`. One that cannot be bound is told and hinders no other; the
-    /// next call tries again.
+    /// Applies a config and returns when all workers serve it.
+    ///
+    /// Listeners that remain keep their sockets and connections. New ones are opened. Removed ones
+    /// are closed, and drain for the config's `drain_timeout`. A listener that cannot be bound is
+    /// reported in the result and does not affect the others; the next call retries it.
     pub async fn apply(&self, config: Arc<CompiledConfig>) -> Vec<ListenerOutcome> {
         let mut bound = self.bound.lock().await;
         let tls = self.load_listener_tls(&config).await;
@@ -132,8 +135,8 @@ impl ProxyServer {
             self.apply_to_workers(&snapshot, opened, (&close, &plan.awaited()))
                 .await;
             bound.clone_from(&plan.active);
-            // An address may have been in the way of one that is wanted (`0.0.0.0` and `127.0.0.1`
-            // with one port); now that it is closed, those can be bound.
+            // A listener that has just closed may have blocked a new address (`0.0.0.0` and
+            // `127.0.0.1` on one port), which can now be bound.
             opened = plan.open_blocked(self.workers.len());
             if opened.is_empty() && plan.blocked.is_empty() {
                 break;
@@ -144,15 +147,15 @@ impl ProxyServer {
         outcomes
     }
 
-    /// Puts a merged view of health in force: as soon as it is worked out who may be chosen by it,
-    /// with the workers' next turn.
+    /// Updates endpoint health. The workers use it as soon as the cluster manager has rebuilt the
+    /// affected endpoint sets.
     pub fn set_health(&self, view: Arc<HealthView>) {
         self.metrics.sources().health = view.clone();
         self.cluster_manager.set_health(view);
     }
 
-    /// Puts endpoints in force that were found: all that there are at each of these origins now. It
-    /// costs what the clusters cost that look there, and is done with the workers' next turn.
+    /// Replaces the discovered endpoints of each of these origins. The update is asynchronous, and
+    /// rebuilds only the clusters that use them.
     pub fn set_discovered(
         &self,
         discovered: impl IntoIterator<Item = (DiscoveryTarget, Arc<[Endpoint]>)>,
@@ -160,14 +163,14 @@ impl ProxyServer {
         self.cluster_manager.set_discovered(discovered);
     }
 
-    /// The cluster of this key (`namespace/name`) as it is served: with the endpoints that were found.
+    /// The cluster with this key (`namespace/name`), including its discovered endpoints.
     pub fn cluster(&self, key: &str) -> Option<Arc<Cluster>> {
         let shared = self.shared(key)?;
         Some(shared.endpoint_set.newest()?.cluster.clone())
     }
 
-    /// Whether so few endpoints of the cluster of this key (`namespace/name`), or of its subset, are healthy that all
-    /// are used.
+    /// Whether the cluster with this key (`namespace/name`), or its subset, has so few healthy
+    /// endpoints that all of them are used.
     pub fn is_in_panic_mode(&self, key: &str, subset: Option<&Labels>) -> bool {
         let shared = self.shared(key);
         let endpoint_set = shared.and_then(|shared| shared.endpoint_set.newest());
@@ -178,9 +181,9 @@ impl ProxyServer {
         })
     }
 
-    /// The endpoint that the hash of a request, or else of a connection, leads to in the cluster of this key
-    /// (`namespace/name`), or why none can be named. It is looked up in the table that the workers use, as for a
-    /// first try while nothing is in flight.
+    /// The endpoint that a request, or a connection if `request` is `None`, hashes to in the
+    /// cluster with this key (`namespace/name`). Uses the workers' table, as for a first attempt
+    /// with nothing in flight. The error explains why no endpoint can be named.
     pub fn hashed_endpoint(
         &self,
         cluster: &str,
@@ -189,7 +192,7 @@ impl ProxyServer {
     ) -> Result<String, &'static str> {
         let shared = self.shared(cluster);
         let endpoint_set = shared.and_then(|shared| shared.endpoint_set.newest());
-        let endpoint_set = endpoint_set.ok_or("the cluster is not served yet")?;
+        let endpoint_set = endpoint_set.ok_or("the cluster is not active yet")?;
         let context = PickContext {
             key: Some(explain_hash_key(&endpoint_set.cluster, request)?),
             avoid: &[],
@@ -200,11 +203,13 @@ impl ProxyServer {
         let idle = |_: usize| 0_u32;
         let index = group.and_then(|group| balancer.pick(group, &idle, &mut rand::rng(), context));
         let endpoint = index.and_then(|index| endpoint_set.cluster.endpoints.get(index));
-        endpoint.map(Endpoint::label).ok_or("none can be used")
+        endpoint
+            .map(Endpoint::label)
+            .ok_or("no endpoint is available")
     }
 
-    /// What an endpoint of the cluster of this key (`namespace/name`) gets of its weight right now, in percent;
-    /// `None`: all of it, or it may not be chosen.
+    /// The percentage of its weight that an endpoint in slow start currently gets. Returns `None`
+    /// if it has its full weight or is not eligible.
     pub fn slow_start_percent(&self, cluster: &str, address: SocketAddr) -> Option<u8> {
         let shared = self.shared(cluster)?;
         let endpoint_set = shared.endpoint_set.newest()?;
@@ -215,13 +220,12 @@ impl ProxyServer {
         Some(slow_start_share(&slow_start, since.elapsed())).filter(|share| *share < 100)
     }
 
-    /// Hears from now on which clusters have other endpoints.
+    /// Subscribes to changes of the clusters' endpoint sets.
     pub fn cluster_updates(&self) -> ClusterUpdates {
         self.cluster_updates.clone()
     }
 
-    /// Why an endpoint of the cluster of this key (`namespace/name`) is taken out by outlier
-    /// detection right now, and for how long yet; `None`: it is not.
+    /// The reason for an endpoint's outlier ejection and the time remaining, if it is ejected.
     pub fn ejection(&self, cluster: &str, address: SocketAddr) -> Option<(&'static str, Duration)> {
         let shared = self.shared(cluster)?;
         let ejections = shared.ejections.read();
@@ -231,8 +235,8 @@ impl ProxyServer {
         Some((ejection.kind.as_str(), remaining))
     }
 
-    /// For how long yet a worker prefers others to an endpoint of the cluster of this key (`namespace/name`), because it
-    /// could not be reached; `None`: none does.
+    /// The time remaining in an endpoint's connect back-off, if any worker is avoiding it after a
+    /// failed connection attempt.
     pub fn connect_backoff(&self, cluster: &str, address: SocketAddr) -> Option<Duration> {
         self.shared(cluster)?
             .connect_backoffs
@@ -248,24 +252,25 @@ impl ProxyServer {
         self.metrics.clone()
     }
 
-    /// For how long each worker has been at work since it started: not waiting for anything to do,
-    /// whether or not the system gave it a core.
+    /// Each worker's total busy time: the time not spent waiting for events, whether or not it had
+    /// a CPU.
     pub fn busy_time(&self) -> Vec<Duration> {
         self.metrics.busy_time().collect()
     }
 
-    /// What became of each listener of the config in force.
+    /// The outcome for each listener of the active config.
     pub fn listeners(&self) -> Vec<ListenerOutcome> {
         self.outcomes.borrow().clone()
     }
 
-    /// The clusters whose TLS files or Secrets cannot be used; their probes use the same ones. It is up to
-    /// date when [`ProxyServer::apply`] returns. They are retried by every `apply` and in the background.
+    /// The clusters whose TLS files or Secrets cannot be loaded, which also affects their health
+    /// checks. The list is current when [`ProxyServer::apply`] returns. Loading is retried by every
+    /// `apply` and in the background.
     pub fn cluster_errors(&self) -> watch::Receiver<Vec<ClusterError>> {
         self.certificates.cluster_errors()
     }
 
-    /// Closes all listeners, lets what is under way end within `limit`, and stops the workers.
+    /// Closes all listeners, gives in-flight work `limit` to finish, and stops the workers.
     pub async fn drain(&self, limit: Duration) {
         let mut waits = Vec::new();
         for worker in &self.workers {
@@ -286,7 +291,7 @@ impl ProxyServer {
         }
     }
 
-    /// Loads the certificates of the listeners, where files may take as long as they like.
+    /// Loads the listeners' certificates on the blocking thread pool.
     async fn load_listener_tls(&self, config: &Arc<CompiledConfig>) -> ListenerAcceptors {
         if config.listeners.values().all(|one| one.tls.is_none()) {
             return ListenerAcceptors::new();
@@ -296,7 +301,7 @@ impl ProxyServer {
         loading.await.unwrap_or_default()
     }
 
-    /// Loads the TLS of the clusters before anybody may call one.
+    /// Loads the clusters' TLS settings before any worker can connect to them.
     async fn load_cluster_tls(&self, before: Arc<CompiledConfig>, snapshot: &Arc<Snapshot>) {
         let is_affected = (snapshot.config.clusters.changed_since(&before.clusters))
             .any(|change| change.either(|cluster| cluster.tls.is_some()));
@@ -304,11 +309,11 @@ impl ProxyServer {
             return;
         }
         let (certificates, snapshot) = (self.certificates.clone(), snapshot.clone());
-        // It ends with an error only if it panicked; what was in force stays so.
+        // This fails only after a panic, in which case the previous settings stay active.
         let _ = spawn_blocking(move || certificates.update_clusters(&before, &snapshot)).await;
     }
 
-    /// What the workers shall see, and the sources of the metrics with it.
+    /// Builds the snapshot for the workers, and updates the metric sources to match.
     fn snapshot(&self, config: &Arc<CompiledConfig>, active: &[BoundListener]) -> Snapshot {
         let workers = self.workers.len();
         let mut sources = self.metrics.sources();
@@ -349,7 +354,7 @@ impl ProxyServer {
         }
     }
 
-    /// Gives every worker its share and waits until all are done.
+    /// Sends each worker the snapshot and its sockets, and waits until all have applied them.
     async fn apply_to_workers(
         &self,
         snapshot: &Arc<Snapshot>,

@@ -1,7 +1,7 @@
-//! The access log: one JSON object per request, on its way to an output off the workers' path.
+//! The access log: one JSON object per request, written by a dedicated thread.
 //!
-//! Owns the buffers in between. A worker hands over whole buffers, at a size or at a tick, to one
-//! writer thread; when that thread is behind, buffers are dropped and their lines counted. Never
+//! Each worker buffers its lines and submits the buffer when it is full or on a periodic tick. If
+//! the writer thread falls behind, buffers are dropped and their lines counted, so logging never
 //! blocks a worker.
 
 use std::cell::RefCell;
@@ -13,19 +13,19 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-/// A worker hands its buffer over when it has so many bytes.
+/// A worker submits its buffer when it reaches this size.
 const BUFFER_BYTES: usize = 32 * 1024;
-/// Most lines are shorter.
+/// The initial capacity of a line. Most lines are shorter.
 const LINE_BYTES: usize = 512;
-/// So many buffers may wait for the writer; more are dropped.
+/// The capacity of the writer's queue. Further buffers are dropped.
 const QUEUE_BUFFERS: usize = 64;
 
-/// A line in the making.
+/// A log line under construction.
 #[derive(Debug)]
 pub(crate) struct Line(String);
 
 impl Line {
-    /// A line with its time stamp.
+    /// Starts a line with its timestamp.
     pub(crate) fn new(time: &str) -> Self {
         let mut line = String::with_capacity(LINE_BYTES);
         line.push_str("{\"time\":\"");
@@ -34,11 +34,11 @@ impl Line {
         Self(line)
     }
 
-    /// Adds a text, escaped.
+    /// Adds a string field, escaping the value.
     pub(crate) fn text(&mut self, name: &str, value: &str) {
         self.name(name);
         self.0.push('"');
-        // Without a branch for each byte, so that many are looked at together.
+        // Branch-free, so that the scan is vectorised.
         let needs_escape = |byte| !matches!(byte, b' '..=b'~') | (byte == b'"') | (byte == b'\\');
         match value
             .bytes()
@@ -56,25 +56,26 @@ impl Line {
                 '"' => self.0.push_str("\\\""),
                 '\\' => self.0.push_str("\\\\"),
                 c if c.is_control() || is_layout_control(c) => {
-                    write!(self.0, "\\u{:04x}", u32::from(c)).expect("a String takes every write");
+                    write!(self.0, "\\u{:04x}", u32::from(c))
+                        .expect("writing to a String cannot fail");
                 }
                 c => self.0.push(c),
             }
         }
     }
 
-    /// Adds a number.
+    /// Adds an integer field.
     pub(crate) fn number(&mut self, name: &str, value: u64) {
         self.name(name);
         self.0.push_str(itoa::Buffer::new().format(value));
     }
 
-    /// Adds a duration in milliseconds, to the microsecond.
+    /// Adds a duration field in milliseconds, with microsecond precision.
     pub(crate) fn millis(&mut self, name: &str, value: Duration) {
         let micros = u64::try_from(value.as_micros()).unwrap_or(u64::MAX);
         self.number(name, micros / 1000);
         self.0.push('.');
-        // The leading 1 keeps the zeros behind it.
+        // Adding 1000 and dropping the first digit pads with zeros.
         self.0
             .push_str(&itoa::Buffer::new().format(1000 + micros % 1000)[1..]);
     }
@@ -91,7 +92,7 @@ fn is_layout_control(c: char) -> bool {
     matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// The way to the writer thread, shared by all workers.
+/// The queue to the writer thread, shared by all workers.
 #[derive(Debug, Clone)]
 pub(crate) struct LogQueue {
     queue: SyncSender<Buffer>,
@@ -105,7 +106,7 @@ struct Buffer {
 }
 
 impl LogQueue {
-    /// Starts the writer thread, which ends when the last queue is dropped.
+    /// Starts the writer thread, which exits when the last clone of the queue is dropped.
     pub(crate) fn start(mut output: Box<dyn Write + Send>) -> std::io::Result<Self> {
         let (queue, buffers) = sync_channel::<Buffer>(QUEUE_BUFFERS);
         let dropped = Arc::new(AtomicU64::new(0));
@@ -114,7 +115,7 @@ impl LogQueue {
             .name("access-log".into())
             .spawn(move || {
                 for buffer in buffers {
-                    // Nobody reads the output any more, or the disk is full: traffic goes on.
+                    // A closed pipe or a full disk loses log lines but does not stop traffic.
                     if output.write_all(&buffer.bytes).is_err() || output.flush().is_err() {
                         lost.fetch_add(buffer.lines, Ordering::Relaxed);
                     }
@@ -123,7 +124,7 @@ impl LogQueue {
         Ok(Self { queue, dropped })
     }
 
-    /// Lines that were lost because the output did not keep up, or failed.
+    /// The number of lines lost because the output was too slow or failed.
     pub(crate) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
@@ -167,7 +168,7 @@ impl AccessLog {
         }
     }
 
-    /// Hands over what is there.
+    /// Submits the buffered lines to the writer.
     pub(crate) fn flush(&self) {
         let mut buffer = self.buffer.borrow_mut();
         if buffer.lines > 0 {
@@ -188,7 +189,7 @@ mod tests {
 
     use super::*;
 
-    /// Blocks in its first write until it is told to go on.
+    /// Blocks in its first write until the channel is closed.
     struct BlockedOutput(Receiver<()>);
 
     impl Write for BlockedOutput {
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_json_whatever_is_in_them() {
+    fn lines_are_valid_json_for_any_value() {
         let mut line = Line::new("now");
         line.text("a", "q\"b\\s\n\u{1}é");
         line.number("n", 7);
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_output_loses_lines_and_counts_them_but_blocks_nobody() {
+    fn a_slow_output_drops_and_counts_lines_without_blocking() {
         let (unblock, wait) = channel();
         let queue = LogQueue::start(Box::new(BlockedOutput(wait))).unwrap();
         let log = AccessLog::new(queue.clone());
@@ -228,7 +229,7 @@ mod tests {
             log.write(Line::new("now"));
             log.flush();
         }
-        // One buffer may be in the writer's hands.
+        // The writer may already have taken one buffer.
         assert!((9..=10).contains(&queue.dropped()), "{}", queue.dropped());
         drop(unblock);
     }

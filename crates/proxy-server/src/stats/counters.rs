@@ -1,7 +1,7 @@
-//! Counters of the request path.
+//! Lock-free counters for the request path.
 //!
-//! Owns how they are counted without a lock: each worker has its own, which it alone writes; a
-//! scrape reads and adds them up. Never names a metric (that is `metrics`).
+//! Each worker writes only its own counters, and a scrape sums them. Metric names are defined in
+//! `runtime::metrics`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,8 +11,8 @@ use crate::downstream::passthrough::InspectionResult;
 use crate::stats::flags::ResponseFlag;
 use crate::stats::rejection::RejectReason;
 
-/// A number that one thread changes and any thread reads. Because there is one writer, a change is
-/// a plain load and store, not a locked instruction.
+/// A counter with one writer and any number of readers. With a single writer, an update is a plain
+/// load and store instead of a locked instruction.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -26,7 +26,7 @@ impl Counter {
         self.add(1);
     }
 
-    /// For those that go down again.
+    /// For counters that serve as gauges.
     pub(crate) fn decrement(&self) {
         let now = self.0.load(Ordering::Relaxed);
         self.0.store(now.wrapping_sub(1), Ordering::Relaxed);
@@ -37,16 +37,16 @@ impl Counter {
     }
 }
 
-/// Upper bounds of the latency buckets in microseconds (Envoy's, without its longest).
+/// The upper bounds of the latency buckets in microseconds: Envoy's, without its largest ones.
 pub(crate) const BUCKETS_MICROS: [u64; 13] = [
     500, 1_000, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
     5_000_000, 10_000_000,
 ];
 
-/// How long things took.
+/// A latency histogram.
 #[derive(Debug, Default)]
 pub(crate) struct Histogram {
-    /// One more than there are bounds: the last one takes everything above.
+    /// The last bucket counts everything above the largest bound.
     pub(crate) buckets: [Counter; BUCKETS_MICROS.len() + 1],
     pub(crate) sum_micros: Counter,
 }
@@ -60,32 +60,32 @@ impl Histogram {
     }
 }
 
-/// What one worker counted at one listener.
+/// One worker's counters for one listener.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct ListenerCounters {
     pub(crate) connections: Counter,
     pub(crate) connections_active: Counter,
-    /// Of those, the ones that wait for a request for long.
+    /// The active connections that are parked while they wait for a request.
     pub(crate) connections_parked: Counter,
     pub(crate) requests: Counter,
     pub(crate) requests_active: Counter,
-    /// Answered with another URL, as the route says.
+    /// Requests handled by a `redirect` route.
     pub(crate) redirects: Counter,
-    /// Answered from the config, as the route says.
+    /// Requests handled by a `respond` route.
     pub(crate) direct_responses: Counter,
-    /// By the hundreds digit, from 1xx.
+    /// By status class, from 1xx.
     pub(crate) responses: [Counter; 5],
     pub(crate) bytes_received: Counter,
     pub(crate) bytes_sent: Counter,
-    /// Connections that did not begin with the PROXY protocol as they should.
+    /// Connections rejected for a missing, invalid or untrusted PROXY header.
     pub(crate) proxy_protocol_rejected: Counter,
-    /// What the first messages of TLS told that is passed on, by [`InspectionResult::index`].
+    /// ClientHello inspections on a passthrough listener, by [`InspectionResult::index`].
     pub(crate) result: [Counter; InspectionResult::ALL.len()],
     pub(crate) udp: UdpCounters,
-    /// TLS connections that came about.
+    /// Successful TLS handshakes.
     pub(crate) handshakes: Counter,
-    /// Those of them that went on from an earlier one.
+    /// The successful handshakes that resumed a session.
     pub(crate) handshakes_resumed: Counter,
     /// By [`HandshakeFailure::index`].
     pub(crate) handshake_failures: [Counter; HandshakeFailure::COUNT],
@@ -96,18 +96,18 @@ pub(crate) struct ListenerCounters {
     pub(crate) time: Histogram,
 }
 
-/// What one worker counted of datagrams at one listener; its sessions are connections.
+/// One worker's datagram counters for one listener. Sessions are counted as connections.
 #[derive(Debug, Default)]
 pub(crate) struct UdpCounters {
     pub(crate) received: Counter,
     pub(crate) sent: Counter,
-    /// Those that no session could be had for, or that a client did not take.
+    /// Datagrams for which no session could be opened, or that could not be sent to the client.
     pub(crate) dropped: Counter,
-    /// Sessions that fell silent.
+    /// Sessions closed by the idle timeout.
     pub(crate) idle: Counter,
 }
 
-/// What one worker counted at one cluster.
+/// One worker's counters for one cluster.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct ClusterCounters {
@@ -115,7 +115,7 @@ pub(crate) struct ClusterCounters {
     pub(crate) connections_active: Counter,
     pub(crate) connect_failures: Counter,
     pub(crate) connect_timeouts: Counter,
-    /// Connections that were made and came to nothing in the TLS handshake.
+    /// Connections that were established but failed the TLS handshake.
     pub(crate) tls_failures: Counter,
     pub(crate) connection_overflows: Counter,
     pub(crate) requests: Counter,
@@ -131,17 +131,17 @@ pub(crate) struct ClusterCounters {
     pub(crate) resets_received: Counter,
     pub(crate) resets_sent: Counter,
     pub(crate) none_healthy: Counter,
-    /// Copies of requests that were sent here, and that were not.
+    /// Mirrored requests sent to this cluster; `mirror_overflows` counts the dropped ones.
     pub(crate) mirrors: Counter,
     pub(crate) mirror_overflows: Counter,
-    /// Datagrams that could not be sent at once.
+    /// Datagrams dropped because they could not be sent immediately.
     pub(crate) datagrams_dropped: Counter,
-    /// By the hundreds digit, from 1xx.
+    /// By status class, from 1xx.
     pub(crate) responses: [Counter; 5],
     pub(crate) time: Histogram,
 }
 
-/// Counts down again when something is over.
+/// Increments a gauge, and decrements it when dropped.
 #[derive(Debug)]
 pub(crate) struct GaugeGuard<'a>(&'a Counter);
 
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_active_counts_down_again() {
+    fn a_gauge_guard_decrements_on_drop() {
         let counter = Counter::default();
         let active = GaugeGuard::new(&counter);
         assert_eq!(counter.read(), 1);

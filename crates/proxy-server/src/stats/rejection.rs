@@ -1,36 +1,34 @@
-//! Why a client's request was refused before anybody looked where it goes.
-//!
-//! Owns the words of the metric. Never decides what is refused.
+//! The reasons for which a downstream request is rejected as invalid, as metric labels.
 
 use crate::protocol::http1::HeadError;
 
-/// What was wrong with a request.
+/// Why a request was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RejectReason {
-    /// The head is no HTTP/1, or could be understood in two ways.
+    /// The head is malformed or ambiguous.
     MalformedHead,
-    /// The body is framed wrongly.
+    /// The body's framing is invalid.
     MalformedBody,
-    /// The body is longer than the route takes.
+    /// The body exceeds the route's limit.
     BodyTooLarge,
     /// The head has too many bytes or fields.
     HeadTooLarge,
     /// The target is too long.
     TargetTooLong,
-    /// Another version than HTTP/1.0 and HTTP/1.1.
+    /// The version is neither HTTP/1.0 nor HTTP/1.1.
     Version,
     /// A transfer coding other than chunked.
     TransferCoding,
-    /// CONNECT.
+    /// A CONNECT request that no route accepts.
     Connect,
-    /// It did not arrive in time.
+    /// The request did not arrive in time.
     Timeout,
-    /// The client broke the rules of HTTP/2, which ended its connection.
+    /// The client caused an HTTP/2 connection error.
     Http2,
 }
 
 impl RejectReason {
-    /// All of them, in the order of [`RejectReason::index`].
+    /// All values, in the order of [`Self::index`].
     pub(crate) const ALL: [Self; 10] = [
         Self::MalformedHead,
         Self::MalformedBody,
@@ -44,7 +42,7 @@ impl RejectReason {
         Self::Http2,
     ];
 
-    /// What a refused head is counted as.
+    /// The reason for a head that failed to parse.
     pub(crate) fn of_head(error: HeadError) -> Self {
         match error {
             HeadError::Malformed(_) => Self::MalformedHead,
@@ -55,12 +53,12 @@ impl RejectReason {
         }
     }
 
-    /// Its place in [`RejectReason::ALL`].
+    /// The position in [`Self::ALL`].
     pub(crate) fn index(self) -> usize {
         self as usize
     }
 
-    /// The value of the metric's label.
+    /// The metric label value.
     pub(crate) fn label(self) -> &'static str {
         match self {
             Self::MalformedHead => "malformed_head",
@@ -82,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_is_listed_at_its_index() {
+    fn every_reject_reason_is_listed_at_its_index() {
         for (index, refusal) in RejectReason::ALL.iter().enumerate() {
             assert_eq!(refusal.index(), index);
         }

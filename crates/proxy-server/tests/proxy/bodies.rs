@@ -1,4 +1,4 @@
-//! Bodies: large ones, slow ones, and those that never end.
+//! Large, slow, truncated and endless bodies.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -24,19 +24,19 @@ use crate::http2;
 
 const LARGE: usize = 10 * 1024 * 1024;
 
-/// Bytes that tell when they are shifted.
+/// A byte pattern that reveals any shift.
 fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at % 251) as u8).collect()
 }
 
-/// An upstream on hyper, an independent reading of HTTP, that sends back what it gets: `/whole` in
-/// one piece with its length, `/stream` by chunks while it still comes.
+/// An echo upstream built on hyper, an independent HTTP implementation. `/whole` responds with a
+/// length; `/stream` responds in chunks while the request is still arriving.
 async fn echo() -> Backend {
     async fn respond(
         request: Request<Incoming>,
     ) -> Result<Response<BoxBody<Bytes, hyper::Error>>, hyper::Error> {
         if request.uri().path() == "/stream" {
-            // Of unknown length, even where the request's is known.
+            // The response has no length, even if the request has one.
             let body = request.into_body().into_data_stream();
             let frames = body.map_ok(Frame::data);
             return Ok(Response::new(BodyExt::boxed(StreamBody::new(frames))));
@@ -55,7 +55,7 @@ async fn echo() -> Backend {
 }
 
 #[tokio::test]
-async fn large_bodies_come_through_both_ways_in_both_framings() {
+async fn large_bodies_pass_in_both_directions_and_framings() {
     let backend = echo().await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let sent = pattern(LARGE);
@@ -94,7 +94,7 @@ async fn large_bodies_come_through_both_ways_in_both_framings() {
 }
 
 #[tokio::test]
-async fn trailers_pass_to_those_who_take_them() {
+async fn trailers_reach_only_clients_that_accept_them() {
     let backend = Backend::http(|_| {
         b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\ntrailer: x-sum\r\n\r\n\
           2\r\nhi\r\n0\r\nx-sum: 7\r\n\r\n"
@@ -119,7 +119,7 @@ async fn trailers_pass_to_those_who_take_them() {
 }
 
 #[tokio::test]
-async fn a_slow_client_holds_the_upstream_back() {
+async fn a_slow_client_applies_backpressure_to_the_upstream() {
     let sent = Arc::new(AtomicUsize::new(0));
     let count = sent.clone();
     let backend = Backend::raw(move |mut stream, _| {
@@ -140,13 +140,13 @@ async fn a_slow_client_holds_the_upstream_back() {
     let mut client = rig.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     client.head().await.unwrap();
-    // The client reads no more, and far from everything is taken.
+    // The client stops reading, so only a fraction of the body is accepted.
     let stalled = wait_for_backpressure(&sent).await;
-    assert!(stalled < 50 * 1024 * 1024, "{stalled} bytes are somewhere");
+    assert!(stalled < 50 * 1024 * 1024, "{stalled} bytes are buffered");
 }
 
 #[tokio::test]
-async fn an_upstream_that_dies_mid_body_is_noticed_by_the_client() {
+async fn the_client_detects_an_upstream_that_dies_mid_body() {
     for head in [
         "content-length: 100",
         "transfer-encoding: chunked",
@@ -161,7 +161,8 @@ async fn an_upstream_that_dies_mid_body_is_noticed_by_the_client() {
                 let bytes = format!("HTTP/1.1 200 OK\r\n{head}\r\n\r\n5\r\nhello\r\n");
                 stream.write_all(bytes.as_bytes()).await.unwrap();
                 if head == "connection: close" {
-                    // Only a reset tells this from a whole answer, and it would overtake what was sent.
+                    // Only a reset distinguishes this from a complete response, and it could
+                    // overtake the data.
                     told.notified().await;
                     socket2::SockRef::from(&stream)
                         .set_linger(Some(Duration::ZERO))
@@ -183,7 +184,7 @@ async fn an_upstream_that_dies_mid_body_is_noticed_by_the_client() {
 }
 
 #[tokio::test]
-async fn a_body_that_ends_with_the_connection_becomes_chunks() {
+async fn a_close_delimited_body_is_sent_chunked() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_head(&mut stream, &mut Vec::new()).await;
         stream
@@ -203,8 +204,8 @@ async fn a_body_that_ends_with_the_connection_becomes_chunks() {
 }
 
 #[tokio::test]
-async fn both_directions_flow_at_once() {
-    // The upstream answers each piece as it comes; neither side waits for the other's end.
+async fn request_and_response_bodies_stream_concurrently() {
+    // The upstream echoes each piece as it arrives, so neither side waits for the other to finish.
     let backend = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
         read_head(&mut stream, &mut buffer).await;
@@ -240,14 +241,14 @@ async fn both_directions_flow_at_once() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_frees_the_upstream() {
+async fn a_client_disconnect_closes_the_upstream_connection() {
     let (closed, mut closes) = tokio::sync::mpsc::channel(1);
     let backend = Backend::raw(move |mut stream, _| {
         let left = closed.clone();
         async move {
             let mut buffer = Vec::new();
             read_request(&mut stream, &mut buffer, 0).await;
-            // Never answers; waits to be left.
+            // Never respond, and wait for the close.
             while let Ok(1..) = stream.read_buf(&mut buffer).await {}
             left.send(()).await.unwrap();
         }
@@ -263,7 +264,7 @@ async fn a_client_that_leaves_frees_the_upstream() {
     drop(client);
     timeout(TIMEOUT, closes.recv())
         .await
-        .expect("the upstream to be left")
+        .expect("the upstream connection to close")
         .unwrap();
     crate::harness::eventually("the flag", || {
         rig.metric("http_downstream_rq_flags_total", "\"DC\"") == 1.0
@@ -274,12 +275,12 @@ async fn a_client_that_leaves_frees_the_upstream() {
 }
 
 #[tokio::test]
-async fn bodies_that_stand_still_are_cut() {
+async fn stalled_bodies_time_out() {
     let backend = Backend::raw(|mut stream, connection| async move {
         let mut buffer = Vec::new();
         read_head(&mut stream, &mut buffer).await;
         if connection == 0 {
-            // Waits for a body that does not come.
+            // Wait for a body that never arrives.
             while let Ok(1..) = stream.read_buf(&mut buffer).await {}
         } else {
             let mut bytes = ok("hello");
@@ -305,7 +306,7 @@ async fn bodies_that_stand_still_are_cut() {
         .await;
 }
 
-/// A listener whose connections take little before they are read: a body does not fit.
+/// A listener with a receive buffer too small for a request body.
 fn narrow_listener() -> TcpListener {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.set_recv_buffer_size(2048).unwrap();
@@ -318,7 +319,7 @@ fn narrow_listener() -> TcpListener {
 }
 
 #[tokio::test]
-async fn a_connection_that_was_not_given_the_whole_request_serves_no_other() {
+async fn a_connection_with_an_incomplete_request_is_not_reused() {
     const BODY: usize = 60_000;
     let listener = narrow_listener();
     let address = listener.local_addr().unwrap();
@@ -333,13 +334,14 @@ async fn a_connection_that_was_not_given_the_whole_request_serves_no_other() {
             let head = read_head(&mut stream, &mut buffer).await.unwrap();
             seen.lock().unwrap().push((connection, head));
             if connection == 0 {
-                // All of it is read, and nothing is answered: the request is tried again.
+                // Read the whole request and close without a response, which causes a retry.
                 while buffer.len() < BODY {
                     stream.read_buf(&mut buffer).await.unwrap();
                 }
                 continue;
             }
-            // The answer comes early, and the rest of the body is not read before the client has it.
+            // Respond early, and do not read the rest of the body until the client has the
+            // response.
             stream.write_all(&ok("early")).await.unwrap();
             let (seen, mut is_answered) = (seen.clone(), is_answered.clone());
             open.spawn(async move {
@@ -347,7 +349,8 @@ async fn a_connection_that_was_not_given_the_whole_request_serves_no_other() {
                 while buffer.len() < BODY {
                     stream.read_buf(&mut buffer).await.ok().filter(|n| *n > 0)?;
                 }
-                // The kernel had room for all of it after all, so the connection is good for another request.
+                // The whole body fit in the kernel's buffers after all, so the connection is
+                // reusable.
                 let head = read_head(&mut stream, &mut buffer.split_off(BODY)).await?;
                 seen.lock().unwrap().push((connection, head));
                 stream.write_all(&ok("early")).await.ok()
@@ -360,7 +363,7 @@ async fn a_connection_that_was_not_given_the_whole_request_serves_no_other() {
     client.send(&(put + &"x".repeat(BODY))).await;
     assert_eq!(client.response().await.text(), "early");
     answered.send_replace(true);
-    // On that connection this would be read as the rest of the body.
+    // On the same upstream connection, this would be read as the rest of the body.
     let mut other = rig.connect().await;
     other.send("GET /next HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(other.response().await.text(), "early");
@@ -371,7 +374,7 @@ async fn a_connection_that_was_not_given_the_whole_request_serves_no_other() {
 }
 
 #[tokio::test]
-async fn a_body_larger_than_the_route_takes_is_refused() {
+async fn rejects_a_body_above_the_route_limit() {
     let backend = echo().await;
     let plain = "upgrades: [websocket]\n    max_request_body: 1KiB";
     let hedge = "retry: { when: [gateway-error], times: 1, hedge: true, per_try_timeout: 5s }";
@@ -380,20 +383,20 @@ async fn a_body_larger_than_the_route_takes_is_refused() {
         let (fits, more) = ("x".repeat(1024), "x".repeat(1025));
         for (framing, body, status) in [
             ("content-length: 1024", fits.clone(), 200),
-            // It is known before any of it comes.
+            // Rejected before any of the body arrives.
             ("content-length: 1025", String::new(), 413),
             (
                 "transfer-encoding: chunked",
                 format!("400\r\n{fits}\r\n0\r\n\r\n"),
                 200,
             ),
-            // Whoever asks to go over to another protocol sends a body first, if at all.
+            // The limit also applies to the body of an upgrade request.
             (
                 "content-length: 1025\r\nconnection: upgrade\r\nupgrade: websocket",
                 String::new(),
                 413,
             ),
-            // More would follow.
+            // Rejected before the last chunk.
             (
                 "transfer-encoding: chunked",
                 format!("401\r\n{more}\r\n"),
@@ -422,7 +425,7 @@ async fn a_body_larger_than_the_route_takes_is_refused() {
 }
 
 #[tokio::test]
-async fn a_route_may_take_more_than_others() {
+async fn a_route_may_override_the_default_body_limit() {
     let backend = echo().await;
     let all = "---\nkind: Defaults\nmax_request_body: 1KiB\n";
     let body = "x".repeat(2000);
@@ -437,10 +440,10 @@ async fn a_route_may_take_more_than_others() {
 }
 
 #[tokio::test]
-async fn an_upload_that_grows_too_large_behind_its_answer_is_cut_and_told() {
+async fn an_upload_that_exceeds_the_limit_after_the_response_started_is_aborted() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_head(&mut stream, &mut Vec::new()).await.unwrap();
-        // Of an answer that never ends.
+        // The start of a response that never ends.
         let started = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nbegun";
         stream.write_all(started).await.unwrap();
         while stream

@@ -1,4 +1,4 @@
-//! Listeners that ask more of their clients than before: who came in earlier may not stay, and loses nothing.
+//! Listeners that become stricter: connected clients that no longer qualify are drained gracefully.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::pki::{Authority, Pair, connect, try_connect};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
-/// An http listener with these settings, which answers everything with this text.
+/// An HTTP listener with these settings, which responds to every request with `text`.
 fn listener(settings: &str, text: &str) -> String {
     format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n{settings}---\n\
@@ -22,7 +22,7 @@ fn listener(settings: &str, text: &str) -> String {
     )
 }
 
-/// TLS with this certificate, and with clients that show one of this CA.
+/// TLS settings with this certificate, and optionally with client certificate settings.
 fn tls(own: &Pair, clients: Option<&str>) -> String {
     let clients = clients.map(|terms| format!(", client_certificate: {{ {terms} }}"));
     let clients = clients.unwrap_or_default();
@@ -33,7 +33,7 @@ fn trusting(ca: &Authority) -> String {
     format!("trusted_ca: {}", ca.ca().display())
 }
 
-/// Two connections, by HTTP/1 and HTTP/2, on which something was asked before.
+/// An HTTP/1 and an HTTP/2 connection, each of which has served a request.
 struct KeptConnections {
     http1: Client<Box<dyn Socket>>,
     http2: http2::Client,
@@ -62,7 +62,7 @@ impl KeptConnections {
         kept
     }
 
-    /// Both go on, and are told this.
+    /// Asserts that both connections stay open and get this body.
     async fn expect_responses(&mut self, text: &str) {
         self.http1.send(GET).await;
         let response = self.http1.response().await;
@@ -71,7 +71,7 @@ impl KeptConnections {
         assert_eq!(self.http2.get("/").await.text(), text);
     }
 
-    /// Both end in good order, and see nothing of what is there now.
+    /// Asserts that both connections close gracefully without seeing the new config.
     async fn expect_drained(mut self) {
         let _ = self.http1.stream.write_all(GET.as_bytes()).await;
         let _ = self.http1.stream.flush().await;
@@ -90,13 +90,14 @@ impl KeptConnections {
                 Err(error) => assert!(error.is_go_away() || error.is_io(), "{error}"),
             }
         }
-        // It is over, whether or not a last frame of the client's found nobody.
+        // The connection is closed. The client's last frame may or may not have hit a closed
+        // socket.
         let _ = self.http2.end().await;
     }
 }
 
 #[tokio::test]
-async fn who_did_not_show_what_is_asked_for_now_leaves() {
+async fn drains_clients_that_do_not_meet_the_new_requirements() {
     let (ca, next) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["a.example"]);
     let known = ca.issue("known", &["client.example"]);
@@ -110,7 +111,7 @@ async fn who_did_not_show_what_is_asked_for_now_leaves() {
     let cases = [
         (String::new(), &None, tls(&own, None)),
         (String::new(), &None, proxy_protocol.into()),
-        // Whom a header told could still pass for somebody else.
+        // A client admitted with a PROXY header could otherwise keep its claimed address.
         (
             proxy_protocol.replace("required", "optional"),
             &None,
@@ -135,7 +136,7 @@ async fn who_did_not_show_what_is_asked_for_now_leaves() {
         ),
     ];
     for (before, client, now) in cases {
-        // By the same listener, and by another one that takes its address over.
+        // Once with the same listener, and once with another that takes over its address.
         for name in ["edge", "stricter"] {
             let mut rig = TestProxy::start(&listener(&before, "old")).await;
             let kept = KeptConnections::new(&rig, client.clone()).await;
@@ -147,7 +148,7 @@ async fn who_did_not_show_what_is_asked_for_now_leaves() {
 }
 
 #[tokio::test]
-async fn who_would_be_let_in_still_stays() {
+async fn keeps_clients_that_would_still_be_admitted() {
     let (ca, next) = (Authority::new(), Authority::new());
     let (own, other) = (
         ca.issue("own", &["a.example"]),
@@ -174,7 +175,7 @@ async fn who_would_be_let_in_still_stays() {
 }
 
 #[tokio::test]
-async fn a_ca_that_leaves_its_file_takes_its_clients_along() {
+async fn removing_a_ca_from_its_file_drains_its_clients() {
     let (ca, next) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["a.example"]);
     let [known, newer] = [&ca, &next].map(|ca| ca.issue("client", &["client.example"]));
@@ -187,7 +188,7 @@ async fn a_ca_that_leaves_its_file_takes_its_clients_along() {
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "old");
     std::fs::copy(next.ca(), &trusted).unwrap();
-    // It is idle, so nothing has to be refused.
+    // The connection is idle, so no request has to be rejected.
     assert!(client.is_closed_cleanly().await);
     let mut client = connect(ca.client(Some(&newer)), edge, "a.example").await;
     client.send(GET).await;
@@ -195,7 +196,7 @@ async fn a_ca_that_leaves_its_file_takes_its_clients_along() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_leave_is_not_served_on() {
+async fn a_client_that_ignores_goaway_is_refused_new_streams() {
     let (ca, backend) = (Authority::new(), Backend::with_body("").await);
     let own = ca.issue("own", &["a.example"]);
     let yaml = config("", "", &[backend.address]);
@@ -211,13 +212,16 @@ async fn a_client_that_does_not_leave_is_not_served_on() {
     raw.next().await.unwrap();
     let secure = format!("protocol: http\n{}", tls(&own, None));
     rig.apply(&yaml.replace("protocol: http\n", &secure)).await;
-    // It never answers the PING by which the other end learns that its GOAWAY has come.
+    // The client never acknowledges the PING that confirms the GOAWAY.
     let deadline = Instant::now() + TIMEOUT;
     for stream in (3..).step_by(2) {
-        assert!(Instant::now() < deadline, "it is served on");
+        assert!(
+            Instant::now() < deadline,
+            "the client is still being served"
+        );
         raw.get(stream, &head).await;
         let response = loop {
-            // It is closed where this test stood still for so long.
+            // The connection may already be closed if this test was delayed.
             let Some(frame) = raw.next().await else {
                 return;
             };
@@ -233,7 +237,7 @@ async fn a_client_that_does_not_leave_is_not_served_on() {
 }
 
 #[tokio::test]
-async fn a_tcp_session_has_the_time_of_a_drain() {
+async fn a_tcp_connection_gets_the_drain_timeout() {
     let (ca, backend) = (Authority::new(), Backend::with_body("old").await);
     let own = ca.issue("own", &["a.example"]);
     let yaml = |settings: &str| {
@@ -249,7 +253,7 @@ async fn a_tcp_session_has_the_time_of_a_drain() {
     assert_eq!(client.response().await.text(), "old");
     rig.apply(&yaml(&tls(&own, None))).await;
     assert!(client.is_closed().await);
-    // Both workers go on with their sockets.
+    // Both workers keep accepting on their sockets.
     for _ in 0..16 {
         let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
         client.send(GET).await;
@@ -257,9 +261,9 @@ async fn a_tcp_session_has_the_time_of_a_drain() {
     }
 }
 
-/// Its clusters may be gone by the same config.
+/// The config that starts the drain may also remove its clusters.
 #[tokio::test]
-async fn a_drain_goes_by_the_routes_and_clusters_that_were_there() {
+async fn a_drain_uses_the_previous_routes_and_clusters() {
     let (ca, old, new) = (
         Authority::new(),
         Backend::with_body("old").await,

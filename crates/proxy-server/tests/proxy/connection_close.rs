@@ -1,4 +1,4 @@
-//! How clients' connections end: a client gets all that was sent last, however slowly it reads.
+//! Lingering close: a client receives the end of its last response, however slowly it reads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,15 +18,15 @@ use crate::pki::{Authority, try_connect};
 
 /// A config without listeners.
 const NOTHING: &str = "kind: Defaults\nname: default\n";
-/// The kernel holds so much for a client that does not read, most of it on the proxy's side.
+/// The kernel buffers this much for a client that does not read, mostly on the proxy's side.
 const LARGE: usize = 512 * 1024;
-/// Longer than one that is idle has in a drain, and then to take the last word.
+/// Longer than a draining connection's idle timeout plus the linger time.
 const LONG_PAUSE: Duration = Duration::from_millis(3500);
 const REQUEST: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
-/// SETTINGS_INITIAL_WINDOW_SIZE: nothing waits for a window.
+/// A SETTINGS_INITIAL_WINDOW_SIZE large enough that flow control never blocks.
 const WIDE: [u8; 6] = [0, 4, 0x40, 0, 0, 0];
 
-/// A client for which nothing waits but its kernel.
+/// Starts a client that is limited only by its socket buffers.
 async fn open<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> Raw<S> {
     let mut raw = Raw::on(stream, &WIDE).await;
     raw.send(&[Frame::new(WINDOW_UPDATE, 0, 0, &WIDE[2..])])
@@ -34,7 +34,8 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> Raw<S> {
     raw
 }
 
-/// Reads to the end, and says after each piece that it was read; how much there was.
+/// Reads until the connection closes, sending WINDOW_UPDATE after each frame. Returns the number of
+/// body bytes.
 async fn read<S: AsyncRead + AsyncWrite + Unpin>(raw: &mut Raw<S>, pause: Duration) -> usize {
     let mut count = 0;
     while let Some(frame) = raw.next().await {
@@ -50,7 +51,7 @@ async fn read<S: AsyncRead + AsyncWrite + Unpin>(raw: &mut Raw<S>, pause: Durati
     count
 }
 
-/// Asks for much, which comes while the listener drains.
+/// Requests a large response, which arrives while the listener drains.
 async fn drain<S: AsyncRead + AsyncWrite + Unpin>(
     mut rig: TestProxy,
     mut raw: Raw<S>,
@@ -61,15 +62,17 @@ async fn drain<S: AsyncRead + AsyncWrite + Unpin>(
         .await;
     rig.apply(NOTHING).await;
     responses.add_permits(1);
-    // All in all that is longer than one is waited for that says nothing.
+    // The pauses add up to more than the linger time for a silent client.
     let pause = Duration::from_millis(100);
     assert_eq!(read(&mut raw, pause).await, LARGE);
-    // It does not end its side, and is not waited for long.
+    // The client never closes its side, and the drain does not wait long for that.
     let drained = timeout(TIMEOUT, rig.server.drain(Duration::from_secs(3600)));
-    drained.await.expect("an end without the client's");
+    drained
+        .await
+        .expect("the drain to finish although the client has not closed");
 }
 
-/// An upstream that answers with much, once it may.
+/// An upstream that sends a large response once the semaphore allows it.
 async fn gated_large_response() -> (Backend, Arc<Semaphore>) {
     let responses = Arc::new(Semaphore::new(0));
     let gate = responses.clone();
@@ -85,7 +88,7 @@ async fn gated_large_response() -> (Backend, Arc<Semaphore>) {
 }
 
 #[tokio::test]
-async fn a_slow_client_gets_the_end_of_its_last_answer_behind_the_end_of_the_connection() {
+async fn a_slow_client_receives_its_whole_response_during_a_drain() {
     let (backend, responses) = gated_large_response().await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let stream = TcpStream::connect(rig.address("edge")).await.unwrap();
@@ -93,7 +96,7 @@ async fn a_slow_client_gets_the_end_of_its_last_answer_behind_the_end_of_the_con
     drain(rig, raw, &responses).await;
 }
 
-/// A proxy that speaks TLS, and a connection to it.
+/// A proxy with a TLS listener, and a connection to it.
 async fn tls_proxy(backend: &Backend) -> (TestProxy, impl AsyncRead + AsyncWrite + Unpin) {
     let ca = Authority::new();
     let pair = ca.issue("a", &["a"]);
@@ -105,7 +108,7 @@ async fn tls_proxy(backend: &Backend) -> (TestProxy, impl AsyncRead + AsyncWrite
 }
 
 #[tokio::test]
-async fn over_tls_it_does_so_too() {
+async fn a_slow_tls_client_receives_its_whole_response_during_a_drain() {
     let (backend, responses) = gated_large_response().await;
     let (rig, stream) = tls_proxy(&backend).await;
     let raw = open(stream).await;
@@ -113,8 +116,8 @@ async fn over_tls_it_does_so_too() {
 }
 
 #[tokio::test]
-async fn a_drain_waits_for_a_client_that_does_not_read_yet() {
-    // More than the kernel holds for it, in answers that the proxy takes whole.
+async fn a_drain_waits_for_a_client_that_has_not_read_yet() {
+    // More than the kernel buffers, in responses small enough for the proxy to read completely.
     const ANSWERS: u32 = 100;
     const SIZE: usize = 60_000;
     let backend = Backend::http(|_| ok(&"x".repeat(SIZE))).await;
@@ -129,7 +132,7 @@ async fn a_drain_waits_for_a_client_that_does_not_read_yet() {
     rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
         .await;
     rig.apply(NOTHING).await;
-    // Longer than a drain lets connections be that have nothing to do.
+    // Longer than a draining connection's idle timeout.
     sleep(Duration::from_millis(1500)).await;
     assert_eq!(
         read(&mut raw, Duration::ZERO).await,
@@ -138,7 +141,7 @@ async fn a_drain_waits_for_a_client_that_does_not_read_yet() {
 }
 
 #[tokio::test]
-async fn it_does_so_too_where_only_a_frame_is_left_of_the_last_stream() {
+async fn a_drain_waits_even_if_only_one_frame_of_the_last_stream_is_unsent() {
     let sent = Arc::new(AtomicUsize::new(0));
     let count = sent.clone();
     let backend = Backend::raw(move |mut stream, _| {
@@ -163,10 +166,13 @@ async fn it_does_so_too_where_only_a_frame_is_left_of_the_last_stream() {
         .await;
     rig.apply(NOTHING).await;
     sleep(LONG_PAUSE).await;
-    assert!(raw.until(GOAWAY).await.is_some(), "cut off");
+    assert!(
+        raw.until(GOAWAY).await.is_some(),
+        "the connection was cut off"
+    );
 }
 
-/// Waits until the proxy has given the whole answer to its kernel.
+/// Waits until the proxy has written the whole response to its socket.
 async fn response_written(rig: &TestProxy, responses: &Semaphore) {
     responses.add_permits(1);
     rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
@@ -176,7 +182,7 @@ async fn response_written(rig: &TestProxy, responses: &Semaphore) {
 }
 
 #[tokio::test]
-async fn a_client_of_http2_may_pause_while_the_kernel_holds_its_answer() {
+async fn an_http2_client_may_pause_while_the_kernel_holds_its_response() {
     let (backend, responses) = gated_large_response().await;
     let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut raw = open(rig.connect().await.stream).await;
@@ -187,7 +193,7 @@ async fn a_client_of_http2_may_pause_while_the_kernel_holds_its_answer() {
     assert_eq!(read(&mut raw, Duration::ZERO).await, LARGE);
 }
 
-/// After a pause it sends a second request, and only then reads the first answer.
+/// Pauses, sends a second request, and only then reads the first response.
 async fn pipeline_after_pause<S: AsyncRead + AsyncWrite + Unpin>(mut client: Client<S>) {
     sleep(LONG_PAUSE).await;
     client.send(REQUEST).await;
@@ -196,7 +202,7 @@ async fn pipeline_after_pause<S: AsyncRead + AsyncWrite + Unpin>(mut client: Cli
 }
 
 #[tokio::test]
-async fn a_pipelined_request_does_not_cut_an_answer_from_during_a_drain() {
+async fn a_pipelined_request_does_not_truncate_a_response_sent_during_a_drain() {
     let (backend, responses) = gated_large_response().await;
     let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
@@ -209,7 +215,7 @@ async fn a_pipelined_request_does_not_cut_an_answer_from_during_a_drain() {
 }
 
 #[tokio::test]
-async fn a_pipelined_request_does_not_cut_an_answer_from_before_a_drain() {
+async fn a_pipelined_request_does_not_truncate_a_response_sent_before_a_drain() {
     let (backend, responses) = gated_large_response().await;
     let (mut rig, stream) = tls_proxy(&backend).await;
     let mut client = Client::on(stream);
@@ -220,7 +226,7 @@ async fn a_pipelined_request_does_not_cut_an_answer_from_before_a_drain() {
 }
 
 #[tokio::test]
-async fn a_client_that_has_its_answer_cannot_hold_a_drain_by_sending() {
+async fn a_client_cannot_prolong_a_drain_by_sending_after_its_response() {
     let backend = Backend::with_body("ok").await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
@@ -232,11 +238,13 @@ async fn a_client_that_has_its_answer_cannot_hold_a_drain_by_sending() {
         }
     });
     let drained = timeout(TIMEOUT, rig.server.drain(Duration::from_secs(3600)));
-    drained.await.expect("an end without the client's");
+    drained
+        .await
+        .expect("the drain to finish although the client has not closed");
 }
 
 #[tokio::test]
-async fn a_drain_that_is_called_off_does_not_cut_an_answer() {
+async fn a_cancelled_drain_does_not_truncate_a_response() {
     let (backend, responses) = gated_large_response().await;
     let yaml = config("", "", &[backend.address]);
     let mut rig = TestProxy::start(&yaml).await;
@@ -247,7 +255,7 @@ async fn a_drain_that_is_called_off_does_not_cut_an_answer() {
     rig.apply(&yaml.replace("EDGE", &fresh_address().to_string()))
         .await;
     response_written(&rig, &responses).await;
-    // Longer than it would linger without a drain.
+    // Longer than the connection would linger without a drain.
     sleep(LONG_PAUSE).await;
     rig.apply(&yaml).await;
     pipeline_after_pause(client).await;

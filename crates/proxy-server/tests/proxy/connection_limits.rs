@@ -1,4 +1,4 @@
-//! What at most may be in flight.
+//! Upstream circuit breakers and the downstream connection limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +14,7 @@ use crate::harness::{Backend, Client, TIMEOUT, TestProxy, config, eventually, ok
 use crate::http2::{self, GOAWAY, Raw};
 
 #[tokio::test]
-async fn connections_are_limited_for_the_whole_node_and_requests_wait_their_turn() {
+async fn the_connection_limit_is_per_node_and_requests_queue_for_it() {
     let open = Arc::new(AtomicUsize::new(0));
     let most = Arc::new(AtomicUsize::new(0));
     let (now, top) = (open.clone(), most.clone());
@@ -57,7 +57,7 @@ async fn connections_are_limited_for_the_whole_node_and_requests_wait_their_turn
 }
 
 #[tokio::test]
-async fn more_than_may_wait_are_refused_at_once() {
+async fn rejects_requests_beyond_the_pending_limit_immediately() {
     let gate = Arc::new(Semaphore::new(0));
     let entry = gate.clone();
     let backend = Backend::raw(move |mut stream, _| {
@@ -99,7 +99,7 @@ async fn more_than_may_wait_are_refused_at_once() {
 }
 
 #[tokio::test]
-async fn waiting_ends_with_the_connect_timeout() {
+async fn a_pending_request_waits_at_most_the_connect_timeout() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
         sleep(TIMEOUT).await;
@@ -116,12 +116,13 @@ async fn waiting_ends_with_the_connect_timeout() {
     assert_eq!(rig.get("/").await.status, 503);
 }
 
-/// A request as most are.
+/// An ordinary request.
 const REQUEST: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
-/// A node without room, who has its places, and how many were refused until then.
+/// Returns a proxy at its connection limit, the clients that hold the connections, and the number
+/// of clients rejected so far.
 async fn overloaded_proxy(backend: &Backend) -> (TestProxy, Vec<Client>, u32) {
-    // One for each of two workers.
+    // One connection for each of the two workers.
     let options = ProxyOptions {
         connections: 2,
         ..ProxyOptions::default()
@@ -129,7 +130,7 @@ async fn overloaded_proxy(backend: &Backend) -> (TestProxy, Vec<Client>, u32) {
     let logged = "---\nkind: Defaults\naccess_log: json\n";
     let config = config("", "", &[backend.address]) + logged;
     let rig = TestProxy::start_with(options, &config).await;
-    // The kernel chooses the worker, so it takes some until both are full.
+    // The kernel chooses the worker, so it takes several connections to fill both.
     let mut served = Vec::new();
     let mut refused = 0;
     while refused < 20 || served.len() < 2 {
@@ -137,7 +138,7 @@ async fn overloaded_proxy(backend: &Backend) -> (TestProxy, Vec<Client>, u32) {
         client.send(REQUEST).await;
         let response = client.response().await;
         if response.status == 200 {
-            // With the next request begun, it does not make room for others.
+            // With a partial request pending, the connection cannot be parked and evicted.
             client.send("GET / HTTP/1.1\r\n").await;
             served.push(client);
             continue;
@@ -152,7 +153,7 @@ async fn overloaded_proxy(backend: &Backend) -> (TestProxy, Vec<Client>, u32) {
 }
 
 #[tokio::test]
-async fn clients_for_whom_there_is_no_room_are_told_so_at_once() {
+async fn an_overloaded_proxy_responds_503_immediately() {
     let backend = Backend::with_body("x").await;
     let (rig, mut served, refused) = overloaded_proxy(&backend).await;
     let all = || {
@@ -165,7 +166,7 @@ async fn clients_for_whom_there_is_no_room_are_told_so_at_once() {
     let line = &all()[0];
     assert_eq!((&line["status"], &line["host"]), (&503.into(), &"a".into()));
     let mut raw = Raw::connect(rig.address("edge")).await;
-    let goaway = raw.until(GOAWAY).await.expect("a word of farewell");
+    let goaway = raw.until(GOAWAY).await.expect("a GOAWAY");
     assert_eq!(goaway.code(), h2::Reason::NO_ERROR);
     rig.wait_for_metric(
         "http_downstream_rq_flags_total",
@@ -173,13 +174,13 @@ async fn clients_for_whom_there_is_no_room_are_told_so_at_once() {
         f64::from(refused + 1),
     )
     .await;
-    // Those who have a place are served on, and a place that is free is given away.
+    // Existing clients are still served, and freed capacity goes to new ones.
     for client in &mut served {
         client.send("host: a\r\n\r\n").await;
         assert_eq!(client.response().await.status, 200);
     }
     drop(served);
-    eventually("room", || {
+    eventually("free capacity", || {
         rig.metric("http_downstream_cx_active", "") == 0.0
     })
     .await;
@@ -187,14 +188,14 @@ async fn clients_for_whom_there_is_no_room_are_told_so_at_once() {
 }
 
 #[tokio::test]
-async fn clients_that_stay_after_they_were_told_do_not_pile_up() {
+async fn rejected_clients_that_stay_connected_do_not_accumulate() {
     let backend = Backend::with_body("x").await;
     let (rig, _served, _) = overloaded_proxy(&backend).await;
     let mut rejected = Vec::new();
     let until_one_is_closed = async {
         loop {
             let mut client = rig.connect().await;
-            // It may be closed already.
+            // The connection may already be closed.
             let _ = client.stream.write_all(REQUEST.as_bytes()).await;
             match client.stream.read(&mut [0; 12]).await {
                 Ok(1..) => rejected.push(client),
@@ -209,9 +210,9 @@ async fn clients_that_stay_after_they_were_told_do_not_pile_up() {
 }
 
 #[tokio::test]
-async fn a_client_that_rests_makes_room_for_one_that_asks() {
+async fn a_parked_connection_is_evicted_for_a_new_one() {
     let backend = Backend::with_body("x").await;
-    // One for each of two workers.
+    // One connection for each of the two workers.
     let options = ProxyOptions {
         connections: 2,
         ..ProxyOptions::default()
@@ -225,27 +226,27 @@ async fn a_client_that_rests_makes_room_for_one_that_asks() {
             parked.push(client);
         }
     }
-    eventually("both rest", || {
+    eventually("both connections to be parked", || {
         rig.metric("http_downstream_cx_resting", "") == 2.0
     })
     .await;
     assert_eq!(rig.get("/").await.status, 200);
-    eventually("one of them is gone", || {
+    eventually("one connection to be evicted", || {
         rig.metric("http_downstream_cx_active", "") == 1.0
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_client_of_http2_without_a_stream_makes_room_too() {
+async fn an_idle_http2_connection_is_evicted_too() {
     let backend = Backend::with_body("x").await;
-    // One for each of two workers.
+    // One connection for each of the two workers.
     let options = ProxyOptions {
         connections: 2,
         ..ProxyOptions::default()
     };
     let rig = TestProxy::start_with(options, &config("", "", &[backend.address])).await;
-    // The kernel chooses the worker: of three, two meet at one.
+    // The kernel chooses the worker, but two of three connections must share one.
     let mut clients = Vec::new();
     for _ in 0..3 {
         let client = http2::Client::connect(rig.address("edge")).await;

@@ -1,4 +1,4 @@
-//! How long connections to upstreams are used.
+//! The lifetime and reuse of pooled upstream connections.
 
 use std::future::pending;
 use std::time::Duration;
@@ -19,13 +19,13 @@ async fn get(client: &mut Client) {
     assert_eq!(client.response().await.status, 200);
 }
 
-/// On which connection each request came.
+/// The connection on which each request arrived.
 fn connections(backend: &Backend) -> Vec<usize> {
     backend.seen().iter().map(|seen| seen.connection).collect()
 }
 
 #[tokio::test]
-async fn a_connection_carries_as_many_requests_as_it_may() {
+async fn max_requests_per_connection_limits_reuse() {
     let backend = Backend::with_body("hi").await;
     let limit = "connections: { max_requests_per_connection: 2 }";
     let rig = TestProxy::start(&config("", limit, &[backend.address])).await;
@@ -42,13 +42,13 @@ async fn a_connection_carries_as_many_requests_as_it_may() {
 }
 
 #[tokio::test]
-async fn a_connection_that_is_too_old_is_used_no_more_and_closed() {
+async fn an_expired_connection_is_closed_instead_of_reused() {
     let backend = Backend::with_body("hi").await;
     let limit = "connections: { max_connection_duration: 20ms }";
     let rig = TestProxy::start(&config("", limit, &[backend.address])).await;
     let mut client = rig.connect().await;
     get(&mut client).await;
-    // It is older than that by then, whatever else happened.
+    // After this the connection has certainly expired.
     sleep(Duration::from_millis(25)).await;
     get(&mut client).await;
     assert_eq!(connections(&backend), [0, 1]);
@@ -56,7 +56,7 @@ async fn a_connection_that_is_too_old_is_used_no_more_and_closed() {
         .await;
 }
 
-/// An upstream of HTTP/2 that answers with the number of the connection.
+/// An HTTP/2 upstream that responds with the connection's number.
 async fn connection_numbering_upstream() -> Backend {
     upstream(
         server::Builder::new(),
@@ -69,14 +69,14 @@ async fn connection_numbering_upstream() -> Backend {
     .await
 }
 
-/// Which connection answered.
+/// The number of the connection that serves a request.
 async fn connection_number(client: &mut Client) -> String {
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     client.response().await.text().to_owned()
 }
 
 #[tokio::test]
-async fn a_connection_of_http2_carries_as_many_requests_as_it_may() {
+async fn max_requests_per_connection_limits_http2_streams() {
     for (max_requests, expected) in [(2, "00112"), (1, "01234")] {
         let backend = connection_numbering_upstream().await;
         let limit =
@@ -88,7 +88,7 @@ async fn a_connection_of_http2_carries_as_many_requests_as_it_may() {
             numbers += &connection_number(&mut client).await;
         }
         assert_eq!(numbers, expected);
-        // Those that are used up are closed.
+        // Exhausted connections are closed.
         let left = if max_requests == 2 { 1.0 } else { 0.0 };
         rig.wait_for_metric("cluster_upstream_cx_active", "", left)
             .await;
@@ -96,7 +96,7 @@ async fn a_connection_of_http2_carries_as_many_requests_as_it_may() {
 }
 
 #[tokio::test]
-async fn a_connection_of_http2_that_is_too_old_is_used_no_more_and_closed() {
+async fn an_expired_http2_connection_is_closed_instead_of_reused() {
     let backend = connection_numbering_upstream().await;
     let limit = "http: h2\nconnections: { max_connection_duration: 20ms }";
     let rig = TestProxy::start(&config("", limit, &[backend.address])).await;
@@ -112,7 +112,7 @@ const PINGS: &str =
     "http: h2\nconnections: { connection_keepalive: { interval: 5ms, timeout: 50ms } }";
 
 #[tokio::test]
-async fn an_upstream_that_answers_to_pings_keeps_its_connection() {
+async fn an_upstream_that_acknowledges_pings_keeps_its_connection() {
     let backend = Backend::raw(|stream, _| async move {
         let mut raw = Raw::accept(stream).await;
         let request = raw.until(HEADERS).await.unwrap();
@@ -132,7 +132,7 @@ async fn an_upstream_that_answers_to_pings_keeps_its_connection() {
 }
 
 #[tokio::test]
-async fn an_upstream_that_is_silent_to_pings_loses_its_connection() {
+async fn an_upstream_that_ignores_pings_loses_its_connection() {
     let backend = Backend::raw(|stream, _| async move {
         let mut raw = Raw::accept(stream).await;
         while raw.next().await.is_some() {}
@@ -151,11 +151,11 @@ async fn an_upstream_that_is_silent_to_pings_loses_its_connection() {
         .await;
 }
 
-/// The other answers are "x".
+/// The path whose response never ends. All other paths get "x".
 const NEVER_ENDS: &str = "/long";
 
 #[tokio::test]
-async fn connections_to_an_endpoint_that_is_no_more_go_though_a_request_there_goes_on() {
+async fn closes_idle_connections_to_a_removed_endpoint_despite_an_in_flight_request() {
     let backend = Backend::raw(|mut stream, number| async move {
         let mut buffer = Vec::new();
         while let Some(request) = read_request(&mut stream, &mut buffer, number).await {
@@ -167,7 +167,7 @@ async fn connections_to_an_endpoint_that_is_no_more_go_though_a_request_there_go
     })
     .await;
     let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    // One client has one worker.
+    // One connection stays on one worker.
     let client = http2::Client::connect(rig.address("edge")).await;
     let (response, _) = client.start(http2::ask("GET", NEVER_ENDS), true).await;
     let mut long = response.await.unwrap();
@@ -177,13 +177,13 @@ async fn connections_to_an_endpoint_that_is_no_more_go_though_a_request_there_go
     let next = Backend::with_body("next").await;
     rig.apply(&config("", "", &[next.address])).await;
     assert_eq!(client.get("/").await.text(), "next");
-    // That of the long answer, and the new one.
+    // The connection of the long response, and the new one.
     rig.wait_for_metric("cluster_upstream_cx_active", "", 2.0)
         .await;
     assert!(!long.body_mut().is_end_stream());
 }
 
-/// An upstream of HTTP/2 that answers "x", or never.
+/// An HTTP/2 upstream that responds with "x", except to [`NEVER_ENDS`].
 async fn responding_or_hanging(builder: server::Builder) -> Backend {
     upstream(builder, |(request, respond): Call, _| async move {
         if request.uri().path() == NEVER_ENDS {
@@ -195,7 +195,7 @@ async fn responding_or_hanging(builder: server::Builder) -> Backend {
 }
 
 #[tokio::test]
-async fn at_the_limit_an_idle_connection_elsewhere_makes_room() {
+async fn at_the_limit_an_idle_connection_to_another_endpoint_is_closed() {
     let mut builder = server::Builder::new();
     builder.max_concurrent_streams(1);
     let backends = [
@@ -207,14 +207,14 @@ async fn at_the_limit_an_idle_connection_elsewhere_makes_room() {
     let rig = TestProxy::start(&config("", limit, &endpoints)).await;
     let client = http2::Client::connect(rig.address("edge")).await;
     let _long = client.start(http2::ask("GET", NEVER_ENDS), true).await;
-    // One of two goes where the only stream is taken.
+    // Every other request goes to the endpoint whose only stream is taken.
     for _ in 0..4 {
         assert_eq!(client.get("/").await.text(), "x");
     }
 }
 
 #[tokio::test]
-async fn a_worker_gives_up_no_connection_in_use_for_another_one_that_has_none() {
+async fn a_starved_worker_does_not_take_a_connection_that_is_in_use() {
     let backend = responding_or_hanging(server::Builder::new()).await;
     let limit = "http: h2\nlimits: { connections: 1 }\nconnect_timeout: 1m";
     let rig = TestProxy::start(&config("", limit, &[backend.address])).await;
@@ -222,16 +222,16 @@ async fn a_worker_gives_up_no_connection_in_use_for_another_one_that_has_none() 
     let _long = first.start(http2::ask("GET", NEVER_ENDS), true).await;
     rig.wait_for_metric("cluster_upstream_cx_active", "", 1.0)
         .await;
-    // Some client has the other worker.
+    // Connect until a client lands on the other worker.
     let mut others = Vec::new();
     while rig.metric("cluster_upstream_rq_pending_active", "") == 0.0 {
-        assert!(others.len() < 100, "all clients have the same worker");
+        assert!(others.len() < 100, "all clients landed on the same worker");
         let other = http2::Client::connect(rig.address("edge")).await;
         let request = other.start(http2::ask("GET", "/"), true).await;
         others.push((other, request));
         sleep(Duration::from_millis(10)).await;
     }
-    // Workers look at their connections twice a second.
+    // Workers sweep their pools twice a second.
     for _ in 0..12 {
         assert_eq!(first.get("/").await.text(), "x");
         sleep(Duration::from_millis(100)).await;
@@ -239,7 +239,7 @@ async fn a_worker_gives_up_no_connection_in_use_for_another_one_that_has_none() 
 }
 
 #[tokio::test]
-async fn at_the_limit_no_more_idle_connections_go_than_there_is_need_of() {
+async fn at_the_limit_only_as_many_idle_connections_close_as_needed() {
     let mut backends = Vec::new();
     for _ in 0..4 {
         backends.push(connection_numbering_upstream().await);
@@ -256,7 +256,7 @@ async fn at_the_limit_no_more_idle_connections_go_than_there_is_need_of() {
 }
 
 #[tokio::test]
-async fn a_connection_whose_204_announces_a_body_is_not_used_again() {
+async fn a_connection_whose_204_announces_a_body_is_not_reused() {
     for (field, expected) in [
         ("content-length: 42", [0, 1]),
         ("transfer-encoding: chunked", [0, 1]),

@@ -1,4 +1,4 @@
-//! Endpoints that come and go while the config stays.
+//! Discovered endpoints, which change without a config change.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,8 +36,7 @@ fn endpoint(address: SocketAddr) -> Endpoint {
     }
 }
 
-/// Tells the proxy that these are there now, and waits until both workers serve by it: until so many
-/// requests in a row were answered by one of them.
+/// Sets the discovered endpoints and waits until the cluster manager has published them.
 async fn discover(rig: &TestProxy, addresses: &[SocketAddr]) {
     let endpoints: Arc<[Endpoint]> = addresses.iter().copied().map(endpoint).collect();
     let wanted = endpoints.len();
@@ -46,13 +45,13 @@ async fn discover(rig: &TestProxy, addresses: &[SocketAddr]) {
         let cluster = rig.server.cluster("default/web").unwrap();
         cluster.endpoints.len() == wanted
     };
-    eventually("they are in force", served).await;
+    eventually("the endpoints to be published", served).await;
 }
 
-/// The body of the answer to a request, once it is another one than before.
+/// Waits until requests consistently get the expected status and body.
 async fn wait_for_responses(rig: &TestProxy, expected: (u16, &str)) {
     let deadline = Instant::now() + TIMEOUT;
-    // Connections fall to either worker; a row of them falls to both.
+    // A connection may land on either worker; a streak of them covers both.
     let mut streak = 0;
     while streak < 16 {
         let response = rig.get("/").await;
@@ -69,13 +68,13 @@ async fn wait_for_responses(rig: &TestProxy, expected: (u16, &str)) {
 }
 
 #[tokio::test]
-async fn an_endpoint_serves_from_when_it_is_found_until_it_is_gone() {
+async fn an_endpoint_serves_from_its_discovery_until_its_removal() {
     let [blue, green] = [
         Backend::with_body("blue").await,
         Backend::with_body("green").await,
     ];
     let rig = TestProxy::start(EDGE).await;
-    // Nobody is there yet.
+    // There are no endpoints yet.
     let response = rig.get("/").await;
     assert_eq!(response.status, 503);
     assert!(
@@ -89,7 +88,7 @@ async fn an_endpoint_serves_from_when_it_is_found_until_it_is_gone() {
         .await;
     discover(&rig, &[green.address]).await;
     wait_for_responses(&rig, (200, "green")).await;
-    // What was found for others changes nothing.
+    // Another service's endpoints have no effect.
     rig.server
         .set_discovered([(service("other"), [endpoint(blue.address)].into())]);
     wait_for_responses(&rig, (200, "green")).await;
@@ -102,7 +101,7 @@ async fn an_endpoint_serves_from_when_it_is_found_until_it_is_gone() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_comes_later_has_what_was_found_before() {
+async fn a_new_cluster_starts_with_the_endpoints_already_discovered() {
     let [blue, green] = [
         Backend::with_body("blue").await,
         Backend::with_body("green").await,
@@ -114,7 +113,7 @@ async fn a_cluster_that_comes_later_has_what_was_found_before() {
         (service("other"), [endpoint(green.address)].into()),
     ]);
     rig.apply(EDGE).await;
-    assert_eq!(rig.get("/").await.text(), "blue", "with its first request");
+    assert_eq!(rig.get("/").await.text(), "blue", "on its first request");
     // Another service, then a list, then the service again.
     rig.apply(&EDGE.replace("service: shop", "service: other"))
         .await;
@@ -128,7 +127,7 @@ async fn a_cluster_that_comes_later_has_what_was_found_before() {
 }
 
 #[tokio::test]
-async fn written_and_found_endpoints_serve_side_by_side_each_address_once() {
+async fn static_and_discovered_endpoints_are_merged_without_duplicates() {
     let [blue, green] = [
         Backend::with_body("blue").await,
         Backend::with_body("green").await,
@@ -149,7 +148,7 @@ async fn written_and_found_endpoints_serve_side_by_side_each_address_once() {
         .into(),
     )]);
     let two = || rig.server.cluster("default/web").unwrap().endpoints.len() == 2;
-    eventually("there are two", two).await;
+    eventually("two endpoints", two).await;
     let cluster = rig.server.cluster("default/web").unwrap();
     let sources: Vec<String> = cluster
         .endpoints
@@ -166,7 +165,7 @@ async fn written_and_found_endpoints_serve_side_by_side_each_address_once() {
 }
 
 #[tokio::test]
-async fn a_request_under_way_outlives_its_endpoint_and_connections_of_those_that_stay_are_kept() {
+async fn an_in_flight_request_outlives_its_endpoint_and_remaining_endpoints_keep_connections() {
     let gate = Arc::new(Semaphore::new(0));
     let (held, started) = (gate.clone(), Arc::new(Semaphore::new(0)));
     let begins = started.clone();
@@ -176,7 +175,7 @@ async fn a_request_under_way_outlives_its_endpoint_and_connections_of_those_that
             let mut request = [0; 512];
             assert!(stream.read(&mut request).await.unwrap() > 0);
             begins.add_permits(1);
-            // A worker that has not heard yet may send more here: those are not held.
+            // A worker without the update may send more requests here. Do not block those.
             if number == 0 {
                 held.acquire().await.unwrap().forget();
             }
@@ -198,7 +197,7 @@ async fn a_request_under_way_outlives_its_endpoint_and_connections_of_those_that
         gate.add_permits(1);
     };
     tokio::join!(in_flight, change);
-    // One connection of a client is of one worker, and so are those that it uses.
+    // A downstream connection stays on one worker, and so uses one pool.
     let mut client = rig.connect().await;
     let mut get = async || {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -207,13 +206,13 @@ async fn a_request_under_way_outlives_its_endpoint_and_connections_of_those_that
     assert_eq!(get().await, "stays");
     let before = stays.seen().last().unwrap().connection;
     let count = rig.metric("cluster_upstream_cx_total", "default/web");
-    // Another one comes that nothing is sent to, for its priority.
+    // Add an endpoint whose lower priority gets it no traffic.
     let mut far = endpoint(fresh_address());
     far.priority = 1;
     rig.server
         .set_discovered([(service("shop"), [endpoint(stays.address), far].into())]);
     let two = || rig.server.cluster("default/web").unwrap().endpoints.len() == 2;
-    eventually("there are two", two).await;
+    eventually("two endpoints", two).await;
     for _ in 0..8 {
         assert_eq!(get().await, "stays");
     }
@@ -225,7 +224,7 @@ async fn a_request_under_way_outlives_its_endpoint_and_connections_of_those_that
 }
 
 #[tokio::test]
-async fn who_is_ejected_stays_so_when_another_one_is_found() {
+async fn an_ejection_survives_the_discovery_of_another_endpoint() {
     let bad = Backend::http(|_| status(500, "")).await;
     let good = Backend::with_body("good").await;
     let outlier = "service: shop\npanic_threshold: 0\noutlier: { base_ejection_time: 300s }";
@@ -240,13 +239,13 @@ async fn who_is_ejected_stays_so_when_another_one_is_found() {
     discover(&rig, &[bad.address, good.address]).await;
     wait_for_responses(&rig, (200, "good")).await;
     assert!(rig.server.ejection("default/web", bad.address).is_some());
-    // Who left and came back begins anew.
+    // Removing an endpoint clears its ejection.
     discover(&rig, &[good.address]).await;
     assert!(rig.server.ejection("default/web", bad.address).is_none());
 }
 
 #[tokio::test]
-async fn tables_of_hashing_balancers_follow() {
+async fn hash_tables_follow_discovery() {
     let [blue, green] = [
         Backend::with_body("blue").await,
         Backend::with_body("green").await,
@@ -278,7 +277,7 @@ async fn a_tcp_session_outlives_its_endpoint() {
         ---\nkind: Cluster\nname: web\nservice: shop\n";
     let rig = TestProxy::start(yaml).await;
     discover(&rig, &[echo.address]).await;
-    // Both workers have it when this one's session stands.
+    // Retry until the worker that accepts the connection has the endpoint.
     let deadline = Instant::now() + TIMEOUT;
     let mut session = loop {
         if let Ok(mut stream) = TcpStream::connect(rig.address("edge")).await
@@ -290,7 +289,7 @@ async fn a_tcp_session_outlives_its_endpoint() {
         assert!(Instant::now() < deadline, "no session");
     };
     discover(&rig, &[]).await;
-    // Nobody gets a new one; the reset may come before the connection stands.
+    // New connections fail. The reset may arrive before the connect completes.
     while let Ok(mut stream) = TcpStream::connect(rig.address("edge")).await {
         let mut byte = [0];
         let sent = stream.write_all(b"a").await;

@@ -1,4 +1,4 @@
-//! Endpoints that were found by a name: it is what certificates have to be for, and may be the host.
+//! Endpoints resolved from DNS: the name is verified in certificates, and can be sent as the host.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ const EDGE: &str = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n
     ---\nkind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n  - ROUTE\n\
     ---\nkind: Cluster\nname: web\nCLUSTER\n";
 
-/// What DNS says to this name.
+/// The result of resolving `name` to `address`.
 fn resolved(name: &str, address: SocketAddr) -> (DiscoveryTarget, Arc<[Endpoint]>) {
     let name: proxy_config::DnsName = name.parse().unwrap();
     let endpoint = Endpoint {
@@ -33,14 +33,18 @@ fn config(route: &str, cluster: &str) -> String {
 }
 
 #[tokio::test]
-async fn the_name_may_be_the_host_that_an_endpoint_is_told() {
+async fn host_from_endpoint_sends_the_dns_name() {
     let backend = Backend::with_body("ok").await;
     let endpoints = "endpoints: ['api.test:80']";
     let mut rig = TestProxy::start(&config("to: web", endpoints)).await;
-    assert_eq!(rig.get("/").await.status, 503, "nothing is known of it yet");
+    assert_eq!(
+        rig.get("/").await.status,
+        503,
+        "the name is not resolved yet"
+    );
     rig.server
         .set_discovered([resolved("api.test:80", backend.address)]);
-    // A new config begins with what was found before.
+    // A new config starts with the endpoints resolved earlier.
     rig.apply(&config(
         "{ to: web, rewrite: { host_from_endpoint: true } }",
         "endpoints: [{ address: 'api.test:80', weight: 3, zone: b }]",
@@ -51,7 +55,7 @@ async fn the_name_may_be_the_host_that_an_endpoint_is_told() {
     let cluster = rig.server.cluster("default/web").unwrap();
     assert_eq!(cluster.endpoints[0].weight, 3);
     assert_eq!(cluster.endpoints[0].zone.as_deref(), Some("b"));
-    // One without a name is told what the client asked for.
+    // An endpoint without a DNS name gets the client's host.
     let address = format!("endpoints: ['{}']", backend.address);
     let rewrites = "{ to: web, rewrite: { host_from_endpoint: true } }";
     rig.apply(&config(rewrites, &address)).await;
@@ -60,7 +64,7 @@ async fn the_name_may_be_the_host_that_an_endpoint_is_told() {
 }
 
 #[tokio::test]
-async fn a_certificate_has_to_be_for_the_name_that_was_asked_for() {
+async fn the_certificate_must_match_the_dns_name() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     let acceptor = ca.server(&own, false);
@@ -88,7 +92,7 @@ async fn a_certificate_has_to_be_for_the_name_that_was_asked_for() {
         assert_eq!(response.status, status, "{name}: {}", response.head);
     }
 
-    // With `auto_sni` it is the host that the endpoint is told, which the client's need not be.
+    // With `auto_sni` the name is the host sent upstream, which may differ from the client's.
     let tls = format!("trusted_ca: {}, auto_sni: true", ca.ca().display());
     let cluster = format!("endpoints: ['api.example:443']\ntls: {{ {tls} }}");
     for (route, status) in [
@@ -99,7 +103,7 @@ async fn a_certificate_has_to_be_for_the_name_that_was_asked_for() {
         assert_eq!(rig.get("/").await.status, status, "{route}");
     }
 
-    // A connection that was checked for a client's host does not do for the endpoint's own name.
+    // A connection verified for the client's host is not reused for the endpoint's own name.
     let routes =
         "{ match: { path: /own }, to: web, rewrite: { host_from_endpoint: true } }\n  - to: web";
     let cluster = cluster.replace("['api.example", "['other.example");

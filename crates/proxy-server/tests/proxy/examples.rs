@@ -1,9 +1,9 @@
-//! The configs of `config-examples`, each with traffic: every listener that speaks HTTP, TCP or UDP, and every
-//! expectation that a virtual host states.
+//! Sends traffic through each config in `config-examples`: to every HTTP, TCP and UDP listener, and
+//! for every expectation of a virtual host.
 //!
-//! Upstreams stand in for the endpoints, and say which cluster they are of. One certificate, for every name in an
-//! example, stands in for those that it wants on the machine and in Secrets. How endpoints are found by service or by
-//! name, and probed, needs a mesh: `tests/registering.rs`, `tests/naming.rs` and `tests/health.rs` have that.
+//! Endpoints are replaced by upstreams that respond with their cluster's name. All certificate
+//! files and Secrets are replaced by one certificate that covers every name in the example. Service
+//! discovery, DNS and health checks need a mesh, so the workspace's `tests/` cover those.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,14 +19,14 @@ use crate::harness::{Backend, Client, Response, TIMEOUT, TestProxy, fresh_addres
 use crate::http2::{Call, send_text, upstream};
 use crate::pki::{Authority, Pair, connect};
 
-/// An example, whose endpoints are upstreams of ours.
+/// An example config whose endpoints have been replaced by test upstreams.
 struct Example {
     resources: Vec<Value>,
     identity: Identity,
     _backends: Vec<Backend>,
 }
 
-/// What everybody in an example proves with who it is.
+/// The CA and the certificate that every party in an example uses.
 struct Identity {
     ca: Authority,
     pair: Pair,
@@ -87,7 +87,7 @@ impl Example {
         }
     }
 
-    /// The answer to a request for this host.
+    /// Sends a request for this host and returns the response.
     async fn send(&self, listener: &Value, host: &str, request: &str) -> Response {
         let address = address(listener);
         if listener["tls"].is_null() {
@@ -118,7 +118,7 @@ impl Example {
 
 impl Identity {
     fn of(resources: &[Value]) -> Self {
-        // What is asked for where no host is named.
+        // The server name for requests that name no host.
         let mut names = BTreeSet::from(["localhost".to_owned()]);
         for resource in resources {
             names_in(resource, &mut names);
@@ -129,7 +129,7 @@ impl Identity {
         Self { ca, pair }
     }
 
-    /// Takes the place of each file and Secret.
+    /// Substitutes this identity for every certificate file and Secret in `value`.
     fn substitute(&self, value: &mut Value) {
         if let Value::Array(all) = value {
             return all.iter_mut().for_each(|one| self.substitute(one));
@@ -159,7 +159,7 @@ impl Identity {
     }
 }
 
-/// The names that somebody in an example may have to prove.
+/// Collects the names that the certificate must cover.
 fn names_in(value: &Value, names: &mut BTreeSet<String>) {
     if let Value::Array(all) = value {
         return all.iter().for_each(|one| names_in(one, names));
@@ -178,7 +178,7 @@ fn names_in(value: &Value, names: &mut BTreeSet<String>) {
     }
 }
 
-/// The clusters that get TLS as it came.
+/// The clusters behind TLS passthrough listeners.
 fn passthrough_clusters(resources: &[Value]) -> BTreeSet<String> {
     let listeners = resources.iter();
     let listeners = listeners.filter(|one| one["protocol"] == "tls_passthrough");
@@ -190,23 +190,23 @@ fn passthrough_clusters(resources: &[Value]) -> BTreeSet<String> {
     all.collect()
 }
 
-/// Where a listener is.
+/// A listener's address.
 fn address(listener: &Value) -> SocketAddr {
     listener["bind"].as_str().unwrap().parse().unwrap()
 }
 
-/// Whether all requests of a virtual host are for CONNECT, which `upgrades` tests.
+/// Whether a virtual host serves only CONNECT, which the `upgrades` tests cover.
 fn is_tunnel(host: &Value) -> bool {
     let mut routes = host["routes"].as_array().unwrap().iter();
     routes.all(|route| route["match"]["methods"] == json!(["CONNECT"]))
 }
 
-/// An upstream that says its cluster's name, to datagrams too.
+/// An upstream that responds with its cluster's name, over HTTP and UDP.
 async fn named_upstream(cluster: &str) -> Backend {
     let (backend, socket) = loop {
         let name = cluster.to_owned();
         let backend = Backend::http(move |_| ok(&name)).await;
-        // Another test may have the port for datagrams.
+        // Another test may be using the UDP port.
         if let Ok(socket) = UdpSocket::bind(backend.address).await {
             break (backend, socket);
         }
@@ -251,7 +251,7 @@ fn targets(to: &Value) -> Vec<String> {
     }
 }
 
-/// Sends what an expectation describes, and wants what it expects.
+/// Sends the request that an expectation describes, and checks the response.
 async fn expect(
     example: &Example,
     listener: &Value,
@@ -275,10 +275,10 @@ async fn expect(
     loop {
         let response = example.send(listener, authority, &request).await;
         let holds = if let Some(to) = wanted["to"].as_str() {
-            // Perhaps one of a split: then others may answer first.
+            // With a weighted split, other clusters may respond first.
             response.text() == to.rsplit('/').next().unwrap()
         } else if let Some(url) = wanted["redirect"].as_str() {
-            // Expectations are of requests over http.
+            // Expectations are written for plaintext requests.
             let over_tls = url.replacen("http:", "https:", 1);
             let url = if listener["tls"].is_null() {
                 url
@@ -298,7 +298,7 @@ async fn expect(
     }
 }
 
-/// What a client asks for in its first message leads to its cluster.
+/// Checks that each passthrough route's ClientHello reaches its cluster.
 async fn check_passthrough(example: &Example, listener: &Value) {
     let routes = listener["routes"].as_array().unwrap().iter();
     let asked = routes.map(|route| {
@@ -322,7 +322,7 @@ async fn check_passthrough(example: &Example, listener: &Value) {
     }
 }
 
-/// A listener without HTTP gives what comes to one of its clusters.
+/// Checks that a TCP or UDP listener forwards to one of its clusters.
 async fn check_tcp_or_udp(listener: &Value) {
     let address = address(listener);
     let cluster = if listener["protocol"] == "udp" {
@@ -344,7 +344,7 @@ async fn check_tcp_or_udp(listener: &Value) {
 }
 
 #[tokio::test]
-async fn every_example_serves_as_it_says() {
+async fn every_example_meets_its_expectations() {
     let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../config-examples");
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -375,7 +375,7 @@ async fn every_example_serves_as_it_says() {
             match listener["protocol"].as_str().unwrap() {
                 "http" => assert!(
                     covered.contains(&address(listener)),
-                    "{name}: nobody asks {listener}"
+                    "{name}: no expectation covers {listener}"
                 ),
                 "tls_passthrough" => check_passthrough(&example, listener).await,
                 _ => check_tcp_or_udp(listener).await,

@@ -1,10 +1,11 @@
-//! Requests and responses that two readers could understand differently, as raw bytes.
+//! Ambiguous and malformed HTTP/1 framing, including request smuggling attempts, as raw bytes.
 
 use tokio::io::AsyncWriteExt;
 
 use crate::harness::{Backend, Client, TestProxy, config, ok};
 
-/// The status that answers these bytes; the connection must end after it.
+/// Sends these bytes, asserts that the connection closes after a local reply, and returns its
+/// status.
 async fn rejected(rig: &TestProxy, bytes: &[u8]) -> u16 {
     let mut client = rig.connect().await;
     client.stream.write_all(bytes).await.unwrap();
@@ -12,12 +13,12 @@ async fn rejected(rig: &TestProxy, bytes: &[u8]) -> u16 {
     assert_eq!(response.header("connection"), ["close"]);
     assert!(response.header("proxy-status")[0].starts_with("skein; error=http_request_error"));
     assert_eq!(response.header("x-request-id")[0].len(), 36);
-    assert!(client.is_closed().await, "more than one answer");
+    assert!(client.is_closed().await, "more than one response");
     response.status
 }
 
 #[tokio::test]
-async fn doubtful_requests_are_refused_and_nothing_of_them_is_sent() {
+async fn rejects_ambiguous_requests_without_forwarding_anything() {
     let backend = Backend::with_body("hi").await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let smuggled = "GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -61,7 +62,7 @@ async fn doubtful_requests_are_refused_and_nothing_of_them_is_sent() {
 }
 
 #[tokio::test]
-async fn malformed_requests_are_refused() {
+async fn rejects_malformed_requests() {
     let backend = Backend::with_body("hi").await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     for (why, bytes, status) in [
@@ -108,7 +109,7 @@ async fn malformed_requests_are_refused() {
 }
 
 #[tokio::test]
-async fn huge_heads_and_targets_are_refused() {
+async fn rejects_oversized_heads_and_targets() {
     let backend = Backend::with_body("hi").await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let huge = format!(
@@ -148,7 +149,7 @@ async fn bad_chunks_end_both_connections() {
 }
 
 #[tokio::test]
-async fn a_half_sent_head_is_answered_408_and_silence_with_an_end() {
+async fn a_partial_head_gets_408_and_an_idle_connection_is_closed() {
     let backend = Backend::with_body("hi").await;
     let yaml = config("", "", &[backend.address])
         + "---\nkind: Defaults\nname: default\nhead_timeout: 100ms\nidle_timeout: 150ms\n";
@@ -163,7 +164,7 @@ async fn a_half_sent_head_is_answered_408_and_silence_with_an_end() {
 }
 
 #[tokio::test]
-async fn malformed_answers_become_502() {
+async fn malformed_responses_become_502() {
     for answer in [
         "nonsense\r\n\r\n",
         "HTTP/1.1 abc OK\r\n\r\n",
@@ -190,7 +191,7 @@ async fn malformed_answers_become_502() {
 }
 
 #[tokio::test]
-async fn an_answer_with_both_framings_is_read_by_chunks_and_its_connection_dropped() {
+async fn a_response_with_both_framings_is_read_as_chunked_and_its_connection_closed() {
     let backend = Backend::http(|_| {
         b"HTTP/1.1 200 OK\r\ncontent-length: 99\r\ntransfer-encoding: chunked\r\n\r\n\
           2\r\nhi\r\n0\r\n\r\n"
@@ -210,10 +211,10 @@ async fn an_answer_with_both_framings_is_read_by_chunks_and_its_connection_dropp
 }
 
 #[tokio::test]
-async fn bytes_behind_an_answer_are_never_given_to_the_next_client() {
+async fn bytes_after_a_response_never_reach_the_next_client() {
     let backend = Backend::http(|_| {
         let mut bytes = ok("mine");
-        bytes.extend(ok("somebody else's"));
+        bytes.extend(ok("another client's"));
         bytes
     })
     .await;
@@ -227,14 +228,14 @@ async fn bytes_behind_an_answer_are_never_given_to_the_next_client() {
 }
 
 #[tokio::test]
-async fn the_rest_of_an_unread_body_is_no_request() {
-    // The upstream answers at once and reads no body; what the client still sends must not be taken
-    // for its next request.
+async fn the_rest_of_an_unread_body_is_not_parsed_as_a_request() {
+    // The upstream responds without reading the body. The rest of the body must not be taken for
+    // the client's next request.
     let backend = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
         crate::harness::read_head(&mut stream, &mut buffer).await;
         stream.write_all(&ok("no")).await.unwrap();
-        // Held open, so that the answer is not lost to a reset.
+        // Keep the connection open, so that a reset cannot discard the response.
         tokio::time::sleep(crate::harness::TIMEOUT).await;
     })
     .await;

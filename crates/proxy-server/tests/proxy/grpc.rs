@@ -1,4 +1,4 @@
-//! Calls of gRPC: what comes through, and how Skein answers them itself.
+//! gRPC: proxied calls, deadlines, retries, and local replies as gRPC statuses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ fn call() -> http::request::Builder {
     request.header("content-type", "application/grpc")
 }
 
-/// The status and the message of a call whose answer has no body.
+/// The gRPC status and message of a trailers-only response.
 fn trailers_only(response: &FullResponse) -> (&str, &str) {
     assert_eq!((response.status.as_u16(), response.body.len()), (200, 0));
     assert_eq!(response.header("content-type"), "application/grpc");
@@ -41,7 +41,7 @@ fn trailers_only(response: &FullResponse) -> (&str, &str) {
 }
 
 #[tokio::test]
-async fn a_call_comes_through_with_its_status() {
+async fn forwards_a_call_with_its_status() {
     let backend = upstream(server::Builder::new(), echo).await;
     let rig = start_proxy(&backend, "").await;
     let client = Client::connect(rig.address("edge")).await;
@@ -60,7 +60,7 @@ async fn a_call_comes_through_with_its_status() {
 }
 
 #[tokio::test]
-async fn an_answer_without_a_body_stays_one() {
+async fn a_trailers_only_response_stays_trailers_only() {
     let backend = upstream(
         server::Builder::new(),
         |(request, mut respond): Call, _| async move {
@@ -84,7 +84,7 @@ async fn an_answer_without_a_body_stays_one() {
 }
 
 #[tokio::test]
-async fn a_status_without_a_body_is_tried_again_if_the_route_says_so() {
+async fn retries_a_trailers_only_status_if_the_route_lists_it() {
     for (condition, code, attempts) in [("unavailable", "14", 3), ("internal", "14", 1)] {
         let count = Arc::new(AtomicUsize::new(0));
         let counted = count.clone();
@@ -114,7 +114,7 @@ async fn a_status_without_a_body_is_tried_again_if_the_route_says_so() {
 }
 
 #[tokio::test]
-async fn a_status_in_trailers_is_passed_on_whatever_the_route_says() {
+async fn never_retries_a_status_in_trailers() {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
     let responses = move |(request, mut respond): Call, _| {
@@ -137,7 +137,7 @@ async fn a_status_in_trailers_is_passed_on_whatever_the_route_says() {
 }
 
 #[tokio::test]
-async fn what_skein_answers_itself_is_a_status_of_grpc() {
+async fn a_local_reply_to_a_call_is_a_grpc_status() {
     let backend = Backend::with_body("x").await;
     let yaml = config("", "http: h2", &["127.0.0.1:1".parse().unwrap()]).replace("\"*\"", "a");
     let rig = TestProxy::start(&format!(
@@ -165,12 +165,12 @@ async fn what_skein_answers_itself_is_a_status_of_grpc() {
     assert_eq!(trailers_only(&unknown), ("12", "no route matches"));
     eventually("two lines", || rig.log.lines().len() == 2).await;
     assert_eq!(rig.log.lines()[0]["grpc_status"], 14);
-    // Others get what HTTP has for it.
+    // Other requests get the HTTP status.
     assert_eq!(client.get("/").await.status.as_u16(), 503);
 }
 
 #[tokio::test]
-async fn what_a_route_answers_itself_is_a_status_of_grpc_too() {
+async fn a_direct_response_or_redirect_to_a_call_is_a_grpc_status() {
     let own = "headers: { content-type: application/grpc, grpc-status: '0' }";
     let yaml = format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
@@ -192,7 +192,7 @@ async fn what_a_route_answers_itself_is_a_status_of_grpc_too() {
             .unwrap();
         assert_eq!(trailers_only(&reply), expected, "{path}");
     }
-    // Whoever writes an answer for calls gets that one.
+    // A direct response that is already in gRPC form is sent unchanged.
     let call = call().uri("http://a/a.B/Own");
     let reply = read_response(client.start(call, true).await.0)
         .await
@@ -208,7 +208,7 @@ async fn what_a_route_answers_itself_is_a_status_of_grpc_too() {
 }
 
 #[tokio::test]
-async fn a_callers_own_time_counts_and_the_routes_bounds_it() {
+async fn honours_grpc_timeout_up_to_the_route_limit() {
     let backend = upstream(server::Builder::new(), |call: Call, _| async move {
         let _open = call;
         std::future::pending::<()>().await;
@@ -221,7 +221,7 @@ async fn a_callers_own_time_counts_and_the_routes_bounds_it() {
     ] {
         let rig = start_proxy(&backend, route).await;
         let client = Client::connect(rig.address("edge")).await;
-        // The call is still being sent: its time counts from its begin.
+        // The request is still open: the deadline counts from its start.
         let (response, _sending) = client
             .start(call().header("grpc-timeout", timeout), false)
             .await;
@@ -236,7 +236,7 @@ async fn a_callers_own_time_counts_and_the_routes_bounds_it() {
 }
 
 #[tokio::test]
-async fn a_call_without_a_time_of_its_own_has_the_routes() {
+async fn a_call_without_grpc_timeout_uses_the_route_timeout() {
     let backend = upstream(server::Builder::new(), |call: Call, _| async move {
         let _open = call;
         std::future::pending::<()>().await;
@@ -249,7 +249,7 @@ async fn a_call_without_a_time_of_its_own_has_the_routes() {
 }
 
 #[tokio::test]
-async fn a_call_whose_time_is_over_in_mid_answer_ends_with_a_status() {
+async fn a_call_that_times_out_mid_response_ends_with_a_status() {
     const MESSAGE: &[u8] = b"\0\0\0\0\x01a";
     let backend = upstream(
         server::Builder::new(),
@@ -308,7 +308,7 @@ async fn a_call_whose_time_is_over_in_mid_answer_ends_with_a_status() {
 }
 
 #[tokio::test]
-async fn what_a_service_says_behind_its_answer_passes_under_any_name() {
+async fn response_trailers_pass_under_any_name() {
     const TRAILERS: [(&str, &str); 4] = [
         ("grpc-status", "0"),
         ("x-request-id", "7"),
@@ -337,14 +337,15 @@ async fn what_a_service_says_behind_its_answer_passes_under_any_name() {
         .post(call(), b"x", Some(fields(&TRAILERS)))
         .await
         .unwrap();
-    // A client cannot say the same behind its request.
+    // The same names are removed from request trailers.
     assert_eq!(response.text(), "1");
     assert_eq!(response.trailers, Some(fields(&TRAILERS)));
 }
 
 #[tokio::test]
-async fn a_reset_at_the_end_of_a_calls_time_is_that_end() {
-    // As servers do that keep the time themselves. Theirs begins later, and has no timer's grain.
+async fn an_upstream_reset_at_the_deadline_is_deadline_exceeded() {
+    // Like a server that enforces the deadline itself. Its clock starts later, but has no timer
+    // granularity.
     let backend = upstream(
         server::Builder::new(),
         |(request, mut respond): Call, _| async move {

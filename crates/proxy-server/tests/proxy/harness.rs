@@ -1,4 +1,4 @@
-//! A proxy under test, upstreams that behave as told, and a client that sees every byte.
+//! The test harness: a proxy, scripted upstreams, and a byte-level HTTP/1 client.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -17,10 +17,10 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Longer than anything that works takes.
+/// An upper bound for any operation that succeeds.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A proxy with a config.
+/// A running proxy with a config.
 pub(crate) struct TestProxy {
     pub(crate) server: ProxyServer,
     pub(crate) log: Log,
@@ -31,12 +31,12 @@ pub(crate) struct TestProxy {
 }
 
 impl TestProxy {
-    /// A proxy of two workers, if no other number is asked for, with this config, all of it in force.
+    /// Starts a proxy with two workers and applies this config, which must succeed completely.
     pub(crate) async fn start(yaml: &str) -> Self {
         Self::start_with(ProxyOptions::default(), yaml).await
     }
 
-    /// The same with some options of its own.
+    /// Like [`Self::start`], with custom options.
     pub(crate) async fn start_with(options: ProxyOptions, yaml: &str) -> Self {
         let log = Log::default();
         let proxy = ProxyServer::start(ProxyOptions {
@@ -63,7 +63,7 @@ impl TestProxy {
         rig
     }
 
-    /// Replaces the config, in which `EDGE` is an address of this proxy's own.
+    /// Applies a config. `EDGE` in it stands for an address reserved for this proxy.
     pub(crate) async fn apply(&mut self, yaml: &str) -> Vec<ListenerOutcome> {
         let yaml = &yaml.replace("EDGE", &self.edge.to_string());
         let mut set = ConfigSet::default();
@@ -80,7 +80,7 @@ impl TestProxy {
         self.outcomes.clone()
     }
 
-    /// Where a listener can be reached.
+    /// A listener's bound address.
     pub(crate) fn address(&self, listener: &str) -> SocketAddr {
         let mut outcomes = self.outcomes.iter();
         let outcome = outcomes.find(|outcome| *outcome.name.name == *listener);
@@ -92,7 +92,7 @@ impl TestProxy {
         Client::connect(self.address("edge")).await
     }
 
-    /// The response to one request on a connection of its own.
+    /// Sends a GET on a new connection and returns the response.
     pub(crate) async fn get(&self, path: &str) -> Response {
         let mut client = self.connect().await;
         client
@@ -101,7 +101,7 @@ impl TestProxy {
         client.response().await
     }
 
-    /// The page of metrics.
+    /// The metrics in the text exposition format.
     pub(crate) fn metrics(&self) -> String {
         let mut registry = prometheus_client::registry::Registry::default();
         self.server.metrics().register(&mut registry);
@@ -110,7 +110,7 @@ impl TestProxy {
         text
     }
 
-    /// The value of a metric, added up over its label sets that contain `labels`.
+    /// The sum of a metric's series whose labels contain `labels`.
     pub(crate) fn metric(&self, name: &str, labels: &str) -> f64 {
         let text = self.metrics();
         let of_name = |line: &&str| line.split(['{', ' ']).next() == Some(name);
@@ -124,14 +124,14 @@ impl TestProxy {
 }
 
 impl TestProxy {
-    /// Waits until a metric has this value: what is over is counted after the client knows.
+    /// Waits until a metric has this value. A request is counted after its client has the response.
     pub(crate) async fn wait_for_metric(&self, name: &str, labels: &str, value: f64) {
         let what = format!("{name} {labels} {value}");
         eventually(&what, || self.metric(name, labels) == value).await;
     }
 }
 
-/// A config as a node would run it.
+/// Compiles a config as a node would.
 pub(crate) fn compiled(yaml: &str) -> Arc<CompiledConfig> {
     let yaml = yaml.replace("EDGE", "127.0.0.1:80");
     let set = parse_documents("test", &yaml)
@@ -149,8 +149,8 @@ fn target() -> TargetNode {
     }
 }
 
-/// A listener `edge` for everything, with these clusters (name, endpoints) and settings of the one
-/// route and of each cluster.
+/// A listener `edge` that routes everything to a cluster `web`, with extra route and cluster
+/// settings.
 pub(crate) fn config(route: &str, cluster: &str, endpoints: &[SocketAddr]) -> String {
     let endpoints: Vec<String> = endpoints.iter().map(|e| format!("\"{e}\"")).collect();
     format!(
@@ -165,17 +165,18 @@ pub(crate) fn config(route: &str, cluster: &str, endpoints: &[SocketAddr]) -> St
 pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "never: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
         sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Waits until an upstream that counts what it sent, as fast as it can, is held back; how much that was.
+/// Waits until an upstream that writes as fast as it can stops making progress. Returns the bytes
+/// that it has sent.
 pub(crate) async fn wait_for_backpressure(sent: &AtomicUsize) -> usize {
     let still = async {
         let (mut before, mut stable_polls) = (0, 0);
         while stable_polls < 10 {
-            // It has its turn meanwhile.
+            // Let the upstream run.
             sleep(Duration::from_millis(20)).await;
             let now = sent.load(Ordering::Relaxed);
             stable_polls = if now > 0 && now == before {
@@ -188,18 +189,18 @@ pub(crate) async fn wait_for_backpressure(sent: &AtomicUsize) -> usize {
         before
     };
     let still = timeout(TIMEOUT, still).await;
-    still.expect("the upstream to be held back")
+    still.expect("the upstream to be blocked")
 }
 
-/// An address that nobody else uses: one of the loopback network that belongs to this process, so
-/// that tests do not meet.
+/// An unused address. Its loopback IP is derived from the process id, so that concurrent test runs
+/// do not collide.
 pub(crate) fn fresh_address() -> SocketAddr {
     static PORT: AtomicU16 = AtomicU16::new(20_000);
     let [_, a, b, c] = (std::process::id() % (1 << 22) + (1 << 16)).to_be_bytes();
     SocketAddr::from(([127, a, b, c], PORT.fetch_add(1, Ordering::Relaxed)))
 }
 
-/// What was written to the access log.
+/// The captured access log.
 #[derive(Clone, Default)]
 pub(crate) struct Log(Arc<Mutex<Vec<u8>>>);
 
@@ -224,12 +225,12 @@ impl io::Write for Log {
     }
 }
 
-/// A request as an upstream saw it.
+/// A request as an upstream received it.
 #[derive(Debug, Clone)]
 pub(crate) struct SeenRequest {
     pub(crate) head: String,
     pub(crate) body: Vec<u8>,
-    /// The number of the connection that it came on.
+    /// The number of the connection that it arrived on.
     pub(crate) connection: usize,
 }
 
@@ -263,7 +264,7 @@ impl Drop for Backend {
 }
 
 impl Backend {
-    /// One that does with each connection what it is told.
+    /// An upstream that runs `serve` on each connection.
     pub(crate) async fn raw<F, W>(serve: F) -> Self
     where
         F: Fn(TcpStream, usize) -> W + Send + 'static,
@@ -285,7 +286,7 @@ impl Backend {
         }
     }
 
-    /// One that answers each request with the bytes that `answer` makes of it.
+    /// An upstream that responds to each request with the bytes that `response` returns.
     pub(crate) async fn http<A>(response: A) -> Self
     where
         A: Fn(&SeenRequest) -> Vec<u8> + Send + Sync + 'static,
@@ -293,7 +294,7 @@ impl Backend {
         Self::http_over(|stream| std::future::ready(Some(stream)), response).await
     }
 
-    /// One that does this, on what `open` makes of each connection.
+    /// Like [`Self::http`], over the stream that `open` makes of each connection.
     pub(crate) async fn http_over<O, W, S, A>(open: O, response: A) -> Self
     where
         O: Fn(TcpStream) -> W + Send + Sync + 'static,
@@ -325,7 +326,7 @@ impl Backend {
         backend
     }
 
-    /// One that answers everything with 200 and this text.
+    /// An upstream that responds to every request with 200 and this body.
     pub(crate) async fn with_body(text: &'static str) -> Self {
         Self::http(move |_| ok(text)).await
     }
@@ -336,7 +337,7 @@ impl Backend {
     }
 }
 
-/// An address at which nothing answers, not even by a refusal.
+/// An address that silently drops connection attempts.
 pub(crate) struct Blackhole {
     pub(crate) address: SocketAddr,
     _full: (TcpListener, TcpStream),
@@ -344,7 +345,7 @@ pub(crate) struct Blackhole {
 
 impl Blackhole {
     pub(crate) async fn new() -> Self {
-        // The kernel does not answer for a socket whose queue is full.
+        // The kernel drops SYNs for a socket whose accept queue is full.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let listener = socket.listen(0).unwrap();
@@ -421,7 +422,7 @@ async fn read_exactly(
     Some(std::mem::replace(buffer, rest))
 }
 
-/// Data of a chunked body; trailers are left out.
+/// Reads the data of a chunked body, and discards its trailers.
 async fn read_chunks(
     stream: &mut (impl AsyncRead + Unpin),
     buffer: &mut Vec<u8>,
@@ -453,7 +454,7 @@ async fn read_line(stream: &mut (impl AsyncRead + Unpin), buffer: &mut Vec<u8>) 
     }
 }
 
-/// A response as the client saw it.
+/// A response as the client received it.
 #[derive(Debug)]
 pub(crate) struct Response {
     pub(crate) status: u16,
@@ -472,7 +473,7 @@ impl Response {
     }
 }
 
-/// A client's connection.
+/// An HTTP/1 client connection.
 pub(crate) struct Client<S = TcpStream> {
     pub(crate) stream: S,
     pub(crate) buffer: Vec<u8>,
@@ -488,7 +489,7 @@ impl Client {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
-    /// A client on a connection that was opened.
+    /// A client on an open connection.
     pub(crate) fn on(stream: S) -> Self {
         Self {
             stream,
@@ -498,23 +499,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     pub(crate) async fn send(&mut self, bytes: &str) {
         self.stream.write_all(bytes.as_bytes()).await.unwrap();
-        // A TLS stream keeps what the socket did not take until somebody asks for it to go.
+        // A TLS stream buffers what the socket did not take until it is flushed.
         self.stream.flush().await.unwrap();
     }
 
-    /// The response to a request that is no HEAD.
+    /// Reads the response to a request other than HEAD.
     pub(crate) async fn response(&mut self) -> Response {
         self.try_response().await.expect("a whole response")
     }
 
-    /// The response, unless the connection ends before its end.
+    /// Reads a response, or returns `None` if the connection ends before it is complete.
     pub(crate) async fn try_response(&mut self) -> Option<Response> {
         timeout(TIMEOUT, self.read_response())
             .await
             .expect("a response in time")
     }
 
-    /// The next head, whatever follows it.
+    /// Reads the next head, but not what follows it.
     pub(crate) async fn head(&mut self) -> Option<String> {
         let head = read_head(&mut self.stream, &mut self.buffer);
         timeout(TIMEOUT, head).await.expect("a head in time")
@@ -537,13 +538,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Some(Response { status, head, body })
     }
 
-    /// Whether the connection ends, and with nothing more on it.
+    /// Whether the connection is closed or reset without further data.
     pub(crate) async fn is_closed(&mut self) -> bool {
         let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.buffer)).await;
         matches!(read.expect("an end in time"), Ok(0) | Err(_)) && self.buffer.is_empty()
     }
 
-    /// Whether the connection ends without anything more, and not as if something was cut off.
+    /// Whether the connection is closed cleanly without further data.
     pub(crate) async fn is_closed_cleanly(&mut self) -> bool {
         let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.buffer)).await;
         matches!(read.expect("an end in time"), Ok(0)) && self.buffer.is_empty()

@@ -1,9 +1,9 @@
-//! What the config changes of headers, on every level, as both neighbours see it.
+//! Header edits at every config level, as the client and the upstream see them.
 
 use crate::harness::{Backend, TestProxy, ok};
 use crate::http2;
 
-/// A config with changes of all levels: (listener, virtual host, route, cluster).
+/// A config with header edits on the listener, virtual host, route and cluster.
 fn config((edge, host, route, cluster): (&str, &str, &str, &str), backend: &Backend) -> String {
     format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\nheaders: {{ {edge} }}\n\
@@ -17,7 +17,7 @@ fn config((edge, host, route, cluster): (&str, &str, &str, &str), backend: &Back
 }
 
 #[tokio::test]
-async fn the_most_specific_change_of_a_request_has_the_last_word() {
+async fn the_most_specific_request_edit_wins() {
     let backend = Backend::with_body("ok").await;
     let levels = (
         "request: { set: { x-who: edge, x-path: '%REQ(:path)%', x-edge: a } }",
@@ -55,7 +55,7 @@ async fn the_most_specific_change_of_a_request_has_the_last_word() {
 }
 
 #[tokio::test]
-async fn variables_tell_of_the_request_and_of_its_answer() {
+async fn variables_expand_from_the_request_and_the_response() {
     let backend = Backend::http(|_| {
         b"HTTP/1.1 201 Said\r\nserver: s\r\nx-powered-by: p\r\ncontent-length: 2\r\n\r\nok".into()
     })
@@ -98,7 +98,7 @@ async fn variables_tell_of_the_request_and_of_its_answer() {
 }
 
 #[tokio::test]
-async fn a_neighbour_cannot_name_away_what_is_set() {
+async fn the_connection_header_cannot_remove_a_configured_header() {
     let answer = "HTTP/1.1 200 Said\r\nconnection: x-set, x-secret\r\nx-secret: 1\r\n\
                   x-set: theirs\r\ncontent-length: 2\r\n\r\nok";
     let backend = Backend::http(move |_| answer.into()).await;
@@ -116,7 +116,7 @@ async fn a_neighbour_cannot_name_away_what_is_set() {
     let response = client.response().await;
     assert_eq!(response.header("x-set"), ["ours"]);
     assert!(response.header("x-secret").is_empty());
-    // What the client asked for its connection is done all the same.
+    // The client's `close` option is still honoured.
     assert!(client.is_closed().await);
     let seen = backend.seen().pop().unwrap();
     assert_eq!(
@@ -127,7 +127,7 @@ async fn a_neighbour_cannot_name_away_what_is_set() {
 }
 
 #[tokio::test]
-async fn each_try_of_a_request_has_its_changes_once() {
+async fn each_attempt_has_the_edits_applied_once() {
     let backend = Backend::http(|seen| match seen.connection {
         0 => b"HTTP/1.1 503 Said\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".into(),
         _ => ok("ok"),
@@ -142,7 +142,7 @@ async fn each_try_of_a_request_has_its_changes_once() {
 }
 
 #[tokio::test]
-async fn answers_of_our_own_are_changed_once_a_route_took_the_request() {
+async fn response_edits_apply_to_local_replies_once_a_route_matched() {
     let backend = Backend::with_body("ok").await;
     let levels = (
         "response: { set: { x-edge: '1' } }",
@@ -185,7 +185,7 @@ async fn answers_of_our_own_are_changed_once_a_route_took_the_request() {
 }
 
 #[tokio::test]
-async fn a_client_of_http2_sees_and_sends_the_same_changes() {
+async fn edits_apply_to_http2_clients() {
     let backend = Backend::http(|_| {
         b"HTTP/1.1 200 OK\r\nserver: s\r\nconnection: x-hop\r\nx-hop: 1\r\ncontent-length: 2\r\n\r\nok"
             .into()
@@ -220,7 +220,7 @@ async fn a_client_of_http2_sees_and_sends_the_same_changes() {
     assert_eq!(seen.body, b"body");
 }
 
-/// What WSGI, CGI and PHP take for a field that Skein vouches for, or that the config settles.
+/// Names that WSGI, CGI and PHP treat as a header that Skein or the config sets.
 const IMITATED: [&str; 8] = [
     "x_forwarded_client_cert",
     "x_forwarded_for",
@@ -233,7 +233,7 @@ const IMITATED: [&str; 8] = [
 ];
 
 #[tokio::test]
-async fn underscores_imitate_no_field_of_ours() {
+async fn removes_underscore_lookalikes_of_trusted_headers() {
     let backend = Backend::with_body("ok").await;
     let edge = "request: { set: { x-tenant: ours, x_forwarded_proto: ours }, remove: [x-gone] }";
     let yaml = config((edge, "", "", ""), &backend) + "---\nkind: Defaults\ntrusted_hops: 1\n";
@@ -259,7 +259,7 @@ async fn underscores_imitate_no_field_of_ours() {
         for (name, value) in [
             ("x_own", "1"),
             ("x-tenant", "ours"),
-            // What the config itself says is no imitation.
+            // A name that the config itself sets is kept.
             ("x_forwarded_proto", "ours"),
             ("x-forwarded-for", "9.9.9.9, 127.0.0.1"),
         ] {

@@ -1,4 +1,4 @@
-//! Two tries at a time, where the first one is slow.
+//! Hedging: a second attempt in parallel with a slow one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,20 +16,20 @@ use crate::http2::{self, Call, ask, upstream};
 
 const ENFORCED: &str = "cluster_outlier_detection_ejections_enforced_total";
 
-/// What an upstream saw.
+/// What an upstream has counted.
 #[derive(Default)]
 struct Stats {
     requests: AtomicUsize,
-    /// Requests whose connection was closed before they were answered.
+    /// Requests whose connection closed before the response.
     abandoned: AtomicUsize,
 }
 
-/// Answers each request after so many milliseconds, if the proxy still waits then.
+/// An upstream that responds after this delay, unless the proxy closes the connection first.
 async fn slow(milliseconds: u64, response: Vec<u8>) -> (Backend, Arc<Stats>) {
     responding(move || (milliseconds, response.clone())).await
 }
 
-/// The same with what `next` says for each request.
+/// Like [`slow`], with the delay and the response that `next` returns for each request.
 async fn responding<N>(next: N) -> (Backend, Arc<Stats>)
 where
     N: Fn() -> (u64, Vec<u8>) + Send + Sync + 'static,
@@ -66,35 +66,35 @@ fn hedged(more: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_try_whose_time_is_over_may_still_answer() {
+async fn an_attempt_past_its_per_try_timeout_may_still_win() {
     let (first, a) = slow(400, ok("late")).await;
     let (second, b) = slow(400, ok("late")).await;
     let endpoints = [first.address, second.address];
     let mut rig = TestProxy::start(&config(&hedged(""), "", &endpoints)).await;
     assert_eq!(rig.get("/").await.text(), "late");
     let requests = |seen: &Stats| seen.requests.load(Ordering::Relaxed);
-    assert_eq!((requests(&a), requests(&b)), (1, 1), "both were asked");
-    eventually("the other one is given up", || {
+    assert_eq!((requests(&a), requests(&b)), (1, 1), "both got the request");
+    eventually("the losing attempt to be cancelled", || {
         let given_up = [&a, &b].map(|seen| seen.abandoned.load(Ordering::Relaxed));
         given_up.iter().sum::<usize>() == 1
     })
     .await;
     rig.wait_for_metric("cluster_upstream_rq_retry_total", "", 1.0)
         .await;
-    // The same without it: both run out of time.
+    // Without hedging, both attempts time out.
     let plain = hedged("").replace(", hedge: true", "");
     rig.apply(&config(&plain, "", &endpoints)).await;
     assert_eq!(rig.get("/").await.status, 504);
 }
 
 #[tokio::test]
-async fn a_bad_answer_waits_for_a_better_one() {
+async fn a_retriable_response_waits_for_the_other_attempt() {
     let (bad, _) = slow(200, status(503, "bad")).await;
     let (good, _) = slow(500, ok("good")).await;
     let endpoints = [bad.address, good.address];
     let rig = TestProxy::start(&config(&hedged(""), "balance: round_robin", &endpoints)).await;
     let mut client = rig.connect().await;
-    // Whichever is asked first.
+    // The result is the same whichever endpoint is tried first.
     for _ in 0..4 {
         client
             .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nbody")
@@ -112,14 +112,14 @@ async fn a_bad_answer_waits_for_a_better_one() {
 }
 
 #[tokio::test]
-async fn only_what_may_be_sent_again_is_sent_twice() {
+async fn hedges_only_requests_that_may_be_retried() {
     let (first, a) = slow(300, ok("late")).await;
     let (second, b) = slow(300, ok("late")).await;
     let endpoints = [first.address, second.address];
     let mut rig = TestProxy::start(&config(&hedged(""), "", &endpoints)).await;
     let post = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nbody";
     let mut client = rig.connect().await;
-    // It goes on beyond the time of a try, alone.
+    // The POST outlives the per-try timeout without a second attempt.
     client.send(post).await;
     assert_eq!(client.response().await.text(), "late");
     let requests = || a.requests.load(Ordering::Relaxed) + b.requests.load(Ordering::Relaxed);
@@ -129,21 +129,21 @@ async fn only_what_may_be_sent_again_is_sent_twice() {
     client.send(post).await;
     assert_eq!(client.response().await.text(), "late");
     assert_eq!(requests(), 3);
-    // Nobody waits for an answer whose client is gone.
+    // A client disconnect cancels the attempts.
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    eventually("it arrives", || requests() >= 4).await;
+    eventually("the request to arrive", || requests() >= 4).await;
     let given_up = || a.abandoned.load(Ordering::Relaxed) + b.abandoned.load(Ordering::Relaxed);
     let before = given_up();
     drop(client);
-    eventually("both are given up", || given_up() > before).await;
+    eventually("the attempts to be cancelled", || given_up() > before).await;
 }
 
-/// Upstreams whose requests are counted together.
+/// Upstreams that follow one shared script.
 struct ScriptedUpstreams(Vec<(Backend, Arc<Stats>)>);
 
 impl ScriptedUpstreams {
-    /// So many that answer the first requests after these milliseconds with this status, and those that
-    /// follow with 200 at once.
+    /// Starts `count` upstreams. Between them they respond to the first requests with the script's
+    /// delays and statuses, and to later ones with an immediate 200.
     async fn new(count: usize, script: &'static [(u64, u16)]) -> Self {
         let requests = Arc::new(AtomicUsize::new(0));
         let mut all = Vec::new();
@@ -163,7 +163,7 @@ impl ScriptedUpstreams {
         self.0.iter().map(|(backend, _)| backend.address).collect()
     }
 
-    /// How many requests each of them got.
+    /// The number of requests that each has received.
     fn requests(&self) -> Vec<usize> {
         let count = |(_, seen): &(_, Arc<Stats>)| seen.requests.load(Ordering::Relaxed);
         self.0.iter().map(count).collect()
@@ -171,7 +171,7 @@ impl ScriptedUpstreams {
 }
 
 #[tokio::test]
-async fn a_second_try_that_finds_no_room_leaves_the_first_one_alone() {
+async fn a_hedge_that_gets_no_connection_leaves_the_first_attempt_running() {
     let (first, _) = slow(400, ok("late")).await;
     let (second, _) = slow(400, ok("late")).await;
     let endpoints = [first.address, second.address];
@@ -184,7 +184,7 @@ async fn a_second_try_that_finds_no_room_leaves_the_first_one_alone() {
 }
 
 #[tokio::test]
-async fn who_waits_for_an_answer_before_the_body_is_over_gets_it() {
+async fn a_response_head_is_relayed_before_the_request_body_ends() {
     let respond_first = |(request, mut respond): Call, _| async move {
         let mut answer = respond.send_response(Response::new(()), false).unwrap();
         let (body, _) = http2::read_all(&mut request.into_body()).await.unwrap();
@@ -205,15 +205,15 @@ async fn who_waits_for_an_answer_before_the_body_is_over_gets_it() {
 }
 
 #[tokio::test]
-async fn each_try_holds_one_place_in_the_budget() {
+async fn each_attempt_holds_one_retry_permit() {
     let route = hedged("").replace("times: 1", "times: 2");
     let one = "limits: { retries: 1 }";
-    // Both are bad: by then there is room for a third one.
+    // Both attempts fail, which frees the permit for a third.
     let backends = ScriptedUpstreams::new(2, &[(200, 503), (200, 503)]).await;
     let rig = TestProxy::start(&config(&route, one, &backends.addresses())).await;
     assert_eq!(rig.get("/").await.status, 200);
     assert_eq!(backends.requests().iter().sum::<usize>(), 3);
-    // The slow one is a retry itself, and goes on: there is no room for another one beside it.
+    // The slow attempt is itself a retry and holds the only permit, so it is not hedged.
     let backends = ScriptedUpstreams::new(2, &[(0, 503), (300, 200)]).await;
     let rig = TestProxy::start(&config(&route, one, &backends.addresses())).await;
     assert_eq!(rig.get("/").await.status, 200);
@@ -230,12 +230,15 @@ async fn a_slow_request_counts_once_against_its_endpoint() {
     }
     assert_eq!(rig.metric(ENFORCED, ""), 0.0);
     assert_eq!(rig.get("/").await.status, 503);
-    eventually("the third one ejects", || rig.metric(ENFORCED, "") > 0.0).await;
+    eventually("the third request to cause an ejection", || {
+        rig.metric(ENFORCED, "") > 0.0
+    })
+    .await;
 }
 
 #[tokio::test]
-async fn no_try_goes_where_another_one_failed() {
-    // Its client leads all tries of a request to the same endpoint, but for those to avoid.
+async fn attempts_avoid_endpoints_that_have_failed() {
+    // The client's hash sends every attempt to the same endpoint, unless that one is avoided.
     let route = hedged("").replace("times: 1", "times: 3");
     let backends = ScriptedUpstreams::new(4, &[(0, 503), (300, 503), (300, 503)]).await;
     let hashing = "balance: ip_hash";
@@ -245,7 +248,7 @@ async fn no_try_goes_where_another_one_failed() {
 }
 
 #[tokio::test]
-async fn a_second_try_that_fails_makes_room_for_a_third() {
+async fn a_failed_hedge_is_replaced_by_a_third_attempt() {
     let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
     let backends = ScriptedUpstreams::new(3, &[(3_600_000, 200), (0, 503)]).await;
     let rig = TestProxy::start(&config(&route, "", &backends.addresses())).await;
@@ -254,7 +257,7 @@ async fn a_second_try_that_fails_makes_room_for_a_third() {
 }
 
 #[tokio::test]
-async fn a_second_try_that_is_left_alone_and_slow_gets_another_beside_it() {
+async fn a_slow_hedge_is_hedged_after_the_first_attempt_fails() {
     let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
     let backends = ScriptedUpstreams::new(3, &[(150, 503), (3_600_000, 200)]).await;
     let rig = TestProxy::start(&config(&route, "", &backends.addresses())).await;
@@ -263,14 +266,14 @@ async fn a_second_try_that_is_left_alone_and_slow_gets_another_beside_it() {
 }
 
 #[tokio::test]
-async fn the_wait_at_a_limit_of_connections_counts_against_no_endpoint() {
+async fn waiting_at_the_connection_limit_counts_against_no_endpoint() {
     let backends = ScriptedUpstreams::new(2, &[(3_600_000, 200)]).await;
     let narrow = "limits: { connections: 1 }\nconnect_timeout: 1h\noutlier: { consecutive_5xx: 1 }";
     let route = hedged("") + "\n    timeout: 1h";
     let mut rig = TestProxy::start(&config("timeout: 1h", narrow, &backends.addresses())).await;
     let mut holder = rig.connect().await;
     holder.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    eventually("it arrives", || backends.requests().contains(&1)).await;
+    eventually("the request to arrive", || backends.requests().contains(&1)).await;
     rig.apply(&config(&route, narrow, &backends.addresses()))
         .await;
     let mut client = rig.connect().await;
@@ -287,7 +290,7 @@ async fn the_wait_at_a_limit_of_connections_counts_against_no_endpoint() {
 }
 
 #[tokio::test]
-async fn the_next_try_beside_a_slow_one_waits_as_long_as_the_last_answer_asks() {
+async fn the_next_hedge_honours_retry_after() {
     let received = Arc::new(AtomicUsize::new(0));
     let mut backends = Vec::new();
     for _ in 0..3 {
@@ -307,7 +310,7 @@ async fn the_next_try_beside_a_slow_one_waits_as_long_as_the_last_answer_asks() 
 }
 
 #[tokio::test]
-async fn beside_a_slow_one_the_only_other_endpoint_is_asked_again() {
+async fn a_hedge_retries_the_only_other_endpoint() {
     let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
     let backends = ScriptedUpstreams::new(2, &[(3_600_000, 200), (0, 503)]).await;
     let rig = TestProxy::start(&config(&route, "", &backends.addresses())).await;
@@ -318,7 +321,7 @@ async fn beside_a_slow_one_the_only_other_endpoint_is_asked_again() {
 }
 
 #[tokio::test]
-async fn a_second_try_that_is_lost_on_an_idle_connection_goes_again() {
+async fn a_hedge_lost_on_an_idle_connection_is_resent() {
     let (first, _) = slow(3_600_000, ok("never")).await;
     let second = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
@@ -330,7 +333,8 @@ async fn a_second_try_that_is_lost_on_an_idle_connection_goes_again() {
     let route = hedged("") + "\n    timeout: 1h";
     let endpoints = [first.address, second.address];
     let rig = TestProxy::start(&config(&route, "balance: round_robin", &endpoints)).await;
-    // One worker has them all. Some go to the slow one first, and find an idle connection to the other.
+    // One worker serves all requests. Some try the slow endpoint first, then find an idle
+    // connection to the other.
     let mut client = rig.connect().await;
     for _ in 0..4 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;

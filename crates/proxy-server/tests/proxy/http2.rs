@@ -1,4 +1,4 @@
-//! Clients and upstreams that speak HTTP/2, by the crate `h2` or frame by frame.
+//! HTTP/2 test clients and upstreams, built on `h2` or frame by frame.
 
 use std::net::SocketAddr;
 
@@ -13,13 +13,13 @@ use tokio::time::timeout;
 
 use crate::harness::{Backend, TIMEOUT};
 
-/// A client's connection.
+/// An HTTP/2 client connection.
 pub(crate) struct Client {
     pub(crate) send: SendRequest<Bytes>,
     connection: JoinHandle<Result<(), h2::Error>>,
 }
 
-/// A response as the client saw it.
+/// A complete response as the client received it.
 #[derive(Debug)]
 pub(crate) struct FullResponse {
     pub(crate) status: StatusCode,
@@ -33,14 +33,14 @@ impl FullResponse {
         std::str::from_utf8(&self.body).unwrap()
     }
 
-    /// A header's value; empty if it is not there.
+    /// A header's value, or an empty string if it is absent.
     pub(crate) fn header(&self, name: &str) -> &str {
         let value = self.headers.get(name);
         value.map_or("", |value| value.to_str().unwrap())
     }
 }
 
-/// A request for this path at the host `a`.
+/// A request for this path on the host `a`.
 pub(crate) fn ask(method: &str, path: &str) -> http::request::Builder {
     let uri = format!("http://a{path}");
     Request::builder().method(method).uri(uri)
@@ -53,7 +53,7 @@ impl Client {
         Self::on(stream).await
     }
 
-    /// A client on a connection that was opened.
+    /// A client on an open connection.
     pub(crate) async fn on<S>(stream: S) -> Self
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -65,7 +65,7 @@ impl Client {
         }
     }
 
-    /// Begins a request; `whole`: it has no body.
+    /// Starts a request. With `end_stream` it has no body.
     pub(crate) async fn start(
         &self,
         request: http::request::Builder,
@@ -76,13 +76,13 @@ impl Client {
             .unwrap()
     }
 
-    /// The answer to a request without a body.
+    /// Sends a GET and returns the response.
     pub(crate) async fn get(&self, path: &str) -> FullResponse {
         let (response, _) = self.start(ask("GET", path), true).await;
         read_response(response).await.unwrap()
     }
 
-    /// The answer to a request with this body, and perhaps trailers.
+    /// Sends a request with a body and optional trailers, and returns the response.
     pub(crate) async fn post(
         &self,
         request: http::request::Builder,
@@ -95,7 +95,7 @@ impl Client {
         answer
     }
 
-    /// How the connection ended.
+    /// Waits for the connection to end, and returns its result.
     pub(crate) async fn end(self) -> Result<(), h2::Error> {
         drop(self.send);
         let end = timeout(TIMEOUT, self.connection).await;
@@ -103,7 +103,7 @@ impl Client {
     }
 }
 
-/// Sends a whole body as the other side takes it; a reset ends it.
+/// Sends a whole body under flow control. Stops if the stream is reset.
 pub(crate) async fn send_all(
     mut stream: SendStream<Bytes>,
     mut body: Bytes,
@@ -124,7 +124,7 @@ pub(crate) async fn send_all(
     };
 }
 
-/// Reads a whole body; its trailers.
+/// Reads a whole body and its trailers.
 pub(crate) async fn read_all(
     stream: &mut RecvStream,
 ) -> Result<(Vec<u8>, Option<HeaderMap>), h2::Error> {
@@ -137,7 +137,7 @@ pub(crate) async fn read_all(
     Ok((body, stream.trailers().await?))
 }
 
-/// The whole of a response.
+/// Reads a whole response.
 pub(crate) async fn read_response(response: ResponseFuture) -> Result<FullResponse, h2::Error> {
     let whole = async {
         let (parts, mut stream) = response.await?.into_parts();
@@ -152,10 +152,10 @@ pub(crate) async fn read_response(response: ResponseFuture) -> Result<FullRespon
     timeout(TIMEOUT, whole).await.expect("an answer in time")
 }
 
-/// A request on its way, and where its answer goes.
+/// An incoming request, and the handle for its response.
 pub(crate) type Call = (Request<RecvStream>, h2::server::SendResponse<Bytes>);
 
-/// An upstream that does with each request what it is told; it gets the connection's number too.
+/// An upstream that runs `serve` with each request and the number of its connection.
 pub(crate) async fn upstream<F, W>(builder: h2::server::Builder, serve: F) -> Backend
 where
     F: Fn(Call, usize) -> W + Send + Sync + Clone + 'static,
@@ -176,7 +176,7 @@ where
     .await
 }
 
-/// Sends back all of a request's body, then its trailers.
+/// Echoes a request's body and trailers.
 pub(crate) async fn echo((request, mut respond): Call, _: usize) {
     let mut body = request.into_body();
     let Ok((data, trailers)) = read_all(&mut body).await else {
@@ -188,7 +188,7 @@ pub(crate) async fn echo((request, mut respond): Call, _: usize) {
     send_all(stream, data.into(), trailers).await;
 }
 
-/// Answers with this text.
+/// Responds with this body.
 pub(crate) fn send_text(mut respond: h2::server::SendResponse<Bytes>, text: impl Into<Bytes>) {
     if let Ok(mut stream) = respond.send_response(Response::new(()), false) {
         let _ = stream.send_data(text.into(), true);
@@ -204,7 +204,7 @@ pub(crate) fn fields(fields: &[(&'static str, &str)]) -> HeaderMap {
     fields.collect()
 }
 
-/// Kinds of frames (RFC 9113, 6).
+/// Frame types (RFC 9113, 6).
 pub(crate) const DATA: u8 = 0;
 pub(crate) const HEADERS: u8 = 1;
 pub(crate) const RST_STREAM: u8 = 3;
@@ -213,7 +213,7 @@ pub(crate) const PING: u8 = 6;
 pub(crate) const GOAWAY: u8 = 7;
 pub(crate) const WINDOW_UPDATE: u8 = 8;
 pub(crate) const CONTINUATION: u8 = 9;
-/// Flags of frames.
+/// Frame flags.
 pub(crate) const END_STREAM: u8 = 1;
 pub(crate) const END_HEADERS: u8 = 4;
 pub(crate) const ACK: u8 = 1;
@@ -237,7 +237,7 @@ impl Frame {
         }
     }
 
-    /// The code of a RST_STREAM or GOAWAY.
+    /// The error code of a RST_STREAM or GOAWAY.
     pub(crate) fn code(&self) -> Reason {
         let at = if self.kind == GOAWAY { 4 } else { 0 };
         let code = self.payload[at..at + 4].try_into().unwrap();
@@ -254,11 +254,11 @@ impl Frame {
     }
 }
 
-/// Fields as literals that are never indexed (RFC 7541, 6.2.2).
+/// Encodes fields as never-indexed literals (RFC 7541, 6.2.3).
 pub(crate) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let text = |bytes: &mut Vec<u8>, text: &str| {
-        // Lengths from 127 take more bytes; seven bits each, the lowest first.
+        // Lengths from 127 take more bytes, with seven bits each, least significant first.
         match text.len() {
             short @ 0..127 => bytes.push(u8::try_from(short).unwrap()),
             long => {
@@ -281,8 +281,8 @@ pub(crate) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     bytes
 }
 
-/// So many times 4 KB of fields in some more than 4 KB: one long field is put into the table (literal with
-/// indexing), then named by a byte each.
+/// A header block of about 4 KB that decodes to `times` × 4 KB. It adds one long field to the
+/// dynamic table, then refers to it with one byte at a time.
 pub(crate) fn packed(times: usize) -> Vec<u8> {
     let long = block(&[("packed", &"x".repeat(4000))]);
     [&[0x40][..], &long[1..], &[0x80 | 62].repeat(times)].concat()
@@ -303,7 +303,7 @@ pub(crate) fn cancel(stream: u32) -> Frame {
     Frame::new(RST_STREAM, 0, stream, &[0, 0, 0, 8])
 }
 
-/// The pseudo fields of a GET.
+/// The pseudo-header fields of a GET.
 pub(crate) const GET: [(&str, &str); 4] = [
     (":method", "GET"),
     (":scheme", "http"),
@@ -324,7 +324,7 @@ impl Raw {
         Self::on(stream, &[]).await
     }
 
-    /// An upstream's end of a connection, after the preface.
+    /// The server side of a connection, after the preface.
     pub(crate) async fn accept(mut stream: TcpStream) -> Self {
         let mut preface = [0; 24];
         stream.read_exact(&mut preface).await.unwrap();
@@ -335,7 +335,7 @@ impl Raw {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Raw<S> {
-    /// A client on a connection that was opened, which has sent its preface and these settings.
+    /// A client on an open connection. Sends the preface and these settings.
     pub(crate) async fn on(mut stream: S, settings: &[u8]) -> Self {
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
         stream.write_all(preface).await.unwrap();
@@ -344,20 +344,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Raw<S> {
         raw
     }
 
-    /// Writes frames; what cannot be written meets a closed connection.
+    /// Writes frames, and ignores a closed connection.
     pub(crate) async fn send(&mut self, frames: &[Frame]) {
         let bytes: Vec<u8> = frames.iter().flat_map(Frame::bytes).collect();
         let _ = self.stream.write_all(&bytes).await;
     }
 
-    /// A request without a body on this stream.
+    /// Sends a request without a body on this stream.
     pub(crate) async fn get(&mut self, stream: u32, fields: &[(&str, &str)]) {
         let flags = END_STREAM | END_HEADERS;
         let frame = Frame::new(HEADERS, flags, stream, &block(fields));
         self.send(&[frame]).await;
     }
 
-    /// The next frame that is not about settings and windows; `None` at the end.
+    /// The next frame other than SETTINGS and WINDOW_UPDATE, or `None` when the connection ends.
     pub(crate) async fn next(&mut self) -> Option<Frame> {
         loop {
             let frame = timeout(TIMEOUT, self.read()).await;
@@ -368,7 +368,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Raw<S> {
         }
     }
 
-    /// The next frame of this kind, whatever comes before it.
+    /// The next frame of this type, skipping all others.
     pub(crate) async fn until(&mut self, kind: u8) -> Option<Frame> {
         loop {
             let frame = self.next().await?;
@@ -390,7 +390,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Raw<S> {
         }
     }
 
-    /// The next frame of any kind.
+    /// The next frame of any type.
     pub(crate) async fn read(&mut self) -> Option<Frame> {
         let mut head = [0; 9];
         self.stream.read_exact(&mut head).await.ok()?;

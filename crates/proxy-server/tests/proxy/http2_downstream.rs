@@ -1,4 +1,4 @@
-//! Clients that speak HTTP/2 to an upstream that speaks HTTP/1.1.
+//! HTTP/2 clients with an HTTP/1.1 upstream.
 
 mod uploads;
 
@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use crate::harness::{Backend, TestProxy, config, eventually, ok, read_head, read_request, status};
 use crate::http2::{Client, FullResponse, Raw, ask, fields, read_response, send_all};
 
-/// More than all windows and buffers on the way hold.
+/// More than all flow-control windows and buffers on the path can hold.
 const LARGE: usize = 3 * 1024 * 1024;
 
 fn pattern(len: usize) -> Vec<u8> {
@@ -66,7 +66,7 @@ async fn streams_share_a_connection_and_are_logged_as_http2() {
         .await;
 }
 
-/// Sends back what it gets, at once and in whole, with the request's trailers.
+/// An upstream that responds with the complete request body.
 async fn echo() -> Backend {
     Backend::http(|seen| {
         let mut response = ok("");
@@ -85,7 +85,7 @@ async fn echo() -> Backend {
 }
 
 #[tokio::test]
-async fn bodies_of_all_sizes_come_through_both_ways() {
+async fn bodies_of_all_sizes_pass_in_both_directions() {
     let backend = echo().await;
     let rig = start_proxy(&backend).await;
     let client = Client::connect(rig.address("edge")).await;
@@ -106,7 +106,7 @@ async fn bodies_of_all_sizes_come_through_both_ways() {
 }
 
 #[tokio::test]
-async fn trailers_come_through_both_ways() {
+async fn trailers_pass_in_both_directions() {
     let backend = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
         read_head(&mut stream, &mut buffer).await.unwrap();
@@ -135,7 +135,7 @@ async fn trailers_come_through_both_ways() {
 }
 
 #[tokio::test]
-async fn what_skein_answers_itself_says_why() {
+async fn local_replies_give_their_reason() {
     let backend = Backend::with_body("x").await;
     let yaml = config("", "", &[backend.address]).replace("\"*\"", "shop.example");
     let rig = TestProxy::start(&yaml).await;
@@ -182,7 +182,7 @@ async fn what_skein_answers_itself_says_why() {
 }
 
 #[tokio::test]
-async fn interim_answers_come_before_the_final_one() {
+async fn interim_responses_precede_the_final_one() {
     let backend = Backend::http(|_| {
         let mut bytes = b"HTTP/1.1 103 Early Hints\r\nlink: </a>\r\nconnection: x\r\n\r\n".to_vec();
         bytes.extend(ok("x"));
@@ -200,7 +200,7 @@ async fn interim_answers_come_before_the_final_one() {
 }
 
 #[tokio::test]
-async fn an_upload_that_waits_is_told_to_go_on() {
+async fn expect_continue_gets_a_100() {
     let backend = echo().await;
     let rig = start_proxy(&backend).await;
     let client = Client::connect(rig.address("edge")).await;
@@ -213,7 +213,7 @@ async fn an_upload_that_waits_is_told_to_go_on() {
 }
 
 #[tokio::test]
-async fn an_early_answer_ends_the_upload_without_a_fault() {
+async fn an_early_response_ends_the_upload_with_no_error() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_head(&mut stream, &mut Vec::new()).await;
         let _ = stream.write_all(&status(413, "no")).await;
@@ -231,14 +231,14 @@ async fn an_early_answer_ends_the_upload_without_a_fault() {
     assert_eq!((early.status.as_u16(), early.text()), (413, "no"));
     let reset = poll_fn(|cx| stream.poll_reset(cx)).await.unwrap();
     assert_eq!(reset, Reason::NO_ERROR);
-    // The connection goes on.
+    // The connection stays open.
     let (response, _) = client.start(ask("POST", "/"), true).await;
     assert_eq!(read_response(response).await.unwrap().status.as_u16(), 413);
 }
 
 #[tokio::test]
-async fn a_client_that_resets_ends_the_upstreams_request() {
-    // Before the answer, and in its midst.
+async fn a_client_reset_cancels_the_upstream_request() {
+    // Once before the response, and once in the middle of it.
     let ended = Arc::new(Semaphore::new(0));
     let notify = ended.clone();
     let backend = Backend::raw(move |mut stream, _| {
@@ -283,7 +283,7 @@ async fn a_client_that_resets_ends_the_upstreams_request() {
 }
 
 #[tokio::test]
-async fn an_upstream_that_breaks_off_costs_one_stream() {
+async fn a_truncated_upstream_response_resets_only_its_stream() {
     let backend = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
         while let Some(seen) = read_request(&mut stream, &mut buffer, 0).await {
@@ -305,7 +305,7 @@ async fn an_upstream_that_breaks_off_costs_one_stream() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_one_stream_gets_the_others() {
+async fn a_stalled_stream_does_not_block_the_others() {
     let backend = Backend::http(|seen| {
         let size = if seen.head.starts_with("GET /large") {
             LARGE
@@ -319,7 +319,7 @@ async fn a_client_that_does_not_read_one_stream_gets_the_others() {
     let client = Client::connect(rig.address("edge")).await;
     let (response, _) = client.start(ask("GET", "/large"), true).await;
     let stuck = response.await.unwrap().into_body();
-    // Its window is 64 KiB, and nobody takes from it; only the connection's window is made larger.
+    // The stalled stream's 64 KiB window is never released; only the connection's window is.
     for _ in 0..20 {
         let (response, _) = client.start(ask("HEAD", "/"), true).await;
         assert_eq!(read_response(response).await.unwrap().status.as_u16(), 200);
@@ -329,7 +329,7 @@ async fn a_client_that_does_not_read_one_stream_gets_the_others() {
 }
 
 #[tokio::test]
-async fn a_drain_lets_streams_end_and_takes_no_new_ones() {
+async fn a_drain_finishes_open_streams_and_refuses_new_ones() {
     let gate = Arc::new(Semaphore::new(0));
     let open = gate.clone();
     let backend = Backend::raw(move |mut stream, _| {
@@ -347,7 +347,7 @@ async fn a_drain_lets_streams_end_and_takes_no_new_ones() {
     rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
     rig.apply("kind: Defaults\nname: default\n").await;
-    // GOAWAY arrives, and with it the end of new streams.
+    // After GOAWAY arrives, no new stream can be opened.
     eventually("no new streams", || {
         let mut cx = std::task::Context::from_waker(std::task::Waker::noop());
         matches!(
@@ -366,7 +366,7 @@ async fn a_drain_lets_streams_end_and_takes_no_new_ones() {
 }
 
 #[tokio::test]
-async fn the_newest_config_decides_for_each_stream() {
+async fn each_stream_uses_the_latest_config() {
     let (old, new) = (
         Backend::with_body("old").await,
         Backend::with_body("new").await,
@@ -381,7 +381,7 @@ async fn the_newest_config_decides_for_each_stream() {
 }
 
 #[tokio::test]
-async fn a_connection_is_not_idle_while_all_is_answered_at_once() {
+async fn direct_responses_reset_the_idle_timeout() {
     let yaml = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\nhead_timeout: 2s\nidle_timeout: 2s\n---\n\
                 kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n- respond: { status: 200, body: own }\n";
     let rig = TestProxy::start(yaml).await;
@@ -393,7 +393,7 @@ async fn a_connection_is_not_idle_while_all_is_answered_at_once() {
 }
 
 #[tokio::test]
-async fn the_preface_is_known_in_pieces_too() {
+async fn detects_a_fragmented_preface() {
     let backend = Backend::with_body("x").await;
     let rig = start_proxy(&backend).await;
     let mut stream = tokio::net::TcpStream::connect(rig.address("edge"))
@@ -408,13 +408,13 @@ async fn the_preface_is_known_in_pieces_too() {
         .await;
     raw.get(1, &crate::http2::GET).await;
     assert!(raw.until(crate::http2::DATA).await.is_some());
-    // What begins alike and is HTTP/1.1 stays that.
+    // An HTTP/1.1 request that starts like the preface is still HTTP/1.1.
     let mut client = rig.connect().await;
     client.send("PROPFIND / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(client.response().await.status, 200);
 }
 
-/// A request of each version is begun, `ready` is awaited, and its client leaves.
+/// Starts a request over each HTTP version, awaits `ready`, disconnects, and checks the access log.
 async fn disconnect_and_check_log(rig: &TestProxy, what: &str, ready: impl AsyncFn(&TestProxy)) {
     let client = Client::connect(rig.address("edge")).await;
     let (_response, mut stream) = client.start(ask("GET", "/"), true).await;
@@ -438,13 +438,13 @@ async fn disconnect_and_check_log(rig: &TestProxy, what: &str, ready: impl Async
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_before_its_request_is_sent_is_noticed_at_once() {
+async fn detects_a_client_disconnect_before_the_request_is_forwarded() {
     let backend = Backend::http(|_| {
         b"HTTP/1.1 503 Later\r\nretry-after: 60\r\ncontent-length: 0\r\n\r\n".into()
     })
     .await;
     let defaults = "---\nkind: Defaults\nname: default\naccess_log: json\n";
-    // While it waits for the next try.
+    // During the retry back-off.
     let retry = "retry: { when: [5xx], times: 1, retry_after: 60s }\n    timeout: 0s";
     let yaml = config(retry, "", &[backend.address]);
     let rig = TestProxy::start(&format!("{yaml}{defaults}")).await;
@@ -454,7 +454,7 @@ async fn a_client_that_leaves_before_its_request_is_sent_is_noticed_at_once() {
             .await;
     })
     .await;
-    // While it waits for a connection.
+    // While connecting to the upstream.
     let stuck = Backend::raw(|stream, _| async move {
         let _stream = stream;
         std::future::pending::<()>().await;

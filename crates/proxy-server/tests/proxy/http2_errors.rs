@@ -1,5 +1,7 @@
-//! Peers that break the rules of HTTP/2: what ends, and with which code. RFC 9113, 5.4 allows
-//! PROTOCOL_ERROR in place of a more specific one.
+//! HTTP/2 protocol violations: whether the stream or the connection ends, and with which error
+//! code.
+//!
+//! RFC 9113, 5.4 allows PROTOCOL_ERROR in place of a more specific code.
 
 use h2::{Reason, server};
 
@@ -25,12 +27,12 @@ fn setting(id: u8, value: u32) -> Frame {
     frame(SETTINGS, 0, 0, &payload)
 }
 
-/// A request whose head goes on with these bytes.
+/// A GET request with these bytes appended to its header block.
 fn get_followed_by(bytes: &[u8]) -> Frame {
     frame(HEADERS, COMPLETE, 1, &[&block(&GET), bytes].concat())
 }
 
-/// A request that goes on after its head.
+/// A POST request whose stream stays open.
 fn open_post() -> Frame {
     let mut fields = GET.to_vec();
     fields[0].1 = "POST";
@@ -43,7 +45,7 @@ async fn start_proxy() -> (TestProxy, Backend) {
     (rig, backend)
 }
 
-/// An error of the connection, by its section of RFC 9113: what the client is told, and what it did.
+/// A connection error: its section of RFC 9113, the expected code, and the frames that cause it.
 type Case = (&'static str, Reason, Vec<Frame>);
 
 fn case(name: &'static str, why: Reason, frame: Frame) -> Case {
@@ -56,7 +58,7 @@ fn field_block_errors() -> Vec<Case> {
     vec![
         case("4.3 no such field", why, get_followed_by(&[0xff, 0x20])),
         case("4.3 field 0", why, get_followed_by(&[0x80])),
-        case("4.3 breaks off", why, get_followed_by(&[0, 5, b'a'])),
+        case("4.3 truncated", why, get_followed_by(&[0, 5, b'a'])),
         case("4.3 bad padding", why, padding),
         case("4.3 late table size", why, get_followed_by(&[0x20])),
     ]
@@ -101,10 +103,14 @@ fn protocol_errors() -> Vec<Case> {
         frame(PING, 0, 0, &[0; 8]),
     ];
     vec![
-        case("5.1 DATA of none", why, frame(DATA, 0, 1, b"x")),
-        ("5.1 DATA behind the end", why, after_end_stream(DATA, b"x")),
+        case("5.1 DATA on an idle stream", why, frame(DATA, 0, 1, b"x")),
         (
-            "5.1 HEADERS behind the end",
+            "5.1 DATA after END_STREAM",
+            why,
+            after_end_stream(DATA, b"x"),
+        ),
+        (
+            "5.1 HEADERS after END_STREAM",
             why,
             after_end_stream(HEADERS, &[]),
         ),
@@ -114,20 +120,28 @@ fn protocol_errors() -> Vec<Case> {
         case("6.2 stream 0", why, frame(HEADERS, COMPLETE, 0, &get)),
         ("6.2 another frame within a head", why, between),
         case("6.3 stream 0", why, frame(PRIORITY, 0, 0, &[0; 5])),
-        case("6.4 of none", why, frame(RST_STREAM, 0, 1, &[0; 4])),
-        case("6.5 of a stream", why, frame(SETTINGS, 0, 1, &[])),
+        case(
+            "6.4 on an idle stream",
+            why,
+            frame(RST_STREAM, 0, 1, &[0; 4]),
+        ),
+        case("6.5 on a stream", why, frame(SETTINGS, 0, 1, &[])),
         case("6.5.2 push", why, setting(2, 2)),
         case("6.5.2 frame size", why, setting(5, 1)),
         case("6.6", why, frame(PUSH_PROMISE, END_HEADERS, 1, &[0; 8])),
-        case("6.7 of a stream", why, frame(PING, 0, 1, &[0; 8])),
-        case("6.8 of a stream", why, frame(GOAWAY, 0, 1, &[0; 8])),
-        case("6.9 nothing", why, frame(WINDOW_UPDATE, 0, 0, &[0; 4])),
+        case("6.7 on a stream", why, frame(PING, 0, 1, &[0; 8])),
+        case("6.8 on a stream", why, frame(GOAWAY, 0, 1, &[0; 8])),
+        case(
+            "6.9 zero increment",
+            why,
+            frame(WINDOW_UPDATE, 0, 0, &[0; 4]),
+        ),
         case("6.10", why, frame(CONTINUATION, END_HEADERS, 1, &[])),
     ]
 }
 
 #[tokio::test]
-async fn an_error_of_the_connection_ends_it_with_its_code() {
+async fn a_connection_error_ends_the_connection_with_its_code() {
     let (rig, _backend) = start_proxy().await;
     let cases = [
         field_block_errors(),
@@ -148,7 +162,7 @@ async fn an_error_of_the_connection_ends_it_with_its_code() {
 }
 
 #[tokio::test]
-async fn an_error_of_a_stream_ends_it_alone_with_its_code() {
+async fn a_stream_error_resets_only_the_stream() {
     let (rig, _backend) = start_proxy().await;
     let trailers = |fields| frame(HEADERS, COMPLETE, 1, &block(fields));
     let one_field = |size| block_frames(1, END_STREAM, &block(&[("a", &"x".repeat(size))]));
@@ -224,7 +238,7 @@ async fn a_forbidden_field_in_a_split_head_is_never_forwarded() {
 }
 
 #[tokio::test]
-async fn a_quote_in_a_request_field_name_is_refused() {
+async fn rejects_a_quote_in_a_request_field_name() {
     let (rig, backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     raw.send(&[get_followed_by(&block(&[("a\"", "b")]))]).await;
@@ -235,9 +249,9 @@ async fn a_quote_in_a_request_field_name_is_refused() {
     assert!(backend.seen().is_empty());
 }
 
-/// Its answer came whole, whatever the upstream says after that.
+/// The response is complete, whatever the upstream sends afterwards.
 #[tokio::test]
-async fn what_an_upstream_says_behind_the_end_of_an_answer_does_not_cut_it() {
+async fn upstream_frames_after_end_stream_do_not_truncate_the_response() {
     let body = vec![b'x'; 16_000];
     let sent = body.clone();
     let backend = Backend::raw(move |stream, _| {
@@ -264,10 +278,10 @@ async fn what_an_upstream_says_behind_the_end_of_an_answer_does_not_cut_it() {
 }
 
 #[tokio::test]
-async fn a_target_of_any_length_is_refused_and_counted() {
+async fn rejects_and_counts_an_oversized_target_of_any_length() {
     let (rig, backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
-    // From 64 KiB on `h2` cannot represent the target, and later not even keep it.
+    // From 64 KiB `h2` cannot represent the target, and at larger sizes it does not keep it at all.
     let cases = [
         (1, 20_000, HEADERS, "target_too_long"),
         (3, 70_000, RST_STREAM, "malformed_head"),
@@ -289,7 +303,7 @@ async fn a_target_of_any_length_is_refused_and_counted() {
 
 const LOGGED: &str = "---\nkind: Defaults\naccess_log: json\n";
 
-/// An upstream that accepts connections, and says nothing.
+/// An upstream that accepts connections and never sends anything.
 async fn silent() -> Backend {
     Backend::raw(|stream, _| async move {
         let _open = stream;
@@ -299,12 +313,13 @@ async fn silent() -> Backend {
 }
 
 #[tokio::test]
-async fn an_error_behind_a_body_that_nobody_has_read_is_logged_as_the_clients() {
+async fn an_error_after_an_unread_body_is_logged_as_a_downstream_protocol_error() {
     let backend = silent().await;
     let cluster = "http: h2\nconnect_timeout: 1m";
     let rig = TestProxy::start(&(config("", cluster, &[backend.address]) + LOGGED)).await;
     let mut raw = Raw::connect(rig.address("edge")).await;
-    // One request is tried there until it says how many it takes; the other one waits with its body.
+    // Only one request is sent until the upstream advertises its stream limit. The other waits with
+    // its body.
     raw.send(&[frame(HEADERS, COMPLETE, 1, &block(&GET))]).await;
     raw.send(&[Frame {
         stream: 3,
@@ -315,14 +330,14 @@ async fn an_error_behind_a_body_that_nobody_has_read_is_logged_as_the_clients() 
         .await;
     let trailers = frame(HEADERS, COMPLETE, 3, &block(&[("connection", "close")]));
     raw.send(&[frame(DATA, 0, 3, b"x"), trailers]).await;
-    raw.until(RST_STREAM).await.expect("a farewell");
+    raw.until(RST_STREAM).await.expect("a reset");
     eventually("the log", || rig.log.lines().len() == 1).await;
     assert_eq!(rig.log.lines()[0]["flags"], "DPE");
 }
 
-/// Who is answered that it went away did so; this one was sent away.
+/// The proxy ended these requests, so they must not be logged as client disconnects.
 #[tokio::test]
-async fn requests_that_end_with_an_error_of_the_client_are_logged_as_that() {
+async fn requests_ended_by_a_client_error_are_logged_as_a_downstream_protocol_error() {
     let backend = silent().await;
     let rig = TestProxy::start(&(config("", "", &[backend.address]) + LOGGED)).await;
     let whole = || frame(HEADERS, COMPLETE, 1, &block(&GET));
@@ -340,7 +355,7 @@ async fn requests_that_end_with_an_error_of_the_client_are_logged_as_that() {
         rig.wait_for_metric("http_downstream_rq_active", "", 1.0)
             .await;
         raw.send(&[bad_frame]).await;
-        raw.until(expected_kind).await.expect("a farewell");
+        raw.until(expected_kind).await.expect("a GOAWAY or a reset");
         rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
             .await;
     }
@@ -353,7 +368,7 @@ async fn requests_that_end_with_an_error_of_the_client_are_logged_as_that() {
     }
 }
 
-/// As RFC 7540, 5.3.1 has it.
+/// RFC 7540, 5.3.1 requires this.
 #[tokio::test]
 async fn a_stream_that_depends_on_itself_is_reset() {
     let (rig, _backend) = start_proxy().await;
@@ -389,7 +404,7 @@ async fn responding(head: Vec<u8>, trailers: Vec<u8>, cluster: &str) -> (TestPro
 
 /// Otherwise the client would take a response with missing trailers for a complete one.
 #[tokio::test]
-async fn a_response_with_bad_trailers_breaks_off() {
+async fn a_response_with_invalid_trailers_is_aborted() {
     let cases = [
         block(&[("connection", "close")]),
         block(&[("a\"", "b")]),
@@ -424,9 +439,9 @@ async fn a_quote_in_a_response_field_name_is_a_bad_gateway() {
     assert_eq!(rig.get("/").await.status, 502);
 }
 
-/// A space at an end is none of a value's, yet the messages of gRPC's errors have it.
+/// Surrounding whitespace is not part of a field value, but gRPC error messages often have it.
 #[tokio::test]
-async fn values_of_an_answer_are_passed_on_without_spaces_at_their_ends() {
+async fn trims_whitespace_around_response_field_values() {
     let backend = Backend::raw(|stream, _| async move {
         let mut raw = Raw::accept(stream).await;
         while let Some(request) = raw.until(HEADERS).await {
@@ -452,7 +467,7 @@ async fn values_of_an_answer_are_passed_on_without_spaces_at_their_ends() {
 }
 
 #[tokio::test]
-async fn more_fields_than_are_kept_are_refused_with_a_reason() {
+async fn rejects_and_counts_too_many_request_fields() {
     let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     raw.send(&[get_followed_by(&packed(50))]).await;

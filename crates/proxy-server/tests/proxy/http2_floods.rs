@@ -1,4 +1,4 @@
-//! Clients that abuse HTTP/2: each flood ends its own connection or is borne, and no other notices.
+//! HTTP/2 floods and abuse: each is absorbed or ends only its own connection.
 
 use h2::Reason;
 use tokio::io::AsyncWriteExt as _;
@@ -15,7 +15,7 @@ async fn start_proxy() -> (TestProxy, Backend) {
     (rig, backend)
 }
 
-/// An upstream that never answers, so that streams stay open.
+/// A proxy whose upstream never responds, so that streams stay open.
 async fn silent() -> (TestProxy, Backend) {
     let backend = Backend::raw(|stream, _| async move {
         let _open = stream;
@@ -31,7 +31,7 @@ fn get(stream: u32) -> Frame {
 }
 
 async fn expect_goaway(raw: &mut Raw, why: Reason) {
-    let goaway = raw.until(GOAWAY).await.expect("a word of farewell");
+    let goaway = raw.until(GOAWAY).await.expect("a GOAWAY");
     assert_eq!(goaway.code(), why);
     while raw.next().await.is_some() {}
 }
@@ -41,13 +41,13 @@ async fn assert_serves(rig: &TestProxy) {
 }
 
 #[tokio::test]
-async fn streams_that_are_reset_at_once_end_the_connection() {
+async fn rapid_resets_end_the_connection() {
     let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let pairs = (0..20_000).flat_map(|n| [get(2 * n + 1), cancel(2 * n + 1)]);
     raw.send(&pairs.collect::<Vec<_>>()).await;
     expect_goaway(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
-    // Only a request whose reset came with the next read got that far.
+    // A request is forwarded only if its reset arrives in a later read.
     assert!(rig.metric("cluster_upstream_rq_total", "") < 100.0);
     assert_serves(&rig).await;
 }
@@ -66,8 +66,8 @@ async fn all_streams_may_be_cancelled_before_they_are_accepted() {
     while raw.until(DATA).await.expect("a response").stream != 1001 {}
 }
 
-/// Opens 50 streams at a time and then sends `end` for each, until the connection ends; how many
-/// streams that took, and the code of its GOAWAY.
+/// Opens 50 streams at a time and sends `end` for each, until the connection ends. Returns the
+/// number of streams opened and the GOAWAY's error code.
 async fn end_streams(rig: &TestProxy, end: fn(u32) -> Frame) -> (u32, Reason) {
     let mut raw = Raw::connect(rig.address("edge")).await;
     let ping = Frame::new(PING, 0, 0, &[7; 8]);
@@ -101,7 +101,7 @@ async fn waiting() -> (TestProxy, Backend) {
 }
 
 #[tokio::test]
-async fn streams_that_are_reset_soon_end_the_connection_in_the_end() {
+async fn delayed_resets_eventually_end_the_connection() {
     let (rig, _backend) = waiting().await;
     let (streams, why) = end_streams(&rig, cancel).await;
     assert_eq!(why, Reason::ENHANCE_YOUR_CALM);
@@ -110,9 +110,9 @@ async fn streams_that_are_reset_soon_end_the_connection_in_the_end() {
         .await;
 }
 
-/// "MadeYouReset": it is the proxy that resets each stream, for a fault that the client makes on purpose.
+/// "MadeYouReset": the client provokes a stream error, so that the proxy resets each stream.
 #[tokio::test]
-async fn streams_that_are_to_be_reset_end_the_connection_in_the_end() {
+async fn provoked_resets_eventually_end_the_connection() {
     let (rig, _backend) = waiting().await;
     let overflow = |stream| Frame::new(WINDOW_UPDATE, 0, stream, &(u32::MAX >> 1).to_be_bytes());
     let (_, why) = end_streams(&rig, overflow).await;
@@ -170,7 +170,7 @@ async fn more_streams_than_allowed_are_refused_one_by_one() {
     let (rig, _backend) = silent().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let frames: Vec<_> = (0..101).map(|n| get(2 * n + 1)).collect();
-    // The settings must be known to both before they count.
+    // The stream limit applies only once the SETTINGS are acknowledged.
     raw.send(&[Frame::new(SETTINGS, ACK, 0, &[])]).await;
     raw.send(&frames).await;
     let refused = raw.until(RST_STREAM).await.unwrap();
@@ -194,10 +194,10 @@ async fn a_flood_of_continuations_ends_the_connection() {
 }
 
 #[tokio::test]
-async fn header_lists_have_a_limit_however_small_they_are_packed() {
+async fn limits_the_decoded_size_of_a_header_list() {
     let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
-    // 4 MB out of 5 KB.
+    // 5 KB that decode to 4 MB.
     let bomb = [block(&GET), packed(1000)].concat();
     raw.send(&[Frame::new(HEADERS, END_STREAM | END_HEADERS, 1, &bomb)])
         .await;
@@ -206,7 +206,7 @@ async fn header_lists_have_a_limit_however_small_they_are_packed() {
 }
 
 #[tokio::test]
-async fn floods_of_pings_and_settings_are_answered_in_turn_and_no_more() {
+async fn ping_and_settings_floods_are_acknowledged_in_order() {
     let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let pings = (0..1000_u64).map(|n| Frame::new(PING, 0, 0, &n.to_be_bytes()));
@@ -221,18 +221,18 @@ async fn floods_of_pings_and_settings_are_answered_in_turn_and_no_more() {
 }
 
 #[tokio::test]
-async fn a_client_that_begins_with_another_frame_than_settings_speaks_no_http2() {
+async fn a_preface_without_settings_is_not_http2() {
     let (rig, backend) = start_proxy().await;
     let mut client = rig.connect().await;
     client.send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
-    // The first bytes of an empty DATA.
+    // The first bytes of an empty DATA frame.
     client.send("\0\0\0\0\0").await;
     assert_eq!(client.response().await.status, 505);
     assert!(backend.seen().is_empty());
 }
 
 #[tokio::test]
-async fn a_malformed_head_costs_its_stream_only() {
+async fn a_malformed_head_resets_only_its_stream() {
     let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let with = |field| GET.into_iter().chain([field]).collect::<Vec<_>>();
@@ -261,7 +261,7 @@ async fn a_malformed_head_costs_its_stream_only() {
     let mut stream = 1;
     for fields in cases {
         raw.get(stream, &fields).await;
-        let reset = raw.next().await.expect("the connection goes on");
+        let reset = raw.next().await.expect("the connection to stay open");
         let got = (reset.kind, reset.stream, reset.code());
         assert_eq!(
             got,
@@ -275,7 +275,7 @@ async fn a_malformed_head_costs_its_stream_only() {
     let count = f64::from(stream / 2);
     rig.wait_for_metric("http_downstream_rq_refused_total", "malformed_head", count)
         .await;
-    // What cannot be a name at all costs the connection.
+    // An invalid field name is a connection error.
     for name in [":unknown", "Upper"] {
         let mut raw = Raw::connect(rig.address("edge")).await;
         raw.get(1, &with((name, "x"))).await;
@@ -284,7 +284,7 @@ async fn a_malformed_head_costs_its_stream_only() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_not_as_long_as_said_is_refused() {
+async fn rejects_a_body_that_contradicts_its_content_length() {
     let (rig, _backend) = start_proxy().await;
     let mut raw = Raw::connect(rig.address("edge")).await;
     let mut fields = GET.to_vec();
@@ -309,14 +309,14 @@ async fn a_body_that_is_not_as_long_as_said_is_refused() {
 }
 
 #[tokio::test]
-async fn a_connection_without_streams_is_closed_in_time() {
+async fn a_connection_without_streams_times_out() {
     let backend = Backend::with_body("x").await;
     let config = config("", "", &[backend.address]);
     let rig = TestProxy::start(&format!(
         "{config}---\nkind: Defaults\nname: default\nidle_timeout: 30ms\nhead_timeout: 40ms\n"
     ))
     .await;
-    // One that never asks, and one that has asked.
+    // One client never sends a request; the other is idle after one.
     let mut raw = Raw::connect(rig.address("edge")).await;
     expect_goaway(&mut raw, Reason::NO_ERROR).await;
     let mut raw = Raw::connect(rig.address("edge")).await;
@@ -325,7 +325,7 @@ async fn a_connection_without_streams_is_closed_in_time() {
 }
 
 #[tokio::test]
-async fn a_later_head_that_does_not_arrive_ends_the_connection() {
+async fn an_incomplete_later_head_ends_the_connection() {
     let backend = Backend::with_body("x").await;
     let config = config("", "", &[backend.address]);
     let rig = TestProxy::start(&format!(
@@ -341,7 +341,8 @@ async fn a_later_head_that_does_not_arrive_ends_the_connection() {
         raw.stream.write_all(started).await.unwrap();
         expect_goaway(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
     });
-    // One whose head came in two pieces, before theirs, is not taken for late. The answer tells that the first was read.
+    // A head that arrived in two pieces earlier must not time out. The response proves that the
+    // first piece was read.
     let mut raw = Raw::connect(rig.address("edge")).await;
     let second = get(3).bytes();
     let (started, rest) = second.split_at(12);
@@ -358,7 +359,7 @@ async fn a_later_head_that_does_not_arrive_ends_the_connection() {
 }
 
 #[tokio::test]
-async fn a_stream_that_stands_still_is_ended() {
+async fn a_stalled_stream_times_out() {
     let backend = Backend::with_body("x").await;
     let config = config("", "", &[backend.address]);
     let rig = TestProxy::start(&format!(
@@ -368,7 +369,7 @@ async fn a_stream_that_stands_still_is_ended() {
     let mut raw = Raw::connect(rig.address("edge")).await;
     let mut fields = GET.to_vec();
     fields[0].1 = "POST";
-    // Half a body, and nothing more.
+    // Send half a body and then stall.
     raw.send(&[
         Frame::new(HEADERS, END_HEADERS, 1, &block(&fields)),
         Frame::new(0, 0, 1, b"half"),

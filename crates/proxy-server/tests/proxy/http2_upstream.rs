@@ -1,4 +1,4 @@
-//! Upstreams that speak HTTP/2, to clients of both versions.
+//! HTTP/2 upstreams, with clients of both versions.
 
 mod sharing;
 mod transparency;
@@ -19,14 +19,14 @@ use crate::http2::{
     block, echo, fields, read_all, read_response, send_text, upstream,
 };
 
-/// More than all windows and buffers on the way hold.
+/// More than all flow-control windows and buffers on the path can hold.
 const LARGE: usize = 3 * 1024 * 1024;
 
 fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at % 251) as u8).collect()
 }
 
-/// A proxy before this upstream, with more settings of the route and the cluster.
+/// A proxy in front of this upstream, with extra route and cluster settings.
 async fn start_proxy(backend: &Backend, route: &str, cluster: &str) -> TestProxy {
     let cluster = format!("http: h2\n{cluster}");
     let config = config(route, &cluster, &[backend.address]);
@@ -35,7 +35,7 @@ async fn start_proxy(backend: &Backend, route: &str, cluster: &str) -> TestProxy
 }
 
 #[tokio::test]
-async fn bodies_of_all_sizes_come_through_from_both_versions() {
+async fn bodies_of_all_sizes_pass_from_both_versions() {
     let backend = upstream(server::Builder::new(), echo).await;
     let rig = start_proxy(&backend, "", "").await;
     let client = Client::connect(rig.address("edge")).await;
@@ -64,7 +64,7 @@ async fn bodies_of_all_sizes_come_through_from_both_versions() {
 }
 
 #[tokio::test]
-async fn a_request_is_sent_as_http2_has_it() {
+async fn translates_an_http1_request_to_http2() {
     let backend = upstream(
         server::Builder::new(),
         |(request, mut respond): Call, _| async move {
@@ -115,7 +115,7 @@ async fn a_request_is_sent_as_http2_has_it() {
 }
 
 #[tokio::test]
-async fn trailers_come_through_both_ways_in_every_pairing() {
+async fn trailers_pass_in_both_directions_for_both_versions() {
     let backend = upstream(server::Builder::new(), echo).await;
     let rig = start_proxy(&backend, "", "").await;
     let client = Client::connect(rig.address("edge")).await;
@@ -142,7 +142,7 @@ async fn trailers_come_through_both_ways_in_every_pairing() {
 }
 
 #[tokio::test]
-async fn a_connection_is_shared_up_to_what_both_sides_take() {
+async fn a_connection_is_shared_up_to_the_lower_stream_limit() {
     for (theirs, requests, connections) in [(250, 150, 2), (3, 8, 3)] {
         let all = Arc::new(Barrier::new(requests));
         let opened = Arc::new(AtomicUsize::new(0));
@@ -159,8 +159,8 @@ async fn a_connection_is_shared_up_to_what_both_sides_take() {
         })
         .await;
         let rig = start_proxy(&backend, "", "").await;
-        // All on one connection, so that one worker has them; and the upstream's limit is known
-        // before they come.
+        // Up to 100 requests share one downstream connection, and so one worker. The first request
+        // goes ahead, so that the upstream's limit is known.
         let mut first = Client::connect(rig.address("edge")).await;
         let mut second = Client::connect(rig.address("edge")).await;
         let mut responses = Vec::new();
@@ -174,7 +174,7 @@ async fn a_connection_is_shared_up_to_what_both_sides_take() {
         for response in responses {
             assert_eq!(read_response(response).await.unwrap().text(), "x");
         }
-        // Two workers may have had the two clients.
+        // The two clients may be on different workers.
         let seen = opened.load(Ordering::Relaxed);
         assert!(
             (connections..=connections + 1).contains(&seen),
@@ -183,7 +183,7 @@ async fn a_connection_is_shared_up_to_what_both_sides_take() {
     }
 }
 
-/// An upstream that says `x` to as many requests as the gate lets through, and so many at first.
+/// An upstream that responds with "x" to as many requests as the gate allows, initially `first`.
 async fn gated(builder: server::Builder, first: usize) -> (Backend, Arc<Semaphore>) {
     let gate = Arc::new(Semaphore::new(first));
     let entry = gate.clone();
@@ -198,7 +198,7 @@ async fn gated(builder: server::Builder, first: usize) -> (Backend, Arc<Semaphor
 }
 
 #[tokio::test]
-async fn at_the_limit_of_connections_requests_wait_for_a_stream() {
+async fn at_the_connection_limit_requests_wait_for_a_stream() {
     let mut builder = server::Builder::new();
     builder.max_concurrent_streams(1);
     let (backend, gate) = gated(builder, 1).await;
@@ -218,7 +218,7 @@ async fn at_the_limit_of_connections_requests_wait_for_a_stream() {
 }
 
 #[tokio::test]
-async fn requests_have_a_limit_where_connections_carry_many() {
+async fn the_request_limit_applies_to_http2_clusters() {
     let (backend, gate) = gated(server::Builder::new(), 0).await;
     let rig = start_proxy(&backend, "", "limits: { requests: 2 }").await;
     let client = Client::connect(rig.address("edge")).await;
@@ -241,8 +241,8 @@ async fn requests_have_a_limit_where_connections_carry_many() {
     assert_eq!(client.get("/").await.text(), "x");
 }
 
-/// An upstream that does `first` with the first request of the first connection, and says `x` to
-/// all others.
+/// An upstream that responds to the very first request with the frames `first`, and to all others
+/// with "x".
 async fn once(first: Vec<Frame>) -> Backend {
     let first = Arc::new(first);
     let fresh = Arc::new(AtomicUsize::new(0));
@@ -272,7 +272,7 @@ fn reset(code: u8) -> Frame {
 }
 
 #[tokio::test]
-async fn what_was_surely_not_looked_at_is_sent_again() {
+async fn retries_a_request_that_was_certainly_not_processed() {
     let goaway = |code| Frame::new(GOAWAY, 0, 0, &[0, 0, 0, 0, 0, 0, 0, code]);
     for first in [reset(7), goaway(0), goaway(11)] {
         let backend = once(vec![first.clone()]).await;
@@ -286,13 +286,13 @@ async fn what_was_surely_not_looked_at_is_sent_again() {
         );
         rig.wait_for_metric("cluster_upstream_rq_retry_success_total", "", 1.0)
             .await;
-        // The connection serves on, or another one does.
+        // Either this connection or a new one serves the next request.
         assert_eq!(client.get("/").await.text(), "x");
     }
 }
 
 #[tokio::test]
-async fn what_was_perhaps_done_is_sent_again_only_if_it_is_idempotent() {
+async fn retries_a_request_that_may_have_been_processed_only_if_it_is_idempotent() {
     for (method, status) in [("GET", 200), ("POST", 502)] {
         let backend = once(vec![reset(2)]).await;
         let rig = start_proxy(&backend, "", "").await;
@@ -307,7 +307,7 @@ async fn what_was_perhaps_done_is_sent_again_only_if_it_is_idempotent() {
 }
 
 #[tokio::test]
-async fn a_refusal_without_retries_says_that_nothing_was_done() {
+async fn a_refused_stream_without_retries_is_a_503() {
     let backend = once(vec![reset(7)]).await;
     let rig = start_proxy(&backend, "retry: { times: 0 }", "").await;
     let response = rig.get("/").await;
@@ -316,7 +316,7 @@ async fn a_refusal_without_retries_says_that_nothing_was_done() {
 }
 
 #[tokio::test]
-async fn an_upstream_that_breaks_off_breaks_the_clients_answer_off() {
+async fn an_upstream_reset_aborts_the_clients_response() {
     let half = vec![
         Frame::new(HEADERS, END_HEADERS, 1, &block(&[(":status", "200")])),
         Frame::new(DATA, 0, 1, b"half"),
@@ -340,7 +340,7 @@ async fn an_upstream_that_breaks_off_breaks_the_clients_answer_off() {
 }
 
 #[tokio::test]
-async fn a_body_where_none_can_be_reaches_nobody() {
+async fn the_body_of_a_204_is_never_forwarded() {
     let evil = vec![
         Frame::new(HEADERS, END_HEADERS, 1, &block(&[(":status", "204")])),
         Frame::new(DATA, END_STREAM, 1, b"HTTP/1.1 200 OK\r\n\r\n"),
@@ -356,7 +356,7 @@ async fn a_body_where_none_can_be_reaches_nobody() {
 }
 
 #[tokio::test]
-async fn an_upstream_of_another_version_is_a_bad_gateway() {
+async fn an_http1_upstream_in_an_http2_cluster_is_a_bad_gateway() {
     let backend = Backend::with_body("x").await;
     let rig = start_proxy(&backend, "retry: { times: 0 }", "").await;
     let response = rig.get("/").await;
@@ -369,7 +369,7 @@ async fn an_upstream_of_another_version_is_a_bad_gateway() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_cancels_the_upstreams_stream() {
+async fn a_client_disconnect_cancels_the_upstream_stream() {
     let (told, mut resets) = mpsc::channel(8);
     let backend = upstream(
         server::Builder::new(),
@@ -397,12 +397,12 @@ async fn a_client_that_leaves_cancels_the_upstreams_stream() {
     assert_eq!(resets.recv().await, Some(None));
     drop(old);
     assert_eq!(resets.recv().await, Some(Some(Reason::CANCEL)));
-    // One connection carried both, unless they came to two workers.
+    // One connection carried both, unless they were on different workers.
     assert!(rig.metric("cluster_upstream_cx_total", "") <= 2.0);
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_stops_its_own_stream_only() {
+async fn a_stalled_client_blocks_only_its_own_stream() {
     let backend = upstream(
         server::Builder::new(),
         |(request, mut respond): Call, _| async move {
@@ -422,7 +422,8 @@ async fn a_client_that_does_not_read_stops_its_own_stream_only() {
         let (response, _) = client.start(ask("GET", "/large"), true).await;
         stuck.push(response.await.unwrap().into_body());
     }
-    // Those hold the windows of their own connection; another client shares the upstream's.
+    // These exhaust their own connection's window. Another client shares only the upstream
+    // connection.
     let other = Client::connect(rig.address("edge")).await;
     for _ in 0..5 {
         assert_eq!(other.get("/").await.text(), "x");
@@ -434,7 +435,7 @@ async fn a_client_that_does_not_read_stops_its_own_stream_only() {
 }
 
 #[tokio::test]
-async fn short_messages_that_nobody_reads_cost_no_other_stream() {
+async fn unread_short_messages_do_not_affect_other_streams() {
     let sent = Arc::new(AtomicUsize::new(0));
     let counted = sent.clone();
     let backend = upstream(
@@ -479,7 +480,7 @@ async fn short_messages_that_nobody_reads_cost_no_other_stream() {
 }
 
 #[tokio::test]
-async fn short_chunks_are_gathered() {
+async fn coalesces_short_chunks() {
     let backend = upstream(
         server::Builder::new(),
         |(request, respond): Call, _| async move {
@@ -495,7 +496,7 @@ async fn short_chunks_are_gathered() {
     .await;
     let rig = start_proxy(&backend, "", "").await;
     let mut client = rig.connect().await;
-    // A query as many clients write it, and HTTP/2 does not take it.
+    // Many clients send such a query, but HTTP/2 needs it percent-encoded.
     let head =
         "POST /x?f={\"a\":\"<b>\"} HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n";
     client
@@ -508,7 +509,7 @@ async fn short_chunks_are_gathered() {
 }
 
 #[tokio::test]
-async fn messages_go_both_ways_at_the_same_time() {
+async fn streams_messages_in_both_directions_concurrently() {
     let backend = upstream(
         server::Builder::new(),
         |(request, mut respond): Call, _| async move {
@@ -537,7 +538,7 @@ async fn messages_go_both_ways_at_the_same_time() {
 }
 
 #[tokio::test]
-async fn interim_and_early_answers_come_through() {
+async fn forwards_interim_and_early_responses() {
     let backend = upstream(
         server::Builder::new(),
         |(request, mut respond): Call, _| async move {
@@ -545,7 +546,7 @@ async fn interim_and_early_answers_come_through() {
             *hints.status_mut() = http::StatusCode::EARLY_HINTS;
             *hints.headers_mut() = fields(&[("link", "</a>")]);
             respond.send_informational(hints).unwrap();
-            // The body is not read to its end.
+            // Respond without reading the body.
             let _unread = request;
             send_text(respond, "early");
         },

@@ -1,4 +1,4 @@
-//! Upstreams that speak HTTP/2 and fail, say nothing, or far too much.
+//! HTTP/2 upstreams that fail, stall or flood the proxy.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -16,11 +16,11 @@ use crate::http2::{
     ask, block, packed, read_response, send_text, upstream,
 };
 
-/// More than all buffers between two sockets hold.
+/// More than all buffers between two sockets can hold.
 const FLOOD_BYTES: usize = 64 << 20;
 
-/// An upstream that answers the first request on a connection with the first frame, and then sends the other one
-/// as often as it can, without ever reading. How many bytes that were, of all connections.
+/// An upstream that responds to a connection's first request with `first`, then sends `more`
+/// repeatedly without reading. The counter has the bytes sent on all connections.
 async fn flooding(first: Frame, more: Frame) -> (Backend, Arc<AtomicUsize>) {
     let sent = Arc::new(AtomicUsize::new(0));
     let counted = sent.clone();
@@ -41,7 +41,7 @@ async fn flooding(first: Frame, more: Frame) -> (Backend, Arc<AtomicUsize>) {
     (backend, sent)
 }
 
-/// A good upstream beside the other one gets each request in the end.
+/// Asserts that every request succeeds when a healthy upstream is added beside the flooding one.
 async fn assert_serves_despite(flooding: &Backend, route: &str) -> TestProxy {
     let good = upstream(server::Builder::new(), |(_, respond): Call, _| async move {
         send_text(respond, "x")
@@ -57,7 +57,7 @@ async fn assert_serves_despite(flooding: &Backend, route: &str) -> TestProxy {
 }
 
 #[tokio::test]
-async fn a_head_without_an_end_ends_its_connection() {
+async fn an_endless_response_head_closes_its_connection() {
     let status = [(":status", "200")];
     let started = Frame::new(HEADERS, 0, 1, &block(&status));
     let more = Frame::new(CONTINUATION, 0, 1, &block(&[("a", "b")]));
@@ -76,9 +76,9 @@ async fn a_head_without_an_end_ends_its_connection() {
     }
 }
 
-/// Each is to be answered, and who does not read the answers is not read either.
+/// Each SETTINGS frame needs an acknowledgement, and the proxy stops reading while it cannot write.
 #[tokio::test]
-async fn a_flood_of_settings_is_held_back() {
+async fn a_settings_flood_is_throttled() {
     let settings = Frame::new(SETTINGS, 0, 0, &[]);
     let (backend, sent) = flooding(settings.clone(), settings).await;
     let retry = "retry: { when: [reset], times: 1, per_try_timeout: 100ms }";
@@ -87,10 +87,10 @@ async fn a_flood_of_settings_is_held_back() {
 }
 
 #[tokio::test]
-async fn a_request_that_may_have_had_an_effect_is_sent_once() {
+async fn a_request_that_may_have_been_processed_is_not_retried() {
     let received = Arc::new(AtomicUsize::new(0));
     let seen = received.clone();
-    // Each second request is the end of its connection.
+    // Every second request closes its connection.
     let backend = Backend::raw(move |stream, _| {
         let seen = seen.clone();
         async move {
@@ -112,14 +112,15 @@ async fn a_request_that_may_have_had_an_effect_is_sent_once() {
     };
     assert_eq!((post().await, post().await), (200, 502));
     assert_eq!(received.load(Ordering::Relaxed), 2);
-    // What does no harm twice goes on: the third one is answered, the fourth on its second try.
+    // Idempotent requests are retried: the third request succeeds, and the fourth on its second
+    // attempt.
     let get = async || client.get("/").await.status.as_u16();
     assert_eq!((get().await, get().await), (200, 200));
     assert_eq!(received.load(Ordering::Relaxed), 5);
 }
 
 #[tokio::test]
-async fn those_who_wait_in_vain_for_a_connection_on_its_way_go_elsewhere() {
+async fn requests_waiting_for_a_stalled_connection_move_to_another_endpoint() {
     let silent = Backend::raw(|stream, _| async move {
         let _open = stream;
         pending::<()>().await;
@@ -138,14 +139,14 @@ async fn those_who_wait_in_vain_for_a_connection_on_its_way_go_elsewhere() {
         let (response, _) = client.start(ask("GET", "/"), true).await;
         responses.spawn(read_response(response));
     }
-    // One was sent to the silent one, which accepted the connection, and waits for its answer.
+    // One request was sent on the silent upstream's connection, and still waits for its response.
     for _ in 0..5 {
         let answer = responses.join_next().await.unwrap().unwrap().unwrap();
         assert_eq!((answer.status.as_u16(), answer.text()), (200, "x"));
     }
 }
 
-/// An upstream that greets and then stands still, as after SIGSTOP.
+/// An upstream that sends its SETTINGS and then stalls, as after SIGSTOP.
 async fn frozen() -> Backend {
     Backend::raw(|stream, _| async move {
         let _raw = Raw::accept(stream).await;
@@ -154,7 +155,7 @@ async fn frozen() -> Backend {
     .await
 }
 
-/// The status of the answer to a PUT with so many bytes.
+/// Sends a PUT with a body of this length and returns the response status.
 async fn put(rig: &TestProxy, length: usize) -> u16 {
     let mut client = rig.connect().await;
     let body = "x".repeat(length);
@@ -164,7 +165,7 @@ async fn put(rig: &TestProxy, length: usize) -> u16 {
 }
 
 #[tokio::test]
-async fn time_runs_out_for_a_body_that_the_upstream_does_not_take() {
+async fn a_body_that_the_upstream_does_not_accept_times_out() {
     let backend = frozen().await;
     let per_try = "timeout: 1h\n    retry: { when: [reset], per_try_timeout: 100ms }";
     for (route, most) in [("timeout: 100ms", 70_000), (per_try, 60_000)] {
@@ -174,7 +175,7 @@ async fn time_runs_out_for_a_body_that_the_upstream_does_not_take() {
         };
         let rig =
             TestProxy::start_with(options, &config(route, "http: h2", &[backend.address])).await;
-        // The first two are more than the window of the connection, which leaves none for the third.
+        // The first two bodies exhaust the connection's window, which leaves none for the third.
         for length in [most, 10_000, 10] {
             assert_eq!(put(&rig, length).await, 504, "{route}: {length}");
         }
@@ -184,7 +185,7 @@ async fn time_runs_out_for_a_body_that_the_upstream_does_not_take() {
 }
 
 #[tokio::test]
-async fn the_routes_time_bounds_the_retries_of_a_body_that_is_held_back() {
+async fn the_route_timeout_bounds_the_retries_of_a_blocked_body() {
     let mut closed = server::Builder::new();
     closed.initial_window_size(0);
     let backend = upstream(closed, |(request, respond): Call, _| async move {
@@ -201,14 +202,14 @@ async fn the_routes_time_bounds_the_retries_of_a_body_that_is_held_back() {
     };
     let route = "timeout: 500ms\n    retry: { when: [reset], times: 5, per_try_timeout: 400ms }";
     let rig = TestProxy::start_with(options, &config(route, "http: h2", &[backend.address])).await;
-    // From now on the window is known.
+    // After this request the proxy knows the upstream's window.
     assert_eq!(rig.get("/").await.status, 200);
     assert_eq!(put(&rig, 10).await, 504);
     assert!(rig.metric("cluster_upstream_rq_retry_total", "") <= 1.0);
 }
 
 #[tokio::test]
-async fn interim_answers_without_an_end_are_not_all_kept_for_a_client() {
+async fn limits_the_interim_responses_queued_for_a_client() {
     const HINTS: usize = 200;
     let backend = Backend::http(|_| {
         let link = "x".repeat(8000);

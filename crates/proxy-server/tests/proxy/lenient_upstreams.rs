@@ -1,4 +1,4 @@
-//! What real servers send that is irregular but harmless, and how long their connections are reused.
+//! Irregular but harmless responses from real servers, and when their connections are reused.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn connections(backend: &Backend) -> Vec<usize> {
 }
 
 #[tokio::test]
-async fn sloppy_responses_are_passed_on_with_clean_framing() {
+async fn irregular_responses_are_forwarded_with_clean_framing() {
     const CHUNKED: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
     const CHUNKS: &str = "2\r\nhi\r\n0\r\n\r\n";
     let signed = format!("1;signature={}\r\n", "a".repeat(3000));

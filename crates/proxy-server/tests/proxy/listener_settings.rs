@@ -1,4 +1,4 @@
-//! What a listener says of its clients, before the mesh-wide settings.
+//! Listener settings that override the mesh-wide defaults.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::harness::{
 };
 use crate::http2::{self, Frame, Raw, WINDOW_UPDATE};
 
-/// Long before any default would count.
+/// Much shorter than any default timeout.
 const SOON: Duration = Duration::from_secs(5);
 
 fn listener_config(settings: &str, backend: &Backend) -> String {
@@ -21,7 +21,7 @@ fn listener_config(settings: &str, backend: &Backend) -> String {
 }
 
 #[tokio::test]
-async fn a_listener_has_time_limits_of_its_own() {
+async fn a_listener_has_its_own_timeouts() {
     let backend = Backend::with_body("ok").await;
     let rig = TestProxy::start(&listener_config(
         "idle_timeout: 100ms\nhead_timeout: 100ms",
@@ -32,7 +32,10 @@ async fn a_listener_has_time_limits_of_its_own() {
     let mut client = rig.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(client.response().await.text(), "ok");
-    assert!(client.is_closed().await, "it was idle");
+    assert!(
+        client.is_closed().await,
+        "the idle timeout closes the connection"
+    );
     let mut client = rig.connect().await;
     client.send("GET / HT").await;
     assert_eq!(client.response().await.status, 408);
@@ -40,7 +43,7 @@ async fn a_listener_has_time_limits_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_client_of_http2_that_does_not_answer_to_ping_is_let_go() {
+async fn closes_an_http2_connection_after_a_ping_timeout() {
     let backend = Backend::with_body("ok").await;
     let keepalive = "connection_keepalive: { interval: 20ms, timeout: 200ms }";
     let rig = TestProxy::start(&listener_config(keepalive, &backend)).await;
@@ -48,17 +51,21 @@ async fn a_client_of_http2_that_does_not_answer_to_ping_is_let_go() {
     let (send, mut connection) = h2::client::handshake(stream).await.unwrap();
     let _send: h2::client::SendRequest<Bytes> = send;
     let answering = timeout(Duration::from_millis(600), &mut connection);
-    assert!(answering.await.is_err(), "it stays while it answers");
+    assert!(
+        answering.await.is_err(),
+        "the connection stays open while PINGs are acknowledged"
+    );
     let active = || rig.metric("http_downstream_cx_active", "");
     assert_eq!(active(), 1.0);
     let silent = Instant::now();
-    eventually("it is closed", || active() == 0.0).await;
+    eventually("the connection to close", || active() == 0.0).await;
     assert!(silent.elapsed() < SOON);
 }
 
-/// A PING waits behind a large answer on a slow link, whose client makes room for more of it all the time.
+/// On a slow link a PING waits behind a large response, while the client keeps sending
+/// WINDOW_UPDATE.
 #[tokio::test]
-async fn a_client_of_http2_that_is_heard_of_stays_though_its_answer_to_ping_is_late() {
+async fn any_http2_frame_postpones_the_ping_timeout() {
     let backend = Backend::with_body("ok").await;
     let keepalive = "connection_keepalive: { interval: 20ms, timeout: 1s }";
     let rig = TestProxy::start(&listener_config(keepalive, &backend)).await;
@@ -70,13 +77,13 @@ async fn a_client_of_http2_that_is_heard_of_stays_though_its_answer_to_ping_is_l
         sleep(Duration::from_millis(20)).await;
     }
     let active = || rig.metric("http_downstream_cx_active", "");
-    assert_eq!(active(), 1.0, "it is there");
-    eventually("it is closed when it is silent", || active() == 0.0).await;
+    assert_eq!(active(), 1.0, "the connection is open");
+    eventually("the silent connection to close", || active() == 0.0).await;
 }
 
-/// A byte now and then is progress, for ever: only a limit for the whole request ends it.
+/// Occasional bytes defeat the idle timeout, so only `request_timeout` can end the request.
 #[tokio::test]
-async fn a_request_that_trickles_in_ends_in_time() {
+async fn a_slowly_sent_request_times_out() {
     let backend = Backend::raw(|mut stream, connection| async move {
         let mut buffer = Vec::new();
         let request = read_request(&mut stream, &mut buffer, connection).await;
@@ -88,7 +95,7 @@ async fn a_request_that_trickles_in_ends_in_time() {
     .await;
     let yaml = listener_config("request_timeout: 200ms", &backend);
     let rig = TestProxy::start(&(yaml + "---\nkind: Defaults\naccess_log: json\n")).await;
-    // What has arrived is not hurried.
+    // The timeout does not apply once the request has arrived.
     assert_eq!(rig.get("/").await.text(), "ok");
     let mut client = rig.connect().await;
     client
@@ -98,7 +105,7 @@ async fn a_request_that_trickles_in_ends_in_time() {
     let answered = async {
         let Client { stream, buffer } = &mut client;
         while buffer.is_empty() {
-            assert!(started.elapsed() < SOON, "it trickles on");
+            assert!(started.elapsed() < SOON, "the request did not time out");
             let _ = stream.write_all(b"x").await;
             let _ = timeout(Duration::from_millis(20), stream.read_buf(buffer)).await;
         }
@@ -115,8 +122,8 @@ async fn a_request_that_trickles_in_ends_in_time() {
     };
     tokio::select! {
         answer = http2::read_response(response) => assert_eq!(answer.unwrap().status, 408),
-        () = trickling => panic!("it is cut without an answer"),
-        () = sleep(SOON) => panic!("it trickles on"),
+        () = trickling => panic!("the stream was reset without a response"),
+        () = sleep(SOON) => panic!("the request did not time out"),
     }
     eventually("three lines", || rig.log.lines().len() == 3).await;
     for line in &rig.log.lines()[1..] {
@@ -124,9 +131,9 @@ async fn a_request_that_trickles_in_ends_in_time() {
     }
 }
 
-/// The client would send more if it could.
+/// The client would send more if it could, so the timeout is not its failure.
 #[tokio::test]
-async fn nobody_is_blamed_for_an_upstream_that_takes_no_more() {
+async fn an_upstream_that_stops_reading_causes_a_504_not_a_408() {
     let backend = Backend::raw(|stream, _| async move {
         sleep(SOON).await;
         drop(stream);
@@ -148,7 +155,7 @@ async fn nobody_is_blamed_for_an_upstream_that_takes_no_more() {
 }
 
 #[tokio::test]
-async fn a_listener_trusts_whom_it_says() {
+async fn a_listener_has_its_own_trust_and_url_settings() {
     let backend = Backend::with_body("ok").await;
     let own = "trusted_hops: 1\nescaped_slashes: decode";
     let inner = format!(
@@ -182,7 +189,7 @@ async fn a_listener_trusts_whom_it_says() {
 }
 
 #[tokio::test]
-async fn a_head_may_be_as_large_as_the_config_says() {
+async fn max_head_size_limits_the_request_head() {
     let backend = Backend::with_body("ok").await;
     let yaml = listener_config("", &backend) + "---\nkind: Defaults\nmax_head_size: 2KiB\n";
     let rig = TestProxy::start(&yaml).await;

@@ -1,4 +1,4 @@
-//! Listeners come, stay and go while there is traffic.
+//! Adding, moving and removing listeners under traffic.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use crate::harness::{
 };
 use crate::http2;
 
-/// Listeners with these names and addresses, all leading to one backend.
+/// A config with these listeners, all routing to one backend.
 fn listeners(listeners: &[(&str, SocketAddr)], backend: SocketAddr, drain: &str) -> String {
     let mut yaml = format!(
         "kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n- to: web\n\
@@ -33,7 +33,7 @@ fn listeners(listeners: &[(&str, SocketAddr)], backend: SocketAddr, drain: &str)
 }
 
 #[tokio::test]
-async fn changes_of_others_disturb_no_request() {
+async fn changing_one_listener_does_not_disturb_another() {
     let backend = Backend::with_body("hi").await;
     let (kept, other) = (fresh_address(), fresh_address());
     let mut rig = TestProxy::start(&listeners(&[("kept", kept)], backend.address, "1s")).await;
@@ -68,7 +68,10 @@ async fn changes_of_others_disturb_no_request() {
         );
         assert_eq!(TcpStream::connect(other).await.is_ok(), round % 2 == 0);
         let goal = served.load(Ordering::Relaxed) + 50;
-        eventually("traffic goes on", || served.load(Ordering::Relaxed) >= goal).await;
+        eventually("traffic to continue", || {
+            served.load(Ordering::Relaxed) >= goal
+        })
+        .await;
     }
     stop.store(true, Ordering::Relaxed);
     while let Some(ended) = clients.join_next().await {
@@ -77,7 +80,7 @@ async fn changes_of_others_disturb_no_request() {
 }
 
 #[tokio::test]
-async fn a_closing_listener_ends_its_connections_in_good_order() {
+async fn a_removed_listener_closes_its_connections_gracefully() {
     let (open, gate) = watch::channel(false);
     let received = Arc::<AtomicUsize>::default();
     let backend = Backend::raw(move |mut stream, _| {
@@ -85,7 +88,7 @@ async fn a_closing_listener_ends_its_connections_in_good_order() {
         async move {
             let mut buffer = Vec::new();
             while read_request(&mut stream, &mut buffer, 0).await.is_some() {
-                // All but the first wait until the listener is gone.
+                // All requests but the first wait until the listener has been removed.
                 if asked.fetch_add(1, Ordering::Relaxed) > 0 {
                     gate.wait_for(|open| *open).await.unwrap();
                 }
@@ -111,7 +114,7 @@ async fn a_closing_listener_ends_its_connections_in_good_order() {
 
     rig.apply(&listeners(&[], backend.address, "5s")).await;
     assert!(TcpStream::connect(gone).await.is_err());
-    // The one under way is answered, and so is the next one on the connection that was idle.
+    // The in-flight request gets its response, and so does the next one on the idle connection.
     kept_alive.send(request).await;
     open.send_replace(true);
     for client in [&mut busy, &mut kept_alive] {
@@ -123,7 +126,7 @@ async fn a_closing_listener_ends_its_connections_in_good_order() {
 }
 
 #[tokio::test]
-async fn idle_connections_of_a_closed_listener_end_while_it_drains() {
+async fn a_drain_closes_idle_connections() {
     let backend = Backend::with_body("hi").await;
     let gone = fresh_address();
     let mut rig = TestProxy::start(&listeners(&[("gone", gone)], backend.address, "1h")).await;
@@ -133,7 +136,7 @@ async fn idle_connections_of_a_closed_listener_end_while_it_drains() {
 }
 
 #[tokio::test]
-async fn stuck_connections_of_a_closed_listener_end_at_its_deadline() {
+async fn a_drain_closes_stuck_connections_at_its_deadline() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
         sleep(TIMEOUT * 2).await;
@@ -154,7 +157,7 @@ async fn stuck_connections_of_a_closed_listener_end_at_its_deadline() {
     assert!(started.elapsed() >= Duration::from_millis(1900));
 }
 
-/// Answers none, but begins to where the path is `/begun`.
+/// An upstream that never finishes a response. It sends the head if the path is `/begun`.
 pub(crate) async fn endless() -> Backend {
     Backend::raw(|mut stream, connection| async move {
         let mut buffer = Vec::new();
@@ -169,7 +172,7 @@ pub(crate) async fn endless() -> Backend {
 }
 
 #[tokio::test]
-async fn requests_that_a_drain_cuts_are_answered_or_logged() {
+async fn requests_terminated_by_a_drain_get_a_local_reply_or_a_log_line() {
     let backend = endless().await;
     let address = fresh_address();
     let yaml =
@@ -182,7 +185,7 @@ async fn requests_that_a_drain_cuts_are_answered_or_logged() {
     started.send("GET /begun HTTP/1.1\r\nhost: a\r\n\r\n").await;
     started.head().await.unwrap();
     waiting.send("GET /none HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    eventually("both arrive", || {
+    eventually("both requests to arrive", || {
         rig.metric("cluster_upstream_rq_active", "") == 2.0
     })
     .await;
@@ -196,11 +199,11 @@ async fn requests_that_a_drain_cuts_are_answered_or_logged() {
 }
 
 #[tokio::test]
-async fn requests_end_in_time_when_their_cluster_is_gone() {
+async fn requests_drain_when_their_cluster_is_removed() {
     let (backend, other) = (endless().await, Backend::with_body("other").await);
     let all = "timeout: 0s\n    idle_timeout: 0s";
     let hedged = "retry: { when: [5xx], times: 1, per_try_timeout: 10ms, hedge: true }";
-    // No other limit wakes them.
+    // No other timeout wakes the requests.
     let slow = "connect_timeout: 1m";
     let defaults = "---\nkind: Defaults\nname: default\naccess_log: json\ndrain_timeout: 20ms\n\
                     head_timeout: 1m\n";
@@ -216,7 +219,7 @@ async fn requests_end_in_time_when_their_cluster_is_gone() {
     let (response, _) = client.start(http2::ask("GET", "/begun"), true).await;
     let mut stream = response.await.unwrap().into_body();
     let elsewhere = config(all, "", &[other.address]).replace("web", "other") + defaults;
-    // No route leads there, but it is there: what goes on can go on.
+    // No route leads to the cluster, but it still exists, so its requests continue.
     let cluster = format!(
         "---\nkind: Cluster\nname: web\nendpoints: [\"{}\"]\n",
         backend.address
@@ -232,7 +235,7 @@ async fn requests_end_in_time_when_their_cluster_is_gone() {
     for line in rig.log.lines() {
         assert_eq!(line["flags"], "LC", "{line}");
     }
-    // The connection and its next requests stay.
+    // The connection stays open for further requests.
     assert_eq!(client.get("/").await.body, b"other");
 }
 
@@ -244,7 +247,7 @@ async fn draining_the_proxy_ends_everything() {
     let mut client = rig.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(client.response().await.status, 200);
-    // Nothing is under way, so it does not take its hour.
+    // Nothing is in flight, so the drain does not take its hour.
     let drained = timeout(TIMEOUT, rig.server.drain(Duration::from_secs(3600)));
     drained.await.expect("an idle proxy drains at once");
     assert!(client.is_closed().await);
@@ -252,7 +255,7 @@ async fn draining_the_proxy_ends_everything() {
 }
 
 #[tokio::test]
-async fn a_taken_address_is_named_and_hinders_no_other() {
+async fn an_address_in_use_is_reported_and_does_not_affect_other_listeners() {
     let backend = Backend::with_body("hi").await;
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
@@ -266,7 +269,7 @@ async fn a_taken_address_is_named_and_hinders_no_other() {
     assert!(text.contains(&address.to_string()) && text.contains("stop the process"));
     assert_eq!(rig.server.listeners(), outcomes);
 
-    // A second proxy cannot share what the first one has, although both would allow it.
+    // A second proxy cannot share the first one's address, although both use `SO_REUSEPORT`.
     let mut second = TestProxy::start(&listeners(&[], backend.address, "1s")).await;
     let outcomes = second
         .apply(&listeners(&[("x", fine)], backend.address, "1s"))
@@ -283,7 +286,7 @@ async fn a_taken_address_is_named_and_hinders_no_other() {
 }
 
 #[tokio::test]
-async fn a_listener_that_cannot_move_stays_where_it_is() {
+async fn a_listener_that_cannot_move_keeps_its_address() {
     let backend = Backend::with_body("hi").await;
     let old = fresh_address();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -305,7 +308,7 @@ async fn a_listener_that_cannot_move_stays_where_it_is() {
 }
 
 #[tokio::test]
-async fn a_listener_that_cannot_move_leaves_its_address_to_one_that_wants_it() {
+async fn a_listener_that_cannot_move_yields_its_address_to_another_listener() {
     let (first, second) = (
         Backend::with_body("first").await,
         Backend::with_body("second").await,
@@ -324,9 +327,9 @@ async fn a_listener_that_cannot_move_leaves_its_address_to_one_that_wants_it() {
 }
 
 #[tokio::test]
-async fn an_address_that_cannot_widen_goes_on() {
+async fn a_listener_that_cannot_widen_keeps_serving() {
     let backend = Backend::with_body("hi").await;
-    // Somebody else has the port at another address of this machine.
+    // Another socket has the port on another local address.
     let (taken, narrow) = loop {
         let taken = std::net::TcpListener::bind("127.0.0.2:0").unwrap();
         let port = taken.local_addr().unwrap().port();
@@ -349,10 +352,10 @@ async fn an_address_that_cannot_widen_goes_on() {
 }
 
 #[tokio::test]
-async fn what_was_given_up_in_vain_is_not_given_up_again() {
+async fn a_failed_move_does_not_close_the_listener_again() {
     let backend = Backend::with_body("hi").await;
     let narrow = fresh_address();
-    // Another proxy of the same user: that one shares, so only a try can tell.
+    // Another proxy of the same user also sets `SO_REUSEPORT`, so only a real bind detects it.
     let others = SocketAddr::from(([127, 0, 0, 2], narrow.port()));
     let _other = TestProxy::start(&listeners(&[("x", others)], backend.address, "1s")).await;
     let wide = SocketAddr::from(([0, 0, 0, 0], narrow.port()));
@@ -367,7 +370,10 @@ async fn what_was_given_up_in_vain_is_not_given_up_again() {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let response = client.response().await;
         assert_eq!(response.status, 200);
-        assert!(response.header("connection").is_empty(), "it closes");
+        assert!(
+            response.header("connection").is_empty(),
+            "the listener is draining"
+        );
         rig.apply(&widened).await;
     }
 }
@@ -410,11 +416,14 @@ async fn an_unhealthy_endpoint_leaves_rotation_and_returns() {
     rig.server.set_health(view(1, Health::Unhealthy));
     rig.wait_for_metric("cluster_membership_healthy", "", 1.0)
         .await;
-    // Both workers have it with their next turn.
+    // Both workers pick up the change shortly.
     let deadline = Instant::now() + TIMEOUT;
     let mut in_a_row = 0;
     while in_a_row < 20 {
-        assert!(Instant::now() < deadline, "it never left");
+        assert!(
+            Instant::now() < deadline,
+            "the endpoint never left rotation"
+        );
         in_a_row = if rig.get("/").await.text() == "two" {
             in_a_row + 1
         } else {
@@ -424,12 +433,12 @@ async fn an_unhealthy_endpoint_leaves_rotation_and_returns() {
     rig.server.set_health(view(2, Health::Healthy));
     let deadline = Instant::now() + TIMEOUT;
     while rig.get("/").await.text() != "one" {
-        assert!(Instant::now() < deadline, "it never returned");
+        assert!(Instant::now() < deadline, "the endpoint never returned");
     }
 }
 
 #[tokio::test]
-async fn where_too_few_are_healthy_that_is_told() {
+async fn reports_panic_mode() {
     let backend = Backend::with_body("x").await;
     let rig = TestProxy::start(&config("", "probe: { tcp: true }", &[backend.address])).await;
     assert!(!rig.server.is_in_panic_mode("default/web", None));
@@ -443,7 +452,7 @@ async fn where_too_few_are_healthy_that_is_told() {
 }
 
 #[tokio::test]
-async fn workers_serve_on_when_their_control_is_gone() {
+async fn workers_keep_serving_after_the_handle_is_dropped() {
     let backend = Backend::with_body("hi").await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let address = rig.address("edge");
@@ -481,7 +490,7 @@ async fn ipv6_on_both_sides() {
 }
 
 #[tokio::test]
-async fn a_request_goes_on_where_its_listener_comes_back_in_time() {
+async fn restoring_a_listener_cancels_the_drain_of_its_requests() {
     let backend = endless().await;
     let (here, there) = (fresh_address(), fresh_address());
     let at = |address, drain| listeners(&[("web", address)], backend.address, drain);
@@ -495,18 +504,18 @@ async fn a_request_goes_on_where_its_listener_comes_back_in_time() {
     witness.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     rig.wait_for_metric("cluster_upstream_rq_total", "", 2.0)
         .await;
-    // The drain there begins later than the one here did, and nothing calls it off.
+    // The drain at `there` starts later than the one at `here` did, and is never cancelled.
     rig.apply(&at(here, "2500ms")).await;
     assert_eq!(witness.response().await.status, 503);
     rig.wait_for_metric("http_downstream_rq_active", "", 1.0)
         .await;
-    // It belongs to the listener as any other, and goes with it.
+    // The request belongs to the listener again, and drains with it.
     rig.apply(&at(there, "20ms")).await;
     assert_eq!(long.response().await.status, 503);
 }
 
 #[tokio::test]
-async fn a_connection_hears_of_a_drain_after_one_that_was_called_off() {
+async fn a_connection_sees_a_new_drain_after_a_cancelled_one() {
     let backend = Backend::with_body("hi").await;
     let (here, there) = (fresh_address(), fresh_address());
     let at = |address| listeners(&[("web", address)], backend.address, "1h\nhead_timeout: 1h");
@@ -516,7 +525,8 @@ async fn a_connection_hears_of_a_drain_after_one_that_was_called_off() {
         .await;
     rig.apply(&at(there)).await;
     rig.apply(&at(here)).await;
-    // By now the second that a drain gives it has passed, and nothing else would wake it.
+    // By now the drain's one-second idle timeout has passed, and nothing else would wake the
+    // connection.
     sleep(Duration::from_millis(1300)).await;
     rig.apply(&at(there)).await;
     assert!(silent.is_closed().await);

@@ -1,4 +1,4 @@
-//! Requests that are alike go to the same upstream, whoever takes them.
+//! Load balancing: consistent hashing across workers and nodes, peak EWMA and slow start.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,11 +9,11 @@ use tokio::time::timeout;
 
 use crate::harness::{Backend, Client, TIMEOUT, TestProxy, config, ok};
 
-/// So many connections are made for the same key. The kernel spreads them over both workers: that
-/// one of the workers gets none of 16 happens once in 2^15.
+/// The number of connections made per key. The kernel spreads them over both workers; the chance
+/// that one worker gets none of 16 is 1 in 2^15.
 const CONNECTIONS: usize = 16;
 
-/// Upstreams that say their own names.
+/// Upstreams that respond with their own names.
 async fn backends() -> Vec<Backend> {
     let mut backends = Vec::new();
     for name in ["a", "b", "c", "d"] {
@@ -26,8 +26,8 @@ fn addresses(backends: &[Backend]) -> Vec<SocketAddr> {
     backends.iter().map(|backend| backend.address).collect()
 }
 
-/// The text of the upstream that a request with this field, if any, goes to, on a connection of its
-/// own.
+/// Sends a request with this optional header on a new connection. Returns the name of the upstream
+/// that served it.
 async fn served_by(rig: &TestProxy, path: &str, field: &str) -> String {
     let mut client = rig.connect().await;
     let field = if field.is_empty() {
@@ -41,7 +41,7 @@ async fn served_by(rig: &TestProxy, path: &str, field: &str) -> String {
     client.response().await.text().to_owned()
 }
 
-/// The only home that all these requests have, on both workers.
+/// Asserts that both workers always pick the same upstream for this request, and returns its name.
 async fn always_served_by(rig: &TestProxy, path: &str, field: &str) -> String {
     let first = served_by(rig, path, field).await;
     for _ in 1..CONNECTIONS {
@@ -51,7 +51,7 @@ async fn always_served_by(rig: &TestProxy, path: &str, field: &str) -> String {
 }
 
 #[tokio::test]
-async fn the_same_header_leads_to_the_same_upstream_on_every_worker_and_node() {
+async fn a_header_hashes_to_the_same_upstream_on_every_worker_and_node() {
     let backends = backends().await;
     for balance in ["ring_hash", "maglev"] {
         let yaml = config(
@@ -80,10 +80,10 @@ async fn the_same_header_leads_to_the_same_upstream_on_every_worker_and_node() {
 }
 
 #[tokio::test]
-async fn a_cookie_that_was_made_leads_back() {
+async fn a_generated_cookie_hashes_to_the_same_upstream() {
     let backends = backends().await;
     let rig = TestProxy::start(&config(
-        // That is meant for the cookies of endpoints.
+        // The removal applies only to the upstream's cookies.
         "hash: [{ cookie: { name: sid, ttl: 1h, path: / } }]\n    headers: { response: { remove: [set-cookie] } }",
         "balance: maglev",
         &addresses(&backends),
@@ -103,7 +103,7 @@ async fn a_cookie_that_was_made_leads_back() {
         upstreams.insert(first.text().to_owned());
     }
     assert!(upstreams.len() >= 2, "clients spread: {upstreams:?}");
-    // Who has one gets none.
+    // A client that already has the cookie does not get a new one.
     let mut client = rig.connect().await;
     client
         .send("GET / HTTP/1.1\r\nhost: a\r\ncookie: sid=1\r\n\r\n")
@@ -112,7 +112,7 @@ async fn a_cookie_that_was_made_leads_back() {
 }
 
 #[tokio::test]
-async fn a_query_parameter_counts_unless_a_terminal_header_comes_before() {
+async fn a_query_parameter_is_hashed_unless_a_terminal_header_precedes_it() {
     let backends = backends().await;
     let rig = TestProxy::start(&config(
         "hash: [{ header: x-user, terminal: true }, { query_parameter: user }]",
@@ -130,7 +130,7 @@ async fn a_query_parameter_counts_unless_a_terminal_header_comes_before() {
     assert_eq!(by_header.len(), 1, "{by_header:?}");
 }
 
-/// A connection from this address.
+/// Connects from this source address.
 async fn connect_from(source: &str, address: SocketAddr) -> Client {
     let socket = TcpSocket::new_v4().unwrap();
     let source: SocketAddr = format!("{source}:0").parse().unwrap();
@@ -142,7 +142,7 @@ async fn connect_from(source: &str, address: SocketAddr) -> Client {
 }
 
 #[tokio::test]
-async fn a_client_address_leads_to_the_same_upstream() {
+async fn a_client_address_hashes_to_the_same_upstream() {
     let backends = backends().await;
     for (hash, balance) in [
         ("{ header: x-user }", "ip_hash"),
@@ -171,7 +171,7 @@ async fn a_client_address_leads_to_the_same_upstream() {
 }
 
 #[tokio::test]
-async fn a_tcp_client_leads_to_the_same_upstream() {
+async fn a_tcp_client_hashes_to_the_same_upstream() {
     let mut backends = Vec::new();
     for name in *b"abcd" {
         backends.push(
@@ -210,7 +210,7 @@ async fn a_tcp_client_leads_to_the_same_upstream() {
 }
 
 #[tokio::test]
-async fn the_keys_of_an_endpoint_that_is_gone_go_on_elsewhere() {
+async fn only_the_keys_of_a_dead_endpoint_move() {
     let mut backends = backends().await;
     let rig = TestProxy::start(&config(
         "hash: [{ header: x-user }]",
@@ -222,7 +222,7 @@ async fn the_keys_of_an_endpoint_that_is_gone_go_on_elsewhere() {
     for user in 0..24 {
         before.push(served_by(&rig, "/", &format!("x-user: {user}")).await);
     }
-    // Its port is free, and its connections are closed.
+    // This closes its port and its connections.
     let gone = backends.remove(0);
     drop(gone);
     for (user, before) in before.iter().enumerate() {
@@ -237,7 +237,7 @@ async fn the_keys_of_an_endpoint_that_is_gone_go_on_elsewhere() {
 }
 
 #[tokio::test]
-async fn peak_ewma_learns_who_answers_late() {
+async fn peak_ewma_avoids_a_slow_endpoint() {
     let fast = Backend::with_body("quick").await;
     let late = Backend::raw(|mut stream, connection| async move {
         use tokio::io::AsyncWriteExt as _;
@@ -261,17 +261,17 @@ async fn peak_ewma_learns_who_answers_late() {
             slow_responses += 1;
         }
     }
-    // Each worker has to learn it once, maybe twice while one request is in flight.
+    // Each worker has to learn this once, or twice if a request is still in flight.
     assert!(slow_responses <= 6, "{slow_responses}");
 }
 
 #[tokio::test]
-async fn it_is_told_how_far_a_new_endpoint_is() {
+async fn reports_the_slow_start_progress_of_an_endpoint() {
     let backends = backends().await;
     let at = addresses(&backends[..2]);
     let slow = "slow_start: { window: 1h }";
     let mut rig = TestProxy::start(&config("timeout: 0s", slow, &at[..1])).await;
-    // All are new at first; a tenth of its weight is the least that an endpoint gets.
+    // All endpoints start as new, at the minimum of a tenth of their weight.
     assert_eq!(
         rig.server.slow_start_percent("default/web", at[0]),
         Some(10)
@@ -282,7 +282,7 @@ async fn it_is_told_how_far_a_new_endpoint_is() {
 }
 
 #[tokio::test]
-async fn a_header_is_hashed_as_the_config_sets_it() {
+async fn a_header_is_hashed_after_the_config_sets_it() {
     let backends = backends().await;
     let set = "hash: [{ header: x-user }]\n    \
                headers: { request: { set: { x-user: '%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%' } } }";

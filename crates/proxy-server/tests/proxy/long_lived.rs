@@ -107,7 +107,7 @@ async fn upgrade(rig: &TestProxy) -> (u16, Client) {
 }
 
 #[tokio::test]
-async fn tunnels_have_a_limit_of_their_own() {
+async fn tunnels_have_their_own_limit() {
     let backend = websockets().await;
     let limits = "limits: { connections: 1, requests: 1, tunnels: 3 }";
     let rig = TestProxy::start(&config("upgrades: [websocket]", limits, &[backend.address])).await;

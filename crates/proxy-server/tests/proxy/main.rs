@@ -1,6 +1,6 @@
-//! The proxy as its neighbours see it: real sockets on both sides, config from YAML.
+//! Integration tests of the proxy, with real sockets on both sides and config from YAML.
 
-// Helpers of tests may fail as tests do; the lint's own exception covers test functions only.
+// Test helpers may panic like tests do, but the lint exempts only test functions.
 #![allow(clippy::unwrap_used)]
 
 mod bodies;

@@ -1,4 +1,4 @@
-//! Copies of requests: what they are, and that nobody else notices them.
+//! Request mirroring: what the mirror receives, and that it never affects the original request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::harness::{Backend, TestProxy, eventually, ok, read_request};
 use crate::http2;
 
-/// A listener whose one route goes to the first of these, with copies to the second.
+/// A listener whose only route goes to `web` and is mirrored to `copies`.
 fn config(route: &str, cluster: &str, web: &Backend, copies: &Backend) -> String {
     format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
@@ -25,7 +25,7 @@ async fn wait_for_requests(backend: &Backend, count: usize) {
 }
 
 #[tokio::test]
-async fn a_copy_is_as_the_request_but_for_its_host() {
+async fn a_mirrored_request_differs_only_in_its_host() {
     let (web, copies) = (
         Backend::with_body("ok").await,
         Backend::with_body("no").await,
@@ -46,7 +46,7 @@ async fn a_copy_is_as_the_request_but_for_its_host() {
         .await;
     assert_eq!(client.response().await.text(), "ok");
     wait_for_requests(&copies, 2).await;
-    // There is no name that something could be put behind.
+    // An IPv6 literal cannot take the `-shadow` suffix.
     client
         .send("GET / HTTP/1.1\r\nhost: [::1]:81\r\n\r\n")
         .await;
@@ -68,7 +68,7 @@ async fn a_copy_is_as_the_request_but_for_its_host() {
     assert_eq!(web.seen()[0].header("x-a"), ["web"]);
     assert_eq!(copied[1].header("host"), ["h-shadow"]);
     assert_eq!(copied[1].body, b"abcde");
-    // Its connection is used again, so its answer was read to the end.
+    // The connection is reused, so the first response was read completely.
     assert_eq!((copied[0].connection, copied[1].connection), (0, 0));
     rig.wait_for_metric("cluster_upstream_rq_mirror_total", "copies", 3.0)
         .await;
@@ -79,9 +79,9 @@ async fn a_copy_is_as_the_request_but_for_its_host() {
 }
 
 #[tokio::test]
-async fn a_copy_never_slows_or_fails_the_request() {
+async fn a_mirror_never_slows_or_fails_the_request() {
     let web = Backend::with_body("ok").await;
-    // The first copy gets no answer, as long as the test wants.
+    // The first mirrored request gets no response until the test allows it.
     let (open, heard) = (
         Arc::new(AtomicBool::new(true)),
         Arc::new(AtomicBool::new(false)),
@@ -106,14 +106,14 @@ async fn a_copy_never_slows_or_fails_the_request() {
         assert_eq!(client.response().await.text(), "ok");
     }
     eventually("the copy", || heard.load(Ordering::Relaxed)).await;
-    // The second one met the cluster's limit.
+    // The second one hit the cluster's limit.
     rig.wait_for_metric("cluster_upstream_rq_pending_overflow_total", "copies", 1.0)
         .await;
     open.store(false, Ordering::Relaxed);
 }
 
 #[tokio::test]
-async fn copies_that_get_no_answer_do_not_pile_up() {
+async fn mirrored_requests_without_a_response_do_not_accumulate() {
     let web = Backend::with_body("ok").await;
     let copies = Backend::raw(|stream, _| async move {
         let _open = stream;
@@ -134,9 +134,9 @@ async fn copies_that_get_no_answer_do_not_pile_up() {
 }
 
 #[tokio::test]
-async fn a_copy_with_a_body_does_not_wait_for_the_answer() {
+async fn a_request_with_a_body_is_mirrored_before_its_response() {
     let copies = Backend::with_body("no").await;
-    // The answer waits for the copy.
+    // The response waits for the mirrored request.
     let (told, heard) = tokio::sync::watch::channel(false);
     let web = Backend::raw(move |mut stream, connection| {
         let mut heard = heard.clone();
@@ -161,7 +161,7 @@ async fn a_copy_with_a_body_does_not_wait_for_the_answer() {
 }
 
 #[tokio::test]
-async fn a_share_of_the_requests_is_copied() {
+async fn mirrors_a_percentage_of_requests() {
     let (web, copies) = (
         Backend::with_body("ok").await,
         Backend::with_body("no").await,
@@ -180,7 +180,7 @@ async fn a_share_of_the_requests_is_copied() {
 }
 
 #[tokio::test]
-async fn what_is_too_large_is_not_copied_and_a_share_of_nothing_is_nothing() {
+async fn mirrors_nothing_for_an_oversized_body_or_at_zero_percent() {
     let (web, copies) = (
         Backend::http(|_| ok("ok")).await,
         Backend::with_body("no").await,
@@ -209,7 +209,7 @@ async fn what_is_too_large_is_not_copied_and_a_share_of_nothing_is_nothing() {
 }
 
 #[tokio::test]
-async fn requests_of_http2_are_copied_to_both_versions() {
+async fn mirrors_http2_requests_to_both_versions() {
     let web = Backend::with_body("ok").await;
     let (told, mut heard) = tokio::sync::mpsc::channel(4);
     let new = http2::upstream(h2::server::Builder::new(), move |(request, respond), _| {

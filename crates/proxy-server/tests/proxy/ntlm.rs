@@ -13,7 +13,7 @@ use crate::pki::Authority;
 const CHALLENGE: &[u8] =
     b"HTTP/1.1 401 Unauthorized\r\nwww-authenticate: Basic realm=\"a\", NTLM\r\ncontent-length: 0\r\n\r\n";
 
-/// A server that remembers who signed in on a connection. `/login` challenges everybody else.
+/// A server that remembers which connections have signed in. `/login` challenges all others.
 async fn server() -> Backend {
     let signed_in = Mutex::new(HashSet::new());
     Backend::http(move |seen| {
@@ -30,7 +30,7 @@ async fn server() -> Backend {
     .await
 }
 
-/// One worker, so that all clients meet in one pool.
+/// One worker, so that all clients share one pool.
 async fn start(yaml: &str) -> TestProxy {
     let options = ProxyOptions {
         workers: 1,

@@ -1,4 +1,4 @@
-//! What operators are told of metrics and of the access log is what there is.
+//! Checks that the documentation lists every metric and access log field.
 
 use crate::harness::{Backend, TestProxy, config, eventually, fresh_address};
 
@@ -6,7 +6,7 @@ const PAGE: &str = include_str!("../../../../docs/observability.md");
 
 #[tokio::test]
 async fn the_page_has_every_metric() {
-    // Some are there only where the config has a use for them.
+    // Some metrics are exported only if the config uses their feature.
     let udp = format!(
         "---\nkind: Listener\nname: names\nbind: '{}'\nprotocol: udp\nto: web\n",
         fresh_address()
@@ -30,7 +30,7 @@ async fn the_page_has_every_metric() {
 }
 
 #[tokio::test]
-async fn the_page_has_every_field_of_a_request_s_line() {
+async fn the_page_has_every_access_log_field() {
     let yaml = config("", "", &[fresh_address()]) + "---\nkind: Defaults\naccess_log: json\n";
     let rig = TestProxy::start(&yaml).await;
     rig.get("/").await;

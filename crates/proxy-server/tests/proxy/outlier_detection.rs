@@ -1,4 +1,4 @@
-//! Endpoints that answer badly are taken out for a while.
+//! Outlier detection: failing endpoints are ejected for a while.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -20,13 +20,13 @@ const ACTIVE: &str = "cluster_outlier_detection_ejections_active";
 const ENFORCED: &str = "cluster_outlier_detection_ejections_enforced_total";
 const OVERFLOW: &str = "cluster_outlier_detection_ejections_overflow_total";
 
-/// An upstream whose n-th answer, from 0, has this status.
+/// An upstream whose nth response, counting from 0, has the status `script(n)`.
 async fn scripted(script: impl Fn(usize) -> u16 + Send + Sync + 'static) -> Backend {
     let count = AtomicUsize::new(0);
     Backend::http(move |_| status(script(count.fetch_add(1, Ordering::Relaxed)), "")).await
 }
 
-/// Retries off, and no panic: what is ejected gets nothing.
+/// A config without retries or panic mode, so that an ejected endpoint gets no traffic.
 fn yaml(outlier: &str, endpoints: &[std::net::SocketAddr]) -> String {
     let route = "retry: { when: [connect-failure], times: 0 }";
     let cluster = format!("balance: round_robin\npanic_threshold: 0\noutlier: {{ {outlier} }}");
@@ -43,27 +43,31 @@ async fn request_until(rig: &TestProxy, name: &str, labels: &str, value: f64) {
 }
 
 #[tokio::test]
-async fn failures_in_a_row_count_over_all_workers_and_a_success_ends_the_row() {
-    // Four bad, one good, five bad: on connections of their own, so by both workers.
+async fn consecutive_failures_count_across_workers_and_a_success_resets_them() {
+    // Four failures, one success, five failures. Each uses a new connection, so both workers see
+    // some.
     let backend = scripted(|n| if n == 4 { 200 } else { 500 }).await;
     let rig = TestProxy::start(&yaml("", &[backend.address])).await;
     for _ in 0..10 {
-        assert_ne!(rig.get("/").await.status, 503, "it is in place");
+        assert_ne!(rig.get("/").await.status, 503, "ejected too early");
     }
     rig.wait_for_metric(ACTIVE, "", 1.0).await;
     rig.wait_for_metric(ENFORCED, "consecutive_5xx", 1.0).await;
     let (why, left) = rig.server.ejection("default/web", backend.address).unwrap();
     assert_eq!(why, "consecutive_5xx");
     assert!(left <= Duration::from_secs(30), "{left:?}");
-    // Nobody is left, which the workers know with their next turn.
+    // No endpoint is left, which the workers pick up shortly.
     let deadline = Instant::now() + TIMEOUT;
     while rig.get("/").await.status != 503 {
-        assert!(Instant::now() < deadline, "it never left");
+        assert!(
+            Instant::now() < deadline,
+            "the endpoint never left rotation"
+        );
     }
 }
 
 #[tokio::test]
-async fn who_is_ejected_gets_nothing_until_its_time_is_over() {
+async fn an_ejected_endpoint_gets_no_traffic_until_it_returns() {
     let bad = Arc::new(AtomicBool::new(true));
     let is_bad = bad.clone();
     let failing = Backend::http(move |_| match is_bad.load(Ordering::Relaxed) {
@@ -79,11 +83,14 @@ async fn who_is_ejected_gets_nothing_until_its_time_is_over() {
     let deadline = Instant::now() + TIMEOUT;
     let mut in_a_row = 0;
     while in_a_row < 20 {
-        assert!(Instant::now() < deadline, "it never left");
+        assert!(
+            Instant::now() < deadline,
+            "the endpoint never left rotation"
+        );
         let is_healthy = rig.get("/").await.text() == "well";
         in_a_row = if is_healthy { in_a_row + 1 } else { 0 };
     }
-    // Without the block, nobody is ejected any more.
+    // Removing the `outlier` block ends all ejections.
     rig.apply(&config("", "balance: round_robin", &endpoints))
         .await;
     bad.store(false, Ordering::Relaxed);
@@ -94,7 +101,7 @@ async fn who_is_ejected_gets_nothing_until_its_time_is_over() {
     assert!(failing.seen().len() > before);
     assert_eq!(rig.server.ejection("default/web", failing.address), None);
 
-    // With a short time, it returns by itself.
+    // With a short ejection time, the endpoint returns by itself.
     bad.store(true, Ordering::Relaxed);
     let short = format!("{outlier}, interval: 10ms, base_ejection_time: 20ms");
     rig.apply(&yaml(&short, &endpoints)).await;
@@ -103,18 +110,18 @@ async fn who_is_ejected_gets_nothing_until_its_time_is_over() {
     rig.wait_for_metric(ACTIVE, "", 0.0).await;
     let deadline = Instant::now() + TIMEOUT;
     while rig.get("/").await.text() != "sick" {
-        assert!(Instant::now() < deadline, "it never returned");
+        assert!(Instant::now() < deadline, "the endpoint never returned");
     }
 }
 
 #[tokio::test]
-async fn one_may_be_ejected_and_the_next_is_counted_as_too_many() {
+async fn ejections_beyond_the_maximum_are_counted_as_overflow() {
     let (one, two) = (scripted(|_| 500).await, scripted(|_| 500).await);
     let rig = TestProxy::start(&yaml("consecutive_5xx: 1", &[one.address, two.address])).await;
     request_until(&rig, ENFORCED, "", 1.0).await;
     let deadline = Instant::now() + TIMEOUT;
     while rig.metric(OVERFLOW, "") < 1.0 {
-        assert!(Instant::now() < deadline, "the other one is never too many");
+        assert!(Instant::now() < deadline, "no overflow was counted");
         rig.get("/").await;
     }
     assert_eq!(
@@ -124,8 +131,8 @@ async fn one_may_be_ejected_and_the_next_is_counted_as_too_many() {
 }
 
 #[tokio::test]
-async fn local_failures_are_told_apart_if_wanted() {
-    // Nobody listens there.
+async fn local_origin_failures_can_be_counted_separately() {
+    // Nothing listens on this address.
     let dead = fresh_address();
     let rig = TestProxy::start(&yaml("", &[dead])).await;
     for _ in 0..5 {
@@ -144,7 +151,7 @@ async fn local_failures_are_told_apart_if_wanted() {
 }
 
 #[tokio::test]
-async fn who_breaks_connections_or_fails_too_often_is_ejected() {
+async fn ejects_for_broken_connections_and_for_failure_percentage() {
     let broken = Backend::raw(|_, _| async {}).await;
     for (outlier, kind) in [
         ("consecutive_5xx: 3", "consecutive_5xx"),
@@ -160,7 +167,7 @@ async fn who_breaks_connections_or_fails_too_often_is_ejected() {
         rig.wait_for_metric(ENFORCED, kind, 1.0).await;
     }
 
-    // Two of three are bad, never three in a row.
+    // Two in three requests fail, but never three consecutively.
     let often = scripted(|n| if n % 3 == 0 { 200 } else { 500 }).await;
     let outlier = "consecutive_5xx: 3, failure_percentage_threshold: 50, \
                    failure_percentage_minimum_hosts: 1, failure_percentage_request_volume: 3, \
@@ -170,9 +177,9 @@ async fn who_breaks_connections_or_fails_too_often_is_ejected() {
     assert_eq!(rig.metric(ENFORCED, "consecutive_5xx"), 0.0);
 }
 
-/// Else anybody could have sound endpoints ejected.
+/// Otherwise any client could get healthy endpoints ejected.
 #[tokio::test]
-async fn who_is_slow_or_impatient_harms_no_endpoint() {
+async fn a_slow_client_or_a_short_deadline_does_not_count_against_the_endpoint() {
     let backend = Backend::with_body("ok").await;
     let cluster = "outlier: { consecutive_5xx: 1 }";
     let rig = TestProxy::start(&config(
@@ -196,7 +203,7 @@ async fn who_is_slow_or_impatient_harms_no_endpoint() {
     })
     .await;
     let cluster = format!("http: h2\n{cluster}");
-    // With the first one the route decides how long is too long.
+    // In the first case the route's timeout expires, in the second the client's.
     for (route, ejected) in [("timeout: 20ms", 1.0), ("timeout: 1h", 0.0)] {
         let rig = TestProxy::start(&config(route, &cluster, &[silent.address])).await;
         let client = http2::Client::connect(rig.address("edge")).await;
@@ -216,7 +223,7 @@ async fn who_is_slow_or_impatient_harms_no_endpoint() {
 }
 
 #[tokio::test]
-async fn who_ends_a_body_just_before_the_time_is_over_harms_no_endpoint() {
+async fn a_body_that_ends_just_before_the_deadline_does_not_count_against_the_endpoint() {
     let silent = http2::upstream(server::Builder::new(), |call: Call, _| async move {
         std::future::pending::<()>().await;
         drop(call);
@@ -231,10 +238,11 @@ async fn who_ends_a_body_just_before_the_time_is_over_harms_no_endpoint() {
         rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
             .await;
         sleep(Duration::from_millis(1_200)).await;
-        // On a machine that holds this test up, the time is over already.
+        // On a slow machine the deadline may already have passed.
         let _ = body.send_data(Bytes::new(), true);
         http2::read_response(response).await.unwrap();
-        // It is judged before the client is told, and a judgement is carried out soon after.
+        // The outcome is recorded before the client gets its response, and an ejection follows
+        // shortly.
         sleep(Duration::from_millis(100)).await;
         assert_eq!(rig.metric(ENFORCED, ""), 0.0, "{route}");
     };
@@ -245,7 +253,7 @@ async fn who_ends_a_body_just_before_the_time_is_over_harms_no_endpoint() {
 }
 
 #[tokio::test]
-async fn an_endpoint_that_is_gone_is_blamed_though_the_route_ends_before_the_connect_timeout() {
+async fn an_unreachable_endpoint_is_blamed_even_if_the_route_times_out_first() {
     let gone = Blackhole::new().await;
     let cluster = "connect_timeout: 1h\noutlier: { consecutive_5xx: 1 }";
     for request in ["GET", "POST"].map(|method| {
@@ -263,7 +271,7 @@ async fn an_endpoint_that_is_gone_is_blamed_though_the_route_ends_before_the_con
 }
 
 #[tokio::test]
-async fn an_endpoint_is_not_blamed_for_the_time_that_another_one_took() {
+async fn an_endpoint_is_not_blamed_for_the_time_that_another_took() {
     let silent = Backend::raw(|stream, _| async move {
         std::future::pending::<()>().await;
         drop(stream);
@@ -280,16 +288,16 @@ async fn an_endpoint_is_not_blamed_for_the_time_that_another_one_took() {
     let rig = TestProxy::start(&yaml.replace(&format!("\"{}\"", gone.address), &standby)).await;
     assert_eq!(rig.get("/").await.status, 504);
     let is_ejected = |address| rig.server.ejection("default/web", address).is_some();
-    eventually("the one that took it is ejected", || {
+    eventually("the slow endpoint to be ejected", || {
         is_ejected(silent.address)
     })
     .await;
-    // A judgement is carried out soon after it is made.
+    // An ejection follows shortly after its outcome is recorded.
     sleep(Duration::from_millis(100)).await;
     assert!(!is_ejected(gone.address));
 }
 
-/// Sends half of a request, and waits for what comes of it.
+/// Sends a request with half of its body, and returns the response status.
 async fn withhold(rig: &TestProxy) -> u16 {
     let mut client = rig.connect().await;
     client
@@ -299,8 +307,8 @@ async fn withhold(rig: &TestProxy) -> u16 {
 }
 
 #[tokio::test]
-async fn who_withholds_a_body_harms_no_endpoint() {
-    // Whoever takes longer than a second finds it closed, without a word.
+async fn a_withheld_body_does_not_count_against_the_endpoint() {
+    // This upstream closes without a response if a request takes longer than a second.
     let impatient = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
         let patience = Duration::from_millis(1_100);
@@ -318,7 +326,7 @@ async fn who_withholds_a_body_harms_no_endpoint() {
     }
     assert_eq!(rig.metric(ENFORCED, ""), 0.0);
 
-    // One that does not wait at all is broken all the same.
+    // An upstream that closes without waiting at all is still blamed.
     let broken = Backend::raw(|mut stream, _| async move {
         read_head(&mut stream, &mut Vec::new()).await;
     })
@@ -326,13 +334,13 @@ async fn who_withholds_a_body_harms_no_endpoint() {
     let rig = TestProxy::start(&yaml("consecutive_5xx: 3", &[broken.address])).await;
     let deadline = Instant::now() + TIMEOUT;
     while rig.metric(ENFORCED, "") < 1.0 {
-        assert!(Instant::now() < deadline, "it is never ejected");
+        assert!(Instant::now() < deadline, "the endpoint was never ejected");
         withhold(&rig).await;
     }
 }
 
 #[tokio::test]
-async fn who_fails_calls_of_grpc_is_ejected_though_http_says_200() {
+async fn grpc_failures_eject_despite_http_status_200() {
     let failing = http2::upstream(
         server::Builder::new(),
         |(_, mut respond): Call, _| async move {
@@ -356,7 +364,7 @@ async fn who_fails_calls_of_grpc_is_ejected_though_http_says_200() {
 }
 
 #[tokio::test]
-async fn a_tcp_endpoint_that_refuses_is_ejected() {
+async fn ejects_a_tcp_endpoint_that_refuses_connections() {
     let dead = fresh_address();
     let rig = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: web\n\
@@ -364,7 +372,7 @@ async fn a_tcp_endpoint_that_refuses_is_ejected() {
     ))
     .await;
     for _ in 0..5 {
-        // It is reset, perhaps before the client knows that it was made.
+        // The reset may arrive before the connect completes.
         if let Ok(mut stream) = TcpStream::connect(rig.address("edge")).await {
             let read = timeout(TIMEOUT, stream.read(&mut [0])).await;
             assert!(matches!(read.expect("an end in time"), Ok(0) | Err(_)));
@@ -374,7 +382,7 @@ async fn a_tcp_endpoint_that_refuses_is_ejected() {
 }
 
 #[tokio::test]
-async fn upstreams_of_http2_are_judged_by_their_answers_and_resets() {
+async fn ejects_http2_endpoints_for_error_statuses_and_resets() {
     let refusing = |(_request, mut respond): Call, _| async move {
         respond.send_reset(h2::Reason::INTERNAL_ERROR);
     };
@@ -399,11 +407,14 @@ async fn upstreams_of_http2_are_judged_by_their_answers_and_resets() {
         request_until(&rig, ACTIVE, "", 1.0).await;
         rig.wait_for_metric(ENFORCED, "consecutive_5xx", 1.0).await;
         assert!(rig.server.ejection("default/web", sick.address).is_some());
-        // Both workers know with their next turn.
+        // Both workers pick up the ejection shortly.
         let deadline = Instant::now() + TIMEOUT;
         let mut in_a_row = 0;
         while in_a_row < 10 {
-            assert!(Instant::now() < deadline, "it never left");
+            assert!(
+                Instant::now() < deadline,
+                "the endpoint never left rotation"
+            );
             let is_healthy = rig.get("/").await.status == 200;
             in_a_row = if is_healthy { in_a_row + 1 } else { 0 };
         }

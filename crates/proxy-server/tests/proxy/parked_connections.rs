@@ -1,4 +1,4 @@
-//! Connections that wait for long: they rest, and go on as if nothing had been.
+//! Idle connections are parked, and resume transparently.
 
 use crate::harness::{Backend, TestProxy, config, eventually};
 use crate::pki::{Authority, connect};
@@ -7,7 +7,7 @@ const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const PARKED: &str = "http_downstream_cx_resting";
 
 #[tokio::test]
-async fn a_connection_rests_between_requests_and_until_a_drain() {
+async fn a_connection_is_parked_between_requests_until_a_drain() {
     let backend = Backend::with_body("hi").await;
     let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let (mut silent, mut client) = (rig.connect().await, rig.connect().await);
@@ -16,7 +16,7 @@ async fn a_connection_rests_between_requests_and_until_a_drain() {
         assert_eq!(client.response().await.text(), "hi");
         rig.wait_for_metric(PARKED, "edge", 1.0).await;
     }
-    // What comes in pieces is waited for as ever.
+    // A partial request unparks the connection.
     client.send(&GET[..7]).await;
     rig.wait_for_metric(PARKED, "edge", 0.0).await;
     client.send(&GET[7..]).await;
@@ -25,7 +25,7 @@ async fn a_connection_rests_between_requests_and_until_a_drain() {
     rig.wait_for_metric("http_downstream_cx_active", "edge", 2.0)
         .await;
 
-    // A listener that goes takes them along.
+    // Removing the listener closes parked connections.
     let yaml = config("", "", &[backend.address]);
     let (_listener, others) = yaml.split_once("---\n").unwrap();
     rig.apply(others).await;
@@ -33,7 +33,7 @@ async fn a_connection_rests_between_requests_and_until_a_drain() {
 }
 
 #[tokio::test]
-async fn one_over_tls_rests_too_and_ends_with_a_word_when_its_time_is_over() {
+async fn a_parked_tls_connection_sends_close_notify_at_its_idle_timeout() {
     let (ca, backend) = (Authority::new(), Backend::with_body("hi").await);
     let pair = ca.issue("a", &["a"]);
     let tls = format!("protocol: http\ntls:\n  certificates: [{}]", pair.yaml());
@@ -45,16 +45,16 @@ async fn one_over_tls_rests_too_and_ends_with_a_word_when_its_time_is_over() {
     rig.wait_for_metric(PARKED, "edge", 1.0).await;
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "hi");
-    // Without the word, the client's end of TLS would say that something was cut off.
+    // Without `close_notify`, the client would report truncation.
     assert!(client.is_closed_cleanly().await);
-    eventually("it is gone", || {
+    eventually("the connection to close", || {
         rig.metric("http_downstream_cx_active", "edge") == 0.0
     })
     .await;
 }
 
 #[tokio::test]
-async fn where_many_are_connected_they_rest_at_once() {
+async fn a_crowded_worker_parks_connections_immediately() {
     const CLIENTS: usize = 400;
     let backend = Backend::with_body("hi").await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
@@ -65,9 +65,13 @@ async fn where_many_are_connected_they_rest_at_once() {
         assert_eq!(client.response().await.text(), "hi");
         clients.push(client);
     }
-    // At each of two workers 128 may keep the room of a request for a second; the last one may be on its way.
+    // Each of the two workers may leave 128 connections unparked for a second. The last one may not
+    // be parked yet.
     let parked = rig.metric(PARKED, "edge");
-    assert!(parked >= (CLIENTS - 2 * 128 - 1) as f64, "{parked} rest");
+    assert!(
+        parked >= (CLIENTS - 2 * 128 - 1) as f64,
+        "{parked} are parked"
+    );
     for client in &mut clients {
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "hi");

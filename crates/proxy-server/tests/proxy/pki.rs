@@ -1,4 +1,4 @@
-//! Certificates that are made when a test runs, and ends of TLS that are not ours: tokio-rustls'.
+//! Certificates generated at test time, and independent TLS peers built on tokio-rustls.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,10 +22,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::harness::{Client, TIMEOUT};
 
-/// A client's end of TLS.
+/// The client side of a TLS connection.
 pub(crate) type Tls = TlsStream<TcpStream>;
 
-/// A CA, and a folder for what it issues.
+/// A CA, and a directory for the certificates that it issues.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     directory: TempDir,
@@ -58,17 +58,17 @@ impl Authority {
         self.directory.path()
     }
 
-    /// The file with its certificate.
+    /// The path of the CA certificate.
     pub(crate) fn ca(&self) -> PathBuf {
         self.path().join("ca.pem")
     }
 
-    /// A certificate for these names, in files of this name.
+    /// Issues a certificate for `names` into `FILE.crt` and `FILE.key`.
     pub(crate) fn issue(&self, file: &str, names: &[&str]) -> Pair {
         self.issue_with(file, names, |_| {})
     }
 
-    /// One that ended long ago.
+    /// Issues a certificate that has expired.
     pub(crate) fn issue_expired(&self, file: &str, names: &[&str]) -> Pair {
         self.issue_with(file, names, |parameters| {
             parameters.not_before = date_time_ymd(2020, 1, 1);
@@ -113,17 +113,17 @@ impl Authority {
         roots
     }
 
-    /// A client that trusts it, and shows `own`.
+    /// A client that trusts this CA and presents `own`.
     pub(crate) fn client(&self, own: Option<&Pair>) -> ClientConfig {
         self.client_config(own, &[&TLS13, &TLS12], aws_lc_rs::default_provider())
     }
 
-    /// One that speaks TLS 1.2 only.
+    /// A client that supports only TLS 1.2.
     pub(crate) fn tls12_client(&self) -> ClientConfig {
         self.client_config(None, &[&TLS12], aws_lc_rs::default_provider())
     }
 
-    /// One that agrees on keys in this way only.
+    /// A client that supports only this key exchange group.
     pub(crate) fn client_with_key_exchange(
         &self,
         group: &'static dyn SupportedKxGroup,
@@ -154,14 +154,14 @@ impl Authority {
         }
     }
 
-    /// A server that shows `own` and speaks these protocols.
+    /// A server that presents `own` and offers these ALPN protocols.
     pub(crate) fn server_with_alpn(&self, own: &Pair, alpn: &[&str]) -> TlsAcceptor {
         let mut config = ServerConfig::clone(self.server(own, false).config());
         config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
         Arc::new(config).into()
     }
 
-    /// A server that speaks TLS 1.2 only.
+    /// A server that supports only TLS 1.2.
     pub(crate) fn tls12_server(&self, own: &Pair) -> TlsAcceptor {
         let builder = ServerConfig::builder_with_protocol_versions(&[&TLS12]);
         let (chain, key) = own.read();
@@ -169,7 +169,7 @@ impl Authority {
         Arc::new(config.unwrap()).into()
     }
 
-    /// A server that shows `own`, and asks for certificates of this CA if `asks`.
+    /// A server that presents `own`, and may require a client certificate from this CA.
     pub(crate) fn server(&self, own: &Pair, requires_client_certificate: bool) -> TlsAcceptor {
         let builder = ServerConfig::builder();
         let builder = if requires_client_certificate {
@@ -191,7 +191,7 @@ impl Pair {
         (chain.map(Result::unwrap).collect(), key)
     }
 
-    /// As an entry of `certificates`.
+    /// Formats it as an entry of `certificates`.
     pub(crate) fn yaml(&self) -> String {
         format!(
             "{{ certificate_chain: {}, private_key: {} }}",
@@ -201,7 +201,7 @@ impl Pair {
     }
 }
 
-/// A TLS connection that asks for this name.
+/// Opens a TLS connection with this server name.
 pub(crate) async fn try_connect(
     config: impl Into<Arc<ClientConfig>>,
     address: SocketAddr,
@@ -224,7 +224,7 @@ pub(crate) async fn connect(
     Client::on(try_connect(config, address, name).await.unwrap())
 }
 
-/// The certificate that was shown.
+/// The certificate that the server presented.
 pub(crate) fn presented_certificate(client: &Client<Tls>) -> CertificateDer<'static> {
     let (_, session) = client.stream.get_ref();
     session.peer_certificates().unwrap()[0].clone()

@@ -1,4 +1,4 @@
-//! What clients speak, with all that upstreams speak: HTTP/1.1 and HTTP/2, each plain and over TLS.
+//! Every combination of downstream and upstream protocol: HTTP/1.1 and HTTP/2, plaintext and TLS.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -6,7 +6,7 @@ use crate::harness::{Backend, Client, TestProxy, config, ok};
 use crate::http2;
 use crate::pki::{Authority, try_connect};
 
-/// An upstream that sends back what it gets, and its cluster's settings.
+/// An echo upstream for each protocol, with its cluster's settings.
 async fn upstreams(ca: &Authority) -> [(Backend, String); 4] {
     let own = ca.issue("upstream", &["api.example"]);
     let echoes = |seen: &crate::harness::SeenRequest| ok(std::str::from_utf8(&seen.body).unwrap());
@@ -56,7 +56,7 @@ async fn post_over_http2(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 's
 }
 
 #[tokio::test]
-async fn every_client_reaches_every_upstream_by_one_listener() {
+async fn every_client_reaches_every_upstream_through_one_listener() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let optional = format!(

@@ -1,4 +1,4 @@
-//! Listeners behind another proxy: whom they take a connection for.
+//! Accepting the PROXY protocol: which address a connection is attributed to.
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -18,7 +18,7 @@ fn listener(mode: &str, backend: &Backend) -> String {
 }
 
 #[tokio::test]
-async fn the_header_tells_who_the_client_is() {
+async fn the_header_sets_the_client_address() {
     let backend = Backend::with_body("hi").await;
     let mut rig = TestProxy::start(&listener("required", &backend)).await;
     let mut v2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c".to_vec();
@@ -29,7 +29,7 @@ async fn the_header_tells_who_the_client_is() {
         (&v2[..], "192.0.2.9"),
         (unknown, "127.0.0.1"),
     ] {
-        // In two pieces, the second one with the request.
+        // Send it in two pieces, the second together with the request.
         let mut connection = rig.connect().await;
         let (first, rest) = header.split_at(header.len() / 2);
         connection.stream.write_all(first).await.unwrap();
@@ -39,7 +39,7 @@ async fn the_header_tells_who_the_client_is() {
         let seen = backend.seen().pop().unwrap();
         assert_eq!(seen.header("x-forwarded-for"), [client]);
     }
-    // Nobody else comes in: without a header, with half of one, with nearly one.
+    // A missing, truncated or malformed header is rejected.
     for bytes in [GET, "PROXY TCP4 192.0.2.7", "PROXY TCP4 a b c d\r\n"] {
         let mut connection = rig.connect().await;
         connection.send(bytes).await;
@@ -61,7 +61,7 @@ async fn the_header_tells_who_the_client_is() {
 }
 
 #[tokio::test]
-async fn tls_begins_behind_the_header() {
+async fn tls_starts_after_the_header() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
@@ -78,7 +78,7 @@ async fn tls_begins_behind_the_header() {
 }
 
 #[tokio::test]
-async fn only_trusted_sources_speak_for_others() {
+async fn only_trusted_sources_may_send_a_header() {
     let backend = Backend::with_body("hi").await;
     let from = |mode: &str, sources: &str| {
         let mode = format!("{{ mode: {mode}, trusted_sources: [{sources}] }}");
@@ -92,7 +92,7 @@ async fn only_trusted_sources_speak_for_others() {
     }
     rig.wait_for_metric("listener_proxy_protocol_refused_total", "", 2.0)
         .await;
-    // Where it may be left out, others come for themselves, and what looks like a header is none.
+    // In optional mode an untrusted source is admitted, but its header is not interpreted.
     rig.apply(&from("optional", "192.0.2.0/24")).await;
     let mut client = rig.connect().await;
     client.send(&format!("{V1}{GET}")).await;
@@ -128,7 +128,7 @@ async fn version_2_may_name_any_family_and_fill_its_length() {
         bytes.extend(length.to_be_bytes());
         bytes.extend([192, 0, 2, 9, 192, 0, 2, 8, 0x12, 0x67, 0, 80]);
         if family == 0x11 {
-            // One TLV of the type NOOP.
+            // One TLV of type NOOP.
             bytes.push(4);
             bytes.extend((length - 15).to_be_bytes());
         }

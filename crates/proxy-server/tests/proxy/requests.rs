@@ -1,4 +1,4 @@
-//! Ordinary requests: what arrives upstream and what comes back.
+//! Ordinary requests: what the upstream receives and what the client gets back.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::harness::{Backend, Client, TestProxy, config, eventually, ok};
 use crate::http2;
 
 #[tokio::test]
-async fn hosts_and_paths_lead_to_their_clusters() {
+async fn routes_by_host_and_path() {
     let (api, web) = (
         Backend::with_body("api").await,
         Backend::with_body("web").await,
@@ -47,7 +47,7 @@ async fn hosts_and_paths_lead_to_their_clusters() {
             }
         }
     }
-    // What was matched is what is forwarded.
+    // The upstream receives the normalised path that was matched.
     let first =
         |backend: &Backend, n: usize| backend.seen()[n].head.lines().next().map(str::to_owned);
     assert_eq!(first(&api, 0).unwrap(), "GET /api/x?y=1 HTTP/1.1");
@@ -81,7 +81,7 @@ async fn traffic_is_split_by_weight() {
 }
 
 #[tokio::test]
-async fn connections_to_an_upstream_are_used_again() {
+async fn reuses_upstream_connections() {
     let backend = Backend::with_body("hi").await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
@@ -105,7 +105,7 @@ async fn connections_to_an_upstream_are_used_again() {
 }
 
 #[tokio::test]
-async fn pipelined_requests_are_answered_in_order() {
+async fn responds_to_pipelined_requests_in_order() {
     let backend = Backend::http(|seen| ok(seen.head.split(' ').nth(1).unwrap())).await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
@@ -125,7 +125,7 @@ async fn pipelined_requests_are_answered_in_order() {
 }
 
 #[tokio::test]
-async fn the_upstream_learns_who_asks_and_hop_by_hop_fields_stay() {
+async fn adds_forwarding_headers_and_removes_hop_by_hop_headers() {
     let backend = Backend::http(|_| {
         b"HTTP/1.1 200 OK\r\nconnection: x-inner, keep-alive\r\nx-inner: 1\r\nkeep-alive: 5\r\n\
           x-outer: 2\r\ncontent-length: 0\r\n\r\n"
@@ -157,7 +157,7 @@ async fn the_upstream_learns_who_asks_and_hop_by_hop_fields_stay() {
 }
 
 #[tokio::test]
-async fn old_clients_get_bodies_that_they_understand() {
+async fn http10_clients_never_get_chunked_bodies() {
     let backend = Backend::http(|seen| {
         if seen.head.starts_with("GET /chunked") {
             b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n".to_vec()
@@ -188,7 +188,7 @@ async fn old_clients_get_bodies_that_they_understand() {
 }
 
 #[tokio::test]
-async fn a_probe_that_names_no_host_asks_the_address_that_it_calls() {
+async fn a_request_without_a_host_uses_the_listener_address() {
     let backend = Backend::with_body("hi").await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = rig.connect().await;
@@ -200,7 +200,7 @@ async fn a_probe_that_names_no_host_asks_the_address_that_it_calls() {
 }
 
 #[tokio::test]
-async fn responses_without_a_body_end_where_they_should() {
+async fn frames_responses_without_a_body_correctly() {
     let backend = Backend::http(|seen| {
         let code = seen.head.split(['/', ' ']).nth(2).unwrap();
         format!("HTTP/1.1 {code} X\r\ncontent-length: 5\r\n\r\n").into_bytes()
@@ -227,7 +227,7 @@ async fn responses_without_a_body_end_where_they_should() {
 }
 
 #[tokio::test]
-async fn a_client_that_waits_is_told_to_go_on_and_hints_pass() {
+async fn sends_100_continue_and_forwards_early_hints() {
     let backend = Backend::http(|seen| {
         assert!(seen.header("expect").is_empty());
         let mut bytes = b"HTTP/1.1 103 Early Hints\r\nlink: </x>\r\n\r\n".to_vec();
@@ -307,7 +307,7 @@ async fn config_changes_reach_live_connections() {
 }
 
 #[tokio::test]
-async fn an_answer_of_our_own_leaves_the_connection_usable() {
+async fn a_local_reply_leaves_the_connection_usable() {
     let backend = Backend::with_body("hi").await;
     let yaml = config("", "", &[backend.address]).replace("\"*\"", "a");
     let rig = TestProxy::start(&yaml).await;
@@ -321,7 +321,7 @@ async fn an_answer_of_our_own_leaves_the_connection_usable() {
 }
 
 #[tokio::test]
-async fn a_second_value_of_a_header_is_seen_by_routes() {
+async fn routes_see_every_value_of_a_repeated_header() {
     let (users, admins) = (
         Backend::with_body("user").await,
         Backend::with_body("admin").await,
@@ -338,7 +338,8 @@ async fn a_second_value_of_a_header_is_seen_by_routes() {
     .await;
     for (roles, by) in [
         ("x-role: user\r\n", "user"),
-        // What the upstream would read as an administrator must not pass as a user.
+        // A request that the upstream would read as an administrator's must not match the user
+        // route.
         ("x-role: user\r\nx-role: admin\r\n", "admin"),
         ("x-role: \u{e9}\r\n", "admin"),
     ] {
@@ -351,7 +352,7 @@ async fn a_second_value_of_a_header_is_seen_by_routes() {
 }
 
 #[tokio::test]
-async fn the_bytes_that_are_logged_as_sent_are_those_of_the_body() {
+async fn bytes_sent_counts_only_the_body() {
     let chunks = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n";
     let backend = Backend::http(|_| chunks.to_vec()).await;
     let others =
@@ -372,7 +373,7 @@ async fn the_bytes_that_are_logged_as_sent_are_those_of_the_body() {
 }
 
 #[tokio::test]
-async fn an_upstream_that_is_silent_for_the_idle_timeout_is_flagged_so() {
+async fn flags_a_stream_idle_timeout_on_a_silent_upstream() {
     let backend = Backend::raw(|stream, _| async move {
         let _open = stream;
         std::future::pending::<()>().await;

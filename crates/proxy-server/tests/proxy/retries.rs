@@ -1,4 +1,4 @@
-//! When a request is tried again, and when it must not be.
+//! When a request is retried, and when it must not be.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::harness::{
 use crate::http2;
 use crate::pki::Authority;
 
-/// An upstream that reads each request and closes without an answer.
+/// An upstream that reads each request and closes without a response.
 async fn closing() -> (Backend, Arc<AtomicUsize>) {
     let count = Arc::new(AtomicUsize::new(0));
     let seen = count.clone();
@@ -37,7 +37,7 @@ async fn closing() -> (Backend, Arc<AtomicUsize>) {
 }
 
 #[tokio::test]
-async fn a_dead_upstream_costs_no_request() {
+async fn a_dead_endpoint_fails_no_request() {
     let alive = Backend::with_body("alive").await;
     let dead = fresh_address();
     let rig = TestProxy::start(&config("", "balance: round_robin", &[dead, alive.address])).await;
@@ -53,12 +53,12 @@ async fn a_dead_upstream_costs_no_request() {
         }
     }
     assert!(alive.seen().iter().all(|seen| seen.body == b"hi"));
-    // After the first refusal a worker passes it by for a while.
+    // After the first connect failure, a worker skips the endpoint for a while.
     assert!(rig.metric("cluster_upstream_rq_retry_success_total", "") >= 1.0);
 }
 
 #[tokio::test]
-async fn an_endpoint_that_refuses_is_not_preferred_for_being_idle() {
+async fn a_refusing_endpoint_is_not_preferred_for_being_idle() {
     let alive = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
         while read_request(&mut stream, &mut buffer, 0).await.is_some() {
@@ -67,10 +67,10 @@ async fn an_endpoint_that_refuses_is_not_preferred_for_being_idle() {
         }
     })
     .await;
-    // Retries that would not do for half of the requests.
+    // This retry budget would not cover half of the requests.
     let cluster = "limits: { retries: 1, retry_budget: 1 }";
     let rig = TestProxy::start(&config("", cluster, &[fresh_address(), alive.address])).await;
-    // Both workers know it then.
+    // Wait until both workers have seen the failure.
     while rig.metric("cluster_upstream_cx_connect_fail_total", "") < 2.0 {
         rig.get("/").await;
     }
@@ -88,7 +88,7 @@ async fn an_endpoint_that_refuses_is_not_preferred_for_being_idle() {
 }
 
 #[tokio::test]
-async fn without_any_upstream_the_answer_says_so() {
+async fn the_local_reply_reports_a_refused_connection() {
     let rig = TestProxy::start(&config("", "", &[fresh_address()])).await;
     let response = rig.get("/").await;
     assert_eq!(response.status, 503);
@@ -100,7 +100,7 @@ async fn without_any_upstream_the_answer_says_so() {
 }
 
 #[tokio::test]
-async fn a_request_without_another_retry_is_flagged_as_such() {
+async fn flags_a_request_that_exhausts_its_retries() {
     let busy = Backend::http(|_| b"HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n".to_vec()).await;
     for (address, flags) in [(busy.address, "URX"), (fresh_address(), "UF,URX")] {
         let route = "retry: { when: [5xx], times: 1 }";
@@ -121,7 +121,7 @@ async fn a_request_without_another_retry_is_flagged_as_such() {
 }
 
 #[tokio::test]
-async fn retries_that_are_off_are_off() {
+async fn zero_times_disables_retries() {
     let off = "retry: { times: 0 }";
     let rig = TestProxy::start(&config(off, "", &[fresh_address()])).await;
     let response = rig.get("/").await;
@@ -129,7 +129,7 @@ async fn retries_that_are_off_are_off() {
     assert!(response.header("proxy-status")[0].contains("error=connection_refused"));
     rig.wait_for_metric("cluster_upstream_cx_connect_fail_total", "", 1.0)
         .await;
-    // No limit was met, for none was asked to be tried again.
+    // No retry was requested, so no retry limit was exceeded.
     assert_eq!(
         rig.metric("cluster_upstream_rq_retry_limit_exceeded_total", ""),
         0.0
@@ -142,8 +142,8 @@ async fn retries_that_are_off_are_off() {
 }
 
 #[tokio::test]
-async fn a_request_lost_on_an_idle_connection_goes_again_unless_retries_are_off() {
-    // Answers the first request of a connection, and reads the second one to no avail.
+async fn a_request_lost_on_an_idle_connection_is_resent_unless_retries_are_off() {
+    // This upstream responds to a connection's first request, and closes after reading the second.
     let count = Arc::new(AtomicUsize::new(0));
     let seen = count.clone();
     let backend = Backend::raw(move |mut stream, _| {
@@ -174,9 +174,9 @@ async fn a_request_lost_on_an_idle_connection_goes_again_unless_retries_are_off(
     }
 }
 
-/// It may be the request that kills whoever reads it.
+/// The request itself may be what crashes the upstream.
 #[tokio::test]
-async fn a_request_is_not_lost_on_one_idle_connection_after_the_other() {
+async fn a_lost_request_is_resent_only_once_on_a_new_connection() {
     const IDLE: usize = 5;
     let ca = Authority::new();
     let acceptor = ca.server(&ca.issue("own", &["a.example"]), false);
@@ -214,14 +214,14 @@ async fn a_request_is_not_lost_on_one_idle_connection_after_the_other() {
         join_all((0..IDLE).map(|_| rig.get("/"))).await;
         assert_eq!(rig.get("/deadly").await.status, 502);
         assert_eq!(count.swap(0, Ordering::Relaxed), 2, "{http}");
-        // The second time was on a new connection, where a failure is the endpoint's.
+        // The second attempt used a new connection, so its failure counts against the endpoint.
         let ejected = "cluster_outlier_detection_ejections_enforced_total";
         rig.wait_for_metric(ejected, "", 1.0).await;
     }
 }
 
 #[tokio::test]
-async fn the_pauses_of_a_client_in_its_body_do_not_count_against_a_retry() {
+async fn a_clients_pauses_in_its_body_do_not_count_against_a_retry() {
     let (gave_up, mut given_up) = mpsc::channel(1);
     let backend = Backend::raw(move |mut stream, connection| {
         let gave_up = gave_up.clone();
@@ -229,7 +229,7 @@ async fn the_pauses_of_a_client_in_its_body_do_not_count_against_a_retry() {
             let mut buffer = Vec::new();
             let request = read_request(&mut stream, &mut buffer, connection);
             if connection == 0 {
-                // For longer than the route's time.
+                // Longer than the route's timeout.
                 let _ = timeout(Duration::from_millis(1_200), request).await;
                 return;
             }
@@ -245,13 +245,13 @@ async fn the_pauses_of_a_client_in_its_body_do_not_count_against_a_retry() {
         .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\nx")
         .await;
     let again = timeout(TIMEOUT, given_up.recv()).await;
-    again.expect("another try");
+    again.expect("a second attempt");
     client.send("y").await;
     assert_eq!(client.response().await.status, 200);
 }
 
 #[tokio::test]
-async fn a_request_with_a_body_waits_no_longer_for_a_connection_than_its_route_allows() {
+async fn the_route_timeout_bounds_the_connect_of_a_request_with_a_body() {
     let gone = Blackhole::new().await;
     let patient = "connect_timeout: 1h";
     let rig = TestProxy::start(&config("timeout: 50ms", patient, &[gone.address])).await;
@@ -260,7 +260,7 @@ async fn a_request_with_a_body_waits_no_longer_for_a_connection_than_its_route_a
     client.send(post).await;
     assert_eq!(client.response().await.status, 504);
 
-    // Nor does it pause for longer between two tries.
+    // It also bounds the back-off between attempts.
     let route =
         "timeout: 50ms\n    retry: { when: [connect-failure], back_off: { base: 1h, max: 1h } }";
     let rig = TestProxy::start(&config(route, "", &[fresh_address()])).await;
@@ -270,7 +270,7 @@ async fn a_request_with_a_body_waits_no_longer_for_a_connection_than_its_route_a
 }
 
 #[tokio::test]
-async fn a_post_that_was_sent_is_never_sent_again() {
+async fn a_post_that_was_sent_is_never_retried() {
     let (backend, count) = closing().await;
     let spare = Backend::with_body("spare").await;
     let policy = "retry: { when: [connect-failure, reset, 5xx], times: 3 }";
@@ -288,7 +288,7 @@ async fn a_post_that_was_sent_is_never_sent_again() {
     assert_eq!(failed, count.load(Ordering::Relaxed));
     assert!(failed >= 2, "{responses:?}");
     assert_eq!(spare.seen().len() + failed, 6);
-    // The same by an idempotent method reaches the spare one.
+    // The same request with an idempotent method reaches the spare endpoint.
     for _ in 0..6 {
         let mut client = rig.connect().await;
         client
@@ -299,7 +299,7 @@ async fn a_post_that_was_sent_is_never_sent_again() {
 }
 
 #[tokio::test]
-async fn a_body_too_long_to_keep_is_sent_once() {
+async fn a_body_too_large_to_buffer_is_not_retried() {
     let (backend, count) = closing().await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let body = "x".repeat(100_000);
@@ -311,7 +311,7 @@ async fn a_body_too_long_to_keep_is_sent_once() {
         .await;
     assert_eq!(client.response().await.status, 502);
     assert_eq!(count.load(Ordering::Relaxed), 1);
-    // A short one is kept, chunks and all.
+    // A short body is buffered, even if it is chunked.
     let mut client = rig.connect().await;
     client
         .send("PUT / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n")
@@ -321,7 +321,7 @@ async fn a_body_too_long_to_keep_is_sent_once() {
 }
 
 #[tokio::test]
-async fn statuses_are_retried_by_policy_and_the_last_answer_passes() {
+async fn retries_statuses_by_policy_and_forwards_the_last_response() {
     let count = Arc::new(AtomicUsize::new(0));
     let attempts = count.clone();
     let backend = Backend::http(move |seen| {
@@ -351,12 +351,12 @@ async fn statuses_are_retried_by_policy_and_the_last_answer_passes() {
 }
 
 #[tokio::test]
-async fn retries_end_at_the_budget() {
+async fn the_retry_budget_limits_retries() {
     let backend = Backend::http(|_| status(503, "busy")).await;
     let policy = "retry: { when: [5xx], times: 1 }";
     let limits = "limits: { retries: 0 }";
     let rig = TestProxy::start(&config(policy, limits, &[backend.address])).await;
-    // One request at a time: a fifth of one is none.
+    // With one request in flight, a 20 % budget rounds down to no retries.
     assert_eq!(rig.get("/").await.status, 503);
     assert_eq!(backend.seen().len(), 1);
     rig.wait_for_metric("cluster_upstream_rq_retry_overflow_total", "", 1.0)
@@ -364,8 +364,8 @@ async fn retries_end_at_the_budget() {
 }
 
 #[tokio::test]
-async fn an_answer_that_goes_on_for_long_takes_nothing_of_the_budget() {
-    // Each first connection of two is closed without an answer.
+async fn a_long_response_does_not_hold_its_retry_permit() {
+    // Every other connection closes without a response.
     let backend = Backend::raw(|mut stream, number| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
         if number % 2 == 1 {
@@ -388,7 +388,7 @@ async fn an_answer_that_goes_on_for_long_takes_nothing_of_the_budget() {
 }
 
 #[tokio::test]
-async fn a_slow_answer_becomes_504_and_tells_why() {
+async fn a_slow_response_becomes_504_with_its_reason() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
         sleep(TIMEOUT).await;
@@ -407,7 +407,7 @@ async fn a_slow_answer_becomes_504_and_tells_why() {
 }
 
 #[tokio::test]
-async fn a_slow_try_is_given_up_for_another_endpoint() {
+async fn a_per_try_timeout_retries_on_another_endpoint() {
     let slow = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
         sleep(TIMEOUT).await;
@@ -424,7 +424,7 @@ async fn a_slow_try_is_given_up_for_another_endpoint() {
 }
 
 #[tokio::test]
-async fn an_answer_that_takes_too_long_is_cut() {
+async fn the_route_timeout_aborts_a_slow_response_body() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
         let _ = stream
@@ -444,9 +444,9 @@ async fn an_answer_that_takes_too_long_is_cut() {
 }
 
 #[tokio::test]
-async fn an_upstream_that_closes_idle_connections_costs_no_request() {
+async fn an_upstream_that_closes_idle_connections_fails_no_request() {
     let backend = Backend::raw(|mut stream, _| async move {
-        // Says nothing of closing, and closes after each answer.
+        // Close after each response, without `Connection: close`.
         if read_request(&mut stream, &mut Vec::new(), 0)
             .await
             .is_some()
@@ -469,7 +469,7 @@ async fn an_upstream_that_closes_idle_connections_costs_no_request() {
 }
 
 #[tokio::test]
-async fn a_standby_is_reached_behind_many_endpoints_that_refuse() {
+async fn reaches_a_standby_behind_many_refusing_endpoints() {
     let standby = Backend::with_body("standby").await;
     let dead: Vec<_> = (0..16).map(|_| fresh_address()).collect();
     let last = format!(", {{ address: '{}', priority: 1 }}]\n", standby.address);
@@ -481,12 +481,12 @@ async fn a_standby_is_reached_behind_many_endpoints_that_refuse() {
     let rig = TestProxy::start_with(options, &yaml).await;
     let deadline = Instant::now() + TIMEOUT;
     while rig.get("/").await.text() != "standby" {
-        assert!(Instant::now() < deadline, "it is never reached");
+        assert!(Instant::now() < deadline, "the standby was never reached");
     }
 }
 
 #[tokio::test]
-async fn a_retry_pauses_where_other_endpoints_are_not_for_its_route() {
+async fn a_retry_backs_off_if_the_other_endpoints_are_outside_its_subset() {
     let endpoint = |version| {
         format!(
             "{{ address: '{}', labels: {{ v: {version} }} }}",
@@ -498,17 +498,17 @@ async fn a_retry_pauses_where_other_endpoints_are_not_for_its_route() {
     let endpoints = format!("endpoints: [{}, {}]", endpoint("a"), endpoint("b"));
     let yaml = config(route, "subsets: { keys: [[v]] }", &[]).replace("endpoints: []", &endpoints);
     let rig = TestProxy::start(&yaml).await;
-    // The pause is longer than the route's time.
+    // The back-off is longer than the route's timeout.
     assert_eq!(rig.get("/").await.status, 504);
 }
 
 #[tokio::test]
-async fn a_request_that_was_lost_takes_no_other_idle_connection_of_http2() {
+async fn a_lost_request_is_not_resent_on_another_idle_http2_connection() {
     let mut backends = Vec::new();
     let lost = Arc::new(AtomicUsize::new(0));
     for _ in 0..3 {
         let lost = lost.clone();
-        // Each connection answers once, and ends at the next request.
+        // Each connection responds once, and closes at the next request.
         let backend = Backend::raw(move |stream, _| {
             let lost = lost.clone();
             async move {
@@ -534,7 +534,7 @@ async fn a_request_that_was_lost_takes_no_other_idle_connection_of_http2() {
 }
 
 #[tokio::test]
-async fn the_wait_for_a_body_to_hedge_with_does_not_count_against_its_connection() {
+async fn buffering_a_body_for_hedging_does_not_count_against_the_connect() {
     let backend = Backend::with_body("ok").await;
     let route = "timeout: 1s\n    retry: { when: [5xx], hedge: true, per_try_timeout: 1100ms }";
     let rig = TestProxy::start(&config(route, "", &[backend.address])).await;
@@ -549,10 +549,10 @@ async fn the_wait_for_a_body_to_hedge_with_does_not_count_against_its_connection
 }
 
 #[tokio::test]
-async fn the_time_of_a_try_does_not_run_while_a_large_body_is_held_back() {
+async fn the_per_try_timeout_does_not_run_while_a_large_body_is_blocked() {
     const LENGTH: usize = 32 << 20;
     let backend = Backend::raw(|mut stream, _| async move {
-        // Longer than a try has.
+        // Longer than the per-try timeout.
         sleep(Duration::from_millis(1500)).await;
         read_request(&mut stream, &mut Vec::new(), 0).await;
         let _ = stream.write_all(&ok("all")).await;

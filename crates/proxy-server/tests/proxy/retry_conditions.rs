@@ -1,4 +1,4 @@
-//! Which answers are tried again, after what pause, and when a request's time is over.
+//! Retry conditions, `Retry-After`, and a route's stream timeouts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt;
 
 use crate::harness::{Backend, TestProxy, config, eventually, ok, read_request};
 
-/// An upstream whose first answer is this, and whose others are good.
+/// An upstream that sends this response first, and 200 afterwards.
 async fn first_responding_with(response: &'static str) -> Backend {
     let seen = Arc::new(AtomicUsize::new(0));
     Backend::http(move |_| match seen.fetch_add(1, Ordering::Relaxed) {
@@ -18,7 +18,7 @@ async fn first_responding_with(response: &'static str) -> Backend {
 }
 
 #[tokio::test]
-async fn answers_are_tried_again_by_status_header_and_grpc_status() {
+async fn retries_by_status_header_and_grpc_status() {
     let codes = "when: [retriable-status-codes], status_codes: [429, 200]";
     let headers = "when: [retriable-headers], headers: [{ name: x-again, prefix: y }]";
     for (retry, method, answer, again) in [
@@ -77,11 +77,11 @@ async fn answers_are_tried_again_by_status_header_and_grpc_status() {
 }
 
 #[tokio::test]
-async fn a_wait_that_is_asked_for_is_kept_if_there_is_time_for_it() {
+async fn honours_retry_after_if_the_timeout_allows() {
     for (answer, again) in [
-        // The back-off would be longer than any test.
+        // The configured back-off would outlast the test.
         ("503 Said\r\nretry-after: 0", true),
-        // There is no time for it, so the answer is as good as it gets.
+        // The wait exceeds the timeout, so this response is forwarded.
         ("503 Said\r\nretry-after: 3600", false),
     ] {
         let backend = first_responding_with(answer).await;
@@ -95,8 +95,8 @@ async fn a_wait_that_is_asked_for_is_kept_if_there_is_time_for_it() {
 }
 
 #[tokio::test]
-async fn a_request_ends_by_the_limits_of_its_route() {
-    // It answers the head, and then nothing more.
+async fn a_route_has_its_own_stream_timeouts() {
+    // This upstream sends at most the start of a response, and then stalls.
     let backend = Backend::raw(|mut stream, connection| async move {
         let mut buffer = Vec::new();
         let read = read_request(&mut stream, &mut buffer, connection).await;

@@ -1,4 +1,4 @@
-//! What routes do with a request beyond passing it on: redirects, answers from the config, rewrites.
+//! Route actions besides plain forwarding: redirects, direct responses and rewrites.
 
 use crate::harness::{Backend, TestProxy, eventually};
 
@@ -13,7 +13,7 @@ fn routes(yaml: &str, backend: &Backend) -> String {
 }
 
 #[tokio::test]
-async fn redirects_lead_elsewhere_and_reach_no_upstream() {
+async fn redirects_never_reach_an_upstream() {
     let backend = Backend::with_body("ok").await;
     let yaml = "
 - { match: { path_prefix: /old }, redirect: { path_prefix: /new/, code: 308 } }
@@ -54,7 +54,7 @@ async fn redirects_lead_elsewhere_and_reach_no_upstream() {
     rig.wait_for_metric("http_downstream_rq_xx_total", "class=\"3\"", 4.0)
         .await;
     eventually("the log", || rig.log.lines().len() == 5).await;
-    // Each worker writes the lines of its own connections, so they come in no certain order.
+    // Each worker logs its own connections, so the lines may be in any order.
     let lines = rig.log.lines();
     let of = |path: &str| lines.iter().find(|line| line["path"] == path).unwrap();
     let (redirected, proxied) = (of("/old"), of("/olds"));
@@ -70,7 +70,7 @@ async fn redirects_lead_elsewhere_and_reach_no_upstream() {
 }
 
 #[tokio::test]
-async fn a_redirect_believes_a_trusted_proxy_about_the_scheme() {
+async fn a_redirect_takes_the_scheme_from_a_trusted_proxy() {
     let backend = Backend::with_body("ok").await;
     let yaml = "\n- { redirect: { path: /x } }\n";
     let request = "GET / HTTP/1.1\r\nhost: h:443\r\nx-forwarded-proto: https\r\n\r\n";
@@ -87,7 +87,7 @@ async fn a_redirect_believes_a_trusted_proxy_about_the_scheme() {
 }
 
 #[tokio::test]
-async fn answers_from_the_config_are_whole_and_keep_the_connection() {
+async fn direct_responses_are_complete_and_keep_the_connection() {
     let backend = Backend::with_body("ok").await;
     let yaml = "
 - { match: { path: /health }, respond: { status: 200, body: fine } }
@@ -125,7 +125,8 @@ async fn answers_from_the_config_are_whole_and_keep_the_connection() {
     let response = client.response().await;
     assert_eq!((response.status, response.body.len()), (204, 0));
     assert!(response.header("content-length").is_empty());
-    // A body that does not come with the head is not waited for: the connection ends.
+    // The proxy does not wait for a body that has not arrived with the head; it closes the
+    // connection.
     client
         .send(
             "HEAD /health HTTP/1.1\r\nhost: h\r\ncontent-length: 9\r\nexpect: 100-continue\r\n\r\n",
@@ -142,7 +143,7 @@ async fn answers_from_the_config_are_whole_and_keep_the_connection() {
 }
 
 #[tokio::test]
-async fn a_rewritten_request_tells_its_old_path_and_keeps_its_query() {
+async fn a_rewrite_reports_the_original_path_and_keeps_the_query() {
     let backend = Backend::with_body("ok").await;
     let yaml = "
 - { match: { path_prefix: /api }, to: web, rewrite: { path_prefix: / } }
@@ -175,14 +176,14 @@ async fn a_rewritten_request_tells_its_old_path_and_keeps_its_query() {
         );
         assert_eq!(seen.header("host"), [host]);
         let header = seen.header("x-envoy-original-path");
-        // Where nothing is rewritten, it is a header as any other.
+        // Without a path rewrite, it is forwarded like any other header.
         assert_eq!(header, [original.unwrap_or("/forged")]);
         assert!(seen.header("a").is_empty());
     }
 }
 
 #[tokio::test]
-async fn paths_and_hosts_are_made_of_what_the_request_says() {
+async fn rewrites_build_paths_and_hosts_from_the_request() {
     let backend = Backend::with_body("ok").await;
     let yaml = r"
 - { match: { path_prefix: /s }, to: web, rewrite: { path_regex: { pattern: '^/s/([^/]+)(.*)$', substitution: '\2/i/\1' } } }

@@ -1,4 +1,4 @@
-//! Long requests whose route or cluster goes, and comes back.
+//! In-flight requests whose route or cluster is removed, and added again.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -8,7 +8,8 @@ use tokio::time::sleep;
 use crate::harness::{Blackhole, Client, TestProxy, eventually, fresh_address};
 use crate::listeners::endless;
 
-/// A listener, the hosts `a` and `b` with a cluster of that name each, and the time of a drain. Some are left out.
+/// A listener, the given virtual hosts and clusters, and a drain timeout. A host routes to the
+/// cluster of the same name, or else to `other`.
 fn config(endpoint: SocketAddr, (hosts, clusters): (&[&str], &[&str]), drain: &str) -> String {
     let mut yaml = format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
@@ -38,7 +39,7 @@ async fn start_request(rig: &TestProxy, client: &mut Client, host: &str) {
 }
 
 #[tokio::test]
-async fn a_request_ends_in_time_when_its_route_or_cluster_is_gone_unless_that_comes_back() {
+async fn a_request_drains_when_its_route_or_cluster_is_removed_unless_it_is_restored() {
     let backend = endless().await;
     let no_host = |left| (left, BOTH);
     let no_cluster = |left| (BOTH, left);
@@ -49,9 +50,9 @@ async fn a_request_ends_in_time_when_its_route_or_cluster_is_gone_unless_that_co
         start_request(&rig, &mut witness, "b").await;
         rig.apply(&config(backend.address, leaving(&["b"][..]), "3s"))
             .await;
-        // Requests hear of changes twice a second.
+        // Requests see config changes twice a second.
         sleep(Duration::from_millis(700)).await;
-        // The drain of the other one begins later, and nothing calls it off.
+        // The other request's drain starts later and is never cancelled.
         rig.apply(&config(backend.address, leaving(&["a"][..]), "3s"))
             .await;
         assert_eq!(witness.response().await.status, 503);
@@ -64,12 +65,12 @@ async fn a_request_ends_in_time_when_its_route_or_cluster_is_gone_unless_that_co
 }
 
 #[tokio::test]
-async fn a_request_from_during_a_drain_that_is_called_off_ends_with_its_cluster() {
+async fn a_request_started_in_a_cancelled_drain_still_drains_with_its_cluster() {
     let backend = endless().await;
     let here = config(backend.address, (BOTH, BOTH), "1h");
     let mut rig = TestProxy::start(&here).await;
     let mut client = rig.connect().await;
-    // A connection with a head on its way is not idle.
+    // A connection with a partial head is not idle.
     client.send("GET / HTTP/1.1\r\n").await;
     rig.wait_for_metric("http_downstream_cx_active", "", 1.0)
         .await;
@@ -85,7 +86,7 @@ async fn a_request_from_during_a_drain_that_is_called_off_ends_with_its_cluster(
 }
 
 #[tokio::test]
-async fn a_request_that_waits_for_a_connection_is_drained_too() {
+async fn a_request_waiting_for_a_connection_is_drained() {
     let silent = Blackhole::new().await;
     let yaml = |hosts| config(silent.address, (hosts, BOTH), "20ms\nconnect_timeout: 1h");
     let mut rig = TestProxy::start(&yaml(BOTH)).await;

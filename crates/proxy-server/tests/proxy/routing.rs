@@ -1,10 +1,10 @@
-//! Which route takes a request, by all that a `match` can ask for.
+//! Route matching, with every kind of `match` condition.
 
 use std::sync::Arc;
 
 use crate::harness::{Backend, TestProxy, compiled};
 
-/// A listener for every host, whose routes are these.
+/// A listener for all hosts, with these routes.
 fn routes(yaml: &str, backend: &Backend) -> String {
     format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
@@ -15,7 +15,7 @@ fn routes(yaml: &str, backend: &Backend) -> String {
 }
 
 #[tokio::test]
-async fn every_matcher_decides_on_the_bytes_that_came() {
+async fn every_matcher_sees_the_request_as_received() {
     let backend = Backend::with_body("ok").await;
     let yaml = "
 - { to: web, match: { path_template: '/users/{id}/files/{*rest}' } }
@@ -61,7 +61,7 @@ async fn every_matcher_decides_on_the_bytes_that_came() {
 }
 
 #[tokio::test]
-async fn a_long_query_costs_one_pass_and_arrives_as_it_was_sent() {
+async fn a_long_query_is_matched_in_one_pass_and_forwarded_unchanged() {
     let backend = Backend::with_body("ok").await;
     let yaml = "
 - { to: web, match: { query: [{ name: last, regex: '(a|aa)*b' }] } }
@@ -84,7 +84,7 @@ async fn a_long_query_costs_one_pass_and_arrives_as_it_was_sent() {
 }
 
 #[tokio::test]
-async fn a_domain_with_a_port_takes_requests_for_that_port_alone() {
+async fn a_domain_with_a_port_matches_only_that_port() {
     let backend = Backend::with_body("ok").await;
     let mut yaml = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n".to_owned();
     let hosts = [
@@ -127,7 +127,7 @@ async fn a_domain_with_a_port_takes_requests_for_that_port_alone() {
 }
 
 #[tokio::test]
-async fn among_routes_that_each_ask_about_another_header_those_of_the_request_decide() {
+async fn routes_on_different_headers_match_by_the_headers_present() {
     let backend = Backend::with_body("ok").await;
     let names = ["a", "b", "c", "d", "x-forwarded-client-cert"];
     let route = |name| {
@@ -150,9 +150,9 @@ async fn among_routes_that_each_ask_about_another_header_those_of_the_request_de
     }
 }
 
-/// No config that was compiled as a whole has such a route, but a request may outlive its cluster.
+/// A compiled config never has such a route, but a request may outlive its cluster.
 #[tokio::test]
-async fn a_route_whose_cluster_is_gone_says_so() {
+async fn a_route_without_its_cluster_responds_503() {
     let backend = Backend::with_body("ok").await;
     let yaml = routes("- to: web", &backend);
     let rig = TestProxy::start(&yaml).await;
@@ -168,7 +168,7 @@ async fn a_route_whose_cluster_is_gone_says_so() {
 }
 
 #[tokio::test]
-async fn routes_and_variables_see_what_the_upstream_is_told() {
+async fn routes_and_variables_see_the_headers_that_the_upstream_gets() {
     let backend = Backend::with_body("ok").await;
     let yaml = "
 - { respond: { status: 403 }, match: { headers: [{ name: host, prefix: admin. }] } }
@@ -182,7 +182,7 @@ async fn routes_and_variables_see_what_the_upstream_is_told() {
     let mut client = rig.connect().await;
     for (target, fields, status) in [
         ("http://admin.a/", "", 403),
-        // Nobody gets past a route by saying that a header is for this hop alone.
+        // Marking a header as hop-by-hop does not bypass a route.
         ("/", "x-mode: readonly\r\nconnection: x-mode\r\n", 202),
         ("http://b/", "x-forwarded-proto: https\r\n", 200),
     ] {
@@ -194,7 +194,7 @@ async fn routes_and_variables_see_what_the_upstream_is_told() {
 }
 
 #[tokio::test]
-async fn a_host_is_taken_from_a_header_as_the_config_leaves_it() {
+async fn host_from_header_uses_the_edited_header() {
     let backend = Backend::with_body("ok").await;
     let yaml = "
 - to: web
@@ -210,7 +210,7 @@ async fn a_host_is_taken_from_a_header_as_the_config_leaves_it() {
     assert_eq!(backend.seen()[0].header("host"), ["safe.test"]);
 }
 
-/// Browsers do not escape one there.
+/// Browsers do not escape a backslash in a query.
 #[tokio::test]
 async fn a_query_may_have_a_backslash() {
     let backend = Backend::with_body("ok").await;
@@ -221,7 +221,7 @@ async fn a_query_may_have_a_backslash() {
 }
 
 #[tokio::test]
-async fn a_redirect_keeps_the_scheme_of_the_first_of_several_proxies_and_makes_no_path_of_a_star() {
+async fn a_redirect_keeps_the_first_proxys_scheme_and_has_no_path_for_options_star() {
     let backend = Backend::with_body("ok").await;
     let yaml =
         routes("- redirect: { host: b }", &backend) + "---\nkind: Defaults\ntrusted_hops: 2\n";

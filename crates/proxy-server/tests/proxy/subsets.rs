@@ -1,11 +1,11 @@
-//! Routes that want a subset of a cluster's endpoints.
+//! Routes to a subset of a cluster's endpoints.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use crate::harness::{Backend, Client, TestProxy, eventually, fresh_address};
 
-/// Routes for `/v1`, `/v2` and `/v3` to the version of that name, and all others to any.
+/// Routes `/v1`, `/v2` and `/v3` to the version of that name, and all other paths to any endpoint.
 fn yaml(endpoints: [(SocketAddr, &str); 3], fallback: &str) -> String {
     let endpoints = endpoints.map(|(address, version)| {
         format!("{{ address: '{address}', labels: {{ version: {version} }} }}")
@@ -33,7 +33,7 @@ async fn responses(rig: &TestProxy, path: &str) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn a_copy_knows_nothing_of_the_routes_subset() {
+async fn a_mirror_ignores_the_routes_subset() {
     let (web, copies) = (
         Backend::with_body("web").await,
         Backend::with_body("copy").await,
@@ -58,7 +58,7 @@ async fn a_copy_knows_nothing_of_the_routes_subset() {
 }
 
 #[tokio::test]
-async fn a_route_reaches_its_subset_alone_and_falls_back_as_the_cluster_says() {
+async fn a_route_reaches_only_its_subset_or_the_configured_fallback() {
     let (a, b) = (Backend::with_body("a").await, Backend::with_body("b").await);
     let c = Backend::with_body("c").await;
     let endpoints = [(a.address, "v1"), (b.address, "v2"), (c.address, "v2")];
@@ -95,7 +95,7 @@ async fn a_route_reaches_its_subset_alone_and_falls_back_as_the_cluster_says() {
 }
 
 #[tokio::test]
-async fn a_split_leads_to_subsets_of_one_cluster() {
+async fn splits_traffic_between_subsets_of_one_cluster() {
     let (a, b) = (Backend::with_body("a").await, Backend::with_body("b").await);
     let c = Backend::with_body("c").await;
     let endpoints = [(a.address, "v1"), (b.address, "v2"), (c.address, "v3")];
@@ -109,7 +109,7 @@ async fn a_split_leads_to_subsets_of_one_cluster() {
     );
     let rig = TestProxy::start(&format!("{yaml}{raw}")).await;
     let expected: BTreeSet<String> = ["200 a", "200 b"].map(str::to_owned).into();
-    // Each of them is missed by chance once in 10^18 runs.
+    // The chance of missing either subset is 1 in 10^18.
     let mut found = BTreeSet::new();
     for _ in 0..5 {
         found.append(&mut responses(&rig, "/").await);

@@ -1,4 +1,4 @@
-//! TCP listeners: bytes pass, ends pass, failures go elsewhere.
+//! TCP listeners: relaying, half-close, failover and draining.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn config(listener: &str, cluster: &str, endpoints: &[SocketAddr]) -> String {
     )
 }
 
-/// Reads to the end, then answers with what it read, backwards.
+/// An upstream that reads to the end of the stream, then sends the bytes back reversed.
 async fn reversing() -> Backend {
     Backend::raw(|mut stream, _| async move {
         let mut bytes = Vec::new();
@@ -33,7 +33,7 @@ async fn reversing() -> Backend {
 }
 
 #[tokio::test]
-async fn an_end_in_one_direction_leaves_the_other_open() {
+async fn a_half_close_leaves_the_other_direction_open() {
     let backend = reversing().await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
     let sent: Vec<u8> = (0..3_000_000_u32).map(|at| (at % 251) as u8).collect();
@@ -56,7 +56,7 @@ async fn an_end_in_one_direction_leaves_the_other_open() {
 }
 
 #[tokio::test]
-async fn the_upstream_may_end_first() {
+async fn the_upstream_may_close_first() {
     let backend = Backend::raw(|mut stream, _| async move {
         stream.write_all(b"hello").await.unwrap();
         stream.shutdown().await.unwrap();
@@ -72,20 +72,20 @@ async fn the_upstream_may_end_first() {
     assert_eq!(received, b"hello");
     stream.write_all(b"goodbye").await.unwrap();
     stream.shutdown().await.unwrap();
-    eventually("the connection ends", || {
+    eventually("the connection to close", || {
         rig.metric("http_downstream_cx_active", "") == 0.0
     })
     .await;
 }
 
-/// Closes a connection as a process does that dies with something unread.
+/// Resets a connection, as a process does that dies with unread data.
 fn abort(stream: TcpStream) {
     let linger = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
     linger.unwrap();
 }
 
 #[tokio::test]
-async fn whoever_breaks_off_is_named_and_an_upstream_sees_that_it_is_no_end() {
+async fn a_reset_is_logged_for_its_side_and_forwarded_to_the_upstream() {
     let (told, mut ends) = mpsc::channel(1);
     let backend = Backend::raw(move |mut stream, number| {
         let told = told.clone();
@@ -108,7 +108,7 @@ async fn whoever_breaks_off_is_named_and_an_upstream_sees_that_it_is_no_end() {
     client.write_all(b"x").await.unwrap();
     client.read_exact(&mut byte).await.unwrap();
     abort(client);
-    assert!(ends.recv().await.unwrap(), "the upstream saw an end");
+    assert!(ends.recv().await.unwrap(), "the upstream saw a clean close");
     eventually("a line", || rig.log.lines().len() == 1).await;
 
     let mut client = TcpStream::connect(rig.address("edge")).await.unwrap();
@@ -116,7 +116,7 @@ async fn whoever_breaks_off_is_named_and_an_upstream_sees_that_it_is_no_end() {
     let mut received = Vec::new();
     let read = timeout(TIMEOUT, client.read_to_end(&mut received)).await;
     read.expect("an end in time").unwrap();
-    // All that came from the upstream is the client's.
+    // The client receives everything that the upstream sent.
     assert_eq!(received, b"x");
     eventually("a line", || rig.log.lines().len() == 2).await;
     let flags: Vec<_> = rig
@@ -129,12 +129,12 @@ async fn whoever_breaks_off_is_named_and_an_upstream_sees_that_it_is_no_end() {
 }
 
 #[tokio::test]
-async fn what_an_upstream_says_before_it_takes_no_more_is_passed_on() {
+async fn forwards_what_an_upstream_sends_before_it_stops_reading() {
     let backend = Backend::raw(|mut stream, _| async move {
         let mut started = [0; 1024];
         stream.read_exact(&mut started).await.unwrap();
         stream.write_all(b"too large").await.unwrap();
-        // What is unread makes a reset of this end.
+        // Closing with unread data sends a reset.
     })
     .await;
     let rig = TestProxy::start(&config("", "", &[backend.address])).await;
@@ -154,7 +154,7 @@ async fn what_an_upstream_says_before_it_takes_no_more_is_passed_on() {
 }
 
 #[tokio::test]
-async fn what_a_drain_cuts_is_logged() {
+async fn logs_a_connection_that_a_drain_closes() {
     let backend = reversing().await;
     let text = config("", "", &[backend.address]);
     let mut rig = TestProxy::start(&text).await;
@@ -175,7 +175,7 @@ async fn what_a_drain_cuts_is_logged() {
 }
 
 #[tokio::test]
-async fn a_dead_endpoint_is_passed_over() {
+async fn skips_a_dead_endpoint() {
     let backend = reversing().await;
     let endpoints = [fresh_address(), backend.address, fresh_address()];
     let rig = TestProxy::start(&config("", "balance: round_robin", &endpoints)).await;
@@ -194,7 +194,7 @@ async fn a_dead_endpoint_is_passed_over() {
 async fn without_an_upstream_the_client_is_reset() {
     let dead = fresh_address();
     let rig = TestProxy::start(&config("", "", &[dead])).await;
-    // The reset may come before the client noticed that it is connected.
+    // The reset may arrive before the connect completes.
     if let Ok(mut stream) = TcpStream::connect(rig.address("edge")).await {
         let read = timeout(TIMEOUT, stream.read(&mut [0; 1])).await.unwrap();
         assert!(read.is_err(), "{read:?}");
@@ -210,24 +210,25 @@ async fn without_an_upstream_the_client_is_reset() {
 }
 
 #[tokio::test]
-async fn silence_in_both_directions_ends_a_connection() {
+async fn the_idle_timeout_closes_a_connection() {
     let backend = reversing().await;
     let rig = TestProxy::start(&config("idle_timeout: 1s", "", &[backend.address])).await;
     let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
-    // Longer in all than the idle time, and each pause far shorter: activity keeps it open.
+    // The total exceeds the idle timeout but each pause is far shorter, so the connection stays
+    // open.
     for _ in 0..12 {
         stream.write_all(b"x").await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let silent = || rig.metric("http_downstream_rq_flags_total", "\"SI\"");
-    assert_eq!(silent(), 0.0, "it is open");
+    assert_eq!(silent(), 0.0, "the connection is still open");
     let read = timeout(TIMEOUT, stream.read(&mut [0; 1])).await.unwrap();
     assert!(matches!(read, Ok(0) | Err(_)));
     eventually("the flag", || silent() == 1.0).await;
 }
 
 #[tokio::test]
-async fn a_connection_whose_cluster_is_led_to_no_more_has_the_time_of_a_drain() {
+async fn a_connection_drains_when_its_listener_no_longer_routes_to_its_cluster() {
     let backend = Backend::raw(|mut stream, _| async move {
         let mut bytes = [0; 64];
         while let Ok(count @ 1..) = stream.read(&mut bytes).await {
@@ -247,7 +248,7 @@ async fn a_connection_whose_cluster_is_led_to_no_more_has_the_time_of_a_drain() 
         backend.address
     );
     let moved = format!("{}{cluster}", before.replace("to: db", "to: new"));
-    // Long enough for any machine, and back in time.
+    // The drain is long enough for any machine, and is cancelled before it ends.
     rig.apply(&moved.replace("access_log: json", "drain_timeout: 1h"))
         .await;
     rig.apply(&before).await;
@@ -261,14 +262,14 @@ async fn a_connection_whose_cluster_is_led_to_no_more_has_the_time_of_a_drain() 
     assert!(matches!(ended.expect("an end in time"), Ok(0) | Err(_)));
     eventually("a line", || rig.log.lines().len() == 1).await;
     assert_eq!(rig.log.lines()[0]["flags"], "LC");
-    // Those that come now go where the config says.
+    // New connections follow the new config.
     let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
     stream.write_all(b"hi").await.unwrap();
     stream.read_exact(&mut echoed).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_connection_goes_on_where_its_listener_comes_back_in_time() {
+async fn restoring_a_listener_cancels_the_drain_of_its_connections() {
     let backend = reversing().await;
     let at = |address: SocketAddr, drain: &str| {
         config("", "", &[backend.address])
@@ -285,7 +286,7 @@ async fn a_connection_goes_on_where_its_listener_comes_back_in_time() {
     let mut witness = TcpStream::connect(there).await.unwrap();
     rig.wait_for_metric("cluster_upstream_rq_total", "", 2.0)
         .await;
-    // The drain there begins later than the one here did, and nothing calls it off.
+    // The drain at `there` starts later than the one at `here` did, and is never cancelled.
     rig.apply(&at(here, "2500ms")).await;
     let ended = timeout(TIMEOUT, witness.read(&mut [0])).await;
     assert!(matches!(ended.expect("an end in time"), Ok(0) | Err(_)));

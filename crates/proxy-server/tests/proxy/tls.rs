@@ -1,4 +1,4 @@
-//! Listeners that speak TLS: who is shown what, who may come in, what is cut and what is whole.
+//! TLS listeners: certificate selection, client certificates, reloading and truncation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +21,7 @@ use crate::pki::{Authority, Pair, connect, presented_certificate, try_connect};
 const XFCC: &str = "x-forwarded-client-cert";
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
-/// An http listener with these certificates and settings.
+/// An HTTP listener with these certificates and settings.
 fn listener(pairs: &[&Pair], settings: &str, backend: &Backend) -> String {
     let pairs: Vec<_> = pairs.iter().map(|pair| pair.yaml()).collect();
     let tls = format!(
@@ -36,7 +36,7 @@ fn leaf(pair: &Pair) -> tokio_rustls::rustls::pki_types::CertificateDer<'static>
 }
 
 #[tokio::test]
-async fn the_name_that_is_asked_for_chooses_the_certificate() {
+async fn sni_selects_the_certificate() {
     let ca = Authority::new();
     let first = ca.issue("first", &["first.example"]);
     let exact = ca.issue("exact", &["www.shop.example"]);
@@ -58,7 +58,7 @@ async fn the_name_that_is_asked_for_chooses_the_certificate() {
     }
     let seen = backend.seen();
     assert_eq!(seen[0].header("x-forwarded-proto"), ["https"]);
-    // A wildcard stands for one label, and the first certificate for all other names.
+    // A wildcard matches one label, and the first certificate is the default for all other names.
     for name in ["a.b.shop.example", "shop.example", "127.0.0.1"] {
         let refused = try_connect(ca.client(None), edge, name).await;
         let text = refused.unwrap_err().to_string();
@@ -69,7 +69,7 @@ async fn the_name_that_is_asked_for_chooses_the_certificate() {
     rig.wait_for_metric("listener_ssl_connection_error_total", "\"alert\"", 3.0)
         .await;
 
-    // Or nobody who asks for another name.
+    // With `strict_sni`, unknown names are rejected.
     rig.apply(&listener(&pairs, "  strict_sni: true", &backend))
         .await;
     let refused = try_connect(ca.client(None), edge, "other.example").await;
@@ -85,7 +85,7 @@ async fn the_name_that_is_asked_for_chooses_the_certificate() {
 }
 
 #[tokio::test]
-async fn keys_are_agreed_on_as_the_client_wants_also_with_a_hybrid() {
+async fn supports_classical_and_hybrid_key_exchange() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
     let own = ca.issue("own", &["a.example"]);
@@ -99,7 +99,7 @@ async fn keys_are_agreed_on_as_the_client_wants_also_with_a_hybrid() {
 }
 
 #[tokio::test]
-async fn clients_show_a_certificate_where_they_have_to() {
+async fn verifies_client_certificates() {
     let (ca, foreign) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
@@ -113,7 +113,7 @@ async fn clients_show_a_certificate_where_they_have_to() {
     let mut rig = TestProxy::start(&requiring("required", "")).await;
     let edge = rig.address("edge");
     let is_admitted = async |own: Option<&Pair>| {
-        // TLS 1.3 tells a client with its first answer.
+        // With TLS 1.3 a client learns of the rejection only on its first read.
         let Ok(stream) = try_connect(ca.client(own), edge, "a.example").await else {
             return false;
         };
@@ -151,9 +151,10 @@ async fn clients_show_a_certificate_where_they_have_to() {
     assert!(!is_admitted(Some(&untrusted)).await);
 }
 
-/// A ticket would stand for a check of the past, and each one is good for the next: no certificate would ever end.
+/// A session ticket would carry over an old verification, and each resumption issues a new ticket,
+/// so a certificate would never expire.
 #[tokio::test]
-async fn who_has_to_show_a_certificate_does_so_in_every_handshake() {
+async fn sessions_with_client_certificates_are_never_resumed() {
     let (ca, next) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["a.example"]);
     let good = ca.issue("good", &["client.example"]);
@@ -169,7 +170,7 @@ async fn who_has_to_show_a_certificate_does_so_in_every_handshake() {
     };
     let mut rig = TestProxy::start(&requiring("client.example")).await;
     let edge = rig.address("edge");
-    // How the handshake went, if the client was served.
+    // The kind of handshake, if the client was served.
     let handshake_kind = async |known: &Arc<ClientConfig>| {
         let stream = try_connect(known.clone(), edge, "a.example").await.ok()?;
         let mut client = Client::on(stream);
@@ -181,12 +182,12 @@ async fn who_has_to_show_a_certificate_does_so_in_every_handshake() {
     for _ in 0..2 {
         assert_eq!(handshake_kind(&known).await, Some(HandshakeKind::Full));
     }
-    // Other names are asked for.
+    // Require other names.
     rig.apply(&requiring("other.example")).await;
     assert_eq!(handshake_kind(&known).await, None);
     rig.apply(&requiring("client.example")).await;
     assert_eq!(handshake_kind(&known).await, Some(HandshakeKind::Full));
-    // Another CA is trusted.
+    // Trust another CA.
     std::fs::copy(next.ca(), &trusted).unwrap();
     rig.wait_for_metric("listener_ssl_reload_total", "", 1.0)
         .await;
@@ -194,7 +195,7 @@ async fn who_has_to_show_a_certificate_does_so_in_every_handshake() {
 }
 
 #[tokio::test]
-async fn files_that_change_are_taken_over_and_bad_ones_are_not() {
+async fn reloads_changed_files_and_rejects_invalid_ones() {
     let ca = Authority::new();
     let old = ca.issue("own", &["a.example"]);
     let was = leaf(&old);
@@ -212,7 +213,7 @@ async fn files_that_change_are_taken_over_and_bad_ones_are_not() {
     let client = connect(ca.client(None), edge, "a.example").await;
     assert_eq!(presented_certificate(&client), new);
 
-    // A key that belongs to another certificate changes nothing, and is told.
+    // A key that belongs to another certificate is reported and changes nothing.
     std::fs::write(
         &old.key,
         std::fs::read(ca.issue("other", &["b"]).key).unwrap(),
@@ -221,7 +222,7 @@ async fn files_that_change_are_taken_over_and_bad_ones_are_not() {
     rig.wait_for_metric("listener_ssl_refused", "", 1.0).await;
     let client = connect(ca.client(None), edge, "a.example").await;
     assert_eq!(presented_certificate(&client), new);
-    // The connection that stood has seen nothing of all that.
+    // The existing connection is unaffected.
     open.send(GET).await;
     assert_eq!(open.response().await.text(), "hi");
     let left = rig.metric("listener_ssl_certificate_expires_in_seconds", "own.crt");
@@ -229,7 +230,7 @@ async fn files_that_change_are_taken_over_and_bad_ones_are_not() {
 }
 
 #[tokio::test]
-async fn a_listener_whose_files_are_no_good_stays_as_it_was() {
+async fn a_listener_with_invalid_files_keeps_its_previous_config() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
@@ -251,7 +252,7 @@ async fn a_listener_whose_files_are_no_good_stays_as_it_was() {
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "hi");
 
-    // One that was never good is not there at all, and comes when its files do.
+    // A listener that never had valid files is not bound until they appear.
     let late = Pair {
         certificate: ca.path().join("late.crt"),
         key: ca.path().join("late.key"),
@@ -271,7 +272,7 @@ async fn a_listener_whose_files_are_no_good_stays_as_it_was() {
 }
 
 #[tokio::test]
-async fn what_is_no_handshake_is_counted_by_why() {
+async fn counts_failed_handshakes_by_reason() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
@@ -292,14 +293,14 @@ async fn what_is_no_handshake_is_counted_by_why() {
             .await;
     };
     fails(GET.as_bytes(), "not_tls").await;
-    // The head of a record, and half of what it announces.
+    // A record header, and only part of the payload that it announces.
     fails(&[0x16, 3, 1, 1, 0, 1, 0, 0, 0xfc], "timeout").await;
     fails(&[0x16, 3, 1, 1, 0, 1, 0, 0, 0xfc], "closed").await;
     let old = try_connect(ca.tls12_client(), edge, "a.example").await;
     assert!(old.unwrap_err().to_string().contains("ProtocolVersion"));
     rig.wait_for_metric("listener_ssl_connection_error_total", "\"version\"", 1.0)
         .await;
-    // Whoever only looks whether somebody is here is no failure.
+    // A bare connect is not a failure.
     drop(TcpStream::connect(edge).await.unwrap());
     let mut client = connect(ca.client(None), edge, "a.example").await;
     client.send(GET).await;
@@ -309,7 +310,7 @@ async fn what_is_no_handshake_is_counted_by_why() {
 }
 
 #[tokio::test]
-async fn a_session_goes_on_at_either_worker() {
+async fn a_session_resumes_on_either_worker() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
@@ -318,7 +319,7 @@ async fn a_session_goes_on_at_either_worker() {
     let mut kinds = Vec::new();
     for _ in 0..8 {
         let mut client = connect(config.clone(), rig.address("edge"), "a.example").await;
-        // Tickets come behind the handshake.
+        // Tickets arrive after the handshake.
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "hi");
         kinds.push(client.stream.get_ref().1.handshake_kind().unwrap());
@@ -335,7 +336,7 @@ async fn a_session_goes_on_at_either_worker() {
 }
 
 #[tokio::test]
-async fn bodies_pass_both_ways_and_an_end_is_said() {
+async fn large_bodies_pass_and_the_connection_ends_with_close_notify() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let body: Vec<u8> = (0..3_000_000_u32).map(|at| (at % 251) as u8).collect();
@@ -363,15 +364,14 @@ async fn bodies_pass_both_ways_and_an_end_is_said() {
         let mut response = Vec::new();
         // Without a close_notify, reading to the end would fail.
         let (_, read) = tokio::join!(send, timeout(TIMEOUT, read.read_to_end(&mut response)));
-        read.expect("an answer in time")
-            .expect("an end that was said");
+        read.expect("an answer in time").expect("a close_notify");
         let at = response.len() - body.len();
         assert!(response[at..].iter().rev().eq(body.iter()));
     }
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_does_not_look_whole() {
+async fn a_truncated_response_does_not_look_complete() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::raw(|mut stream, _| async move {
@@ -381,7 +381,7 @@ async fn an_answer_that_breaks_off_does_not_look_whole() {
     })
     .await;
     let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
-    // HTTP/1.0 without a length is the case where only the end of the connection tells.
+    // For HTTP/1.0 without a length, only the way the connection ends shows truncation.
     for request in [GET, "GET / HTTP/1.0\r\nhost: a\r\n\r\n"] {
         let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
         client.send(request).await;
@@ -393,7 +393,7 @@ async fn an_answer_that_breaks_off_does_not_look_whole() {
 }
 
 #[tokio::test]
-async fn a_request_that_is_cut_is_not_taken_for_whole() {
+async fn a_truncated_request_is_not_taken_for_complete() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
@@ -404,7 +404,7 @@ async fn a_request_that_is_cut_is_not_taken_for_whole() {
         .await;
     rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
-    // The socket ends, and TLS does not.
+    // Close the socket without `close_notify`.
     let (mut socket, _) = client.stream.into_inner();
     socket.shutdown().await.unwrap();
     rig.wait_for_metric("http_downstream_rq_flags_total", "\"DC\"", 1.0)
@@ -413,7 +413,7 @@ async fn a_request_that_is_cut_is_not_taken_for_whole() {
 }
 
 #[tokio::test]
-async fn a_slow_client_holds_its_upstream_up() {
+async fn a_slow_client_applies_backpressure_to_the_upstream() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let written = Arc::<AtomicUsize>::default();
@@ -435,17 +435,17 @@ async fn a_slow_client_holds_its_upstream_up() {
     let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
     client.send(GET).await;
     client.head().await.unwrap();
-    // It reads no more; what all sockets on the way hold is far less than the body.
+    // The client stops reading, and the socket buffers hold far less than the body.
     let stalled = wait_for_backpressure(&written).await;
     assert!(stalled < 100_000_000, "{stalled}");
 }
 
 #[tokio::test]
-async fn a_client_for_whom_there_is_no_room_is_told_so_through_tls() {
+async fn an_overloaded_proxy_responds_503_over_tls() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
-    // One for each of two workers.
+    // One connection for each of the two workers.
     let options = ProxyOptions {
         connections: 2,
         ..ProxyOptions::default()
@@ -459,7 +459,7 @@ async fn a_client_for_whom_there_is_no_room_is_told_so_through_tls() {
         if response.status != 200 {
             break response;
         }
-        // With the next request begun, it does not make room for others.
+        // With a partial request pending, the connection cannot be parked and evicted.
         client.send("GET / HTTP/1.1\r\n").await;
         served.push(client);
     };
@@ -469,7 +469,7 @@ async fn a_client_for_whom_there_is_no_room_is_told_so_through_tls() {
 }
 
 #[tokio::test]
-async fn http2_is_spoken_where_both_want_it() {
+async fn negotiates_http2_by_alpn() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::http(|seen| ok(std::str::from_utf8(&seen.body).unwrap())).await;
@@ -480,7 +480,7 @@ async fn http2_is_spoken_where_both_want_it() {
     let stream = stream.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
     let client = http2::Client::on(stream).await;
-    // More than a record, a frame and a window hold.
+    // Larger than a record, a frame and a flow-control window.
     let body = "0123456789".repeat(100_000);
     let (response, sending) = client.start(http2::ask("POST", "/"), false).await;
     let sent = http2::send_all(sending, body.clone().into(), None);
@@ -491,7 +491,7 @@ async fn http2_is_spoken_where_both_want_it() {
 }
 
 #[tokio::test]
-async fn a_tcp_listener_takes_tls_off() {
+async fn a_tcp_listener_terminates_tls() {
     let ca = Authority::new();
     let own = ca.issue("own", &["db.example"]);
     let backend = Backend::raw(|mut stream, _| async move {
@@ -515,16 +515,15 @@ async fn a_tcp_listener_takes_tls_off() {
     let spoken = client.stream.get_ref().1.alpn_protocol();
     assert_eq!(spoken, Some(&b"postgresql"[..]));
     client.stream.write_all(b"abc").await.unwrap();
-    // close_notify ends one direction, and the other goes on.
+    // `close_notify` ends one direction, and the other stays open.
     client.stream.shutdown().await.unwrap();
     let mut response = String::new();
     let read = timeout(TIMEOUT, client.stream.read_to_string(&mut response)).await;
-    read.expect("an answer in time")
-        .expect("an end that was said");
+    read.expect("an answer in time").expect("a close_notify");
     assert_eq!(response, "cba");
 }
 
-/// An http listener whose certificate is in a Secret.
+/// An HTTP listener whose certificate is in a Secret.
 fn with_secret(pair: &Pair, backend: &Backend) -> String {
     let read = |path| std::fs::read_to_string(path).unwrap();
     let secret = serde_json::json!({
@@ -551,7 +550,7 @@ impl PrivateKeys for Counting {
 }
 
 #[tokio::test]
-async fn a_private_key_is_opened_once_as_long_as_its_listener_has_the_same_tls() {
+async fn a_private_key_is_opened_once_while_the_tls_config_is_unchanged() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
     let keys = Arc::new(Counting::default());
@@ -577,7 +576,7 @@ async fn a_private_key_is_opened_once_as_long_as_its_listener_has_the_same_tls()
 }
 
 #[tokio::test]
-async fn a_secret_is_replaced_under_connections_as_files_are() {
+async fn replacing_a_secret_keeps_connections_and_sessions() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
     let with = |pair: &Pair| with_secret(pair, &backend);
@@ -594,14 +593,14 @@ async fn a_secret_is_replaced_under_connections_as_files_are() {
     rig.apply(&with(&new)).await;
     let client = connect(ca.client(None), edge, "a.example").await;
     assert_eq!(presented_certificate(&client), leaf(&new));
-    // Who was here before goes on, on the old connection and with the old ticket.
+    // The existing connection and the old session ticket still work.
     open.send(GET).await;
     assert_eq!(open.response().await.text(), "hi");
     let again = connect(known, edge, "a.example").await;
     let kind = again.stream.get_ref().1.handshake_kind();
     assert_eq!(kind, Some(HandshakeKind::Resumed));
 
-    // One that fits nothing leaves the listener as it was.
+    // A mismatched key leaves the listener unchanged.
     let mixed = Pair {
         key: old.key.clone(),
         ..new.clone()
@@ -617,7 +616,7 @@ async fn a_secret_is_replaced_under_connections_as_files_are() {
 }
 
 #[tokio::test]
-async fn upstreams_are_told_of_client_certificates_as_the_listener_says() {
+async fn x_forwarded_client_cert_follows_the_listener_setting() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let cart = ca.issue("cart", &["cart.example", "spiffe://mesh/cart"]);
@@ -632,7 +631,7 @@ async fn upstreams_are_told_of_client_certificates_as_the_listener_says() {
     };
     let mut rig = TestProxy::start(&with_xfcc("sanitize", "optional")).await;
     let edge = rig.address("edge");
-    // What a client says of itself, with a certificate and without.
+    // The client sends its own header, with or without a certificate.
     let forwarded_header = async |own: Option<&Pair>| {
         let mut client = connect(ca.client(own), edge, "a.example").await;
         let claims = format!("GET / HTTP/1.1\r\nhost: a\r\n{XFCC}: By=me;Hash=0\r\n\r\n");
@@ -663,10 +662,10 @@ async fn upstreams_are_told_of_client_certificates_as_the_listener_says() {
             );
         }
         assert_eq!(left.next(), None, "{setting}: {headers:?}");
-        // Nobody speaks for others without a certificate.
+        // Without a client certificate, the incoming header is never forwarded.
         assert!(forwarded_header(None).await.is_empty(), "{setting}");
     }
-    // By HTTP/2 it is the same.
+    // The same applies over HTTP/2.
     rig.apply(&with_xfcc("set", "required")).await;
     let mut speaks_http2 = ca.client(Some(&cart));
     speaks_http2.alpn_protocols = vec![b"h2".to_vec()];
@@ -678,7 +677,7 @@ async fn upstreams_are_told_of_client_certificates_as_the_listener_says() {
 }
 
 #[tokio::test]
-async fn the_config_tells_of_client_certificates_in_its_own_words() {
+async fn header_variables_expand_from_the_client_certificate() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let cart = ca.issue(
@@ -707,13 +706,13 @@ async fn the_config_tells_of_client_certificates_in_its_own_words() {
     assert_eq!(client, "cart.example,basket.example spiffe://mesh/cart");
     assert_eq!(forwarded, "By=edge;URI=spiffe://mesh/cart");
     assert_eq!(print.len(), 64, "{print}");
-    // Nobody passes off their own word for it.
+    // A client without a certificate cannot forge these headers.
     let [client, forwarded, print] = upstream_headers(None).await;
     assert_eq!((&*client, &*forwarded, &*print), ("", "By=edge;URI=", ""));
 }
 
 #[tokio::test]
-async fn nobody_speaks_of_certificates_at_a_plain_listener() {
+async fn a_plaintext_listener_removes_x_forwarded_client_cert() {
     let backend = Backend::with_body("hi").await;
     let route = format!(
         "match: {{ headers: [{{ name: {XFCC}, present: true, invert: true }}] }}\n    \
@@ -733,7 +732,7 @@ async fn nobody_speaks_of_certificates_at_a_plain_listener() {
 }
 
 #[tokio::test]
-async fn old_alpn_names_are_accepted_as_by_nginx() {
+async fn accepts_legacy_alpn_names_like_nginx() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;

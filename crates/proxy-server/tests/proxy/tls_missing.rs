@@ -1,4 +1,4 @@
-//! Listeners whose certificates are not there: nobody comes in, least of all without TLS.
+//! A listener whose certificates are missing serves no client, and never falls back to plaintext.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use crate::pki::{Authority, Pair, connect, try_connect};
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const NOTHING: &str = "kind: Defaults\nname: default\n";
 
-/// An http listener at this address with these settings of TLS.
+/// An HTTP listener at this address with these TLS settings.
 fn listener(edge: SocketAddr, tls: &str, backend: &Backend) -> String {
     let with = format!("protocol: http\ntls: {{ {tls} }}");
     let yaml = config("", "", &[backend.address]).replace("EDGE", &edge.to_string());
     yaml.replace("protocol: http", &with)
 }
 
-/// The Secret `own`, to follow other resources.
+/// The Secret `own`, as a document to append to a config.
 fn secret(pair: &Pair) -> String {
     let read = |path| std::fs::read_to_string(path).unwrap();
     let secret = serde_json::json!({
@@ -33,21 +33,24 @@ fn secret(pair: &Pair) -> String {
     format!("\n---\n{secret}\n")
 }
 
-/// Whether the connection is refused or closed, nothing is answered and nothing passed on.
+/// Asserts that connections are refused or closed, with no response and nothing forwarded.
 async fn assert_no_client_is_served(ca: &Authority, edge: SocketAddr, backend: &Backend) {
     let secured = try_connect(ca.client(None), edge, "a.example").await;
-    assert!(secured.is_err(), "there is a handshake");
+    assert!(secured.is_err(), "the handshake succeeded");
     if let Ok(stream) = TcpStream::connect(edge).await {
         let mut client = Client::on(stream);
-        // It may be closed already.
+        // The connection may already be closed.
         let _ = client.stream.write_all(GET.as_bytes()).await;
         let response = client.try_response().await;
-        assert!(response.is_none(), "plain text is answered: {response:?}");
+        assert!(
+            response.is_none(),
+            "a plaintext request got a response: {response:?}"
+        );
     }
     assert!(backend.seen().is_empty(), "{:?}", backend.seen());
 }
 
-/// A request over TLS is answered, and is the first that the upstream sees.
+/// Asserts that a TLS request is served, and is the first that the upstream receives.
 async fn assert_served(ca: &Authority, edge: SocketAddr, backend: &Backend) {
     let mut client = connect(ca.client(None), edge, "a.example").await;
     client.send(GET).await;
@@ -58,8 +61,8 @@ async fn assert_served(ca: &Authority, edge: SocketAddr, backend: &Backend) {
 }
 
 #[tokio::test]
-async fn nobody_comes_in_before_the_files_are_there() {
-    // Not even where clients may do without TLS.
+async fn serves_no_client_until_the_files_exist() {
+    // Not even if TLS is optional.
     for mode in ["", "mode: optional, "] {
         let (ca, edge) = (Authority::new(), fresh_address());
         let backend = Backend::with_body("hi").await;
@@ -82,12 +85,12 @@ async fn nobody_comes_in_before_the_files_are_there() {
 }
 
 #[tokio::test]
-async fn nobody_comes_in_before_the_secret_is_there() {
+async fn serves_no_client_until_the_secret_exists() {
     let (ca, edge) = (Authority::new(), fresh_address());
     let backend = Backend::with_body("hi").await;
     let yaml = listener(edge, "certificates: [own]", &backend);
     let mut rig = TestProxy::start(NOTHING).await;
-    // Admission would refuse it; written past that, the listener is left out.
+    // Admission would reject this config. If it is stored anyway, the listener is skipped.
     let outcomes = rig.server.apply(compiled(&yaml)).await;
     assert!(outcomes.is_empty(), "{outcomes:?}");
     assert_no_client_is_served(&ca, edge, &backend).await;
@@ -97,7 +100,7 @@ async fn nobody_comes_in_before_the_secret_is_there() {
     assert_served(&ca, edge, &backend).await;
 }
 
-/// Panics at a private key, until it is mended.
+/// Panics when a private key is opened, until it is fixed.
 #[derive(Debug, Default)]
 struct Broken {
     is_fixed: AtomicBool,
@@ -110,9 +113,9 @@ impl PrivateKeys for Broken {
     }
 }
 
-/// Then there are neither certificates nor a fault that says why.
+/// After a panic there are neither certificates nor an error.
 #[tokio::test]
-async fn nobody_comes_in_after_loading_the_certificates_panicked() {
+async fn serves_no_client_after_loading_the_certificates_panicked() {
     let (ca, edge) = (Authority::new(), fresh_address());
     let backend = Backend::with_body("hi").await;
     let keys = Arc::new(Broken::default());

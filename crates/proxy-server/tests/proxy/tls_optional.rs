@@ -1,4 +1,4 @@
-//! Listeners that tell TLS from plain, and HTTP/1 from HTTP/2, by how a connection begins.
+//! Listeners with optional TLS, which detect TLS and the HTTP version from the first bytes.
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -12,7 +12,7 @@ use crate::pki::{Authority, connect, try_connect};
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const V1: &str = "PROXY TCP4 192.0.2.7 192.0.2.8 4711 80\r\n";
 
-/// An http listener whose clients may speak TLS.
+/// An HTTP listener with optional TLS.
 fn listener(ca: &Authority, settings: &str, backend: &Backend) -> String {
     let own = ca.issue("own", &["a.example"]);
     let with = format!(
@@ -32,7 +32,7 @@ async fn one_port_serves_every_combination() {
 
     let mut client = Client::connect(edge).await;
     for _ in 0..2 {
-        // The first byte alone tells, and so it comes alone.
+        // The first byte decides, so send it by itself.
         client.send("G").await;
         tokio::task::yield_now().await;
         client.send(&GET[1..]).await;
@@ -59,12 +59,12 @@ async fn one_port_serves_every_combination() {
 }
 
 #[tokio::test]
-async fn what_begins_like_tls_has_to_be_tls() {
+async fn a_connection_that_starts_like_tls_must_be_tls() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
     let rig = TestProxy::start(&listener(&ca, "", &backend)).await;
     let edge = rig.address("edge");
-    // Neither: it is HTTP then, and no good one.
+    // Not a handshake record, so it is parsed as HTTP and rejected.
     let mut client = Client::connect(edge).await;
     client.send("\u{15}\u{3}\u{1}\r\n\r\n").await;
     assert_eq!(client.response().await.status, 400);
@@ -81,7 +81,7 @@ async fn what_begins_like_tls_has_to_be_tls() {
         rig.wait_for_metric("listener_ssl_connection_error_total", &reason, 1.0)
             .await;
     }
-    // Who says nothing does not stay for ever; who leaves without a word is no failure.
+    // A silent client times out. A bare connect is not a failure.
     let mut silent = Client::connect(edge).await;
     assert!(silent.is_closed().await);
     rig.wait_for_metric("listener_ssl_connection_error_total", "\"timeout\"", 2.0)
@@ -95,7 +95,7 @@ async fn what_begins_like_tls_has_to_be_tls() {
 }
 
 #[tokio::test]
-async fn a_client_that_is_refused_hears_why() {
+async fn a_rejected_client_gets_an_alert() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
     let rig = TestProxy::start(&listener(&ca, "", &backend)).await;
@@ -107,7 +107,7 @@ async fn a_client_that_is_refused_hears_why() {
 }
 
 #[tokio::test]
-async fn either_may_begin_behind_the_proxy_protocol() {
+async fn tls_or_plaintext_may_follow_the_proxy_header() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
     let rig = TestProxy::start(&listener(&ca, "proxy_protocol: required", &backend)).await;
@@ -129,7 +129,7 @@ async fn either_may_begin_behind_the_proxy_protocol() {
 }
 
 #[tokio::test]
-async fn a_tcp_listener_may_take_both() {
+async fn a_tcp_listener_accepts_tls_and_plaintext() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::http(|seen| ok(&seen.head)).await;

@@ -1,4 +1,4 @@
-//! TLS that is passed on: the name that is asked for leads to an upstream, and every byte with it.
+//! TLS passthrough: connections are routed by their ClientHello and forwarded unchanged.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use crate::harness::{Backend, Client, TIMEOUT, TestProxy, eventually};
 use crate::pki::{Authority, connect, try_connect};
 
-/// A listener with these routes (names, cluster), and these settings.
+/// A passthrough listener with these routes (match, cluster) and settings.
 fn config(routes: &[(&str, &str)], settings: &str, clusters: &[(&str, SocketAddr)]) -> String {
     let mut config =
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tls_passthrough\n".to_owned();
@@ -27,7 +27,7 @@ fn config(routes: &[(&str, &str)], settings: &str, clusters: &[(&str, SocketAddr
     config + "---\nkind: Defaults\nname: default\naccess_log: json\nhead_timeout: 10s\n"
 }
 
-/// A server with a certificate for this name, which says it and then what it hears.
+/// A TLS server with a certificate for `name`. It sends that name, then echoes.
 async fn server(ca: &Authority, name: &'static str) -> Backend {
     let own = ca.issue(name, &[name, "other.example", "127.0.0.1"]);
     let acceptor = ca.server_with_alpn(&own, &["h2", "http/1.1"]);
@@ -45,7 +45,7 @@ async fn server(ca: &Authority, name: &'static str) -> Backend {
     .await
 }
 
-/// An upstream that keeps all that it is sent.
+/// An upstream that records all bytes that it receives.
 async fn recording_upstream() -> (Backend, Arc<Mutex<Vec<u8>>>) {
     let kept: Arc<Mutex<Vec<u8>>> = Arc::default();
     let recorded = kept.clone();
@@ -62,7 +62,7 @@ async fn recording_upstream() -> (Backend, Arc<Mutex<Vec<u8>>>) {
     (backend, kept)
 }
 
-/// The first message of a client that asks for this name.
+/// A ClientHello with this server name.
 fn hello(ca: &Authority, name: &str) -> Vec<u8> {
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let mut client = ClientConnection::new(Arc::new(ca.client(None)), name).unwrap();
@@ -79,7 +79,7 @@ async fn expect_bytes(client: &mut Client<crate::pki::Tls>, expected: &str) {
 }
 
 #[tokio::test]
-async fn the_name_that_is_asked_for_leads_to_its_upstream() {
+async fn routes_by_server_name_and_alpn() {
     let ca = Authority::new();
     let shop = server(&ca, "shop.example").await;
     let wild = server(&ca, "*.shop.example").await;
@@ -103,7 +103,7 @@ async fn the_name_that_is_asked_for_leads_to_its_upstream() {
         ("SHOP.example", "shop.example"),
         ("a.shop.example", "*.shop.example"),
         ("other.example", "rest.example"),
-        // An address is no name to ask for.
+        // A client sends no SNI for an IP address.
         ("127.0.0.1", "rest.example"),
     ] {
         let mut config = ca.client(None);
@@ -142,7 +142,7 @@ async fn the_name_that_is_asked_for_leads_to_its_upstream() {
 }
 
 #[tokio::test]
-async fn a_first_message_in_pieces_is_passed_on_as_it_came() {
+async fn forwards_a_fragmented_client_hello_unchanged() {
     let ca = Authority::new();
     let (backend, kept) = recording_upstream().await;
     let clusters = [("web", backend.address)];
@@ -150,7 +150,7 @@ async fn a_first_message_in_pieces_is_passed_on_as_it_came() {
     let routes = [("server_names: [a.example]", "web")];
     let rig = TestProxy::start(&config(&routes, settings, &clusters)).await;
     let whole = hello(&ca, "a.example");
-    // In records of a few bytes, which is allowed, with something behind that is none of ours.
+    // Tiny records are legal. Early data follows, which the proxy must not interpret.
     let record = |piece: &[u8]| [&[0x16, 3, 1, 0, piece.len() as u8][..], piece].concat();
     let mut sent: Vec<u8> = whole[5..].chunks(7).flat_map(record).collect();
     sent.extend_from_slice(b"\x17\x03\x03\x00\x05early");
@@ -165,7 +165,7 @@ async fn a_first_message_in_pieces_is_passed_on_as_it_came() {
         tokio::task::yield_now().await;
     }
     stream.shutdown().await.unwrap();
-    eventually("all of it", || kept.lock().unwrap().len() >= sent.len()).await;
+    eventually("all bytes", || kept.lock().unwrap().len() >= sent.len()).await;
     assert!(*kept.lock().unwrap() == sent);
     eventually("a line", || rig.log.lines().len() == 1).await;
     let line = &rig.log.lines()[0];
@@ -174,7 +174,7 @@ async fn a_first_message_in_pieces_is_passed_on_as_it_came() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_routed_goes_nowhere_and_is_counted_by_why() {
+async fn closes_and_counts_unroutable_connections_by_reason() {
     let ca = Authority::new();
     let (backend, kept) = recording_upstream().await;
     let clusters = [("web", backend.address)];
@@ -218,7 +218,7 @@ async fn what_cannot_be_routed_goes_nowhere_and_is_counted_by_why() {
     }
     rig.wait_for_metric("http_downstream_rq_flags_total", "\"DPE\"", 6.0)
         .await;
-    // Half of it, and no more: whoever leaves, and whoever stays.
+    // Half a ClientHello: one client then closes, and another stalls.
     let mut client = Client::connect(edge).await;
     client.stream.write_all(&whole[..50]).await.unwrap();
     client.stream.shutdown().await.unwrap();
@@ -234,7 +234,7 @@ async fn what_cannot_be_routed_goes_nowhere_and_is_counted_by_why() {
         .await;
     rig.wait_for_metric("http_downstream_rq_flags_total", "\"RT\"", 1.0)
         .await;
-    // Whoever only looks whether somebody is here is no failure.
+    // A bare connect is not a failure.
     let before = rig.metric("listener_tls_inspector_total", "");
     drop(TcpStream::connect(edge).await.unwrap());
     rig.wait_for_metric("http_downstream_cx_active", "", 0.0)
@@ -242,7 +242,7 @@ async fn what_cannot_be_routed_goes_nowhere_and_is_counted_by_why() {
     assert_eq!(rig.metric("listener_tls_inspector_total", ""), before);
     assert!(kept.lock().unwrap().is_empty());
 
-    // Two first messages are one, and something that the upstream will judge.
+    // Only the first ClientHello is inspected. The second is for the upstream to reject.
     let mut client = Client::connect(edge).await;
     client.stream.write_all(&twice).await.unwrap();
     eventually("both", || kept.lock().unwrap().len() == twice.len()).await;
@@ -265,7 +265,7 @@ async fn connections_outlive_their_route_and_drain_with_their_listener() {
     old.send("still here").await;
     expect_bytes(&mut old, "still here").await;
 
-    // One that has not said whole what it wants does not hold the drain up for ever.
+    // A client with an incomplete ClientHello does not block the drain.
     let mut half = Client::connect(edge).await;
     half.stream.write_all(&[0x16, 3, 1]).await.unwrap();
     rig.wait_for_metric("http_downstream_cx_active", "", 3.0)

@@ -1,4 +1,4 @@
-//! What the config does not ask to change reaches the other side as it was sent.
+//! Whatever the config does not change reaches the other side as it was sent.
 
 use tokio::io::AsyncWriteExt;
 
@@ -71,7 +71,7 @@ async fn routes_match_the_normalised_path_and_the_upstream_gets_the_clients_spel
 }
 
 #[tokio::test]
-async fn a_refused_url_names_the_setting_that_accepts_it() {
+async fn a_rejected_url_names_the_setting_that_accepts_it() {
     let backend = target_echo().await;
     let yaml = config("", "", &[backend.address]);
     let strict = TestProxy::start(&yaml).await;
@@ -92,7 +92,7 @@ async fn a_refused_url_names_the_setting_that_accepts_it() {
 }
 
 #[tokio::test]
-async fn a_refusal_at_a_limit_names_its_setting() {
+async fn a_rejection_at_a_limit_names_its_setting() {
     let backend = Backend::with_body("hi").await;
     let rig = TestProxy::start(&config("max_request_body: 1B", "", &[backend.address])).await;
     for (header, setting) in [
@@ -145,7 +145,7 @@ async fn header_case_is_preserved_in_both_directions_if_the_cluster_asks_for_it(
 }
 
 #[tokio::test]
-async fn a_forwarded_expect_is_answered_by_the_upstream() {
+async fn the_upstream_responds_to_a_forwarded_expect() {
     let backend = Backend::raw(|stream, _| async move {
         let mut proxy = Client::on(stream);
         let head = proxy.head().await.unwrap();

@@ -1,4 +1,4 @@
-//! UDP listeners: sessions, their bounds and their end.
+//! UDP listeners: sessions, their limits, timeouts and draining.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::harness::{Backend, TIMEOUT, TestProxy, eventually, fresh_address, ok};
 
-/// A server that answers each datagram with its name and what it was sent.
+/// A server that responds to each datagram with its name followed by the payload.
 struct Server {
     address: SocketAddr,
     clients: Arc<Mutex<BTreeSet<SocketAddr>>>,
@@ -53,7 +53,7 @@ impl Server {
         Self::start("127.0.0.1:0", name).await
     }
 
-    /// How many sockets spoke to it.
+    /// The number of distinct sockets that have sent to it.
     fn clients(&self) -> usize {
         self.clients.lock().unwrap().len()
     }
@@ -69,7 +69,7 @@ fn config(listener: &str, cluster: &str, endpoints: &[SocketAddr]) -> String {
     )
 }
 
-/// A client that hears the proxy alone.
+/// A client socket that is connected to the proxy.
 async fn client(to: SocketAddr) -> UdpSocket {
     let own = if to.is_ipv4() {
         "127.0.0.1:0"
@@ -95,7 +95,7 @@ async fn exchange(client: &UdpSocket, text: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_clients_datagrams_are_a_session_with_one_endpoint() {
+async fn a_clients_datagrams_form_one_session() {
     let server = Server::named("a:").await;
     let rig = TestProxy::start(&config("", "", &[server.address])).await;
     let edge = rig.address("edge");
@@ -105,9 +105,9 @@ async fn a_clients_datagrams_are_a_session_with_one_endpoint() {
         assert_eq!(exchange(&other, "yy").await, "a:yy");
     }
     assert_eq!(exchange(&one, "").await, "a:");
-    // Each client has a socket of its own towards the upstream.
+    // Each client has its own upstream socket.
     assert_eq!(server.clients(), 2);
-    // The largest that the loopback takes, and one that the server's answer makes too large.
+    // A datagram close to the maximum size.
     let large = vec![7; 60_000];
     one.send(&large).await.unwrap();
     assert_eq!(receive(&one).await.len(), large.len() + 2);
@@ -127,7 +127,7 @@ async fn a_clients_datagrams_are_a_session_with_one_endpoint() {
 }
 
 #[tokio::test]
-async fn silence_ends_a_session_and_the_next_datagram_begins_another() {
+async fn an_idle_session_ends_and_the_next_datagram_starts_another() {
     let server = Server::named("").await;
     let rig = TestProxy::start(&config("idle_timeout: 100ms", "", &[server.address])).await;
     let one = client(rig.address("edge")).await;
@@ -152,7 +152,7 @@ async fn silence_ends_a_session_and_the_next_datagram_begins_another() {
 }
 
 #[tokio::test]
-async fn more_sessions_than_the_limit_are_not_begun() {
+async fn the_connection_limit_applies_to_sessions() {
     let server = Server::named("").await;
     let limits = "limits: { connections: 1 }";
     let rig = TestProxy::start(&config("", limits, &[server.address])).await;
@@ -166,18 +166,19 @@ async fn more_sessions_than_the_limit_are_not_begun() {
         .await;
     rig.wait_for_metric("cluster_upstream_cx_overflow_total", "", 1.0)
         .await;
-    // Who has one keeps it.
+    // The existing session is unaffected.
     assert_eq!(exchange(&one, "z").await, "z");
     assert_eq!(server.clients(), 1);
 }
 
 #[tokio::test]
-async fn an_endpoint_that_refuses_loses_the_session() {
+async fn an_unreachable_endpoint_ends_the_session() {
     let server = Server::named("").await;
     let endpoints = [fresh_address(), server.address];
     let rig = TestProxy::start(&config("", "balance: round_robin", &endpoints)).await;
     let one = client(rig.address("edge")).await;
-    // Whichever comes first: what was sent to nobody is lost, and the next one may go elsewhere.
+    // Either endpoint may be picked first. A datagram to the dead one is lost, and the next may go
+    // elsewhere.
     let response = async {
         loop {
             one.send(b"x").await.unwrap();
@@ -189,7 +190,7 @@ async fn an_endpoint_that_refuses_loses_the_session() {
         }
     };
     assert_eq!(timeout(TIMEOUT, response).await.unwrap(), b"x");
-    // With nobody else, every session ends so.
+    // Without another endpoint, every session ends this way.
     let rig = TestProxy::start(&config("", "", &endpoints[..1])).await;
     let one = client(rig.address("edge")).await;
     one.send(b"x").await.unwrap();
@@ -204,7 +205,7 @@ async fn an_endpoint_that_refuses_loses_the_session() {
 }
 
 #[tokio::test]
-async fn other_endpoints_are_for_new_sessions() {
+async fn new_endpoints_apply_only_to_new_sessions() {
     let (old, new) = (Server::named("old").await, Server::named("new").await);
     let mut rig = TestProxy::start(&config("", "", &[old.address])).await;
     let edge = rig.address("edge");
@@ -217,7 +218,7 @@ async fn other_endpoints_are_for_new_sessions() {
 }
 
 #[tokio::test]
-async fn who_never_falls_silent_has_the_time_of_a_drain_at_what_is_gone() {
+async fn a_busy_session_drains_when_its_endpoint_or_route_is_removed() {
     let (old, new) = (Server::named("old").await, Server::named("new").await);
     let with = |cluster: &str, endpoint| {
         let text = config("", cluster, &[endpoint]);
@@ -225,7 +226,7 @@ async fn who_never_falls_silent_has_the_time_of_a_drain_at_what_is_gone() {
     };
     let mut rig = TestProxy::start(&with("", old.address)).await;
     let one = client(rig.address("edge")).await;
-    // An answer may be lost where a session ends, as any datagram.
+    // A response may be lost when a session ends, like any datagram.
     let wait_for = async |name: &str| {
         let talks = async {
             let mut room = [0; 8];
@@ -240,10 +241,10 @@ async fn who_never_falls_silent_has_the_time_of_a_drain_at_what_is_gone() {
         timeout(TIMEOUT, talks).await.expect(name);
     };
     wait_for("old").await;
-    // The endpoint left the cluster...
+    // The endpoint is removed from the cluster.
     rig.apply(&with("", new.address)).await;
     wait_for("new").await;
-    // ...and the listener leads to another one.
+    // The listener routes to another cluster.
     let another = format!(
         "---\nkind: Cluster\nname: other\nendpoints: ['{}']\n",
         old.address
@@ -254,7 +255,7 @@ async fn who_never_falls_silent_has_the_time_of_a_drain_at_what_is_gone() {
 }
 
 #[tokio::test]
-async fn a_listener_that_cannot_move_answers_where_it_was() {
+async fn a_listener_that_cannot_move_keeps_its_address() {
     let server = Server::named("a").await;
     let text = config("", "", &[server.address]);
     let mut rig = TestProxy::start(&text).await;
@@ -271,7 +272,7 @@ async fn a_listener_that_cannot_move_answers_where_it_was() {
 }
 
 #[tokio::test]
-async fn sessions_of_a_listener_that_goes_stay_with_their_workers() {
+async fn draining_sessions_stay_with_their_workers() {
     let server = Server::named("").await;
     let options = ProxyOptions {
         workers: 8,
@@ -294,7 +295,7 @@ async fn sessions_of_a_listener_that_goes_stay_with_their_workers() {
 }
 
 #[tokio::test]
-async fn clients_alike_go_to_the_same_endpoint() {
+async fn a_client_address_hashes_to_the_same_endpoint() {
     let (a, b) = (Server::named("a").await, Server::named("b").await);
     let rig = TestProxy::start(&config("", "balance: ip_hash", &[a.address, b.address])).await;
     let edge = rig.address("edge");
@@ -305,7 +306,7 @@ async fn clients_alike_go_to_the_same_endpoint() {
 }
 
 #[tokio::test]
-async fn a_listener_that_goes_answers_who_has_a_session_and_nobody_else() {
+async fn a_draining_listener_serves_only_existing_sessions() {
     let server = Server::named("").await;
     let text = config("", "", &[server.address]);
     let mut rig = TestProxy::start(&text).await;
@@ -315,27 +316,28 @@ async fn a_listener_that_goes_answers_who_has_a_session_and_nobody_else() {
     rig.apply("kind: Defaults\nname: default\n").await;
     assert_eq!(exchange(&one, "still").await, "still");
     client(edge).await.send(b"new").await.unwrap();
-    // The address comes back at once, with whoever it serves now.
+    // The address can be bound again immediately, with new sessions.
     let outcomes = rig.apply(&text).await;
     assert_eq!(outcomes[0].result, Ok(edge));
     assert_eq!(exchange(&one, "again").await, "again");
     assert_eq!(server.clients(), 2);
 
-    // A deadline ends what goes on.
+    // The drain deadline ends a busy session.
     rig.apply("kind: Defaults\nname: default\ndrain_timeout: 50ms\n")
         .await;
     let closed = async {
-        // Once nobody is there, the system says so.
+        // Once the port is closed, the send fails with an ICMP error.
         while one.send(b"x").await.is_ok() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(TIMEOUT, closed).await.expect("it closes");
+    timeout(TIMEOUT, closed).await.expect("the port to close");
 }
 
-/// A session holds the listener's socket, and which of the two ends first goes by what else there is to do.
+/// A session holds the listener's socket, and which of the two is dropped first depends on
+/// scheduling.
 #[tokio::test]
-async fn a_listener_that_left_a_session_comes_back_at_once_every_time() {
+async fn a_draining_listener_can_always_be_rebound_immediately() {
     let server = Server::named("").await;
     let text = config("", "", &[server.address]);
     let mut rig = TestProxy::start(&text).await;
@@ -351,7 +353,7 @@ async fn a_listener_that_left_a_session_comes_back_at_once_every_time() {
 }
 
 #[tokio::test]
-async fn one_port_has_room_for_both_transports() {
+async fn tcp_and_udp_listeners_can_share_a_port() {
     let server = Server::named("udp:").await;
     let backend = Backend::http(|_| ok("tcp")).await;
     let both = format!(
@@ -365,7 +367,7 @@ async fn one_port_has_room_for_both_transports() {
     assert_eq!(rig.address("web"), edge);
     assert_eq!(exchange(&client(edge).await, "x").await, "udp:x");
     assert_eq!(rig.get("/").await.text(), "tcp");
-    // One may become the other.
+    // The two listeners can swap protocols.
     let swapped = both
         .replace("protocol: udp", "protocol: none")
         .replace("protocol: tcp", "protocol: udp")
@@ -397,7 +399,7 @@ async fn ipv6_on_both_sides() {
 }
 
 #[tokio::test]
-async fn at_all_addresses_answers_come_from_the_one_that_was_asked() {
+async fn a_wildcard_listener_responds_from_the_destination_address() {
     let server = Server::named("a:").await;
     let port = std::net::UdpSocket::bind("[::]:0")
         .unwrap()
@@ -408,7 +410,7 @@ async fn at_all_addresses_answers_come_from_the_one_that_was_asked() {
     let six =
         format!("---\nkind: Listener\nname: six\nbind: \"[::]:{port}\"\nprotocol: udp\nto: dns\n");
     let _rig = TestProxy::start(&(four + &six)).await;
-    // One socket asks at several: each is a session.
+    // One socket sends to several addresses, each of which is a separate session.
     let client = client(([127, 0, 0, 1], port).into()).await;
     for last in [1, 2, 3, 2] {
         let asked = SocketAddr::from(([127, 0, 0, last], port));

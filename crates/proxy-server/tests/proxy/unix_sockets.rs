@@ -1,4 +1,4 @@
-//! Upstreams at Unix sockets of the node.
+//! Upstreams on Unix domain sockets.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::pki::Authority;
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
-/// A server at a socket, until it is dropped.
+/// A server on a Unix socket, which runs until it is dropped.
 struct Server {
     path: PathBuf,
     connections: Arc<AtomicUsize>,
@@ -54,7 +54,7 @@ impl Server {
         }
     }
 
-    /// One that answers every request with this.
+    /// A server that responds to every request with this body.
     fn with_body(path: &Path, text: &'static str) -> Self {
         Self::start(path, move |mut stream| async move {
             let mut buffer = Vec::new();
@@ -82,7 +82,7 @@ fn config(path: &Path, settings: &str) -> String {
 }
 
 #[tokio::test]
-async fn requests_are_sent_to_a_socket_and_its_connection_is_used_again() {
+async fn forwards_requests_to_a_socket_and_reuses_the_connection() {
     let (_directory, path) = socket_directory();
     let server = Server::with_body(&path, "hi");
     let rig = TestProxy::start(&config(&path, "connections: { tcp_keepalive: {} }")).await;
@@ -98,7 +98,7 @@ async fn requests_are_sent_to_a_socket_and_its_connection_is_used_again() {
 }
 
 #[tokio::test]
-async fn a_socket_without_a_server_is_a_failure_to_connect_until_there_is_one() {
+async fn a_socket_without_a_server_is_a_connect_failure() {
     let (directory, path) = socket_directory();
     let rig = TestProxy::start(&config(&path, "")).await;
     let fails = async || {
@@ -106,13 +106,13 @@ async fn a_socket_without_a_server_is_a_failure_to_connect_until_there_is_one() 
         assert_eq!(response.status, 503);
         let status = response.header("proxy-status")[0].to_owned();
         assert!(status.contains("error=connection_refused"), "{status}");
-        // The path is nobody's business outside.
+        // The path must not leak to the client.
         assert!(
             !format!("{response:?}").contains("app.sock"),
             "{response:?}"
         );
     };
-    // There is nothing; a file that is no socket; a socket that was left behind.
+    // No file, a file that is not a socket, and a stale socket.
     fails().await;
     std::fs::write(&path, "").unwrap();
     fails().await;
@@ -128,7 +128,7 @@ async fn a_socket_without_a_server_is_a_failure_to_connect_until_there_is_one() 
 }
 
 #[tokio::test]
-async fn other_endpoints_stand_in_for_a_socket() {
+async fn fails_over_from_a_socket_to_other_endpoints() {
     let (_directory, path) = socket_directory();
     let backend = Backend::with_body("other").await;
     let text = config(&path, "balance: round_robin");
@@ -144,7 +144,7 @@ async fn other_endpoints_stand_in_for_a_socket() {
 }
 
 #[tokio::test]
-async fn bytes_and_ends_pass_to_a_socket() {
+async fn relays_tcp_and_half_close_to_a_socket() {
     let (_directory, path) = socket_directory();
     let _server = Server::start(&path, |mut stream| async move {
         let mut bytes = Vec::new();
@@ -170,7 +170,7 @@ async fn bytes_and_ends_pass_to_a_socket() {
 }
 
 #[tokio::test]
-async fn tls_and_http2_are_spoken_over_a_socket_too() {
+async fn tls_and_http2_work_over_a_socket() {
     let (_directory, path) = socket_directory();
     let ca = Authority::new();
     let own = ca.issue("own", &["app.example"]);
@@ -196,7 +196,7 @@ async fn tls_and_http2_are_spoken_over_a_socket_too() {
 }
 
 #[tokio::test]
-async fn probes_ask_the_socket() {
+async fn health_checks_use_the_socket() {
     let (_directory, path) = socket_directory();
     let server = Server::with_body(&path, "ok");
     let config = compiled(&config(
@@ -219,9 +219,9 @@ async fn probes_ask_the_socket() {
         let report = reports.get(&cluster.key);
         report.is_some_and(|report| report.verdicts.get(&endpoint.address) == Some(&verdict))
     };
-    eventually("it is healthy", || has_verdict(Verdict::Healthy)).await;
+    eventually("a healthy verdict", || has_verdict(Verdict::Healthy)).await;
     let path = server.path.clone();
     drop(server);
     std::fs::remove_file(&path).unwrap();
-    eventually("it is unhealthy", || has_verdict(Verdict::Unhealthy)).await;
+    eventually("an unhealthy verdict", || has_verdict(Verdict::Unhealthy)).await;
 }

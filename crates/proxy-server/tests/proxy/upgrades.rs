@@ -1,4 +1,4 @@
-//! Clients that go over to another protocol, and CONNECT, from both versions to both versions.
+//! Protocol upgrades and CONNECT, between all combinations of HTTP/1.1 and HTTP/2.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -21,13 +21,13 @@ use crate::http2::{
     send_all, upstream,
 };
 
-/// What a browser asks with, and what it expects (RFC 6455, 1.3).
+/// The sample key of RFC 6455, 1.3, and its accept value.
 const KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
 const ACCEPT: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
 const UPGRADE_REQUEST: &str = "GET /chat HTTP/1.1\r\nhost: a\r\nconnection: keep-alive, Upgrade\r\n\
                    upgrade: WebSocket\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
                    sec-websocket-protocol: chat\r\n\r\n";
-/// What follows an upgrade is no body.
+/// The body limit must not apply to the bytes after an upgrade.
 const WEBSOCKET: &str = "upgrades: [websocket]\n    max_request_body: 1B";
 
 fn accept_value(key: &str) -> String {
@@ -37,7 +37,7 @@ fn accept_value(key: &str) -> String {
     BASE64_STANDARD.encode(hash.finalize())
 }
 
-/// Reads a request for WebSocket, and agrees.
+/// Reads a WebSocket request and accepts it.
 async fn accept_upgrade(stream: &mut TcpStream) {
     let mut buffer = Vec::new();
     let head = read_head(stream, &mut buffer).await.unwrap();
@@ -46,7 +46,7 @@ async fn accept_upgrade(stream: &mut TcpStream) {
         "{head}"
     );
     assert!(head.contains("connection: upgrade\r\nupgrade: websocket"));
-    // Nothing comes before both agreed.
+    // No data may be sent before the upgrade is accepted.
     assert!(buffer.is_empty(), "{buffer:?}");
     let key = head.split("sec-websocket-key: ").nth(1).unwrap();
     let accept = accept_value(key.lines().next().unwrap());
@@ -57,7 +57,8 @@ async fn accept_upgrade(stream: &mut TcpStream) {
     stream.write_all(response.as_bytes()).await.unwrap();
 }
 
-/// Goes over, says hello, and sends back what comes until its end; then it says bye.
+/// Accepts a WebSocket over HTTP/1.1, sends "hello", echoes until the end of the stream, then sends
+/// "bye".
 async fn http1_echo() -> Backend {
     Backend::raw(|mut stream, _| async move {
         accept_upgrade(&mut stream).await;
@@ -75,7 +76,7 @@ fn extended() -> server::Builder {
     builder
 }
 
-/// The same over HTTP/2.
+/// Like [`http1_echo`], over HTTP/2.
 async fn http2_echo() -> Backend {
     upstream(extended(), |(request, mut respond): Call, _| async move {
         assert_eq!(request.method(), Method::CONNECT);
@@ -99,7 +100,7 @@ async fn http2_echo() -> Backend {
     .await
 }
 
-/// A proxy before this upstream, with more settings of the route and the cluster.
+/// A proxy in front of this upstream, with extra route and cluster settings.
 async fn start_proxy(backend: &Backend, route: &str, cluster: &str) -> TestProxy {
     TestProxy::start(&yaml(backend, route, cluster)).await
 }
@@ -126,7 +127,7 @@ async fn expect_bytes(client: &mut Client, expected: &[u8]) {
     client.buffer.clear();
 }
 
-/// A client of HTTP/2 that asked for something.
+/// An HTTP/2 client's CONNECT stream, with its response head.
 struct Http2Tunnel {
     response: Response<()>,
     to: SendStream<Bytes>,
@@ -135,7 +136,8 @@ struct Http2Tunnel {
 }
 
 impl Http2Tunnel {
-    /// Asks for this protocol, or by CONNECT alone, and sends `early` before an answer.
+    /// Sends an extended CONNECT for this protocol, or a plain one, and `early` before the
+    /// response.
     async fn new(rig: &TestProxy, protocol: Option<&'static str>, early: &'static str) -> Self {
         let client = http2::Client::connect(rig.address("edge")).await;
         let uri = protocol.map_or("a:443", |_| "http://a/chat");
@@ -179,7 +181,7 @@ impl Http2Tunnel {
         assert!(read == expected);
     }
 
-    /// What the stream was reset with.
+    /// Waits for the stream to be reset, and returns the error code.
     async fn reset_reason(mut self) -> Reason {
         let read = timeout(TIMEOUT, read_all(&mut self.from)).await;
         let error = read.expect("an end in time").unwrap_err();
@@ -194,13 +196,13 @@ fn pattern(len: u32) -> Bytes {
         .into()
 }
 
-/// All of what a client of HTTP/1.1 gets back for this, up to the end.
+/// Sends these bytes over an HTTP/1.1 tunnel, and returns everything received until it closes.
 async fn exchange(client: Client, sent: Bytes) -> Vec<u8> {
     let (mut read, mut write) = client.stream.into_split();
     let sending = tokio::spawn(async move {
         write.write_all(&sent).await.unwrap();
         write.shutdown().await.unwrap();
-        // A connection whose writing half is dropped would be reset by what comes.
+        // If the write half were dropped, incoming data would reset the connection.
         write
     });
     let mut got = Vec::new();
@@ -211,11 +213,11 @@ async fn exchange(client: Client, sent: Bytes) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn bytes_go_both_ways_from_http1_and_each_end_is_passed_on() {
+async fn tunnels_data_and_half_close_for_an_http1_client() {
     for (backend, cluster) in [(http1_echo().await, ""), (http2_echo().await, "http: h2")] {
         let rig = start_proxy(&backend, WEBSOCKET, cluster).await;
         let mut client = rig.connect().await;
-        // Some of them come with the head.
+        // Some data arrives together with the head.
         client.send(&format!("{UPGRADE_REQUEST}early")).await;
         let head = client.head().await.unwrap();
         assert!(
@@ -248,7 +250,7 @@ async fn bytes_go_both_ways_from_http1_and_each_end_is_passed_on() {
 }
 
 #[tokio::test]
-async fn bytes_go_both_ways_from_http2_and_each_end_is_passed_on() {
+async fn tunnels_data_and_half_close_for_an_http2_client() {
     for (backend, cluster) in [(http1_echo().await, ""), (http2_echo().await, "http: h2")] {
         let rig = start_proxy(&backend, WEBSOCKET, cluster).await;
         let mut asked = Http2Tunnel::new(&rig, Some("websocket"), "early").await;
@@ -278,7 +280,7 @@ async fn bytes_go_both_ways_from_http2_and_each_end_is_passed_on() {
 }
 
 #[tokio::test]
-async fn a_route_without_the_word_refuses() {
+async fn a_route_rejects_an_upgrade_that_it_does_not_list() {
     let backend = Backend::with_body("x").await;
     let plain = start_proxy(&backend, "", "").await;
     let other = start_proxy(&backend, "upgrades: [other]", "").await;
@@ -294,13 +296,13 @@ async fn a_route_without_the_word_refuses() {
         assert!(refused.head.contains("error=http_upgrade_failed"));
         assert_eq!(line(rig).await["flags"], "DPE");
     }
-    // Over HTTP/2 an ordinary answer would say yes.
+    // Over HTTP/2 an ordinary 2xx response would accept the upgrade.
     for protocol in ["websocket", "foreign"] {
         let asked = Http2Tunnel::new(&plain, Some(protocol), "").await;
         assert_eq!(asked.response.status(), StatusCode::FORBIDDEN);
     }
     assert!(backend.seen().is_empty());
-    // What asks for something else by HTTP/1.1, or does not ask in full, is answered without it.
+    // Over HTTP/1.1, an unknown or incomplete upgrade is forwarded as an ordinary request.
     for (from, to) in [("WebSocket", "h2c"), ("Upgrade\r\n", "x\r\n")] {
         let mut client = plain.connect().await;
         client.send(&UPGRADE_REQUEST.replace(from, to)).await;
@@ -312,7 +314,7 @@ async fn a_route_without_the_word_refuses() {
 }
 
 #[tokio::test]
-async fn what_is_answered_here_is_no_yes_to_http2() {
+async fn a_direct_response_never_accepts_an_http2_upgrade() {
     let yes = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
                ---\nkind: VirtualHost\nname: all\ndomains: [\"*\"]\n\
                routes: [{ respond: { status: 200, body: x } }]\n";
@@ -327,7 +329,7 @@ async fn what_is_answered_here_is_no_yes_to_http2() {
 }
 
 #[tokio::test]
-async fn an_upstream_may_decline_and_nothing_is_lost() {
+async fn an_upstream_may_decline_without_losing_the_next_request() {
     let backend = Backend::http(|seen| match seen.head.contains("x-gone") {
         true => status(404, "gone"),
         false => ok("no"),
@@ -335,7 +337,7 @@ async fn an_upstream_may_decline_and_nothing_is_lost() {
     .await;
     let rig = start_proxy(&backend, WEBSOCKET, "").await;
     let mut client = rig.connect().await;
-    // The next request follows the refusal as if nothing had been asked.
+    // The pipelined request is served as if no upgrade had been requested.
     client
         .send(&format!(
             "{UPGRADE_REQUEST}GET / HTTP/1.1\r\nhost: a\r\nx-gone: 1\r\n\r\n"
@@ -344,7 +346,7 @@ async fn an_upstream_may_decline_and_nothing_is_lost() {
     assert_eq!(client.response().await.text(), "no");
     assert_eq!(client.response().await.text(), "gone");
     assert_eq!(backend.seen()[0].connection, backend.seen()[1].connection);
-    // To a client of HTTP/2 the same answer would say yes.
+    // To an HTTP/2 client the same response would mean acceptance.
     let asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
     assert_eq!(asked.response.status(), StatusCode::BAD_GATEWAY);
     let about = asked.response.headers()["proxy-status"].to_str().unwrap();
@@ -352,7 +354,7 @@ async fn an_upstream_may_decline_and_nothing_is_lost() {
 }
 
 #[tokio::test]
-async fn an_upstream_of_http2_may_decline_or_not_know_how() {
+async fn an_http2_upstream_may_decline_or_lack_extended_connect() {
     let declines = |(_request, mut respond): Call, _| async move {
         let mut response = Response::new(());
         *response.status_mut() = StatusCode::IM_A_TEAPOT;
@@ -371,7 +373,7 @@ async fn an_upstream_of_http2_may_decline_or_not_know_how() {
 }
 
 #[tokio::test]
-async fn an_answer_that_agrees_to_something_else_is_none() {
+async fn rejects_a_101_that_does_not_match_the_request() {
     let switch = "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\n";
     for (response, old, new) in [
         (format!("{switch}upgrade: other\r\n\r\n"), 502, 502),
@@ -381,7 +383,7 @@ async fn an_answer_that_agrees_to_something_else_is_none() {
             502,
             502,
         ),
-        // A browser asks for the proof itself.
+        // An HTTP/1.1 client verifies the accept value itself.
         (format!("{switch}upgrade: websocket\r\n\r\n"), 101, 502),
     ] {
         let backend = Backend::http(move |_| response.clone().into_bytes()).await;
@@ -396,7 +398,7 @@ async fn an_answer_that_agrees_to_something_else_is_none() {
 }
 
 #[tokio::test]
-async fn other_protocols_may_begin_with_a_body() {
+async fn an_upgrade_request_may_have_a_body() {
     let backend = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
         let request = crate::harness::read_request(&mut stream, &mut buffer, 0).await;
@@ -421,9 +423,10 @@ async fn other_protocols_may_begin_with_a_body() {
     expect_bytes(&mut client, b"more").await;
 }
 
-/// HTTP/2 has one method for it: the upstream would act on another one than the route was chosen by.
+/// HTTP/2 has only CONNECT for upgrades, so the upstream would not see the method that the route
+/// matched.
 #[tokio::test]
-async fn nothing_but_get_goes_over_at_an_upstream_of_http2() {
+async fn only_get_can_upgrade_to_an_http2_upstream() {
     let backend = http2_echo().await;
     let rig = start_proxy(&backend, WEBSOCKET, "http: h2").await;
     let mut client = rig.connect().await;
@@ -433,9 +436,9 @@ async fn nothing_but_get_goes_over_at_an_upstream_of_http2() {
     assert_eq!(client.response().await.status, 502);
 }
 
-/// Else anybody could have sound endpoints ejected.
+/// Otherwise any client could get healthy endpoints ejected.
 #[tokio::test]
-async fn an_upstream_that_goes_over_before_the_body_came_is_not_blamed() {
+async fn an_upstream_that_upgrades_before_the_body_arrives_is_not_blamed() {
     let backend = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
         while let Some(head) = read_head(&mut stream, &mut buffer).await {
@@ -467,11 +470,11 @@ async fn an_upstream_that_goes_over_before_the_body_came_is_not_blamed() {
         assert!(why.contains("http_upgrade_failed"), "{why}");
         assert_eq!(rig.get("/").await.text(), "x");
     }
-    // Another endpoint would not wait either.
+    // Another endpoint would not wait either, so there is no retry.
     assert_eq!(rig.metric("cluster_upstream_rq_retry_total", ""), 0.0);
 }
 
-/// An upstream that goes over, and is reset when it hears `die`.
+/// An upstream that accepts the upgrade, and resets the connection when it receives `die`.
 async fn resetting_upstream() -> Backend {
     Backend::raw(|mut stream, _| async move {
         accept_upgrade(&mut stream).await;
@@ -486,7 +489,7 @@ async fn resetting_upstream() -> Backend {
 }
 
 #[tokio::test]
-async fn an_upstream_that_breaks_off_breaks_its_client_off() {
+async fn an_upstream_reset_is_forwarded_to_the_client() {
     let backend = resetting_upstream().await;
     let old = start_proxy(&backend, WEBSOCKET, "").await;
     let mut client = old.connect().await;
@@ -509,15 +512,15 @@ async fn an_upstream_that_breaks_off_breaks_its_client_off() {
 }
 
 #[tokio::test]
-async fn what_an_upstream_says_before_it_takes_no_more_is_passed_on() {
+async fn forwards_what_an_upstream_sends_before_it_stops_reading() {
     let backend = Backend::raw(|mut stream, _| async move {
         stream.read_exact(&mut [0; 1024]).await.unwrap();
         stream.write_all(b"too large").await.unwrap();
-        // What is unread makes a reset of this end.
+        // Closing with unread data sends a reset.
     })
     .await;
     let rig = start_proxy(&backend, "upgrades: [connect]", "").await;
-    // The second number is too little to go on sending while the upstream ends.
+    // With the second size, the client has finished sending when the upstream closes.
     for sent in [10_000_000, 2_000].repeat(10) {
         let mut client = rig.connect().await;
         client
@@ -542,7 +545,7 @@ async fn what_an_upstream_says_before_it_takes_no_more_is_passed_on() {
 }
 
 #[tokio::test]
-async fn the_end_of_an_upstream_that_wants_no_more_is_an_end() {
+async fn an_upstream_that_ends_its_stream_early_closes_the_tunnel_cleanly() {
     let backend = upstream(extended(), |(request, mut respond): Call, _| async move {
         let mut to = respond.send_response(Response::new(()), false).unwrap();
         let mut from = request.into_body();
@@ -565,15 +568,15 @@ async fn the_end_of_an_upstream_that_wants_no_more_is_an_end() {
 }
 
 #[tokio::test]
-async fn what_an_upstream_says_before_it_breaks_off_is_passed_on() {
+async fn forwards_what_an_upstream_sends_before_a_reset() {
     let backend = Backend::raw(|mut stream, _| async move {
         stream.read_exact(&mut [0; 24]).await.unwrap();
         let mut raw = Raw { stream };
-        // Streams may go over to something else (RFC 8441, 3).
+        // Enable extended CONNECT (RFC 8441, 3).
         let settings = Frame::new(SETTINGS, 0, 0, &[0, 8, 0, 0, 0, 1]);
         raw.send(&[settings]).await;
         while let Some(Frame { stream, .. }) = raw.until(HEADERS).await {
-            // All at once: a 200, the last words, and CANCEL.
+            // A 200, the last data and CANCEL in one write.
             let frames = [
                 Frame::new(HEADERS, END_HEADERS, stream, &[0x88]),
                 Frame::new(DATA, 0, stream, b"too late"),
@@ -595,7 +598,7 @@ async fn what_an_upstream_says_before_it_breaks_off_is_passed_on() {
 }
 
 #[tokio::test]
-async fn a_client_that_breaks_off_breaks_its_upstream_off() {
+async fn a_client_reset_closes_the_upstream() {
     let (told, mut ends) = mpsc::channel(4);
     let backend = Backend::raw(move |mut stream, _| {
         let told = told.clone();
@@ -631,10 +634,10 @@ async fn a_client_that_breaks_off_breaks_its_upstream_off() {
 }
 
 #[tokio::test]
-async fn one_that_is_silent_is_ended() {
+async fn a_tunnel_ends_at_its_idle_timeout_or_maximum_duration() {
     for limit in ["idle_timeout: 30ms", "max_stream_duration: 60ms"] {
         let backend = http1_echo().await;
-        // The route's time is for the handshake.
+        // The route's timeout covers only the handshake.
         let route = format!("{WEBSOCKET}\n    timeout: 10s\n    {limit}");
         let rig = start_proxy(&backend, &route, "").await;
         let mut client = rig.connect().await;
@@ -654,7 +657,7 @@ async fn one_that_is_silent_is_ended() {
 }
 
 #[tokio::test]
-async fn the_time_of_a_route_is_over_when_both_agreed() {
+async fn the_route_timeout_does_not_apply_after_the_upgrade() {
     let backend = http1_echo().await;
     let route = format!("{WEBSOCKET}\n    timeout: 50ms");
     let rig = start_proxy(&backend, &route, "").await;
@@ -668,7 +671,7 @@ async fn the_time_of_a_route_is_over_when_both_agreed() {
 }
 
 #[tokio::test]
-async fn connections_that_went_over_count_at_the_limit() {
+async fn tunnels_count_against_an_explicit_connection_limit() {
     let backend = http1_echo().await;
     let cluster = "limits: { connections: 1 }\nconnect_timeout: 20ms";
     let rig = start_proxy(&backend, WEBSOCKET, cluster).await;
@@ -692,7 +695,7 @@ async fn connections_that_went_over_count_at_the_limit() {
 }
 
 #[tokio::test]
-async fn it_survives_changes_and_ends_with_its_route() {
+async fn a_tunnel_survives_config_changes_and_drains_with_its_route() {
     let backend = http1_echo().await;
     let mut rig = start_proxy(&backend, WEBSOCKET, "").await;
     let mut client = rig.connect().await;
@@ -701,13 +704,13 @@ async fn it_survives_changes_and_ends_with_its_route() {
     expect_bytes(&mut client, b"hello").await;
     let mut asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
     asked.expect_bytes(b"hello").await;
-    // Another endpoint, another time: its route still leads to its cluster.
+    // The endpoint and the timeout change, but the route still leads to the cluster.
     let elsewhere = Backend::with_body("x").await;
     let changed = yaml(&elsewhere, &format!("{WEBSOCKET}\n    timeout: 1s"), "");
     rig.apply(&format!("{changed}drain_timeout: 20ms\n")).await;
     client.send("still").await;
     expect_bytes(&mut client, b"still").await;
-    // And now it does not.
+    // Now the route no longer allows the upgrade.
     let changed = yaml(&elsewhere, "", "");
     rig.apply(&format!("{changed}drain_timeout: 20ms\n")).await;
     assert!(client.is_closed().await);
@@ -717,12 +720,12 @@ async fn it_survives_changes_and_ends_with_its_route() {
         assert_eq!(line["flags"], "LC", "{line}");
         assert_eq!(line["details"], "no route leads there any more");
     }
-    // The listener and its other clients stay.
+    // The listener keeps serving other clients.
     assert_eq!(rig.get("/").await.text(), "x");
 }
 
 #[tokio::test]
-async fn it_ends_with_its_listener_at_the_drain_s_deadline() {
+async fn a_tunnel_ends_at_its_listeners_drain_deadline() {
     let backend = http1_echo().await;
     let mut rig = start_proxy(&backend, WEBSOCKET, "").await;
     let mut client = rig.connect().await;
@@ -742,7 +745,7 @@ async fn it_ends_with_its_listener_at_the_drain_s_deadline() {
     assert_eq!(line["bytes_received"], 5);
 }
 
-/// Bytes that are sent back until their end; then it says bye.
+/// Echoes until the end of the stream, then sends "bye".
 async fn tcp_echo() -> Backend {
     Backend::raw(|mut stream, _| async move {
         let (mut read, mut write) = stream.split();
@@ -754,8 +757,8 @@ async fn tcp_echo() -> Backend {
 }
 
 #[tokio::test]
-async fn connect_leads_to_an_endpoint_whatever_it_names() {
-    // Which HTTP the cluster is spoken to does not matter: none is.
+async fn connect_reaches_an_endpoint_whatever_its_authority() {
+    // The cluster's HTTP version is irrelevant, because the tunnel is plain TCP.
     for cluster in ["", "http: h2"] {
         let backend = tcp_echo().await;
         let rig = start_proxy(&backend, "upgrades: [connect]", cluster).await;
@@ -784,14 +787,14 @@ async fn connect_leads_to_an_endpoint_whatever_it_names() {
         let sending = send_all(asked.to, pattern(100_000), None);
         let (got, ()) = tokio::join!(timeout(TIMEOUT, read_all(&mut asked.from)), sending);
         assert!(got.unwrap().unwrap().0.strip_suffix(b"bye") == Some(&pattern(100_000)[..]));
-        // Ordinary requests go their way.
+        // No upstream connection is left open.
         rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
             .await;
     }
 }
 
 #[tokio::test]
-async fn connect_goes_nowhere_unless_a_route_says_so() {
+async fn connect_needs_a_route_and_a_valid_authority() {
     let backend = tcp_echo().await;
     let off = start_proxy(&backend, WEBSOCKET, "").await;
     let on = start_proxy(&backend, "upgrades: [connect]", "").await;
@@ -814,7 +817,7 @@ async fn connect_goes_nowhere_unless_a_route_says_so() {
             .await;
         let refused = client.response().await;
         assert_eq!(refused.status, status, "{target}");
-        // What follows was perhaps meant for the other end.
+        // The bytes that follow may have been meant for the tunnel.
         assert_eq!(refused.header("connection"), ["close"]);
         assert!(client.is_closed().await);
     }
@@ -823,7 +826,7 @@ async fn connect_goes_nowhere_unless_a_route_says_so() {
 }
 
 #[tokio::test]
-async fn connect_tells_that_an_endpoint_cannot_be_reached() {
+async fn connect_reports_an_unreachable_endpoint() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = closed.local_addr().unwrap();
     drop(closed);
@@ -843,7 +846,7 @@ async fn connect_tells_that_an_endpoint_cannot_be_reached() {
 }
 
 #[tokio::test]
-async fn a_connection_that_breaks_behind_connect_is_told_so() {
+async fn a_broken_connect_tunnel_is_reset_with_connect_error() {
     let backend = Backend::raw(|mut stream, _| async move {
         let mut die = [0; 3];
         stream.read_exact(&mut die).await.unwrap();
@@ -859,7 +862,7 @@ async fn a_connection_that_breaks_behind_connect_is_told_so() {
 }
 
 #[tokio::test]
-async fn headers_are_changed_on_the_way_to_another_protocol_too() {
+async fn header_edits_apply_to_upgrades() {
     let backend = Backend::raw(|mut stream, _| async move {
         let head = read_head(&mut stream, &mut Vec::new()).await.unwrap();
         assert!(head.contains("\r\nx-in: 1"), "{head}");
@@ -888,13 +891,13 @@ async fn headers_are_changed_on_the_way_to_another_protocol_too() {
 }
 
 #[test]
-fn the_key_of_the_tests_is_that_of_the_rfc() {
+fn the_test_key_matches_the_rfc() {
     assert!(UPGRADE_REQUEST.contains(KEY));
     assert_eq!(accept_value(KEY), ACCEPT);
 }
 
 #[tokio::test]
-async fn the_example_does_what_it_says() {
+async fn the_websocket_example_works() {
     let path = "/../../config-examples/websocket.yaml";
     let path = [env!("CARGO_MANIFEST_DIR"), path].concat();
     let example = std::fs::read_to_string(path).unwrap();
@@ -919,7 +922,7 @@ async fn the_example_does_what_it_says() {
     client.send(request).await;
     assert!(client.head().await.unwrap().starts_with("HTTP/1.1 200 "));
     expect_bytes(&mut client, b"query").await;
-    // Nobody else gets through there.
+    // Ordinary requests for that host match no route.
     let mut client = rig.connect().await;
     client
         .send("GET / HTTP/1.1\r\nhost: db.example.com:5432\r\n\r\n")

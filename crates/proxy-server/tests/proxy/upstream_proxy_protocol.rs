@@ -1,4 +1,4 @@
-//! Upstreams that are told who their client is, by the PROXY protocol.
+//! Sending the PROXY protocol header to upstreams.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ use crate::pki::Authority;
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 
-/// The headers of all connections so far, as text of version 1.
+/// The PROXY headers of all connections so far, in version 1 notation.
 #[derive(Clone, Default)]
 struct Headers(Arc<Mutex<Vec<String>>>);
 
@@ -24,7 +24,7 @@ impl Headers {
         self.0.lock().unwrap().clone()
     }
 
-    /// Reads one, and nothing behind it.
+    /// Reads exactly one header.
     async fn read(&self, stream: &mut TcpStream) -> Option<()> {
         let mut bytes = vec![stream.read_u8().await.ok()?];
         let text = if bytes == b"P" {
@@ -52,7 +52,7 @@ impl Headers {
         Some(())
     }
 
-    /// A server that reads one before each connection's requests, if it is there, and says hi.
+    /// An upstream that records each connection's header, if it has one, and responds with "hi".
     async fn active(&self) -> Backend {
         let headers = self.clone();
         let open = move |mut stream: TcpStream| {
@@ -70,7 +70,7 @@ impl Headers {
     }
 }
 
-/// The line that tells of this connection.
+/// The expected version 1 header for this connection.
 fn line(client: &TcpStream, local: SocketAddr) -> String {
     let own = client.local_addr().unwrap();
     let (from, to) = (own.port(), local.port());
@@ -78,7 +78,7 @@ fn line(client: &TcpStream, local: SocketAddr) -> String {
 }
 
 #[tokio::test]
-async fn a_connection_is_introduced_as_its_client_and_serves_no_other() {
+async fn an_upstream_connection_carries_one_clients_address_and_serves_only_that_client() {
     for version in ["v1", "v2"] {
         let headers = Headers::default();
         let backend = headers.active().await;
@@ -96,7 +96,7 @@ async fn a_connection_is_introduced_as_its_client_and_serves_no_other() {
         assert_eq!(headers.all(), expected);
         let used: Vec<_> = backend.seen().iter().map(|seen| seen.connection).collect();
         assert_eq!(used, [0, 1, 0, 1, 0, 1]);
-        // A client of HTTP/2 has one of its own as well.
+        // An HTTP/2 client also gets its own upstream connection.
         let stream = TcpStream::connect(edge).await.unwrap();
         let told = line(&stream, edge);
         let client = http2::Client::on(stream).await;
@@ -107,10 +107,10 @@ async fn a_connection_is_introduced_as_its_client_and_serves_no_other() {
 }
 
 #[tokio::test]
-async fn who_was_introduced_here_is_introduced_there() {
+async fn forwards_the_address_from_a_downstream_proxy_header() {
     let headers = Headers::default();
     let backend = headers.active().await;
-    // Where a listener has all addresses, the one that was asked is told.
+    // On a wildcard listener, the header has the address that the client connected to.
     let port = TcpListener::bind("0.0.0.0:0").await.unwrap();
     let everywhere = port.local_addr().unwrap();
     drop(port);
@@ -142,7 +142,7 @@ async fn who_was_introduced_here_is_introduced_there() {
 }
 
 #[tokio::test]
-async fn an_upstream_that_speaks_first_has_its_header_at_once_and_tls_begins_behind_it() {
+async fn the_header_is_sent_immediately_and_before_tls() {
     let ca = Authority::new();
     let own = ca.issue("own", &["db.example"]);
     let acceptor = ca.server_with_alpn(&own, &[]);
@@ -176,7 +176,7 @@ async fn an_upstream_that_speaks_first_has_its_header_at_once_and_tls_begins_beh
 }
 
 #[tokio::test]
-async fn a_cluster_that_is_told_no_more_begins_anew() {
+async fn changing_proxy_protocol_discards_pooled_connections() {
     let headers = Headers::default();
     let backend = headers.active().await;
     let with_header = config("", "proxy_protocol: v1", &[backend.address]);
@@ -192,14 +192,14 @@ async fn a_cluster_that_is_told_no_more_begins_anew() {
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "hi");
     }
-    // What is idle there was begun in another way.
+    // A pooled connection was opened under the other setting, so it is not reused.
     let used: Vec<_> = backend.seen().iter().map(|seen| seen.connection).collect();
     assert_eq!(used, [0, 0, 1, 2]);
     assert_eq!(headers.all().len(), 2);
 }
 
 #[tokio::test]
-async fn probes_speak_for_themselves() {
+async fn health_checks_send_their_own_header() {
     for version in ["v1", "v2"] {
         let headers = Headers::default();
         let backend = headers.active().await;

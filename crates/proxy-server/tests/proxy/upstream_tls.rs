@@ -1,4 +1,4 @@
-//! Clusters whose endpoints speak TLS: whom Skein believes, what it shows, what it reuses.
+//! TLS to upstreams: verification, client certificates, ALPN, SNI and connection reuse.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +16,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 use crate::harness::{Backend, Blackhole, TIMEOUT, TestProxy, config, eventually, ok};
 use crate::pki::{Authority, Pair};
 
-/// A server that says hi.
+/// A TLS upstream that responds with "hi".
 async fn tls_upstream(acceptor: TlsAcceptor) -> Backend {
     let open = move |stream| {
         let accept = acceptor.accept(stream);
@@ -25,7 +25,7 @@ async fn tls_upstream(acceptor: TlsAcceptor) -> Backend {
     Backend::http_over(open, |_| ok("hi")).await
 }
 
-/// A cluster with these settings of `tls`.
+/// A config whose cluster has these `tls` settings.
 fn tls_cluster(settings: &str, backend: &Backend) -> String {
     let cluster = format!("tls: {{ {settings} }}");
     config("", &cluster, &[backend.address])
@@ -36,7 +36,7 @@ fn trusting(ca: &Authority) -> String {
 }
 
 #[tokio::test]
-async fn connections_are_made_with_tls_and_used_again() {
+async fn connects_with_tls_and_reuses_the_connection() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     let backend = tls_upstream(ca.server(&own, false)).await;
@@ -50,19 +50,19 @@ async fn connections_are_made_with_tls_and_used_again() {
     assert!(backend.seen().iter().all(|seen| seen.connection == 0));
     rig.wait_for_metric("cluster_upstream_cx_total", "", 1.0)
         .await;
-    // What is spoken to the client is told, not what is spoken to the upstream.
+    // The header reports the downstream scheme, not the upstream one.
     assert_eq!(backend.seen()[0].header("x-forwarded-proto"), ["http"]);
 }
 
 #[tokio::test]
-async fn who_cannot_prove_its_name_gets_no_request() {
+async fn an_endpoint_that_fails_verification_gets_no_request() {
     let (ca, foreign) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["api.example", "spiffe://mesh/api"]);
     let backend = tls_upstream(ca.server(&own, false)).await;
     let trusting_ca = trusting(&ca);
     let mut rig = TestProxy::start(&tls_cluster(&trusting_ca, &backend)).await;
     for (settings, status, cause) in [
-        // Called by its address, it would have to have that in its certificate.
+        // Without a server name, the certificate must contain the IP address.
         (trusting_ca.clone(), 503, "another name"),
         (
             format!("{trusting_ca}, sni: other.example"),
@@ -119,7 +119,7 @@ async fn who_cannot_prove_its_name_gets_no_request() {
 }
 
 #[tokio::test]
-async fn who_speaks_an_older_version_than_the_cluster_wants_gets_no_request() {
+async fn an_endpoint_below_the_minimum_version_gets_no_request() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     let backend = tls_upstream(ca.tls12_server(&own)).await;
@@ -135,10 +135,10 @@ async fn who_speaks_an_older_version_than_the_cluster_wants_gets_no_request() {
 }
 
 #[tokio::test]
-async fn a_plain_endpoint_is_told_from_one_that_is_down() {
+async fn a_plaintext_endpoint_is_reported_as_a_tls_error() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
-    // What a plain server says to a handshake is no TLS.
+    // A plaintext server's response to a ClientHello is not TLS.
     let plain = Backend::raw(|mut stream, _| async move {
         let _ = stream.read(&mut [0; 64]).await;
         let _ = stream.write_all(b"HTTP/1.1 400 What\r\n\r\n").await;
@@ -151,13 +151,13 @@ async fn a_plain_endpoint_is_told_from_one_that_is_down() {
         response.status == 503 && why.contains("tls_protocol_error"),
         "{why}"
     );
-    // Without TLS in the config nothing of the old way of calling stays.
+    // Removing `tls` from the cluster leaves nothing of the old settings.
     rig.apply(&config("", "", &[backend.address])).await;
     assert_eq!(rig.get("/").await.text(), "hi");
 }
 
 #[tokio::test]
-async fn skein_shows_its_own_certificate() {
+async fn presents_a_client_certificate() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     let client = ca.issue("client", &["skein.example"]);
@@ -174,7 +174,7 @@ async fn skein_shows_its_own_certificate() {
 }
 
 #[tokio::test]
-async fn files_that_come_late_are_used_when_they_are_there() {
+async fn uses_files_as_soon_as_they_appear() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     let backend = tls_upstream(ca.server(&own, false)).await;
@@ -229,7 +229,8 @@ async fn sessions_with_an_upstream_are_resumed() {
     assert_eq!(resumed.load(Ordering::Relaxed), 3);
 }
 
-/// A server that sends `response` over TLS, then `raw` past it, and closes without `close_notify`.
+/// A server that sends `response` over TLS, then `raw` directly on the socket, and closes without
+/// `close_notify`.
 async fn closing_abruptly(ca: &Authority, response: String, raw: &'static [u8]) -> Backend {
     let acceptor = ca.server(&ca.issue("own", &["127.0.0.1"]), false);
     Backend::raw(move |stream, _| {
@@ -258,7 +259,7 @@ async fn a_response_without_a_length_may_end_without_close_notify() {
 }
 
 #[tokio::test]
-async fn a_truncated_response_is_not_passed_on_as_whole() {
+async fn a_truncated_response_is_not_forwarded_as_complete() {
     for (rest, raw) in [
         ("content-length: 8\r\n\r\nhalf", &b""[..]),
         ("transfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n", b""),
@@ -349,7 +350,7 @@ async fn an_unusable_file_is_reported_while_the_previous_settings_serve() {
 }
 
 #[tokio::test]
-async fn http2_is_spoken_to_who_agrees_to_it() {
+async fn an_http2_cluster_requires_h2_in_alpn() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     let tls = format!("http: h2\ntls: {{ {}, sni: api.example }}", trusting(&ca));
@@ -371,7 +372,7 @@ async fn http2_is_spoken_to_who_agrees_to_it() {
     .await;
     let mut rig = TestProxy::start(&config("", &tls, &[speaking.address])).await;
     assert_eq!(rig.get("/").await.status, 200);
-    // Whoever says nothing of HTTP/2 may not know it.
+    // An endpoint that does not negotiate HTTP/2 may not support it.
     let silent = tls_upstream(ca.server(&own, false)).await;
     rig.apply(&config("", &tls, &[silent.address])).await;
     let response = rig.get("/").await;
@@ -383,7 +384,7 @@ async fn http2_is_spoken_to_who_agrees_to_it() {
 }
 
 #[tokio::test]
-async fn which_http_is_spoken_can_be_agreed_on() {
+async fn an_auto_cluster_negotiates_the_http_version() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     let agrees = ca.server_with_alpn(&own, &["h2", "http/1.1"]);
@@ -410,7 +411,7 @@ async fn which_http_is_spoken_can_be_agreed_on() {
     }
     rig.wait_for_metric("cluster_upstream_cx_total", "", 1.0)
         .await;
-    // Who says nothing, and who says HTTP/1.1, is spoken to by that; many at once, too.
+    // An endpoint that negotiates nothing or HTTP/1.1 gets HTTP/1.1, also for concurrent requests.
     for acceptor in [
         ca.server(&own, false),
         ca.server_with_alpn(&own, &["http/1.1"]),
@@ -439,7 +440,7 @@ async fn which_http_is_spoken_can_be_agreed_on() {
     }
 }
 
-/// Waits until the probe of a cluster with these settings comes to this verdict.
+/// Waits until the health check of a cluster with these settings reaches this verdict.
 async fn wait_for_verdict(expected: Verdict, cluster: &str, backend: &Backend) {
     let compiled = crate::harness::compiled(&config("", cluster, &[backend.address]));
     let cluster = compiled.clusters.values().next().unwrap();
@@ -459,7 +460,7 @@ async fn wait_for_verdict(expected: Verdict, cluster: &str, backend: &Backend) {
 }
 
 #[tokio::test]
-async fn probes_speak_tls_too() {
+async fn health_checks_use_tls() {
     let (ca, foreign) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["127.0.0.1"]);
     let backend = tls_upstream(ca.server(&own, false)).await;
@@ -473,7 +474,7 @@ async fn probes_speak_tls_too() {
 }
 
 #[tokio::test]
-async fn a_probe_of_tcp_needs_no_name_where_only_requests_have_one() {
+async fn a_tcp_health_check_needs_no_server_name_with_auto_sni() {
     let ca = Authority::new();
     let backend = tls_upstream(ca.server(&ca.issue("own", &["api.example"]), false)).await;
     let tls = format!("tls: {{ {}, auto_sni: true }}", trusting(&ca));
@@ -482,7 +483,7 @@ async fn a_probe_of_tcp_needs_no_name_where_only_requests_have_one() {
 }
 
 #[tokio::test]
-async fn an_idle_connection_that_is_given_up_ends_as_tls_does() {
+async fn closing_an_idle_connection_sends_close_notify() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     let acceptor = ca.server(&own, false);
@@ -506,17 +507,17 @@ async fn an_idle_connection_that_is_given_up_ends_as_tls_does() {
     let settings = format!("{}, sni: api.example", trusting(&ca));
     let mut rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
     assert_eq!(rig.get("/").await.text(), "hi");
-    // The endpoint goes, and its idle connections with it.
+    // Removing the endpoint closes its idle connections.
     let other = Backend::with_body("other").await;
     rig.apply(&config("", "", &[other.address])).await;
     assert_eq!(ends.recv().await, Some(Ok(())));
-    // One that served as often as it may.
+    // A connection that has reached its request limit.
     let spent = "\nconnections: { max_requests_per_connection: 1 }";
     let cluster = format!("tls: {{ {settings} }}{spent}");
     rig.apply(&config("", &cluster, &[backend.address])).await;
     assert_eq!(rig.get("/").await.text(), "hi");
     assert_eq!(ends.recv().await, Some(Ok(())));
-    // One that nobody used for long.
+    // A connection that has reached its idle timeout.
     let cluster = format!("tls: {{ {settings} }}\nidle_timeout: 20ms");
     rig.apply(&config("", &cluster, &[backend.address])).await;
     assert_eq!(rig.get("/").await.text(), "hi");
@@ -562,9 +563,9 @@ async fn tls_on_both_sides_carries_large_bodies() {
 }
 
 #[tokio::test]
-async fn endpoints_can_be_called_by_the_host_of_each_request() {
+async fn auto_sni_uses_the_host_of_each_request() {
     let ca = Authority::new();
-    // The certificate has two names; the connections of each stay apart all the same.
+    // The certificate covers both names, but each name still has its own connections.
     let own = ca.issue("own", &["one.example", "two.example"]);
     for http in ["h1", "auto"] {
         let alpn: &[&str] = if http == "h1" { &[] } else { &["h2"] };
@@ -605,7 +606,7 @@ async fn endpoints_can_be_called_by_the_host_of_each_request() {
                 .await;
             assert_eq!(client.response().await.text(), response, "{http}");
         }
-        // Who is not known by that name gets no request.
+        // An endpoint whose certificate lacks the name gets no request.
         client
             .send("GET / HTTP/1.1\r\nhost: three.example\r\n\r\n")
             .await;
@@ -613,9 +614,9 @@ async fn endpoints_can_be_called_by_the_host_of_each_request() {
     }
 }
 
-/// Else anybody could have sound endpoints ejected.
+/// Otherwise any client could get healthy endpoints ejected.
 #[tokio::test]
-async fn a_host_that_a_client_made_up_harms_no_endpoint() {
+async fn an_invented_host_does_not_count_against_the_endpoint() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     for http in ["h1", "auto"] {
@@ -640,7 +641,8 @@ async fn a_host_that_a_client_made_up_harms_no_endpoint() {
     }
 }
 
-/// An upstream of HTTP/2 by the name `api.example`. Who calls it by another name hears nothing, and is told here.
+/// An HTTP/2 upstream for `api.example`. For any other server name it stalls and signals on the
+/// channel.
 async fn silent_on_unknown_sni(ca: &Authority, told: mpsc::Sender<()>) -> Backend {
     let own = ca.issue("own", &["api.example"]);
     let known = ca.server_with_alpn(&own, &["h2"]).config().clone();
@@ -665,7 +667,7 @@ async fn silent_on_unknown_sni(ca: &Authority, told: mpsc::Sender<()>) -> Backen
 }
 
 #[tokio::test]
-async fn an_endpoint_that_says_nothing_to_a_made_up_host_is_not_harmed() {
+async fn a_stalled_handshake_for_an_invented_host_does_not_count_against_the_endpoint() {
     let ca = Authority::new();
     let (told, mut unknown_sni) = mpsc::channel(64);
     let backend = silent_on_unknown_sni(&ca, told).await;
@@ -692,7 +694,7 @@ async fn an_endpoint_that_says_nothing_to_a_made_up_host_is_not_harmed() {
 }
 
 #[tokio::test]
-async fn a_machine_that_is_gone_is_blamed_whatever_name_was_asked_for() {
+async fn an_unreachable_endpoint_is_blamed_whatever_the_server_name() {
     let gone = Blackhole::new().await;
     let ca = Authority::new();
     let cluster = format!(
@@ -707,9 +709,9 @@ async fn a_machine_that_is_gone_is_blamed_whatever_name_was_asked_for() {
     rig.wait_for_metric(ejected, "", 1.0).await;
 }
 
-/// Who has a connection by another name is sound.
+/// An endpoint with a connection for another name is healthy.
 #[tokio::test]
-async fn endpoints_with_different_names_do_not_have_each_other_ejected() {
+async fn endpoints_with_different_names_are_not_ejected() {
     let ca = Authority::new();
     let names = ["a.example", "b.example"];
     let mut backends = Vec::new();
@@ -737,7 +739,7 @@ async fn endpoints_with_different_names_do_not_have_each_other_ejected() {
     let deadline = Instant::now() + TIMEOUT;
     for name in names {
         while status_for(name).await != 200 {
-            assert!(Instant::now() < deadline, "nobody answers to {name}");
+            assert!(Instant::now() < deadline, "no endpoint serves {name}");
         }
     }
     for _ in 0..8 {
@@ -749,9 +751,9 @@ async fn endpoints_with_different_names_do_not_have_each_other_ejected() {
     assert_eq!(rig.metric(ejected, ""), 0.0);
 }
 
-/// A name that another endpoint has is not made up.
+/// A name that another endpoint serves was not invented.
 #[tokio::test]
-async fn an_endpoint_that_lacks_what_another_proves_is_ejected() {
+async fn ejects_an_endpoint_that_lacks_a_name_that_another_serves() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     let stale = ca.issue("stale", &["old.example"]);
@@ -765,7 +767,7 @@ async fn an_endpoint_that_lacks_what_another_proves_is_ejected() {
     let ejected = "cluster_outlier_detection_ejections_enforced_total";
     let deadline = Instant::now() + TIMEOUT;
     while rig.metric(ejected, "") != 1.0 {
-        assert!(Instant::now() < deadline, "nobody was ejected");
+        assert!(Instant::now() < deadline, "no endpoint was ejected");
         let mut client = rig.connect().await;
         client
             .send("GET / HTTP/1.1\r\nhost: api.example\r\n\r\n")
@@ -775,7 +777,7 @@ async fn an_endpoint_that_lacks_what_another_proves_is_ejected() {
 }
 
 #[tokio::test]
-async fn nobody_waits_for_a_connection_to_another_host() {
+async fn a_request_does_not_wait_for_a_connection_to_another_host() {
     let ca = Authority::new();
     let (told, mut unknown_sni) = mpsc::channel(1);
     let backend = silent_on_unknown_sni(&ca, told).await;
@@ -801,7 +803,7 @@ async fn nobody_waits_for_a_connection_to_another_host() {
 }
 
 #[tokio::test]
-async fn a_probe_asks_the_health_service_over_tls() {
+async fn a_grpc_health_check_uses_tls() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
     for (status, alpn, expected) in [

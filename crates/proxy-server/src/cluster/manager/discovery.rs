@@ -1,23 +1,23 @@
-//! The endpoints that were found for the clusters of a config, by where they were found.
+//! The endpoints discovered through service registration and DNS, by origin.
 //!
-//! Owns the newest of them, and which clusters look where: a change concerns those alone. Keeps what
-//! no cluster asks for yet: one may, with the next config.
+//! An index of the clusters that use each origin limits an update to those clusters. Endpoints that
+//! no cluster uses are kept, because the next config may use them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, EndpointLookup};
 
-/// What was found.
+/// The discovered endpoints, and the clusters that use them.
 #[derive(Debug, Default)]
 pub(crate) struct Discovery {
     endpoints: BTreeMap<DiscoveryTarget, Arc<[Endpoint]>>,
-    /// The keys of the clusters with that origin.
+    /// The keys of the clusters that use each origin.
     subscribers: BTreeMap<DiscoveryTarget, BTreeSet<Arc<str>>>,
 }
 
 impl Discovery {
-    /// From now on that is what there is. Whether it is anything new.
+    /// Replaces an origin's endpoints. Returns whether they changed.
     pub(crate) fn set(&mut self, origin: &DiscoveryTarget, endpoints: Arc<[Endpoint]>) -> bool {
         let current = self.endpoints.get(origin);
         if current.map_or(endpoints.is_empty(), |known| *known == endpoints) {
@@ -31,12 +31,12 @@ impl Discovery {
         true
     }
 
-    /// The cluster of the config with what was found for it.
+    /// The configured cluster with its discovered endpoints added.
     pub(crate) fn merge(&self, cluster: &Arc<Cluster>) -> Arc<Cluster> {
         cluster.with_discovered(|origin| self.endpoints.get(origin).map(|found| &**found))
     }
 
-    /// A cluster of the config looks there.
+    /// Records that `cluster` uses its origins.
     pub(crate) fn subscribe(&mut self, cluster: &Cluster) {
         for EndpointLookup { origin, .. } in &cluster.lookups {
             let users = self.subscribers.entry(origin.clone()).or_default();
@@ -44,7 +44,7 @@ impl Discovery {
         }
     }
 
-    /// It does not any more.
+    /// Reverts [`Self::subscribe`].
     pub(crate) fn unsubscribe(&mut self, cluster: &Cluster) {
         for EndpointLookup { origin, .. } in &cluster.lookups {
             if let Some(users) = self.subscribers.get_mut(origin) {
@@ -56,7 +56,7 @@ impl Discovery {
         }
     }
 
-    /// The keys of the clusters that look there.
+    /// The keys of the clusters that use `origin`.
     pub(crate) fn subscribers(&self, origin: &DiscoveryTarget) -> Vec<Arc<str>> {
         let users = self.subscribers.get(origin).into_iter().flatten();
         users.cloned().collect()

@@ -1,7 +1,8 @@
-//! Holds new endpoints back until a probe first finds them healthy (`probe.hold_new_endpoints`).
+//! Holds new endpoints back until they first pass a health check (`probe.hold_new_endpoints`).
 //!
-//! Each node remembers in memory which endpoints have passed. One that has is never held again while it
-//! stays in its cluster, so a verdict that lapses to unknown takes no endpoint out of rotation.
+//! Each node remembers in memory which endpoints have passed. Such an endpoint is never held again
+//! while it stays in its cluster, so a verdict that lapses to unknown does not take it out of
+//! rotation.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -12,7 +13,8 @@ use proxy_config::compiled::{Cluster, Labels};
 
 use crate::ProxyServer;
 
-/// The endpoints of one cluster that have been healthy; `None`: the cluster holds none back.
+/// The endpoints of one cluster that have passed a health check, or `None` if the cluster holds
+/// none back.
 #[derive(Debug, Default)]
 pub(crate) struct Hold(Option<BTreeSet<SocketAddr>>);
 
@@ -43,8 +45,8 @@ impl Hold {
 }
 
 impl ProxyServer {
-    /// Whether an endpoint of `cluster` (`namespace/name`) gets none of the traffic for `subset` because
-    /// it has not passed a probe yet.
+    /// Whether an endpoint of `cluster` (`namespace/name`) gets none of the traffic for `subset`
+    /// because it has not passed a health check yet.
     pub fn is_held(&self, cluster: &str, subset: Option<&Labels>, address: SocketAddr) -> bool {
         let shared = self.metrics().sources().clusters.get(cluster).cloned();
         let endpoint_set = shared.and_then(|shared| shared.endpoint_set.newest());

@@ -1,34 +1,35 @@
-//! Which clusters have to be looked at next.
+//! The queue of clusters whose endpoint sets must be rebuilt.
 //!
-//! Owns the order: what is quickly done comes first, then what a new config waits for, then tables
-//! for a change of health. A cluster is on it once, however much happens meanwhile, so that it never
-//! grows beyond the number of clusters.
+//! Cheap rebuilds come first, then those that a new config is waiting for, then hash tables for a
+//! health change. A cluster is queued at most once, so the queue never outgrows the number of
+//! clusters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// How much waits for it; the first of them comes first.
+/// The priority of a rebuild, highest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
-    /// It takes next to no time.
+    /// Takes almost no time.
     Cheap,
-    /// A config cannot come into force before.
+    /// A config cannot be applied until this is done.
     BlocksApply,
-    /// There is a table that does meanwhile.
+    /// Rebuilds a hash table, whose previous version serves in the meantime.
     HashTable,
 }
 
-/// The clusters to look at, by their keys.
+/// The keys of the clusters to rebuild.
 #[derive(Debug, Default)]
 pub(crate) struct RebuildQueue {
-    /// Those that came first, first.
+    /// By priority, then first in, first out.
     ordered: BTreeMap<(Priority, u64), Arc<str>>,
     positions: BTreeMap<Arc<str>, (Priority, u64)>,
     added: u64,
 }
 
 impl RebuildQueue {
-    /// Puts a cluster on it. One that is there keeps its place, or moves to a better one.
+    /// Queues a cluster. One that is already queued keeps its position unless the priority is
+    /// higher.
     pub(crate) fn push(&mut self, key: Arc<str>, priority: Priority) {
         if let Some(position) = self.positions.get(&key) {
             if position.0 <= priority {
@@ -42,19 +43,19 @@ impl RebuildQueue {
         self.positions.insert(key, position);
     }
 
-    /// Takes the next one off.
+    /// Removes and returns the next cluster.
     pub(crate) fn pop(&mut self) -> Option<Arc<str>> {
         let (_, key) = self.ordered.pop_first()?;
         self.positions.remove(&key);
         Some(key)
     }
 
-    /// Whether there is more that is quickly done.
+    /// Whether a cheap rebuild is queued.
     pub(crate) fn has_cheap(&self) -> bool {
         self.first() == Some(Priority::Cheap)
     }
 
-    /// Whether a config waits for something on it.
+    /// Whether a config may be waiting for a queued rebuild.
     pub(crate) fn blocks_apply(&self) -> bool {
         self.first()
             .is_some_and(|first| first <= Priority::BlocksApply)
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_quick_comes_before_what_is_awaited_before_tables() {
+    fn orders_by_priority_then_by_arrival() {
         let mut queue = RebuildQueue::default();
         for (key, priority) in [
             ("ring-b", Priority::HashTable),
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_on_it_once_at_the_best_of_its_places() {
+    fn queues_a_cluster_once_at_its_highest_priority() {
         let mut queue = RebuildQueue::default();
         for priority in [
             Priority::HashTable,

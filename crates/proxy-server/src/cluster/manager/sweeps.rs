@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The next sweep of each cluster, by its key.
+/// The next outlier sweep of each cluster, by cluster key.
 #[derive(Debug, Default)]
 pub(crate) struct SweepSchedule {
     times: BTreeMap<Arc<str>, Instant>,
@@ -12,7 +12,7 @@ pub(crate) struct SweepSchedule {
 }
 
 impl SweepSchedule {
-    /// Schedules the next sweep of a cluster; `None`: it has no more.
+    /// Schedules a cluster's next sweep, or cancels it if `time` is `None`.
     pub(crate) fn set(&mut self, key: &Arc<str>, time: Option<Instant>) {
         if self.times.get(key) == time.as_ref() {
             return;
@@ -37,7 +37,7 @@ impl SweepSchedule {
         due.map(|(_, key)| key.clone()).collect()
     }
 
-    /// Every cluster that is swept.
+    /// All clusters that have a sweep scheduled.
     pub(crate) fn all(&self) -> Vec<Arc<str>> {
         self.times.keys().cloned().collect()
     }

@@ -1,4 +1,4 @@
-//! When members of clusters are worked out, how often, and who waits for it.
+//! Tests of when the cluster manager rebuilds endpoint sets, and of what waits for a rebuild.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
@@ -45,7 +45,7 @@ fn unhealthy(config: &CompiledConfig, index: usize) -> Arc<HealthView> {
     })
 }
 
-/// Work that tells when it begins, and goes on when it is let.
+/// Reports when a build starts, and blocks it until the test releases it.
 struct Gate {
     started: mpsc::Receiver<String>,
     proceed: mpsc::Sender<()>,
@@ -83,19 +83,19 @@ impl Gate {
 }
 
 fn eligible(upstream: &Upstream) -> Vec<usize> {
-    assert!(upstream.refresh().is_none(), "its endpoints stay");
+    assert!(upstream.refresh().is_none(), "the endpoints are unchanged");
     upstream.eligible_now()
 }
 
 #[tokio::test]
-async fn while_a_table_is_made_the_one_before_serves_and_what_changes_meanwhile_is_one_more() {
+async fn the_previous_table_serves_during_a_build_and_changes_are_coalesced() {
     let (moved, mut news) = channel::channel(UpdateLog::default());
     let (manager, gate) = gated(moved);
     let config = config(HASHED);
     let clusters = shared(&config);
     gate.release_one();
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
-    applying.await.expect("it is made");
+    applying.await.expect("the table is built");
     assert_eq!(gate.wait_started(), "web");
     let upstream = Upstream::new(clusters["default/web"].clone(), 0, None).unwrap();
     assert_eq!(eligible(&upstream), [0, 1]);
@@ -103,7 +103,7 @@ async fn while_a_table_is_made_the_one_before_serves_and_what_changes_meanwhile_
 
     manager.set_health(unhealthy(&config, 0));
     assert_eq!(gate.wait_started(), "web");
-    // It is under way, and many more changes come.
+    // Many more changes arrive during the build.
     for round in 0..1000 {
         assert_eq!(eligible(&upstream), [0, 1]);
         manager.set_health(unhealthy(&config, round % 2));
@@ -115,14 +115,14 @@ async fn while_a_table_is_made_the_one_before_serves_and_what_changes_meanwhile_
     gate.release_one();
     timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
     assert_eq!(eligible(&upstream), [0]);
-    // Nothing is left to do: the same config again waits for nothing.
+    // Applying the same config again needs no build.
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
-    applying.await.expect("nothing is to be made");
+    applying.await.expect("no build is needed");
     assert_eq!(gate.builds.load(Ordering::Relaxed), 3);
 }
 
 #[tokio::test]
-async fn a_health_that_changes_back_before_its_table_is_begun_costs_nothing() {
+async fn a_health_change_reverted_before_its_build_costs_nothing() {
     let (moved, mut news) = channel::channel(UpdateLog::default());
     let (manager, gate) = gated(moved);
     let other = HASHED.replace("name: web", "name: api");
@@ -131,28 +131,32 @@ async fn a_health_that_changes_back_before_its_table_is_begun_costs_nothing() {
     gate.release_one();
     gate.release_one();
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
-    applying.await.expect("both are made");
+    applying.await.expect("both tables are built");
     let (_, _) = (gate.wait_started(), gate.wait_started());
     news.borrow_and_update();
 
     manager.set_health(unhealthy(&config, 0));
     gate.wait_started();
-    // The other one waits for its turn, and by then nothing speaks against anybody.
+    // The other cluster is still queued, and its endpoints recover before it is rebuilt.
     manager.set_health(Arc::default());
     gate.release_one();
     gate.wait_started();
     gate.release_one();
     timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
-    applying.await.expect("nothing is to be made");
+    applying.await.expect("no build is needed");
     assert_eq!(gate.builds.load(Ordering::Relaxed), 4);
 }
 
 #[tokio::test]
-async fn a_panic_ends_the_work_on_one_cluster_alone() {
+async fn a_panic_affects_only_one_cluster() {
     let (moved, _news) = channel::channel(UpdateLog::default());
     let work = |cluster: &Cluster, fitness: &Availability, zone: Option<&str>| {
-        assert_ne!(cluster.name.to_string(), "bad", "this one cannot be made");
+        assert_ne!(
+            cluster.name.to_string(),
+            "bad",
+            "this cluster fails to build"
+        );
         EndpointGroups::new(cluster, fitness, zone)
     };
     let manager = ClusterManager::start_with(moved, Box::new(work)).unwrap();
@@ -160,13 +164,13 @@ async fn a_panic_ends_the_work_on_one_cluster_alone() {
     let config = config(&format!("{HASHED}\n---\n{bad}"));
     let clusters = shared(&config);
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
-    applying.await.expect("it goes on");
+    applying.await.expect("the manager survives the panic");
     assert!(Upstream::new(clusters["default/web"].clone(), 0, None).is_some());
     assert!(Upstream::new(clusters["default/bad"].clone(), 0, None).is_none());
 }
 
 #[test]
-fn the_thread_ends_with_the_last_worker() {
+fn the_thread_exits_with_the_last_worker() {
     let (moved, worker) = channel::channel(UpdateLog::default());
     let manager = ClusterManager::start(moved).unwrap();
     let orders = Arc::downgrade(&manager.inbox);
@@ -174,12 +178,12 @@ fn the_thread_ends_with_the_last_worker() {
     drop(manager);
     let deadline = Instant::now() + TIMEOUT;
     while orders.upgrade().is_some() {
-        assert!(Instant::now() < deadline, "it never ends");
+        assert!(Instant::now() < deadline, "the thread did not exit");
         thread::yield_now();
     }
 }
 
-/// A verdict on the first endpoint.
+/// A health view with this verdict on each cluster's first endpoint.
 fn verdict(config: &CompiledConfig, health: Health) -> Arc<HealthView> {
     let clusters = config.clusters.values().map(|cluster| {
         let verdict = (cluster.endpoints[0].address, health);
@@ -192,7 +196,7 @@ fn verdict(config: &CompiledConfig, health: Health) -> Arc<HealthView> {
 }
 
 #[tokio::test]
-async fn what_a_probe_saw_ends_with_it() {
+async fn removing_the_health_check_discards_its_verdicts() {
     let (moved, _news) = channel::channel(UpdateLog::default());
     let manager = ClusterManager::start(moved).unwrap();
     let probed = config(HASHED);
@@ -210,13 +214,13 @@ async fn what_a_probe_saw_ends_with_it() {
 }
 
 #[tokio::test]
-async fn who_fails_in_a_row_is_ejected_until_probes_see_it_recover() {
+async fn consecutive_failures_eject_until_health_checks_see_a_recovery() {
     let (moved, mut news) = channel::channel(UpdateLog::default());
     let manager = ClusterManager::start(moved).unwrap();
     let config = config(&HASHED.replace("maglev", "maglev, outlier: {}"));
     let clusters = shared(&config);
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
-    applying.await.expect("it is made");
+    applying.await.expect("the table is built");
     let shared = clusters["default/web"].clone();
     let upstream = Upstream::new(shared.clone(), 0, None).unwrap();
     news.borrow_and_update();
@@ -227,17 +231,17 @@ async fn who_fails_in_a_row_is_ejected_until_probes_see_it_recover() {
     timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
     assert_eq!(eligible(&upstream), [1]);
     assert_eq!(shared.ejections.read().active.len(), 1);
-    // Its probes see it fail, and then recover.
+    // Health checks see the endpoint fail and then recover.
     manager.set_health(verdict(&config, Health::Unhealthy));
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
-    applying.await.expect("nothing is to be made");
+    applying.await.expect("no build is needed");
     manager.set_health(verdict(&config, Health::Healthy));
     timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
     assert_eq!(eligible(&upstream), [0, 1]);
     assert_eq!(shared.ejections.read().active, []);
 }
 
-/// A cluster that holds new endpoints back, as its members change. Endpoints go by their ports.
+/// A cluster with `hold_new_endpoints` whose endpoints change. Endpoints are identified by port.
 struct HoldingCluster {
     manager: ClusterManager,
     config: Arc<CompiledConfig>,
@@ -305,7 +309,7 @@ async fn a_new_endpoint_is_held_until_it_passes_and_never_again() {
     assert_eq!(
         web.endpoints(&[1, 2]).await,
         [1, 2],
-        "nothing is known at the start"
+        "there are no verdicts at the start"
     );
     assert_eq!(web.verdicts(&[1], &[]).await, [1]);
     assert_eq!(web.verdicts(&[1, 2], &[]).await, [1, 2]);
@@ -313,16 +317,20 @@ async fn a_new_endpoint_is_held_until_it_passes_and_never_again() {
     assert_eq!(
         web.verdicts(&[], &[]).await,
         [1, 2],
-        "verdicts that lapse hold nobody"
+        "lapsed verdicts hold no endpoint back"
     );
     assert_eq!(web.verdicts(&[3], &[]).await, [1, 2, 3]);
     assert_eq!(web.endpoints(&[2, 3]).await, [2, 3]);
     assert_eq!(
         web.endpoints(&[1, 2, 3]).await,
         [2, 3],
-        "one that returns is new"
+        "an endpoint that returns is new"
     );
-    assert_eq!(web.endpoints(&[4, 5]).await, [4, 5], "there are no others");
+    assert_eq!(
+        web.endpoints(&[4, 5]).await,
+        [4, 5],
+        "there are no other endpoints"
+    );
 }
 
 #[tokio::test]

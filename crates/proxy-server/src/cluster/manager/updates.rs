@@ -1,26 +1,27 @@
-//! Which clusters got other members lately.
+//! Announces which clusters have a new endpoint set.
 //!
-//! Owns a short memory, so that who follows looks at those alone. Who fell behind it looks at all.
+//! A bounded log lets subscribers refresh only the changed clusters. A subscriber that falls behind
+//! the log refreshes all of them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// So many changes are remembered. A reader that missed more visits every cluster, so this is of the
-/// order of the clusters in a large config: that visit then costs no more than the changes did.
+/// The length of the log. It is of the order of the clusters in a large config, so refreshing all
+/// of them costs no more than the missed updates would have.
 const RECENT_MAX: usize = 16 * 1024;
 
-/// The changes so far.
+/// The log of recent updates.
 #[derive(Debug, Default)]
 pub(crate) struct UpdateLog {
     count: u64,
-    /// The keys of the clusters that changed last, oldest first.
+    /// The keys of the most recently updated clusters, oldest first.
     recent: VecDeque<Arc<str>>,
 }
 
 impl UpdateLog {
-    /// Another cluster changed.
+    /// Appends an update.
     pub(crate) fn add(&mut self, key: Arc<str>) {
         if self.recent.len() == RECENT_MAX {
             self.recent.pop_front();
@@ -29,7 +30,7 @@ impl UpdateLog {
         self.count += 1;
     }
 
-    /// What changed after the first `seen` changes; `None`: more than is remembered.
+    /// The updates after the first `seen`, or `None` if the log no longer has all of them.
     fn since(&self, seen: u64) -> Option<Vec<Arc<str>>> {
         let missed = usize::try_from(self.count.saturating_sub(seen)).ok()?;
         let from = self.recent.len().checked_sub(missed)?;
@@ -37,7 +38,7 @@ impl UpdateLog {
     }
 }
 
-/// Hears which clusters have other members: other endpoints, or others of them that may be chosen.
+/// A subscription to changes of the clusters' endpoints or of their eligibility.
 #[derive(Debug, Clone)]
 pub struct ClusterUpdates {
     log: watch::Receiver<UpdateLog>,
@@ -49,12 +50,13 @@ impl ClusterUpdates {
         Self { log, seen: 0 }
     }
 
-    /// Waits for a change. False: there will be none any more.
+    /// Waits for an update. Returns false if the cluster manager has stopped.
     pub async fn changed(&mut self) -> bool {
         self.log.changed().await.is_ok()
     }
 
-    /// The keys of the clusters that changed since the last time; `None`: there were too many.
+    /// The keys of the clusters updated since the last call, or `None` if too many updates were
+    /// missed.
     pub fn take(&mut self) -> Option<Vec<Arc<str>>> {
         let log = self.log.borrow_and_update();
         let since = log.since(self.seen);
@@ -68,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_change_is_heard_once_and_too_many_are_all() {
+    fn delivers_each_update_once_and_reports_an_overrun() {
         let sender = watch::Sender::new(UpdateLog::default());
         let mut moves = ClusterUpdates::new(sender.subscribe());
         let add = |key: &str| sender.send_modify(|log| log.add(key.into()));

@@ -1,8 +1,8 @@
-//! What is known of an endpoint's answers, for outlier detection.
+//! Lock-free counters of an endpoint's outcomes, for outlier detection.
 //!
-//! Owns the counting, without a lock: totals are counted by each worker for itself and added up at
-//! each sweep; what failed in a row is counted for the node, in numbers that nobody writes while all
-//! is well. Never ejects: it rings for the thread that does (`upkeep`).
+//! Each worker counts its own totals, which are summed at every sweep. Consecutive failures are
+//! counted per node, in atomics that are not written while requests succeed. When a threshold is
+//! reached, the cluster manager is woken to eject the endpoint.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
@@ -13,37 +13,37 @@ use proxy_config::compiled::OutlierDetection;
 
 use crate::stats::counters::Counter;
 
-/// How a try at an endpoint ended.
+/// The outcome of an attempt at an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AttemptOutcome {
-    /// With a response of this status.
+    /// A response with this status.
     Status(u16),
-    /// With a connection that broke before a response, or an answer that is none.
+    /// The connection broke before a response, or the response was invalid.
     Broken,
-    /// Without a connection, or without an answer in time: found here, not told by the endpoint.
+    /// A connect failure or a timeout: a locally originated error, in Envoy's terms.
     LocalFailure,
 }
 
-/// What may make an endpoint an outlier in a row, in the order of [`OutlierKind::index`].
+/// The consecutive-failure detection types, in the order of [`OutlierKind::index`].
 const CONSECUTIVE_KINDS: [OutlierKind; 3] = [
     OutlierKind::Consecutive5xx,
     OutlierKind::ConsecutiveGatewayFailure,
     OutlierKind::ConsecutiveLocalOriginFailure,
 ];
 
-/// One endpoint's answers, as all workers of a node saw them.
+/// One endpoint's outcomes, across all workers.
 #[derive(Debug)]
 pub(crate) struct OutlierCounters {
-    /// Failures in a row, by [`OutlierKind::index`].
+    /// Consecutive failures, by [`OutlierKind::index`].
     streaks: [AtomicU32; CONSECUTIVE_KINDS.len()],
-    /// Whose limit was met: the bits of these.
+    /// A bit set of the detection types that have reached their threshold.
     tripped: AtomicU8,
-    /// By the number of the worker.
+    /// By worker index.
     totals: Box<[Totals]>,
     waker: Arc<ManagerWaker>,
 }
 
-/// What one worker counted.
+/// One worker's totals.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Totals {
@@ -51,7 +51,7 @@ struct Totals {
     successes: Counter,
 }
 
-/// Wakes the thread that ejects.
+/// Wakes the cluster manager's thread.
 #[derive(Debug)]
 pub(crate) struct ManagerWaker {
     is_woken: AtomicBool,
@@ -59,7 +59,7 @@ pub(crate) struct ManagerWaker {
 }
 
 impl ManagerWaker {
-    /// One that wakes this thread.
+    /// Creates a waker for the calling thread.
     pub(crate) fn for_current_thread() -> Arc<Self> {
         Arc::new(Self {
             is_woken: AtomicBool::new(false),
@@ -73,7 +73,7 @@ impl ManagerWaker {
         }
     }
 
-    /// Whether it rang since the last time.
+    /// Whether it was signalled since the last call.
     pub(crate) fn take_woken(&self) -> bool {
         self.is_woken.swap(false, Ordering::AcqRel)
     }
@@ -89,7 +89,7 @@ impl OutlierCounters {
         }
     }
 
-    /// Takes in how a try ended, as this worker saw it.
+    /// Records the outcome of an attempt on this worker.
     pub(crate) fn record(&self, worker: usize, policy: &OutlierDetection, outcome: AttemptOutcome) {
         let local = outcome == AttemptOutcome::LocalFailure;
         if policy.split_local_origin {
@@ -98,7 +98,7 @@ impl OutlierCounters {
                 return;
             }
         }
-        // Envoy counts what it finds itself as 503 and 504.
+        // Envoy counts local failures as 503 or 504.
         let (is_bad, is_gateway) = match outcome {
             AttemptOutcome::Status(status) => (status >= 500, matches!(status, 502..=504)),
             AttemptOutcome::Broken | AttemptOutcome::LocalFailure => (true, true),
@@ -115,7 +115,7 @@ impl OutlierCounters {
     fn count(&self, kind: OutlierKind, failed: bool, policy: &OutlierDetection) {
         let streak = &self.streaks[kind.index()];
         if !failed {
-            // A write would take the number away from the other workers' cores.
+            // An unconditional write would invalidate the cache line on the other workers' cores.
             if streak.load(Ordering::Relaxed) != 0 {
                 streak.store(0, Ordering::Relaxed);
             }
@@ -134,21 +134,21 @@ impl OutlierCounters {
         }
     }
 
-    /// Whose limit was met since the last time.
+    /// The detection types that have reached their threshold since the last call.
     pub(crate) fn take_tripped(&self) -> impl Iterator<Item = OutlierKind> + use<> {
         let tripped = self.tripped.swap(0, Ordering::AcqRel);
         let is_tripped = move |kind: &OutlierKind| tripped & (1 << kind.index()) != 0;
         CONSECUTIVE_KINDS.into_iter().filter(is_tripped)
     }
 
-    /// Begins anew, for an endpoint that returns.
+    /// Resets the consecutive failures of an endpoint that returns to rotation.
     pub(crate) fn reset_streaks(&self) {
         for streak in &self.streaks {
             streak.store(0, Ordering::Relaxed);
         }
     }
 
-    /// All requests and successes so far, which only grow.
+    /// The cumulative requests and successes.
     pub(crate) fn total(&self) -> RequestCounts {
         let add = |number: fn(&Totals) -> &Counter| {
             let numbers = self.totals.iter().map(|totals| number(totals).read());

@@ -1,7 +1,7 @@
-//! The outlier detection of one cluster.
+//! One cluster's outlier detector, which runs on the cluster manager's thread.
 //!
-//! Owns what was counted before the last sweep, and the telling of what changed. The rules are
-//! `proxy-balance`'s, the counting is the workers'.
+//! It reads the workers' counters, applies the rules in `proxy-balance`, and publishes the
+//! ejections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use crate::cluster::outlier::counters::{ManagerWaker, OutlierCounters};
 use crate::cluster::outlier::ejections::Ejections;
 use crate::cluster::shared::ClusterShared;
 
-/// A cluster's endpoints under watch.
+/// The outlier detection state of one cluster.
 #[derive(Debug)]
 pub(crate) struct OutlierDetector {
     policy: OutlierDetection,
     outliers: Outliers,
-    /// In the order of the cluster's endpoints.
+    /// In the same order as the cluster's endpoints.
     endpoints: Vec<TrackedEndpoint>,
     counters: Arc<[Arc<OutlierCounters>]>,
     next_sweep: Instant,
@@ -30,12 +30,13 @@ pub(crate) struct OutlierDetector {
 struct TrackedEndpoint {
     address: SocketAddr,
     counters: Arc<OutlierCounters>,
-    /// All that was counted at the last sweep.
+    /// The totals at the last sweep.
     at_last_sweep: RequestCounts,
 }
 
 impl OutlierDetector {
-    /// The watch over `cluster`, if it wants one. Of endpoints that stay, `previous` stands.
+    /// Returns `None` if `cluster` has no outlier detection. Endpoints that remain keep their state
+    /// from `previous`.
     pub(crate) fn new(
         cluster: &Cluster,
         previous: Option<Self>,
@@ -88,7 +89,7 @@ impl OutlierDetector {
         })
     }
 
-    /// Where the workers count, in the order of the cluster's endpoints.
+    /// The counters for the workers, in the same order as the cluster's endpoints.
     pub(crate) fn counters(&self) -> Arc<[Arc<OutlierCounters>]> {
         self.counters.clone()
     }
@@ -97,13 +98,13 @@ impl OutlierDetector {
         self.outliers.ejection(address).is_some()
     }
 
-    /// When there is something to do at the latest.
+    /// When the next sweep is due.
     pub(crate) fn next_sweep(&self) -> Instant {
         self.next_sweep
     }
 
-    /// Ejects those that failed too often in a row, and sweeps when it is time. Whether it changed
-    /// who is ejected.
+    /// Ejects the endpoints that reached a consecutive-failure threshold, and sweeps if a sweep is
+    /// due. Returns whether the set of ejected endpoints changed.
     pub(crate) fn detect(&mut self, now: Instant, rng: &mut impl Rng) -> bool {
         let mut changed = false;
         for endpoint in &self.endpoints {
@@ -140,7 +141,7 @@ impl OutlierDetector {
         changed
     }
 
-    /// Ends the ejection of an endpoint that is healthy again, as its probes say.
+    /// Ends the ejection of an endpoint that health checks report as recovered.
     pub(crate) fn release(&mut self, address: SocketAddr) -> bool {
         let released = self.outliers.release(address);
         if released {
@@ -156,7 +157,7 @@ impl OutlierDetector {
         }
     }
 
-    /// Tells log, metrics and explanations who is ejected.
+    /// Publishes the ejections for metrics and `explain`, and logs the changes.
     pub(crate) fn publish(&self, cluster: &Cluster, shared: &ClusterShared) {
         let active: Vec<(SocketAddr, Ejection)> = self.outliers.ejections().collect();
         let current = Ejections {
@@ -171,12 +172,12 @@ impl OutlierDetector {
         for (address, ejection) in &current.active {
             if !contains(&before.active, *address) {
                 let (cluster, why) = (&cluster.key, ejection.kind.as_str());
-                tracing::warn!(%cluster, %address, why, "an endpoint is ejected");
+                tracing::warn!(%cluster, %address, why, "outlier detection ejected an endpoint");
             }
         }
         for (address, _) in &before.active {
             if !contains(&current.active, *address) {
-                tracing::info!(cluster = %cluster.key, %address, "an endpoint is back from its ejection");
+                tracing::info!(cluster = %cluster.key, %address, "an ejected endpoint returned to rotation");
             }
         }
     }

@@ -1,29 +1,28 @@
-//! Who of a cluster is ejected, for metrics and explanations.
-//!
-//! Owns what is told. Never decides, and is never read for a request.
+//! A cluster's outlier ejections, published for metrics and `explain`. The request path never reads
+//! them.
 
 use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
 
 use proxy_balance::{Ejection, OutlierKind};
 
-/// What outlier detection did so far.
+/// A snapshot of a cluster's ejections.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ejections {
-    /// The ejections under way.
+    /// The endpoints that are currently ejected.
     pub(crate) active: Vec<(SocketAddr, Ejection)>,
-    /// All ejections, by [`OutlierKind::index`].
+    /// The total ejections, by [`OutlierKind::index`].
     pub(crate) enforced: [u64; OutlierKind::ALL.len()],
-    /// Those that did not happen, because as many were ejected as may be.
+    /// The ejections skipped because `max_ejection_percent` was reached.
     pub(crate) overflows: u64,
 }
 
-/// The newest of these.
+/// The latest snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct SharedEjections(Mutex<Ejections>);
 
 impl SharedEjections {
-    /// Tells something else; what was told before.
+    /// Publishes a snapshot and returns the previous one.
     pub(crate) fn replace(&self, ejections: Ejections) -> Ejections {
         let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut current, ejections)

@@ -56,7 +56,8 @@ impl ClientSession {
         is_pinned.then(|| Owner(Rc::downgrade(pins)))
     }
 
-    /// The endpoint of `group` that it is pinned to, unless that cannot be used now.
+    /// The endpoint of `group` that it is pinned to, unless that one is ineligible or in connect
+    /// back-off.
     pub(crate) fn endpoint_in(&self, upstream: &Upstream, group: usize) -> Option<usize> {
         let pins = self.0.get()?.0.borrow();
         pins.iter().rev().find_map(|pin| {
@@ -81,7 +82,7 @@ impl Drop for Pins {
 }
 
 impl Owner {
-    /// Whether the client has disconnected, so that the connection is of no more use.
+    /// Whether the client has disconnected, which makes the connection useless.
     pub(crate) fn is_gone(&self) -> bool {
         self.0.strong_count() == 0
     }

@@ -1,6 +1,6 @@
-//! Gets a connection to an endpoint: an idle one, a new one, or the next one that becomes free.
+//! Acquires a connection to an endpoint: an idle one, a new one, or the next to become free.
 //!
-//! Owns connect time-outs and the waiting at the connection limit. Never sends a byte.
+//! Enforces the connect timeout, and queues requests at the connection limit.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -26,35 +26,35 @@ use crate::net::io::{Alpn, HandshakeError, Stream, connect_unix};
 use crate::net::proxy_protocol::{AddressPair, encode_header};
 use crate::net::timer::{Timer, earlier};
 
-/// A request that waits at the limit looks this often whether another worker freed a place. Places
-/// that this worker frees wake it at once.
+/// How often a request waiting at the connection limit checks whether another worker has freed a
+/// permit. A permit freed by its own worker wakes it immediately.
 pub(crate) const WAIT_TICK: Duration = Duration::from_millis(10);
 
-/// Why there is no connection.
+/// Why no connection could be acquired.
 #[derive(Debug)]
 pub(crate) enum ConnectError {
-    /// The endpoint refused, or there is no way to it.
+    /// The endpoint refused the connection or is unreachable.
     Failed(io::Error),
-    /// It was reached, but no TLS connection came of it.
+    /// The connection was established, but the TLS handshake failed.
     Tls(Option<TlsErrorKind>),
-    /// The endpoint did not answer within the connect time-out.
+    /// The connect timeout expired.
     TimedOut,
-    /// One of those, perhaps only because it does not go by the name that the request calls it by.
+    /// A failure that may only mean that the endpoint does not serve the request's SNI.
     SniMismatch(Box<Self>),
-    /// The limits of connections and of waiting requests are reached.
+    /// The connection limit was reached, and the pending queue was full or the wait timed out.
     Overflow,
-    /// The caller's own limit passed.
+    /// The caller's deadline passed.
     DeadlineExceeded,
-    /// It did so while the endpoint had left this unanswered since then.
+    /// The caller's deadline passed during a connection attempt that started at this instant.
     DeadlineWhileConnecting(Instant),
 }
 
-/// Until when a request may wait. That moves when a drain begins or is called off.
+/// The caller's deadline. It is a function because it moves when a drain starts or is cancelled.
 #[derive(Clone, Copy)]
 pub(crate) struct ConnectDeadline<'a>(pub(crate) &'a dyn Fn() -> Option<Instant>);
 
 impl ConnectDeadline<'_> {
-    /// The earlier of it and this.
+    /// The earlier of this deadline and `other`.
     pub(crate) fn or(self, other: Instant) -> Option<Instant> {
         earlier(self.0(), Some(other))
     }
@@ -64,25 +64,26 @@ impl ConnectDeadline<'_> {
     }
 }
 
-/// Whom a connection is for, if not for anybody.
+/// Restricts which requests may share a connection. By default all may.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ConnectionScope<'a> {
-    /// The ends of the client's connection; it matters to endpoints that are told.
+    /// The downstream connection's addresses, for clusters that use the PROXY protocol.
     pub(crate) addresses: Option<&'a AddressPair>,
-    /// The host that the endpoint is called by, where each request says that.
+    /// The server name, for clusters with `auto_sni`.
     pub(crate) host: Option<&'a str>,
-    /// The client that the connection is private to; `None`: it is shared.
+    /// The client that the connection is private to, or `None` if it is shared.
     pub(crate) owner: Option<&'a Owner>,
-    /// A new TLS connection offers HTTP/1.1 alone, whatever the cluster offers otherwise.
+    /// Makes a new TLS connection offer only HTTP/1.1, whatever the cluster's ALPN list.
     pub(crate) http1_only: bool,
 }
 
-/// Whether a connection that was used before will do, and for whom it is.
+/// Whether a pooled connection may be used, and the connection's scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reuse<'a> {
-    /// Yes.
+    /// A pooled connection may be used.
     Allowed(ConnectionScope<'a>),
-    /// No: what flows there has no end but the connection's, or the request was lost on one already.
+    /// A new connection is required: the exchange lasts until the connection closes, or the request
+    /// has already failed on a pooled one.
     Never(ConnectionScope<'a>),
 }
 
@@ -93,7 +94,7 @@ impl<'a> Reuse<'a> {
         }
     }
 
-    /// An idle connection to the endpoint, if one will do and is there.
+    /// Takes a matching idle connection from the pool, if reuse is allowed.
     fn take_idle(self, upstream: &Upstream, endpoint: usize) -> Option<Connection> {
         let Self::Allowed(scope) = self else {
             return None;
@@ -108,7 +109,7 @@ impl<'a> Reuse<'a> {
     }
 }
 
-/// The name by which TLS calls this host: without its port, and an address without its brackets.
+/// The TLS server name for a host: without the port, and without the brackets of an IPv6 address.
 pub(crate) fn server_name(host: &str) -> Option<Cow<'_, str>> {
     let name = normalize_host(host).ok()?;
     let address = name.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
@@ -117,16 +118,17 @@ pub(crate) fn server_name(host: &str) -> Option<Cow<'_, str>> {
 }
 
 impl Upstream {
-    /// What the endpoints are called by for a request that is sent with this host, where the cluster
-    /// leaves that to requests.
+    /// The server name for a request with this host, if the cluster has `auto_sni`.
     pub(crate) fn auto_sni<'a>(&self, host: &'a str) -> Option<Cow<'a, str>> {
         let tls = self.cluster.tls.as_ref();
         tls.filter(|tls| tls.auto_sni)?;
         server_name(host)
     }
 
-    /// Whether an endpoint may be sound and only not go by this name. Clients can make names up. So the fault is its
-    /// own only where another one has a connection by that name, and it has none by any.
+    /// Whether a handshake failure may only mean that a healthy endpoint does not serve this name.
+    ///
+    /// Clients can invent names, so the endpoint is blamed only if another endpoint has a
+    /// connection for the name and this one has no connection at all.
     fn may_be_sni_mismatch(&self, endpoint: usize, sni: Option<&str>) -> bool {
         let has_sni = |one: &Rc<Endpoint>| one.has_connection(|name| name == sni);
         sni.is_some()
@@ -135,8 +137,8 @@ impl Upstream {
     }
 }
 
-/// A connection to the endpoint of this number. At the connection limit it waits in a
-/// bounded queue for as long as connecting may take.
+/// Acquires a connection to the endpoint at this index. At the connection limit, waits in a bounded
+/// queue for up to the connect timeout.
 pub(crate) async fn connect(
     upstream: &Upstream,
     endpoint: usize,
@@ -147,7 +149,7 @@ pub(crate) async fn connect(
     if let Some(connection) = wanted.take_idle(upstream, endpoint) {
         return Ok(connection);
     }
-    // Apart, so that exchanges have no room for it: most find an idle connection.
+    // Boxed to keep the request's future small: most requests find an idle connection.
     let slow_path = Box::pin(async move {
         let permit = match upstream.shared.connection_permit(&upstream.cluster.limits) {
             Some(permit) => permit,
@@ -162,7 +164,7 @@ pub(crate) async fn connect(
     slow_path.await
 }
 
-/// What a request that waited got.
+/// What a waiting request was given.
 // A short-lived return value; boxing would allocate for every request.
 #[allow(clippy::large_enum_variant)]
 enum Acquired {
@@ -194,7 +196,8 @@ async fn wait_for_capacity(
             if let Some(permit) = upstream.shared.connection_permit(limits) {
                 return Acquired::New(permit);
             }
-            // An idle connection to another endpoint only holds a place. One of HTTP/2 gives it up a moment later.
+            // Close an idle connection to another endpoint to free its permit. An HTTP/2 connection
+            // frees it a moment later.
             if upstream.endpoints.iter().any(|other| other.close_oldest())
                 && let Some(permit) = upstream.shared.connection_permit(limits)
             {
@@ -217,13 +220,14 @@ async fn wait_for_capacity(
 }
 
 impl Upstream {
-    /// Whether requests of this worker wait at the limit of connections.
+    /// Whether any of this worker's requests are waiting at the connection limit.
     pub(crate) fn has_waiting(&self) -> bool {
         self.waiting.get() > 0
     }
 }
 
-/// Counts a request of this worker that waits at the limit of connections. Other workers give up idle ones for it.
+/// Counts a request that is waiting at the connection limit. Other workers close idle connections
+/// for it.
 pub(crate) struct Waiting<'a> {
     upstream: &'a Upstream,
     _starving: Option<Permit>,
@@ -319,7 +323,8 @@ async fn open(
     })
 }
 
-/// A connection to this endpoint, ready for the first byte of a request. `stands` tells when there is one at all.
+/// Connects, sends the PROXY header and completes the TLS handshake. Sets `is_connected` once the
+/// socket is connected.
 async fn establish(
     upstream: &Upstream,
     endpoint: &Endpoint,
@@ -333,7 +338,7 @@ async fn establish(
     let mut stream = stream.map_err(ConnectError::Failed)?;
     is_connected.set(true);
     if let Some(version) = upstream.cluster.proxy_protocol {
-        // By itself, for an upstream may be the first to speak.
+        // Sent in its own write, because the upstream may speak first.
         let header = encode_header(version, scope.addresses);
         let written = stream.write_all(&header).await;
         written.map_err(ConnectError::Failed)?;
@@ -342,7 +347,7 @@ async fn establish(
         return Ok(stream.into());
     };
     let Some(connector) = upstream.shared.connector() else {
-        // That it could not be loaded was told when the config came.
+        // The load failure was logged when the config was applied.
         return Err(ConnectError::Tls(None));
     };
     let handshake = async {
@@ -355,13 +360,13 @@ async fn establish(
         Stream::handshake(stream, &[], session).await
     };
     let tls_stream = handshake.await.map_err(|error| {
-        tracing::debug!(endpoint = &*endpoint.label, fault = %error, "a TLS handshake with an upstream failed");
+        tracing::debug!(endpoint = &*endpoint.label, fault = %error, "upstream TLS handshake failed");
         ConnectError::Tls(match error {
             HandshakeError::Tls(breach) => Some(breach.kind()),
             HandshakeError::ClosedBeforeStart | HandshakeError::Closed(_) => None,
         })
     })?;
-    // Who agreed to something else, or to nothing, would take HTTP/2 for a bad request.
+    // An endpoint that did not negotiate HTTP/2 would take its preface for a bad request.
     let wants_http2 = upstream.cluster.http == UpstreamHttp::H2;
     if wants_http2 && tls_stream.alpn() != Some(Alpn::Http2) {
         return Err(ConnectError::Tls(Some(TlsErrorKind::Alpn)));
@@ -371,8 +376,7 @@ async fn establish(
 
 async fn connect_tcp(upstream: &Upstream, address: SocketAddr) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
-    // Answers a request in one piece; without it small pieces of a body would wait for
-    // acknowledgements.
+    // Otherwise small body writes would wait for acknowledgements.
     stream.set_nodelay(true)?;
     if let Some(keepalive) = &upstream.cluster.connections.tcp_keepalive {
         set_keepalive(&stream, keepalive)?;
@@ -380,7 +384,7 @@ async fn connect_tcp(upstream: &Upstream, address: SocketAddr) -> io::Result<Tcp
     Ok(stream)
 }
 
-/// Lets the kernel ask the other side while it is silent.
+/// Enables TCP keepalive.
 fn set_keepalive(stream: &TcpStream, keepalive: &TcpKeepalive) -> io::Result<()> {
     let mut options = socket2::TcpKeepalive::new();
     if let Some(time) = keepalive.time {
@@ -400,7 +404,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_kernel_is_told_when_to_ask_a_silent_endpoint() {
+    async fn sets_the_tcp_keepalive_options() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap())
             .await

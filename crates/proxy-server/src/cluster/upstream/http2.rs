@@ -1,7 +1,4 @@
-//! Connections of HTTP/2 to one endpoint, each of which carries many requests at a time.
-//!
-//! Owns how many streams a connection gets before another one is opened, and when one gets no more
-//! of them: told to go away, ended, or unused for too long. Never looks into a stream.
+//! Acquires a stream on an HTTP/2 connection to an endpoint, opening a connection if necessary.
 
 mod settings;
 
@@ -33,33 +30,34 @@ use crate::protocol::http2::{Guard, Guarded, ResponseLimits, Role, StreamOpener}
 
 pub(crate) use settings::builder;
 
-/// A connection gets so many streams at a time, or as many as the other side takes if that is less.
+/// The limit of concurrent streams per connection. The endpoint may advertise a lower one.
 const STREAMS_MAX: usize = 100;
-/// Stands for "not told yet" where the other side's number of streams is asked for: no peer can say
-/// this one.
+/// The stream limit that `h2` reports until the endpoint's SETTINGS arrive. No peer can advertise
+/// this value.
 const UNKNOWN_MAX_STREAMS: usize = usize::MAX - 1;
 
-/// This worker's connections of HTTP/2 to an endpoint.
+/// One worker's HTTP/2 connections to an endpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Http2Pool {
     open: RefCell<Vec<Rc<Http2Connection>>>,
     pending: RefCell<Vec<Rc<PendingConnections>>>,
-    /// A stream ended, or a connection came or failed.
+    /// Notified when a stream ends, or a connection is established or fails.
     changed: Rc<Notify>,
 }
 
-/// What is on its way to one host. Others do not wait for it: clients can make up hosts that nobody gets through to.
+/// The connections being established for one SNI and owner. Other requests do not wait for them,
+/// because a client can invent a host whose handshake never completes.
 #[derive(Debug)]
 struct PendingConnections {
     sni: Option<Box<str>>,
     owner: Option<Owner>,
-    /// Connections.
+    /// The number of connections being established.
     opening: Cell<usize>,
-    /// Requests that wait for them.
+    /// The number of requests waiting for them.
     waiting: Cell<usize>,
 }
 
-/// A connection. It ends when the last of these is dropped.
+/// A pooled HTTP/2 connection. It closes when the last reference is dropped.
 #[derive(Debug)]
 struct Http2Connection {
     send: RefCell<SendRequest<Bytes>>,
@@ -69,12 +67,12 @@ struct Http2Connection {
     served: Cell<bool>,
     lifetime: Cell<Lifetime>,
     idle_since: Cell<Instant>,
-    /// The host that it is for, if requests say that.
+    /// Its server name, if the cluster has `auto_sni`.
     sni: Option<Box<str>>,
     /// The client that it is private to, because it may be authenticated as that client.
     owner: Option<Owner>,
     changed: Rc<Notify>,
-    /// The other side told what it takes, or never will.
+    /// Notified when the endpoint's SETTINGS arrive or the connection ends.
     settings_received: Rc<Notify>,
 }
 
@@ -84,7 +82,8 @@ impl Http2Connection {
     }
 
     fn is_usable(&self) -> bool {
-        // Neither ended nor told to go away. Nobody waits for what this may answer.
+        // This fails after a close or a GOAWAY. The result is needed now, so no waker is
+        // registered.
         let mut cx = Context::from_waker(Waker::noop());
         !matches!(
             self.send.borrow_mut().poll_ready(&mut cx),
@@ -92,7 +91,7 @@ impl Http2Connection {
         )
     }
 
-    /// Whether it may get further streams of this cluster, whose config may have changed.
+    /// Whether it may take new streams under the cluster's current config.
     fn is_fit_for(&self, cluster: &Cluster) -> bool {
         self.is_usable()
             && !self.lifetime.get().is_expired()
@@ -101,8 +100,8 @@ impl Http2Connection {
             && (self.streams.get() > 0 || self.idle_since.get().elapsed() < cluster.idle_timeout)
     }
 
-    /// Until the other side told how many streams it takes, one is tried: more could wait for it
-    /// in vain.
+    /// Only one stream is allowed until the endpoint advertises its limit. Further ones could be
+    /// stuck behind a lower limit.
     fn has_capacity(&self) -> bool {
         let capacity = match self.send.borrow().current_max_send_streams() {
             UNKNOWN_MAX_STREAMS => 1,
@@ -116,17 +115,17 @@ impl Http2Connection {
     }
 }
 
-/// A place for one stream on a connection.
+/// A reservation for one stream on a connection.
 #[derive(Debug)]
 pub(crate) struct StreamSlot {
     connection: Rc<Http2Connection>,
-    /// Whether the connection served a request before: if so, the other side may have just closed
+    /// Whether the connection has served a request before. If so, the endpoint may have just closed
     /// it.
     pub(crate) reused: bool,
 }
 
 impl StreamSlot {
-    /// One more; and whether the connection may have yet another one.
+    /// Reserves a stream. Also returns whether the connection's request limit allows another.
     fn new(connection: &Rc<Http2Connection>) -> (Self, bool) {
         connection.streams.set(connection.streams.get() + 1);
         let mut lifetime = connection.lifetime.get();
@@ -139,7 +138,8 @@ impl StreamSlot {
         (place, is_reusable)
     }
 
-    /// Whether other protocols can be spoken on streams (RFC 8441), once the other side told.
+    /// Waits for the endpoint's SETTINGS, and returns whether it supports extended CONNECT (RFC
+    /// 8441).
     pub(crate) async fn supports_extended_connect(&self) -> bool {
         while self.connection.awaits_settings() && self.connection.is_usable() {
             self.connection.settings_received.notified().await;
@@ -148,7 +148,7 @@ impl StreamSlot {
         send.is_extended_connect_protocol_enabled()
     }
 
-    /// What begins the stream.
+    /// The handle that opens the stream.
     pub(crate) fn opener(&self) -> StreamOpener {
         StreamOpener {
             send: self.connection.send.borrow().clone(),
@@ -174,7 +174,7 @@ impl Drop for StreamSlot {
 }
 
 impl Http2Pool {
-    /// A place on a connection that is there, to this host.
+    /// Reserves a stream on an existing connection with this scope.
     fn acquire(&self, cluster: &Cluster, scope: ConnectionScope<'_>) -> Option<StreamSlot> {
         let mut open = self.open.borrow_mut();
         open.retain(|open| open.is_fit_for(cluster));
@@ -182,19 +182,19 @@ impl Http2Pool {
         let at = open.iter().position(is_available)?;
         let (place, is_reusable) = StreamSlot::new(&open[at]);
         if !is_reusable {
-            // It ends when its streams have.
+            // The connection closes when its streams have ended.
             open.remove(at);
         }
         Some(place)
     }
 
-    /// Whether there is a connection to a host of which this is true.
+    /// Whether any connection's server name satisfies the predicate.
     pub(crate) fn has_any(&self, is_it: impl Fn(Option<&str>) -> bool) -> bool {
         let open = self.open.borrow();
         open.iter().any(|open| is_it(open.sni.as_deref()))
     }
 
-    /// What is on its way to this host.
+    /// The connections being established for this scope.
     fn pending_for(&self, scope: ConnectionScope<'_>) -> Rc<PendingConnections> {
         let mut pending = self.pending.borrow_mut();
         pending.retain(|one| Rc::strong_count(one) > 1);
@@ -213,7 +213,8 @@ impl Http2Pool {
         })
     }
 
-    /// Whether those on their way, each for so many requests more, will have room for one.
+    /// Whether the connections being established, at `streams_each` further streams each, can take
+    /// one more request.
     fn will_have_capacity(&self, pending: &PendingConnections, streams_each: usize) -> bool {
         let open = self.open.borrow();
         let awaits_settings = |open: &&Rc<Http2Connection>| {
@@ -223,7 +224,7 @@ impl Http2Pool {
         pending.waiting.get() < (pending.opening.get() + unsettled) * streams_each
     }
 
-    /// Gives no more streams to those that have had none for so long, or that ended.
+    /// Removes the connections that are closed, expired, orphaned, or idle for longer than `limit`.
     pub(crate) fn sweep(&self, now: Instant, limit: Duration) {
         let keeps = |open: &Rc<Http2Connection>| {
             let is_expired = open.streams.get() == 0 && now - open.idle_since.get() >= limit;
@@ -233,18 +234,18 @@ impl Http2Pool {
         self.open.borrow_mut().retain(keeps);
     }
 
-    /// Gives no more streams to any; those under way end in good order.
+    /// Removes all connections. Their in-flight streams finish normally.
     pub(crate) fn clear(&self) {
         self.open.borrow_mut().clear();
     }
 
-    /// Closes those that have no stream.
+    /// Closes the connections that have no streams.
     pub(crate) fn close_all_idle(&self) {
         let mut open = self.open.borrow_mut();
         open.retain(|open| open.streams.get() > 0);
     }
 
-    /// Closes one that has no stream; whether there was one.
+    /// Closes one connection that has no streams. Returns whether there was one.
     pub(crate) fn close_idle(&self) -> bool {
         let mut open = self.open.borrow_mut();
         let idle = open.iter().position(|open| open.streams.get() == 0);
@@ -252,7 +253,7 @@ impl Http2Pool {
     }
 }
 
-/// Counts up until it is dropped.
+/// Increments a count until it is dropped.
 struct CountGuard<'a>(&'a Cell<usize>);
 
 impl<'a> CountGuard<'a> {
@@ -268,7 +269,7 @@ impl Drop for CountGuard<'_> {
     }
 }
 
-/// Wakes all who wait when it is dropped, even if whoever worked for them gave up.
+/// Wakes all waiters when dropped, even if the request that was connecting for them is cancelled.
 struct NotifyOnDrop<'a>(&'a Notify);
 
 impl Drop for NotifyOnDrop<'_> {
@@ -277,18 +278,18 @@ impl Drop for NotifyOnDrop<'_> {
     }
 }
 
-/// What a request can be sent on.
+/// The transport for a request, after protocol negotiation.
 #[derive(Debug)]
 // A short-lived return value; boxing would allocate for every request.
 #[allow(clippy::large_enum_variant)]
 pub(crate) enum Negotiated {
-    /// The endpoint does not speak HTTP/2; only where that is to be agreed on.
+    /// The endpoint chose HTTP/1.1. Only possible with `http: auto`.
     Http1(Connection),
     Http2(StreamSlot),
 }
 
-/// A place for a stream to the endpoint of this number: on a connection that is there, on one that
-/// is on its way, or on a new one. One that is in use right now is as good as a fresh one.
+/// Acquires a stream to the endpoint at this index: on an existing connection, on one being
+/// established, or on a new one. A connection with active streams counts as fresh.
 pub(crate) async fn acquire_stream(
     upstream: &Upstream,
     (endpoint, wanted): (usize, Reuse<'_>),
@@ -302,7 +303,7 @@ pub(crate) async fn acquire_stream(
         streams.close_all_idle();
     }
     let max_requests = upstream.cluster.connections.max_requests;
-    // Whoever opens it takes the first place.
+    // The request that opens a connection takes its first stream.
     let streams_each = max_requests.map_or(STREAMS_MAX, |max| STREAMS_MAX.min(max as usize - 1));
     let connect_deadline = Instant::now() + upstream.cluster.connect_timeout;
     let due = || limit.or(connect_deadline);
@@ -314,7 +315,7 @@ pub(crate) async fn acquire_stream(
         if let Some(place) = streams.acquire(&upstream.cluster, scope) {
             return Ok(Negotiated::Http2(place));
         }
-        // At the limit of connections, a stream that ends makes room as well.
+        // At the connection limit, a stream that ends also frees capacity.
         let full = || {
             upstream
                 .shared
@@ -326,7 +327,7 @@ pub(crate) async fn acquire_stream(
         let has_connection = || streams.open.borrow().iter().any(|open| open.is_for(scope));
         let waits = is_connecting || (has_connection() && full());
         if !waits {
-            // Whoever waits for it has its place there, or must open one.
+            // Requests waiting for this connection then get a stream on it, or open another.
             let _notify = NotifyOnDrop(&streams.changed);
             let _opening = CountGuard::new(&pending.opening);
             let connection = connect(upstream, endpoint, Reuse::Never(scope), timer, limit).await?;
@@ -338,17 +339,17 @@ pub(crate) async fn acquire_stream(
         };
         let _waiting = CountGuard::new(&pending.waiting);
         if !is_connecting {
-            // An idle connection to another endpoint only holds a place.
+            // Close an idle connection to another endpoint to free its permit.
             let mut others = upstream.endpoints.iter();
             others.any(|other| other.close_oldest());
         }
-        // Whoever opens one may have to wait for that, too.
+        // The request that is opening a connection may itself be waiting at the limit.
         let is_full = !is_connecting || upstream.waiting.get() > 0;
         let _starving = (!is_connecting).then(|| Waiting::new(upstream));
         let changed_or_tick = async {
             tokio::select! {
                 () = streams.changed.notified() => {}
-                // Another worker that gives a connection up tells nobody.
+                // Another worker does not notify this one when it closes a connection.
                 () = sleep(WAIT_TICK), if !is_connecting => {}
             }
         };
@@ -356,7 +357,8 @@ pub(crate) async fn acquire_stream(
             let is_late = limit.is_before(connect_deadline);
             return Err(match (is_late, is_full) {
                 (true, _) => ConnectError::DeadlineExceeded,
-                // As whoever opens it is told, who also finds out whether it is only the name's fault.
+                // The request that is opening the connection determines whether the endpoint is to
+                // blame.
                 (false, false) if host.is_some() => {
                     ConnectError::SniMismatch(ConnectError::TimedOut.into())
                 }
@@ -367,7 +369,7 @@ pub(crate) async fn acquire_stream(
     }
 }
 
-/// Takes the first place on a connection, unless the endpoint agreed to HTTP/1.1.
+/// Starts HTTP/2 on a connection and reserves its first stream, unless the endpoint chose HTTP/1.1.
 async fn negotiate(
     upstream: &Upstream,
     endpoint: usize,
@@ -387,7 +389,7 @@ async fn negotiate(
         .map(Negotiated::Http2)
 }
 
-/// Begins HTTP/2 on a connection, and takes its first place.
+/// Runs the HTTP/2 handshake, pools the connection and reserves its first stream.
 async fn handshake(
     upstream: &Upstream,
     streams: &Http2Pool,
@@ -450,7 +452,7 @@ async fn handshake(
     Ok(place)
 }
 
-/// Lets a connection go on to its end.
+/// Drives a connection until it closes or its keepalive fails.
 async fn drive(
     mut connection: h2::client::Connection<Guarded<MonitoredStream>, Bytes>,
     guard: Rc<Guard>,
@@ -474,13 +476,13 @@ async fn drive(
     tokio::select! {
         biased;
         ended = ended => if let Err(error) = ended {
-            tracing::debug!(%error, "a connection of HTTP/2 to an upstream broke");
+            tracing::debug!(%error, "upstream HTTP/2 connection failed");
         },
         () = silent => {
-            tracing::debug!("an upstream does not answer to PING; its connection is closed");
+            tracing::debug!("closing an upstream HTTP/2 connection after a PING timeout");
         }
     }
-    // What is on it hears that it broke.
+    // Dropping the connection fails its remaining streams.
     drop(connection);
     changed.notify_waiters();
     settings_received.notify_waiters();

@@ -1,7 +1,7 @@
-//! Which endpoint a request goes to, as this worker sees them.
+//! Picks the endpoint for a request.
 //!
-//! Owns what the balancer is told: health, requests in flight, response times, and since when an
-//! endpoint may be chosen. The algorithms are `proxy-balance`'s.
+//! This module supplies the load balancer with a worker's view of each endpoint: eligibility,
+//! in-flight requests, latency and age. The algorithms are in `proxy-balance`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +16,15 @@ use super::Upstream;
 use crate::cluster::endpoint_set::EndpointSet;
 use crate::cluster::outlier::counters::AttemptOutcome;
 
-/// So many endpoints that cannot be reached are passed by one after the other.
+/// How many endpoints in connect back-off are skipped one pick at a time.
 const SKIP_ONE_BY_ONE_MAX: usize = 8;
-/// And then so many at once; a balancer compares each endpoint with each of them.
+/// How many more are then skipped at once. A load balancer compares every candidate with each of
+/// them.
 const AVOIDED_MAX: usize = 64;
 
 impl Upstream {
-    /// Takes over what changed about who may be chosen, if anything did. Where the endpoints
-    /// themselves changed: what serves by them from now on.
+    /// Picks up the latest endpoint set. Eligibility changes are applied in place. If the endpoints
+    /// themselves changed, returns the successor to use from now on.
     pub(crate) fn refresh(&self) -> Option<Self> {
         let version = self.shared.endpoint_set.version();
         if version == self.version.get() {
@@ -31,7 +32,7 @@ impl Upstream {
         }
         let endpoint_set = self.shared.endpoint_set.newest()?;
         if !Arc::ptr_eq(&endpoint_set.configured, &self.configured) {
-            // They are of a config that this worker is about to get.
+            // The set belongs to a config that this worker has not received yet.
             return None;
         }
         if !Arc::ptr_eq(&endpoint_set.cluster, &self.cluster) {
@@ -43,7 +44,7 @@ impl Upstream {
         None
     }
 
-    /// Notes since when each endpoint may be chosen.
+    /// Records since when each endpoint has been eligible.
     pub(crate) fn update_ages(&self, endpoint_set: &EndpointSet) {
         let since = endpoint_set.eligible_since.iter();
         let since = since.map(|since| since.map(Instant::from_std));
@@ -53,7 +54,7 @@ impl Upstream {
         self.youngest_since.set(since.max().flatten());
     }
 
-    /// The places of the endpoints that may be chosen.
+    /// The indices of the eligible endpoints.
     #[cfg(test)]
     pub(crate) fn eligible_now(&self) -> Vec<usize> {
         let groups = self.groups.borrow();
@@ -64,15 +65,15 @@ impl Upstream {
             .collect()
     }
 
-    /// The group of endpoints for requests that want this subset, if any; `None`: there is no
-    /// endpoint for them.
+    /// The index of the endpoint group for this subset, or `None` if no endpoint serves it.
     pub(crate) fn group(&self, subset: Option<&Labels>) -> Option<usize> {
         self.groups.borrow().index_of(subset)
     }
 
-    /// The endpoint for the next try, of the group of this number, if any can be used. One that could not
-    /// be reached a moment ago is chosen only if nothing else is left: it is never busy, and would get most
-    /// requests from balancers that look at that.
+    /// Picks an endpoint of `group` for the next attempt.
+    ///
+    /// An endpoint in connect back-off is picked only if no other is left. It has no in-flight
+    /// requests, so load-aware balancers would otherwise prefer it.
     pub(crate) fn pick(
         &self,
         rng: &mut SmallRng,
@@ -99,7 +100,7 @@ impl Upstream {
             }
             avoid.push(other);
         }
-        // They are many: more of them at once.
+        // Many endpoints are in back-off, so avoid them in bulk.
         let now = Instant::now();
         let indexed = self.endpoints.iter().enumerate();
         let in_backoff = indexed.filter_map(|(at, one)| one.backoff.is_active(now).then_some(at));
@@ -109,7 +110,7 @@ impl Upstream {
         Some(if avoid.contains(&other) { first } else { other })
     }
 
-    /// Whether the group of this number has an endpoint to choose but those at these places.
+    /// Whether `group` has an eligible endpoint besides those at `indices`.
     pub(crate) fn has_other_than(&self, group: usize, indices: &[usize]) -> bool {
         let groups = self.groups.borrow();
         let group = groups.group(group);
@@ -127,7 +128,7 @@ impl Upstream {
         balancer.pick(groups.group(group)?, &load, rng, context)
     }
 
-    /// Whether the balancer wants to know how long answers take.
+    /// Whether the load balancer uses response times.
     fn tracks_latency(&self) -> bool {
         self.cluster.balance == Balance::PeakEwma
     }
@@ -140,8 +141,8 @@ impl Upstream {
         }
     }
 
-    /// An endpoint's answer to what was sent then has begun, and means what this status does; 200 stands for
-    /// what has none.
+    /// Records the start of a response to a request sent at `sent`. Protocols without a status pass
+    /// 200.
     pub(crate) fn record_response(&self, endpoint: usize, status: u16, sent: Instant) {
         self.endpoints[endpoint].backoff.record(true);
         self.record_outcome(endpoint, AttemptOutcome::Status(status));
@@ -157,7 +158,7 @@ impl Upstream {
         }
     }
 
-    /// An endpoint gave no answer, which was known after `took`.
+    /// Records an attempt that failed without a response after `elapsed`.
     pub(crate) fn record_failure(
         &self,
         endpoint: usize,
@@ -174,7 +175,7 @@ impl Upstream {
     }
 }
 
-/// The endpoints of an upstream at one instant, which is not looked up where time plays no part.
+/// The load of an upstream's endpoints at one instant. `now` is read only if the balancer needs it.
 struct LoadView<'a> {
     upstream: &'a Upstream,
     now: Option<Instant>,

@@ -1,6 +1,4 @@
-//! A socket of one session's datagrams to an endpoint.
-//!
-//! Owns its making, within the cluster's limit of connections. Never sends.
+//! Opens the upstream socket of a UDP session, within the cluster's connection limit.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket as StdUdpSocket};
@@ -13,7 +11,7 @@ use crate::cluster::pool::OpenConnection;
 use crate::cluster::shared::Permit;
 use crate::stats::flags::ResponseFlag;
 
-/// A socket that hears its endpoint alone, and what counts it.
+/// A UDP socket connected to one endpoint. It counts as a connection until it is dropped.
 #[derive(Debug)]
 pub(crate) struct UpstreamSocket {
     pub(crate) socket: UdpSocket,
@@ -21,7 +19,7 @@ pub(crate) struct UpstreamSocket {
     _active: OpenConnection,
 }
 
-/// A socket to the endpoint of this number. Nothing is waited for.
+/// Opens a socket to the endpoint at this index. Fails instead of waiting at the connection limit.
 pub(crate) fn open_udp(
     upstream: &Rc<Upstream>,
     endpoint: usize,
@@ -34,7 +32,7 @@ pub(crate) fn open_udp(
     counters.connections.increment();
     let socket = connect(upstream.endpoints[endpoint].address).map_err(|error| {
         counters.connect_failures.increment();
-        tracing::debug!(%error, "no UDP socket to an upstream");
+        tracing::debug!(%error, "failed to open an upstream UDP socket");
         ResponseFlag::UpstreamConnectFailure
     })?;
     Ok(UpstreamSocket {

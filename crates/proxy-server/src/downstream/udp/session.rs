@@ -1,7 +1,7 @@
-//! One client's datagrams to one endpoint, and what comes back.
+//! A UDP session: one client's datagrams to one endpoint, and the responses.
 //!
-//! Owns the socket towards the endpoint, which nobody else can send to: answers of others are not
-//! taken. Ends when nothing moved for the listener's idle time, or when the endpoint is not there.
+//! The upstream socket is connected, so it receives only from that endpoint. The session ends at
+//! the listener's idle timeout, or when the endpoint is unreachable.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -24,10 +24,10 @@ use crate::stats::access_log::Line;
 use crate::stats::counters::GaugeGuard;
 use crate::stats::flags::ResponseFlag;
 
-/// While the listener drains, a session that is silent for so long is over.
+/// The idle timeout of a session while its listener drains.
 const DRAIN_IDLE: Duration = Duration::from_secs(1);
 
-/// What is waited for: answers, and that the other host says that nobody is there.
+/// A session waits for responses and for ICMP errors.
 const INTERESTS: Interest = Interest::READABLE.add(Interest::ERROR);
 
 #[derive(Debug)]
@@ -35,16 +35,17 @@ pub(super) struct Session {
     pub(super) path: Flow,
     upstream_socket: UpstreamSocket,
     upstream: Rc<Upstream>,
-    /// The place of the endpoint, and itself: places change with the config.
+    /// The endpoint's index in `upstream`. Indices change with the config, so the endpoint is held
+    /// too.
     endpoint_index: usize,
     endpoint: Rc<Endpoint>,
     started: Instant,
     progress: Progress,
-    /// Why it is over, once it is: the flag, if there is one.
+    /// Set when the session ends, to its response flag if it has one.
     outcome: RefCell<Option<Option<ResponseFlag>>>,
     ended: Notify,
     has_response: Cell<bool>,
-    /// Datagrams and bytes, from the client and to it.
+    /// Datagrams and bytes received from the client; `sent` has those sent to it.
     received: Cell<(u64, u64)>,
     sent: Cell<(u64, u64)>,
 }
@@ -72,7 +73,8 @@ impl Session {
         })
     }
 
-    /// Whether more can be sent on it. After the cluster lost its endpoint, that is so for the time that drains have.
+    /// Whether the session can carry more datagrams. After its endpoint is removed from the
+    /// cluster, it can for the drain timeout.
     pub(super) fn is_usable(&self, drain: impl FnOnce() -> Duration) -> bool {
         let retired = self.endpoint.retired_since();
         self.outcome.borrow().is_none()
@@ -80,7 +82,7 @@ impl Session {
             && retired.is_none_or(|since| since.elapsed() < drain())
     }
 
-    /// Ends it in good order.
+    /// Ends the session without an error.
     pub(super) fn end(&self) {
         self.end_with(None);
     }
@@ -90,10 +92,11 @@ impl Session {
         self.ended.notify_one();
     }
 
-    /// Sends a datagram of the client. Not so: the session is over, and another one may take it.
+    /// Sends a client's datagram to the endpoint. Returns false if the session has ended, in which
+    /// case a new one may send it.
     pub(super) fn send(&self, datagram: &[u8]) -> bool {
         self.progress.mark();
-        // The runtime's own way would wait until it heard that there is room.
+        // Tokio's `try_send` would fail until the runtime has seen the socket become writable.
         match SockRef::from(&self.upstream_socket.socket).send(datagram) {
             Ok(_) => {
                 let (count, bytes) = self.received.get();
@@ -105,7 +108,7 @@ impl Session {
                 self.record_unreachable();
                 false
             }
-            // There is no room now, or it is too large for the way: it is lost.
+            // The send buffer is full or the datagram is too large, so it is dropped.
             Err(_) => {
                 self.upstream.counters().datagrams_dropped.increment();
                 true
@@ -113,7 +116,7 @@ impl Session {
         }
     }
 
-    /// The endpoint's host said that nobody is there.
+    /// Records that the endpoint is unreachable, and ends the session.
     fn record_unreachable(&self) {
         self.endpoint.backoff.record(false);
         self.upstream.counters().connect_failures.increment();
@@ -123,7 +126,7 @@ impl Session {
         self.end_with(Some(ResponseFlag::UpstreamConnectFailure));
     }
 
-    /// Passes answers on until it is over.
+    /// Relays responses to the client until the session ends.
     pub(super) async fn run(self: Rc<Self>, udp: &UdpListener) {
         let active = udp.listener.active();
         let counters = active.counters(udp.listener.worker);
@@ -153,7 +156,7 @@ impl Session {
             let idle = listener
                 .idle_timeout
                 .map(|idle| self.progress.deadline(idle));
-            // Nobody says that a session is over: while the listener drains, silence does sooner.
+            // UDP has no close, so a draining listener uses a short idle timeout.
             let drained = udp.listener.drain_started().map(|started| {
                 let idle_at = self.progress.deadline(DRAIN_IDLE);
                 idle_at.max(started + DRAIN_IDLE)
@@ -199,7 +202,7 @@ impl Session {
         }
     }
 
-    /// Takes what the system heard of an earlier datagram: that nobody is there, perhaps.
+    /// Takes the socket's pending ICMP error, which may show that the endpoint is unreachable.
     fn take_socket_error(&self) {
         let socket = &self.upstream_socket.socket;
         if let Ok(Some(error)) = socket.take_error()
@@ -207,7 +210,7 @@ impl Session {
         {
             self.record_unreachable();
         }
-        // It was heard; the next one will be told anew.
+        // Clear the readiness, so that the next error wakes the task again.
         let _ = socket.try_io(Interest::ERROR, || -> io::Result<()> {
             Err(io::ErrorKind::WouldBlock.into())
         });
@@ -255,7 +258,7 @@ impl Session {
     }
 }
 
-/// Forgets a session however it ends.
+/// Removes a session from its listener, however its task ends.
 struct Cleanup<'a>(&'a Rc<Session>, &'a UdpListener);
 
 impl Drop for Cleanup<'_> {
@@ -265,7 +268,8 @@ impl Drop for Cleanup<'_> {
     }
 }
 
-/// Whether the other host said that nobody is there, which the system tells with a later call.
+/// Whether an ICMP error showed the endpoint to be unreachable. The kernel reports it on a later
+/// call.
 fn is_unreachable(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -1,7 +1,6 @@
-//! A call of gRPC's health service (`grpc.health.v1.Health/Check`), by hand: two fields do not need a
-//! compiler of protobuf.
+//! The gRPC health check (`grpc.health.v1.Health/Check`).
 //!
-//! Owns one stream on one connection. Reads no more of an answer than a health service ever says.
+//! The request and the response have one field each, so they are encoded by hand.
 
 use bytes::Bytes;
 use h2::RecvStream;
@@ -10,12 +9,12 @@ use http::{HeaderMap, Request, header};
 use super::{HealthCheckError, http2};
 use crate::net::io::Stream;
 
-/// An answer is a handful of bytes.
+/// A valid response has only a few bytes.
 const RESPONSE_BYTES_MAX: usize = 1024;
-/// `status = SERVING`, the one field of the answer.
+/// The encoding of `status = SERVING`, the response's only field.
 const SERVING: &[u8] = &[0x08, 0x01];
 
-/// Asks for a service, empty for the whole server.
+/// Checks `service`, or the whole server if it is empty.
 pub(super) async fn check(
     stream: Stream,
     service: &str,
@@ -48,7 +47,7 @@ async fn call(
     if let Some(trailers) = body.trailers().await? {
         check_status(&trailers)?;
     }
-    // A flag, four bytes of length, the message.
+    // The gRPC frame is a flag byte, a four-byte length and the message.
     match answer.get(5..) {
         Some(SERVING) => Ok(()),
         Some(_) => Err(HealthCheckError::NotServing),
@@ -56,7 +55,7 @@ async fn call(
     }
 }
 
-/// Not a status other than OK.
+/// Fails if `grpc-status` is present and not OK.
 fn check_status(fields: &HeaderMap) -> Result<(), HealthCheckError> {
     match fields.get("grpc-status") {
         Some(status) if status != "0" => {
@@ -80,7 +79,7 @@ async fn read(body: &mut RecvStream) -> Result<Vec<u8>, HealthCheckError> {
     Ok(response)
 }
 
-/// `service`, the one field of the question, in gRPC's framing.
+/// Encodes the request, whose only field is `service`, in a gRPC frame.
 fn message(service: &str) -> Bytes {
     let mut field = Vec::new();
     if !service.is_empty() {
@@ -111,7 +110,7 @@ mod tests {
     use crate::health_check::check::check;
     use crate::health_check::connectors::Connectors;
 
-    /// Probes a server that answers like this; what it was asked.
+    /// Checks a server that sends this response. Returns the result and the request body.
     async fn probe(
         data: &'static [u8],
         status: &'static str,
@@ -157,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn serving_is_healthy_and_nothing_else() {
+    async fn only_serving_is_healthy() {
         let (result, received) = probe(&[0, 0, 0, 0, 2, 8, 1], "0").await;
         assert!(result.is_ok(), "{result:?}");
         assert_eq!(received, b"\0\0\0\0\x05\x0a\x03a.B");

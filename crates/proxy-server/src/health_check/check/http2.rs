@@ -1,6 +1,4 @@
-//! A call by HTTP/2 on a connection of its own.
-//!
-//! Owns the connection while the call lasts. Never reads a body that nobody wants.
+//! Health checks over HTTP/2, each on a new connection.
 
 use std::pin::pin;
 
@@ -11,7 +9,7 @@ use http::{Request, header};
 use super::HealthCheckError;
 use crate::net::io::Stream;
 
-/// `GET path`; returns the status of the response.
+/// Sends `GET path` and returns the response status. The body is not read.
 pub(super) async fn get_status(
     stream: Stream,
     path: &str,
@@ -29,13 +27,13 @@ async fn get(send: SendRequest<Bytes>, url: String) -> Result<u16, HealthCheckEr
     Ok(response.await?.status().as_u16())
 }
 
-/// What is asked for, in the form that HTTP/2 wants.
+/// Builds the absolute URI that an HTTP/2 request needs.
 pub(super) fn url(stream: &Stream, host: &str, path: &str) -> String {
     let scheme = if stream.is_tls() { "https" } else { "http" };
     format!("{scheme}://{host}{path}")
 }
 
-/// Makes one call on this connection.
+/// Drives an HTTP/2 connection on `stream` for the duration of one call.
 pub(super) async fn with_connection<T, F: Future<Output = Result<T, HealthCheckError>>>(
     stream: Stream,
     call: impl FnOnce(SendRequest<Bytes>) -> F,
@@ -46,7 +44,7 @@ pub(super) async fn with_connection<T, F: Future<Output = Result<T, HealthCheckE
         result = &mut call => return result,
         ended = connection => ended,
     };
-    // The answer may have come together with the end.
+    // The response may have arrived together with the close.
     match call.await {
         Err(HealthCheckError::Http2(_)) => {
             Err(ended.map_or_else(HealthCheckError::Http2, |()| HealthCheckError::Closed))
@@ -62,13 +60,13 @@ mod tests {
 
     use super::*;
 
-    /// Settings; an answer to stream 1 that is a head alone, with `:status: 200`; GOAWAY without an error.
+    /// SETTINGS, a bodiless response with `:status: 200` on stream 1, and GOAWAY with `NO_ERROR`.
     const RESPONSE: &[u8] = b"\0\0\0\x04\0\0\0\0\0\
         \0\0\x01\x01\x05\0\0\0\x01\x88\
         \0\0\x08\x07\0\0\0\0\0\0\0\0\x01\0\0\0\0";
 
     #[tokio::test]
-    async fn an_answer_counts_that_comes_together_with_the_end() {
+    async fn accepts_a_response_that_arrives_together_with_the_close() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         for _ in 0..20 {
@@ -78,7 +76,7 @@ mod tests {
                 let mut preface = [0; 24];
                 server.read_exact(&mut preface).await.unwrap();
                 let mut frame = [0; 9];
-                // Up to the head of the request.
+                // Read up to the request's HEADERS frame.
                 while frame[3] != 1 {
                     server.read_exact(&mut frame).await.unwrap();
                     let mut content = vec![0; usize::from(frame[2])];

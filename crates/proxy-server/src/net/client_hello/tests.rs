@@ -1,4 +1,4 @@
-//! First messages as clients send them, cut, bent and hostile.
+//! Tests with valid, fragmented, corrupted and hostile ClientHello messages.
 
 use proptest::prelude::*;
 
@@ -24,7 +24,7 @@ fn alpn(names: &[&str]) -> Vec<u8> {
     extension(EXTENSION_ALPN, &u16_prefixed(&list))
 }
 
-/// The body of a message with these extensions.
+/// The body of a ClientHello with these extensions.
 fn body(extensions: &[Vec<u8>]) -> Vec<u8> {
     let mut body = vec![3, 3];
     body.extend([7; RANDOM_BYTES]);
@@ -38,7 +38,7 @@ fn message(body: &[u8]) -> Vec<u8> {
     [&[MESSAGE_CLIENT_HELLO, high, middle, low][..], body].concat()
 }
 
-/// In records that carry so many bytes each.
+/// Splits a message into records with a payload of `each` bytes.
 fn records(message: &[u8], each: usize) -> Vec<u8> {
     let record = |piece: &[u8]| [&[CONTENT_HANDSHAKE, 3, 1][..], &u16_prefixed(piece)].concat();
     message.chunks(each).flat_map(record).collect()
@@ -53,7 +53,7 @@ fn parse_extensions(extensions: &[Vec<u8>]) -> Result<Option<ClientHello>, Clien
 }
 
 #[test]
-fn what_a_connection_asks_for_is_read() {
+fn parses_the_server_name_and_alpn() {
     let hello = parse_extensions(&[
         extension(10, b"any"),
         sni(b"Shop.Example."),
@@ -73,7 +73,7 @@ fn what_a_connection_asks_for_is_read() {
 }
 
 #[test]
-fn what_could_be_read_in_two_ways_is_refused() {
+fn rejects_ambiguous_messages() {
     let twice = [
         &[NAME_TYPE_HOST][..],
         &u16_prefixed(b"a"),
@@ -124,7 +124,7 @@ fn what_could_be_read_in_two_ways_is_refused() {
         let bytes = records(&message(body), 1 << 14);
         assert_eq!(parse(&bytes), Err(ClientHelloError::Malformed));
     }
-    // Another message, one that is followed by something, and another record in the midst.
+    // A wrong message type, trailing bytes, and an alert record between two fragments.
     let mut finished = message(&whole);
     finished[0] = 20;
     let followed = [message(&whole), vec![11]].concat();
@@ -144,7 +144,7 @@ fn what_could_be_read_in_two_ways_is_refused() {
 }
 
 #[test]
-fn what_is_no_tls_is_known_at_once() {
+fn detects_other_protocols_from_the_first_bytes() {
     for bytes in [
         &b"G"[..],
         b"\x80\x2e\x01",
@@ -160,14 +160,14 @@ fn what_is_no_tls_is_known_at_once() {
 }
 
 #[test]
-fn a_message_without_end_is_refused_before_it_arrived() {
+fn rejects_an_oversized_message_before_it_arrives() {
     let mut endless = message(&body(&[]));
     endless[1] = 1;
     assert_eq!(
         parse(&records(&endless, 1 << 14)),
         Err(ClientHelloError::TooLarge)
     );
-    // Small as it is, in so many records that it takes too long.
+    // The message is small, but its record headers exceed the limit.
     let slow = records(&message(&body(&[extension(9, &[0; 4000])])), 1);
     assert_eq!(parse(&slow), Err(ClientHelloError::TooLarge));
     let mut reader = ClientHelloParser::default();
@@ -180,7 +180,7 @@ fn a_message_without_end_is_refused_before_it_arrived() {
         at <= HELLO_BYTES_MAX && error == ClientHelloError::TooLarge,
         "{at} {error}"
     );
-    // As large as it may be, it is read.
+    // A message exactly at the limit is accepted.
     let capacity = HELLO_BYTES_MAX - 2 * RECORD_HEADER_BYTES - MESSAGE_HEADER_BYTES;
     let rest = capacity - body(&[extension(9, &[])]).len();
     let largest = body(&[extension(9, &vec![0; rest])]);
@@ -191,7 +191,7 @@ fn a_message_without_end_is_refused_before_it_arrived() {
 
 proptest! {
     #[test]
-    fn it_is_read_however_it_is_cut(
+    fn parses_any_fragmentation(
         each in 1_usize..100,
         name in "[a-z]{1,20}(\\.[a-z]{1,10}){0,3}",
         tail in proptest::collection::vec(any::<u8>(), 0..30),
@@ -208,7 +208,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_survived_and_never_waited_for_without_end(
+    fn arbitrary_bytes_never_panic_or_wait_forever(
         changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..8),
         cut in any::<prop::sample::Index>(),
         noise in proptest::collection::vec(any::<u8>(), 0..100),

@@ -1,6 +1,6 @@
-//! A connection as a whole: as it was opened, or for those who take it as one (HTTP/2).
+//! An unsplit connection, as used during handshakes and by HTTP/2.
 //!
-//! Owns what was read ahead of whoever takes it, and gives it first. Never buffers a write.
+//! Reads return any read-ahead bytes first. Writes are not coalesced.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -16,25 +16,24 @@ use tokio::net::TcpStream;
 use super::tls::{HandshakeError, RECORD_BYTES_SMALL, TlsStream};
 use super::{Reader, Writer};
 
-/// So much is sealed at a time, and then waits to be written.
+/// The most plaintext that one write encrypts and queues.
 const ENCRYPT_BYTES_MAX: usize = 64 * 1024;
 
-/// A connection, both directions in one. It can be sent to another thread.
+/// A plaintext or TLS connection. Unlike its halves, it is `Send`.
 #[derive(Debug)]
 pub(crate) struct Stream {
     pub(super) transport: Transport,
-    /// What was read and not used yet.
+    /// Bytes received but not yet consumed.
     pub(super) read_ahead: BytesMut,
 }
 
-/// What carries the bytes.
 #[derive(Debug)]
 pub(super) enum Transport {
     Tcp(TcpStream),
     Tls(Box<TlsStream>),
 }
 
-/// What the two ends of a TLS connection agreed to speak (RFC 7301).
+/// A protocol negotiated by ALPN (RFC 7301).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Alpn {
     Http1,
@@ -51,7 +50,7 @@ impl From<TcpStream> for Stream {
 }
 
 impl Stream {
-    /// A connection of which this was read ahead.
+    /// Wraps a plaintext connection from which `read_ahead` has already been read.
     pub(crate) fn with_read_ahead(stream: TcpStream, read_ahead: BytesMut) -> Self {
         Self {
             transport: Transport::Tcp(stream),
@@ -59,7 +58,7 @@ impl Stream {
         }
     }
 
-    /// A TLS connection, after its handshake, of which `records` were read ahead.
+    /// Runs the TLS handshake. `records` are bytes that have already been read from the socket.
     pub(crate) async fn handshake(
         stream: TcpStream,
         records: &[u8],
@@ -68,7 +67,7 @@ impl Stream {
         let mut tls = Box::new(TlsStream::new(session, stream));
         let mut read_ahead = BytesMut::new();
         if let Err(error) = tls.feed(records, &mut read_ahead) {
-            // The other end is told why.
+            // Send the alert.
             tls.try_flush();
             return Err(error.into());
         }
@@ -79,7 +78,7 @@ impl Stream {
         })
     }
 
-    /// What the ends agreed to speak, if they said so.
+    /// The protocol negotiated by ALPN, if any.
     pub(crate) fn alpn(&self) -> Option<Alpn> {
         match &self.transport {
             Transport::Tcp(_) => None,
@@ -87,7 +86,7 @@ impl Stream {
         }
     }
 
-    /// The session, where nobody between the ends can read along.
+    /// The TLS session, if this is a TLS connection.
     pub(crate) fn session(&self) -> Option<&Session> {
         match &self.transport {
             Transport::Tcp(_) => None,
@@ -95,19 +94,19 @@ impl Stream {
         }
     }
 
-    /// Whether nobody between the ends can read along.
+    /// Whether this is a TLS connection.
     pub(crate) fn is_tls(&self) -> bool {
         self.session().is_some()
     }
 
-    /// As [`Writer::send_close_notify`].
+    /// See [`Writer::send_close_notify`].
     pub(crate) fn send_close_notify(&mut self) {
         if let Transport::Tls(tls) = &mut self.transport {
             tls.send_close_notify();
         }
     }
 
-    /// As [`Writer::has_unsent`].
+    /// See [`Writer::has_unsent`].
     pub(crate) fn has_unsent(&self) -> bool {
         super::unsent::has_unsent(match &self.transport {
             Transport::Tcp(tcp) => tcp,
@@ -115,17 +114,17 @@ impl Stream {
         })
     }
 
-    /// Ready when something arrives, or the connection ends; at times without either.
+    /// Ready when data arrives or the connection closes. May also be ready spuriously.
     pub(crate) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<()> {
         let socket = match &self.transport {
             Transport::Tcp(stream) => stream,
             Transport::Tls(tls) => tls.socket(),
         };
-        // An error is met again by who reads next.
+        // The next read reports any error.
         socket.poll_read_ready(cx).map(drop)
     }
 
-    /// The two directions, for a codec of ours.
+    /// Splits the connection into buffered halves.
     pub(crate) fn split(self) -> (Reader, Writer) {
         super::split(self)
     }
@@ -175,7 +174,7 @@ impl AsyncWrite for Stream {
             Transport::Tcp(stream) => return Pin::new(stream).poll_write_vectored(cx, slices),
             Transport::Tls(tls) => tls,
         };
-        // What was sealed before goes first, and so nothing piles up.
+        // Flush earlier records first, so that they cannot accumulate.
         ready!(tls.poll_flush(cx))?;
         let mut capacity = ENCRYPT_BYTES_MAX;
         let mut pieces = SmallVec::<[IoSlice<'_>; 16]>::new();
@@ -185,7 +184,7 @@ impl AsyncWrite for Stream {
             capacity -= count;
         }
         tls.encrypt(&pieces);
-        // Whoever waits for it to be gone asks for a flush.
+        // This may stay pending; a caller that needs the data sent flushes.
         let _ = tls.poll_flush(cx)?;
         Poll::Ready(Ok(ENCRYPT_BYTES_MAX - capacity))
     }
@@ -205,7 +204,7 @@ impl AsyncWrite for Stream {
         match &mut self.transport {
             Transport::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
             Transport::Tls(tls) => {
-                // Only the first one makes a record.
+                // Only the first call queues an alert.
                 tls.queue_close_notify();
                 tls.poll_shutdown(cx)
             }
@@ -222,7 +221,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_was_read_ahead_comes_first_after_the_halves_are_one_again() {
+    async fn read_ahead_bytes_come_first_after_reuniting_the_halves() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let connect = TcpStream::connect(listener.local_addr().unwrap());
         let (mut client, accepted) = tokio::try_join!(connect, listener.accept()).unwrap();

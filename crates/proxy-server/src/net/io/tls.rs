@@ -1,8 +1,8 @@
-//! TLS over a socket of ours.
+//! Moves TLS records between a socket and a TLS session.
 //!
-//! Owns the way of records between the socket and the session, both directions, which share it.
-//! An end without `close_notify` is an error if a client causes it, or if it cuts a record. From an
-//! upstream it is otherwise an ordinary end, as for nginx: the protocol above detects truncation.
+//! A close without `close_notify` is an error if it comes from a client or truncates a record. From
+//! an upstream it is otherwise a normal close, as in nginx: the application protocol detects
+//! truncation.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
@@ -16,27 +16,28 @@ use tokio::net::TcpStream;
 
 use super::stream::Alpn;
 
-/// At most so many bytes of records are read at a time.
+/// The size of the record buffer, and so of the largest read.
 const RECORD_BYTES_READ: usize = 64 * 1024;
-/// More than any handshake or single record needs at once.
+/// Enough for any single record or handshake flight.
 pub(super) const RECORD_BYTES_SMALL: usize = 17 * 1024;
 
 thread_local! {
-    /// Where records arrive. They are opened at once, so all connections of a thread share it.
+    /// The record buffer. Records are decrypted immediately, so all connections of a thread share
+    /// it.
     static RECEIVE_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; RECORD_BYTES_READ].into());
 }
 
-/// Why there is no TLS connection.
+/// Why a TLS handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
-    /// The two ends do not come together.
+    /// A protocol or certificate error.
     #[error("{0}")]
     Tls(#[from] TlsError),
-    /// The other end left before it said anything.
+    /// The peer closed the connection without sending anything.
     #[error("the connection was closed before the handshake")]
     ClosedBeforeStart,
-    /// The other end closed the connection, or it broke.
-    #[error("the connection was closed in the handshake ({0})")]
+    /// The connection closed or broke during the handshake.
+    #[error("the connection was closed during the handshake ({0})")]
     Closed(io::Error),
 }
 
@@ -45,12 +46,12 @@ pub(crate) enum HandshakeError {
 pub(crate) struct TlsStream {
     session: Session,
     socket: TcpStream,
-    /// Whether anything arrived so far.
+    /// Whether any bytes have been received.
     has_received: bool,
 }
 
 impl TlsStream {
-    /// A connection whose handshake is yet to come.
+    /// Wraps a socket before its handshake.
     pub(super) fn new(session: Session, socket: TcpStream) -> Self {
         Self {
             session,
@@ -75,14 +76,14 @@ impl TlsStream {
         &self.socket
     }
 
-    /// Takes records that somebody else read.
+    /// Processes records that have already been read from the socket.
     pub(super) fn feed(&mut self, records: &[u8], plain: &mut BytesMut) -> Result<(), TlsError> {
         self.has_received |= !records.is_empty();
         self.session
             .open(records, |piece| plain.extend_from_slice(piece))
     }
 
-    /// Goes on with the handshake. What the other end says behind it goes to `plain`.
+    /// Drives the handshake. Application data that follows it is appended to `plain`.
     pub(super) fn poll_handshake(
         &mut self,
         cx: &mut Context<'_>,
@@ -103,8 +104,8 @@ impl TlsStream {
         }
     }
 
-    /// Reads until there is something to give to `plain`; how much. 0: the other end said that
-    /// it sends no more.
+    /// Reads until there is plaintext, appends it to `plain`, and returns its length. Returns 0 at
+    /// the end of the stream.
     pub(super) fn poll_fill(
         &mut self,
         cx: &mut Context<'_>,
@@ -148,7 +149,7 @@ impl TlsStream {
                 .session
                 .open(records.filled(), |piece| plain.extend_from_slice(piece));
             if let Err(error) = opened {
-                // The other end is told why, if it takes that at once.
+                // Send the alert, if the socket takes it without blocking.
                 let _ = self.poll_flush(cx);
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, error)));
             }
@@ -156,7 +157,8 @@ impl TlsStream {
         })
     }
 
-    /// Whether an idle connection can still be used. Tickets may arrive on it, nothing else.
+    /// Whether an idle connection is still usable. It may have received session tickets, but
+    /// nothing else.
     pub(super) fn is_quiet(&mut self) -> bool {
         RECEIVE_BUFFER.with_borrow_mut(|buffer| {
             loop {
@@ -174,39 +176,39 @@ impl TlsStream {
         })
     }
 
-    /// Makes records of these pieces, which then wait for [`TlsStream::poll_flush`].
+    /// Encrypts `pieces` into records, which [`Self::poll_flush`] writes.
     pub(super) fn encrypt(&mut self, pieces: &[IoSlice<'_>]) {
         self.session.seal_all(pieces);
     }
 
-    /// Whether records wait to be written.
+    /// Whether any records are waiting to be written.
     pub(super) fn has_records(&self) -> bool {
         self.session.has_records()
     }
 
-    /// Makes the record after which nothing more is sent.
+    /// Queues the `close_notify` alert.
     pub(super) fn queue_close_notify(&mut self) {
         self.session.send_close_notify();
     }
 
-    /// The same, and writes it if the socket takes it at once.
+    /// Queues `close_notify` and writes it if the socket takes it without blocking.
     pub(super) fn send_close_notify(&mut self) {
         self.session.send_close_notify();
         self.try_flush();
     }
 
-    /// Writes what waits, if the socket takes it at once.
+    /// Writes as many queued records as the socket takes without blocking.
     pub(super) fn try_flush(&mut self) {
         while self.session.has_records() {
             match self.session.write_records(&mut TryWriter(&self.socket)) {
                 Ok(1..) => {}
-                // The other side reads a cut, as if this end had died.
+                // The peer sees a truncated stream, as if this process had died.
                 Ok(0) | Err(_) => return,
             }
         }
     }
 
-    /// Writes once of what waits.
+    /// Makes one write of queued records.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let socket = &mut self.socket;
         let written = self.session.write_records(&mut PollWriter { socket, cx });
@@ -218,7 +220,7 @@ impl TlsStream {
         }
     }
 
-    /// Writes all that waits.
+    /// Writes all queued records.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.session.has_records() {
             ready!(self.poll_write(cx))?;
@@ -226,14 +228,14 @@ impl TlsStream {
         Poll::Ready(Ok(()))
     }
 
-    /// Ends the socket's direction, after all was written.
+    /// Writes all queued records, then shuts down the socket's write direction.
     pub(super) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_flush(cx))?;
         Pin::new(&mut self.socket).poll_shutdown(cx)
     }
 }
 
-/// The socket for those who do not wait.
+/// Adapts the socket to `io::Write` without registering a waker.
 struct TryWriter<'a>(&'a TcpStream);
 
 impl io::Write for TryWriter<'_> {
@@ -250,7 +252,8 @@ impl io::Write for TryWriter<'_> {
     }
 }
 
-/// The socket for one poll: what would wait is `WouldBlock`, and the task is woken later.
+/// Adapts the socket to `io::Write` for one poll. `Pending` becomes `WouldBlock`, and the task is
+/// woken later.
 struct PollWriter<'a, 'c> {
     socket: &'a mut TcpStream,
     cx: &'a mut Context<'c>,

@@ -1,7 +1,7 @@
-//! Whether the kernel still holds bytes for a peer that has had no room for them.
+//! Detects bytes that the kernel has not yet sent because the peer's window is full.
 //!
-//! Owns the way to ask: with `TCP_NOTSENT_LOWAT` at 1, a socket is writable only when all is sent (tcp(7)).
-//! A socket that was shut down never has any.
+//! With `TCP_NOTSENT_LOWAT` set to 1, a socket is writable only when everything has been sent
+//! (tcp(7)). A socket that has been shut down never reports unsent bytes.
 
 use std::io;
 use std::task::{Context, Poll, ready};
@@ -11,24 +11,25 @@ use socket2::SockRef;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-/// Whether it does; not where the socket is broken.
+/// Whether the socket has unsent bytes. False if it is broken.
 pub(super) fn has_unsent(socket: &TcpStream) -> bool {
     let has_unsent = watch_unsent(socket);
-    // The system's default again, for the option holds writes back.
+    // Restore the system default, because the option delays writes.
     let _ = SockRef::from(socket).set_tcp_notsent_lowat(0);
     has_unsent
 }
 
-/// The same, and the socket becomes writable when that changes.
+/// Like [`has_unsent`], but leaves the option set, so that the socket becomes writable once
+/// everything is sent.
 fn watch_unsent(socket: &TcpStream) -> bool {
     let mut writable = [PollFd::new(socket, PollFlags::OUT)];
     SockRef::from(socket).set_tcp_notsent_lowat(1).is_ok()
         && poll(&mut writable, Some(&Timespec::default())) == Ok(0)
 }
 
-/// Ready when it does not any more.
+/// Ready once the socket has no unsent bytes.
 pub(super) fn poll_sent(socket: &TcpStream, cx: &mut Context<'_>) -> Poll<()> {
-    // What the runtime remembers of being writable is from before the option.
+    // Tokio's cached readiness predates the option, so ask the kernel.
     let check = || match watch_unsent(socket) {
         true => Err(io::ErrorKind::WouldBlock.into()),
         false => Ok(()),

@@ -1,4 +1,4 @@
-//! The header that an upstream is told by who its client is.
+//! Encodes the PROXY protocol header that is sent to an upstream.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -9,15 +9,15 @@ use super::{V2_LOCAL, V2_PROXY, V2_SIGNATURE};
 const V2_TCP4: u8 = 0x11;
 const V2_TCP6: u8 = 0x21;
 
-/// The two ends of a client's connection.
+/// The two addresses of a downstream connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AddressPair {
     pub(crate) client: SocketAddr,
-    /// What the client connected to.
+    /// The address that the client connected to.
     pub(crate) local: SocketAddr,
 }
 
-/// The header for a client's connection; without one, for this proxy's own.
+/// Encodes the header for a client's connection or, given `None`, for the proxy's own.
 pub(crate) fn encode_header(version: ProxyProtocolVersion, ends: Option<&AddressPair>) -> Vec<u8> {
     let pair = ends.map(|ends| same_family(ends.client, ends.local));
     match version {
@@ -62,7 +62,7 @@ fn encode_v2(pair: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {
     header
 }
 
-/// Both in one family: an address of IPv4 can be written as IPv6, and not the reverse.
+/// Converts both addresses to one family. If they differ, the IPv4 one is mapped to IPv6.
 fn same_family(client: SocketAddr, local: SocketAddr) -> (SocketAddr, SocketAddr) {
     let canonical = |end: SocketAddr| SocketAddr::new(end.ip().to_canonical(), end.port());
     let (client, local) = (canonical(client), canonical(local));
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_of_the_protocol() {
+    fn encodes_the_bytes_of_the_specification() {
         let v4 = address_pair("192.0.2.1:4711", "[::ffff:192.0.2.2]:80");
         let line = encode_header(ProxyProtocolVersion::V1, Some(&v4));
         assert_eq!(line, b"PROXY TCP4 192.0.2.1 192.0.2.2 4711 80\r\n");
@@ -113,7 +113,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_what_is_read(client in address(), local in address()) {
+        fn encoded_headers_parse_back(client in address(), local in address()) {
             let ends = AddressPair { client, local };
             for version in [ProxyProtocolVersion::V1, ProxyProtocolVersion::V2] {
                 for told in [None, Some(&ends)] {

@@ -1,6 +1,4 @@
-//! The metrics of clusters: what the workers count of each, and what the node knows of its endpoints.
-//!
-//! Owns their names, which are Envoy's. Never counts.
+//! Per-cluster metrics, named after Envoy's: the workers' counters and the endpoint counts.
 
 use std::fmt;
 
@@ -15,59 +13,59 @@ use super::{
 use crate::stats::counters::ClusterCounters;
 
 const CLUSTER_COUNTERS: &[Definition<ClusterCounters>] = &[
-    ("cluster_upstream_cx", "Connections made or tried", |c| {
+    ("cluster_upstream_cx", "Upstream connection attempts", |c| {
         &c.connections
     }),
     (
         "cluster_upstream_cx_connect_fail",
-        "Connections that failed",
+        "Upstream connection attempts that failed",
         |c| &c.connect_failures,
     ),
     (
         "cluster_upstream_cx_connect_timeout",
-        "Connections that took too long",
+        "Upstream connection attempts that timed out",
         |c| &c.connect_timeouts,
     ),
     (
         "cluster_ssl_connection_error",
-        "Connections that were made, and came to nothing in the TLS handshake",
+        "Upstream connections that failed the TLS handshake",
         |c| &c.tls_failures,
     ),
     (
         "cluster_upstream_cx_overflow",
-        "Times the limit of connections was met",
+        "Times that the connection limit was reached",
         |c| &c.connection_overflows,
     ),
     ("cluster_upstream_rq", "Requests sent", |c| &c.requests),
     (
         "cluster_upstream_rq_pending_overflow",
-        "Requests refused at the limit of waiting ones",
+        "Requests rejected at the limit of pending requests",
         |c| &c.pending_overflows,
     ),
     (
         "cluster_upstream_rq_active_overflow",
-        "Requests refused at the limit of those under way",
+        "Requests rejected at the limit of requests in flight",
         |c| &c.request_overflows,
     ),
     (
         "cluster_upstream_rq_timeout",
-        "Requests whose time was over",
+        "Requests that timed out",
         |c| &c.timeouts,
     ),
     (
         "cluster_upstream_rq_per_try_timeout",
-        "Tries whose time was over",
+        "Attempts that exceeded per_try_timeout",
         |c| &c.per_try_timeouts,
     ),
     ("cluster_upstream_rq_retry", "Retries", |c| &c.retries),
     (
         "cluster_upstream_rq_retry_success",
-        "Retried requests that were answered",
+        "Retried requests that succeeded",
         |c| &c.retry_successes,
     ),
     (
         "cluster_upstream_rq_retry_overflow",
-        "Retries that the budget forbade",
+        "Retries denied by the retry budget",
         |c| &c.retry_overflows,
     ),
     (
@@ -77,12 +75,12 @@ const CLUSTER_COUNTERS: &[Definition<ClusterCounters>] = &[
     ),
     (
         "cluster_upstream_rq_rx_reset",
-        "Responses that the upstream broke off",
+        "Responses reset by the upstream",
         |c| &c.resets_received,
     ),
     (
         "cluster_upstream_rq_tx_reset",
-        "Requests that we broke off",
+        "Requests reset by the proxy",
         |c| &c.resets_sent,
     ),
     (
@@ -92,26 +90,30 @@ const CLUSTER_COUNTERS: &[Definition<ClusterCounters>] = &[
     ),
     (
         "cluster_upstream_rq_mirror",
-        "Copies of requests that were sent here",
+        "Mirrored requests sent to this cluster",
         |c| &c.mirrors,
     ),
     (
         "cluster_upstream_rq_mirror_overflow",
-        "Copies of requests that were not sent: too many, or too large",
+        "Mirrored requests dropped because there were too many or they were too large",
         |c| &c.mirror_overflows,
     ),
 ];
 
 const CLUSTER_GAUGES: &[Definition<ClusterCounters>] = &[
-    ("cluster_upstream_cx_active", "Connections open", |c| {
-        &c.connections_active
-    }),
-    ("cluster_upstream_rq_active", "Requests under way", |c| {
-        &c.requests_active
-    }),
+    (
+        "cluster_upstream_cx_active",
+        "Open upstream connections",
+        |c| &c.connections_active,
+    ),
+    (
+        "cluster_upstream_rq_active",
+        "Upstream requests in flight",
+        |c| &c.requests_active,
+    ),
 ];
 
-/// What is known of all clusters.
+/// Encodes the metrics of all clusters.
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let each = || {
         let clusters = sources.clusters.iter();
@@ -137,7 +139,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSource
     }
     let mut metric = encoder.encode_descriptor(
         "cluster_upstream_rq_xx",
-        "Upstream responses by class of status",
+        "Upstream responses by status class",
         None,
         MetricType::Counter,
     )?;
@@ -148,7 +150,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSource
             encode_counter(&mut metric, &labels, count)?;
         }
     }
-    let help = "Time of requests to this cluster, retries included";
+    let help = "Duration of requests to this cluster, including retries";
     let mut metric = encoder.encode_descriptor(
         "cluster_upstream_rq_time_seconds",
         help,
@@ -161,12 +163,12 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSource
     encode_node_gauges(encoder, sources)
 }
 
-/// What is known per cluster for the whole node.
+/// Encodes the cluster metrics that are kept per node rather than per worker.
 fn encode_node_gauges(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let pending = "cluster_upstream_rq_pending_active";
     let mut metric = encoder.encode_descriptor(
         pending,
-        "Requests that wait for a connection",
+        "Requests waiting for a connection",
         None,
         MetricType::Gauge,
     )?;
@@ -176,10 +178,14 @@ fn encode_node_gauges(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSourc
     }
     outlier::encode(encoder, sources)?;
     for (name, help, healthy_only) in [
-        ("cluster_membership_endpoints", "Endpoints", false),
+        (
+            "cluster_membership_endpoints",
+            "Endpoints in the cluster",
+            false,
+        ),
         (
             "cluster_membership_healthy",
-            "Endpoints that nobody calls unhealthy",
+            "Endpoints that health checks do not report as unhealthy",
             true,
         ),
     ] {

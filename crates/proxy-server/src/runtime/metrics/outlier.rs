@@ -1,6 +1,4 @@
-//! What outlier detection did, as metrics.
-//!
-//! Owns their names, which are Envoy's. Never counts.
+//! Outlier detection metrics, named after Envoy's.
 
 use std::fmt;
 
@@ -11,7 +9,7 @@ use proxy_balance::OutlierKind;
 use super::{Labels, MetricSources, encode_counter, encode_gauge};
 use crate::cluster::Ejections;
 
-/// What outlier detection did, where it is on.
+/// Encodes the metrics of the clusters that have outlier detection enabled.
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let watched = sources.config.clusters.values();
     let watched = watched.filter(|cluster| cluster.outlier.is_some());
@@ -20,7 +18,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSource
         Some((&*cluster.key, shared.ejections.read()))
     });
     let snapshots: Vec<(&str, Ejections)> = snapshots.collect();
-    let help = "Endpoints that outlier detection has taken out";
+    let help = "Endpoints that are currently ejected";
     let name = "cluster_outlier_detection_ejections_active";
     let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
     for (key, ejections) in &snapshots {
@@ -30,7 +28,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSource
             ejections.active.len() as u64,
         )?;
     }
-    let help = "Ejections, by what for";
+    let help = "Ejections, by detection type";
     let name = "cluster_outlier_detection_ejections_enforced";
     let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     for (key, ejections) in &snapshots {
@@ -39,7 +37,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSource
             encode_counter(&mut metric, &labels, ejections.enforced[kind.index()])?;
         }
     }
-    let help = "Ejections that did not happen, because as many endpoints were out as may be";
+    let help = "Ejections skipped because max_ejection_percent was reached";
     let name = "cluster_outlier_detection_ejections_overflow";
     let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     for (key, ejections) in &snapshots {

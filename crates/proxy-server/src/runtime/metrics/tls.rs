@@ -1,5 +1,4 @@
-//! The metrics of what comes before a protocol: PROXY headers, TLS handshakes, and the certificates of both
-//! sides.
+//! Metrics for PROXY headers, TLS handshakes, and the certificates of listeners and clusters.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -16,17 +15,15 @@ use crate::stats::counters::ListenerCounters;
 const HANDSHAKES: &[Definition<ListenerCounters>] = &[
     (
         "listener_proxy_protocol_refused",
-        "Connections that did not begin with the PROXY protocol as they should",
+        "Connections rejected for a missing, invalid or untrusted PROXY protocol header",
         |c| &c.proxy_protocol_rejected,
     ),
-    (
-        "listener_ssl_handshake",
-        "TLS connections that came about",
-        |c| &c.handshakes,
-    ),
+    ("listener_ssl_handshake", "Successful TLS handshakes", |c| {
+        &c.handshakes
+    }),
     (
         "listener_ssl_session_reused",
-        "TLS connections that went on from an earlier one",
+        "TLS handshakes that resumed a session",
         |c| &c.handshakes_resumed,
     ),
 ];
@@ -43,7 +40,7 @@ pub(super) fn encode(
     }
     let mut metric = encoder.encode_descriptor(
         "listener_ssl_connection_error",
-        "TLS handshakes that came to nothing, by why",
+        "Failed TLS handshakes, by reason",
         None,
         MetricType::Counter,
     )?;
@@ -61,8 +58,7 @@ pub(super) fn encode(
     encode_certificates(encoder, CLUSTERS, &certificates.cluster_statuses())
 }
 
-/// The label that names an owner of certificates, and the metrics: how long they last, how often they were
-/// read anew, whether they are refused.
+/// The label and metric names for the certificates of listeners, or of clusters.
 type CertificateMetrics = (&'static str, [&'static str; 3]);
 
 const LISTENERS: CertificateMetrics = (
@@ -89,22 +85,23 @@ fn encode_certificates(
 ) -> fmt::Result {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |since| since.as_secs());
-    let help = "How long a certificate that is shown is still valid";
+    let help = "Time until a certificate that this node presents expires";
     let mut metric = encoder.encode_descriptor(lasting, help, None, MetricType::Gauge)?;
     for state in statuses {
         for expiry in &state.expiries {
-            // Below zero, it is over.
+            // Negative once the certificate has expired.
             let remaining = expiry.not_after.cast_signed() - now.cast_signed();
             let labels: Labels<'_> = [(label, &state.name), ("file", &expiry.file)];
             metric.encode_family(&labels)?.encode_gauge(&remaining)?;
         }
     }
-    let help = "How often new certificates came into force";
+    let help = "Successful certificate reloads";
     let mut metric = encoder.encode_descriptor(reloads, help, None, MetricType::Counter)?;
     for state in statuses {
         encode_counter(&mut metric, &[(label, &*state.name)], state.reloads)?;
     }
-    let help = "1 while new files cannot be used and what was loaded before stays in force";
+    let help =
+        "1 if the latest certificates could not be loaded; the previous ones, if any, stay active";
     let mut metric = encoder.encode_descriptor(refused, help, None, MetricType::Gauge)?;
     for state in statuses {
         let labels = [(label, &*state.name)];
@@ -114,11 +111,11 @@ fn encode_certificates(
     Ok(())
 }
 
-/// What the first messages told of TLS that is passed on.
+/// Encodes the results of ClientHello inspection on passthrough listeners.
 fn encode_inspected(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let mut metric = encoder.encode_descriptor(
         "listener_tls_inspector",
-        "First messages of TLS that is passed on, by what they told",
+        "ClientHello messages inspected on passthrough listeners, by result",
         None,
         MetricType::Counter,
     )?;

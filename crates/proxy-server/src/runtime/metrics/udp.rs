@@ -1,4 +1,4 @@
-//! The metrics of datagrams, where there are any. Sessions are counted as connections.
+//! UDP metrics, exported only where UDP is in use. Sessions are counted as connections.
 
 use std::fmt;
 
@@ -11,29 +11,29 @@ use crate::stats::counters::{ClusterCounters, ListenerCounters};
 const LISTENERS: &[Definition<ListenerCounters>] = &[
     (
         "udp_downstream_sess_rx_datagrams",
-        "Datagrams from clients",
+        "Datagrams received from clients",
         |c| &c.udp.received,
     ),
     (
         "udp_downstream_sess_tx_datagrams",
-        "Datagrams to clients",
+        "Datagrams sent to clients",
         |c| &c.udp.sent,
     ),
     (
         "udp_downstream_sess_dropped_datagrams",
-        "Datagrams from clients for which there was no session, and to clients that could not be sent",
+        "Datagrams dropped because no session could be opened or the send to the client failed",
         |c| &c.udp.dropped,
     ),
     (
         "udp_downstream_sess_idle_timeout",
-        "Sessions that fell silent",
+        "Sessions closed by the idle timeout",
         |c| &c.udp.idle,
     ),
 ];
 
 const CLUSTERS: &[Definition<ClusterCounters>] = &[(
     "cluster_udp_sess_tx_errors",
-    "Datagrams to endpoints that could not be sent",
+    "Datagrams that could not be sent to an endpoint",
     |c| &c.datagrams_dropped,
 )];
 

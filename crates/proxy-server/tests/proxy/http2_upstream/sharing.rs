@@ -72,7 +72,7 @@ async fn cancel_calls(rig: &TestProxy, calls: u32) {
         }
         raw.stream.flush().await.unwrap();
         for _ in streams.clone() {
-            let message = raw.until(DATA).await.expect("the connection to go on");
+            let message = raw.until(DATA).await.expect("the connection to stay open");
             assert_eq!(message.payload, b"x", "after {done} calls");
         }
         raw.send(&streams.map(cancel).collect::<Vec<_>>()).await;
@@ -108,7 +108,7 @@ async fn cancelled_calls_never_end_the_connection() {
     assert_eq!(rig.metric("cluster_upstream_cx_total", ""), 1.0);
 }
 
-/// Frames for a stream that `h2` no longer remembers are answered with a reset, and it counts those
+/// `h2` responds with a reset to frames for a stream that it no longer remembers, and counts those
 /// over the connection's lifetime.
 #[tokio::test]
 async fn a_connection_with_many_stream_errors_is_replaced_gracefully() {
@@ -157,7 +157,7 @@ async fn a_window_of_one_byte_frames_waits_for_a_stalled_client() {
     let stalled = Client::connect(rig.address("edge")).await;
     let (response, _) = stalled.start(ask("GET", "/"), true).await;
     let mut body = response.await.unwrap().into_body();
-    // This response is behind all of those frames.
+    // This response is queued after all of those frames.
     assert_eq!(rig.get("/").await.text(), "x");
     let (read, _) = read_all(&mut body).await.unwrap();
     assert!(read == [&super::pattern(BYTES - 1)[..], b"x"].concat());

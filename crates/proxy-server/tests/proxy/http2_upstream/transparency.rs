@@ -101,7 +101,7 @@ async fn the_limits_of_a_response_head_can_be_raised() {
     }
 }
 
-/// A TLS upstream that prefers HTTP/2, and says over which version it accepted a WebSocket.
+/// A TLS upstream that prefers HTTP/2, and reports over which version it accepted a WebSocket.
 async fn offering_both(ca: &Authority, has_rfc_8441: bool) -> Backend {
     let acceptor = ca.server_with_alpn(&ca.issue("own", &["api.example"]), &["h2", "http/1.1"]);
     Backend::raw(move |stream, _| {

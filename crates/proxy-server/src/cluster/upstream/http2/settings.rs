@@ -1,18 +1,15 @@
-//! The settings of an HTTP/2 connection to an upstream.
-//!
-//! Owns its windows and buffers.
+//! The flow-control windows, buffers and limits of an upstream HTTP/2 connection.
 
 use h2::client::Builder;
 
 use super::{STREAMS_MAX, UNKNOWN_MAX_STREAMS};
 use crate::protocol::http2::{DATA_FRAME_BUDGET, ERROR_RESETS_MAX, decoder_limit};
 
-/// A stream's body may be ahead of its client by so much.
+/// How far a response body may run ahead of its client.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-/// All bodies of a connection together: as much as all its streams may have, so that a client that
-/// does not read stops its own stream and no other.
+/// The sum of all stream windows, so that a client that stops reading stalls only its own stream.
 const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_MAX as u32;
-/// A stream may have so much waiting to be written, however large a window the other side gives.
+/// The limit on a stream's unsent data, however large the endpoint's window is.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
 pub(crate) fn builder(head_bytes_max: usize) -> Builder {

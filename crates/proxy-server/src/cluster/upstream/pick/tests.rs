@@ -1,4 +1,4 @@
-//! What the balancer is told of time, health and zone.
+//! Tests of how slow start, latency, connect back-off and zones affect the pick.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ fn publish(shared: &ClusterShared, cluster: &Arc<Cluster>, view: &HealthView, zo
     publish_found(shared, (cluster, cluster), view, zone);
 }
 
-/// A cluster as the config has it, and with the endpoints that were found.
+/// Publishes an endpoint set for a configured cluster and its version with discovered endpoints.
 fn publish_found(
     shared: &ClusterShared,
     (origin, cluster): (&Arc<Cluster>, &Arc<Cluster>),
@@ -53,7 +53,7 @@ fn publish_found(
     }));
 }
 
-/// As if all that may be chosen could be for a minute.
+/// Makes all eligible endpoints look as if they had been eligible for a minute.
 fn age(shared: &ClusterShared) {
     let endpoint_set = shared.endpoint_set.newest().unwrap();
     let long_ago = std::time::Instant::now().checked_sub(Duration::from_secs(60));
@@ -75,7 +75,7 @@ fn upstream(cluster: &Arc<Cluster>, zone: Option<&str>) -> Upstream {
 
 fn set_health(upstream: &Upstream, view: &HealthView) {
     publish(&upstream.shared, &upstream.cluster, view, None);
-    assert!(upstream.refresh().is_none(), "its endpoints stay");
+    assert!(upstream.refresh().is_none(), "the endpoints are unchanged");
 }
 
 fn unhealthy(cluster: &Cluster, index: usize) -> HealthView {
@@ -100,25 +100,25 @@ fn counts(upstream: &Upstream) -> Vec<usize> {
 const TWO: &str = "endpoints: ['10.0.0.1:1', '10.0.0.2:1'], panic_threshold: 0";
 
 #[test]
-fn who_returns_starts_slowly() {
+fn a_recovered_endpoint_starts_slowly() {
     let slow = "balance: round_robin, slow_start: {window: 30s}";
     let cluster = cluster(&format!("{TWO}, {slow}"));
     let upstream = upstream(&cluster, None);
-    // At the start all are young, and share evenly.
+    // Initially all endpoints are equally new, so they share the load evenly.
     assert_eq!(counts(&upstream), [500, 500]);
     age(&upstream.shared);
-    assert!(upstream.refresh().is_none(), "its endpoints stay");
+    assert!(upstream.refresh().is_none(), "the endpoints are unchanged");
     assert_eq!(counts(&upstream), [500, 500]);
     set_health(&upstream, &unhealthy(&cluster, 1));
     assert_eq!(counts(&upstream), [1000, 0]);
     set_health(&upstream, &HealthView::default());
     let counts = counts(&upstream);
-    // A tenth of the weight, or a little more if this thread had to wait.
+    // A tenth of the weight, or a little more if this thread was delayed.
     assert!((80..=250).contains(&counts[1]), "{counts:?}");
 }
 
 #[test]
-fn who_stays_over_a_change_of_config_is_not_new() {
+fn an_endpoint_keeps_its_age_across_a_config_change() {
     let slow = "balance: round_robin, slow_start: {window: 30s}";
     let one = cluster(&format!("endpoints: ['10.0.0.1:1'], {slow}"));
     let before = upstream(&one, None);
@@ -126,7 +126,7 @@ fn who_stays_over_a_change_of_config_is_not_new() {
     before.record_response(0, 200, Instant::now());
     let two = cluster(&format!("{TWO}, {slow}"));
     publish(&before.shared, &two, &HealthView::default(), None);
-    // Until the config comes that they are of, it goes on as it is.
+    // The upstream ignores the new endpoint set until it receives the matching config.
     assert!(before.refresh().is_none());
     assert_eq!(counts(&before), [1000]);
     let after = Upstream::new(before.shared.clone(), 0, Some(&before)).unwrap();
@@ -135,7 +135,7 @@ fn who_stays_over_a_change_of_config_is_not_new() {
 }
 
 #[test]
-fn who_stays_while_others_are_found_is_not_new() {
+fn an_endpoint_keeps_its_age_when_others_are_discovered() {
     let slow = "balance: round_robin, slow_start: {window: 30s}";
     let one = cluster(&format!("endpoints: ['10.0.0.1:1'], service: web, {slow}"));
     let before = upstream(&one, None);
@@ -146,14 +146,14 @@ fn who_stays_while_others_are_found_is_not_new() {
     };
     let with = one.with_discovered(|_| Some(std::slice::from_ref(&another)));
     publish_found(&before.shared, (&one, &with), &HealthView::default(), None);
-    let after = before.refresh().expect("it has another endpoint");
-    assert!(after.refresh().is_none(), "that was all");
+    let after = before.refresh().expect("an endpoint was added");
+    assert!(after.refresh().is_none(), "there is no further change");
     let counts = counts(&after);
     assert!((80..=250).contains(&counts[1]), "{counts:?}");
 }
 
 #[test]
-fn what_answers_late_or_not_at_all_is_avoided_under_peak_ewma() {
+fn peak_ewma_avoids_slow_and_failing_endpoints() {
     let cluster = cluster(&format!("{TWO}, balance: peak_ewma"));
     let upstream = upstream(&cluster, None);
     let now = Instant::now();
@@ -162,21 +162,21 @@ fn what_answers_late_or_not_at_all_is_avoided_under_peak_ewma() {
     assert_eq!(counts(&upstream), [0, 1000]);
     upstream.record_failure(1, AttemptOutcome::Broken, || Duration::from_secs(9));
     assert_eq!(counts(&upstream), [1000, 0]);
-    // One that answers at once, but errors.
+    // An endpoint that responds quickly, but with errors.
     upstream.record_response(1, 200, now);
     (0..20).for_each(|_| upstream.record_response(0, 503, now));
     assert_eq!(counts(&upstream), [0, 1000]);
 }
 
 #[test]
-fn who_cannot_be_reached_is_passed_by_where_there_are_others() {
+fn skips_an_endpoint_in_connect_backoff_if_there_are_others() {
     for balance in ["least_request", "round_robin", "ring_hash", "peak_ewma"] {
         let cluster = cluster(&format!("{TWO}, balance: {balance}"));
         let upstream = upstream(&cluster, None);
         let [one, two] = &*upstream.endpoints else {
-            panic!("there are two");
+            panic!("expected two endpoints");
         };
-        // The one that serves is busy, the other one never is.
+        // The working endpoint is busy, and the unreachable one is idle.
         let _busy = (one.enter(), one.enter());
         two.backoff.record(false);
         assert_eq!(counts(&upstream), [1000, 0], "{balance}");
@@ -188,7 +188,7 @@ fn who_cannot_be_reached_is_passed_by_where_there_are_others() {
 }
 
 #[test]
-fn the_zone_of_the_node_comes_first() {
+fn prefers_the_zone_of_the_node() {
     let cluster = cluster(
         "endpoints: [{address: '10.0.0.1:1', zone: a}, {address: '10.0.0.2:1', zone: b}], \
          prefer_zone: true",
