@@ -52,7 +52,7 @@ impl Timer {
         .await
     }
 
-    fn poll_elapsed(
+    pub(crate) fn poll_elapsed(
         &mut self,
         cx: &mut Context<'_>,
         deadline: &impl Fn() -> Option<Instant>,
