@@ -1,10 +1,10 @@
-// Stands between a process (LD_PRELOAD) and its data directory.
+// An LD_PRELOAD library that traces a process's changes to its data directory.
 //
-// Tells every change there, in order, to whoever reads the pipe that the process has as standard input, and fails or
-// delays what the control page asks for. Never changes what is written. `events.rs` reads what this tells, `control.rs`
-// writes the page.
+// It writes each change, in order, to the pipe that is the process's standard input, and fails or
+// delays calls as the control page specifies. It never alters the data. `events.rs` decodes the
+// events, and `traced.rs` writes the control page.
 //
-// Calls go to the kernel directly: whatever libc's wrappers do beyond that, no file of ours needs.
+// It makes system calls directly: the traced files need nothing that libc's wrappers add.
 
 #define _GNU_SOURCE
 #include <errno.h>
@@ -22,27 +22,27 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-enum kind { OPENED = 1, MADE_FOLDER, REMOVED, RENAMED, WRITTEN, SYNCED, LOST };
+enum kind { OPENED = 1, CREATED_DIR, REMOVED, RENAMED, WRITTEN, SYNCED, LOST };
 
-// What is told; the path (of a file that is written or synced: none) and the bytes follow.
+// The event header. The path (empty for a write or a file sync) and the data follow.
 struct event {
     uint32_t kind;
     uint32_t path_bytes;
     uint64_t file;   // its inode
-    uint64_t offset; // of a write; of a sync: how many events had been told when it began
-    uint64_t size;   // of the file, afterwards
+    uint64_t offset; // write: the offset; sync: the event count when it started
+    uint64_t size;   // the file size afterwards
     uint64_t bytes;
 };
 
 struct control {
-    uint64_t told;        // events so far, over all processes that had this page
-    uint64_t sync_micros; // how much longer each sync takes
-    uint64_t sync_fails;  // the so-manieth sync from now on fails, once; 0: none
-    uint64_t write_fails; // the same of writes
-    uint64_t error;       // with this number
+    uint64_t events;      // the event count, across all processes that used this page
+    uint64_t sync_micros; // the extra delay of each sync
+    uint64_t sync_fails;  // the Nth sync from now fails, once; 0 for none
+    uint64_t write_fails; // the same for writes
+    uint64_t error;       // the errno of that failure
 };
 
-// Descriptors above it are not watched; no process of ours has so many.
+// Higher descriptors are not traced; no node opens that many.
 #define FILES 65536
 
 static struct control *control;
@@ -50,7 +50,7 @@ static char root[PATH_MAX];
 static size_t root_bytes;
 static int trace = -1;
 static unsigned char ours[FILES];
-// Held while something changes and is told, so that the order is the true one.
+// Held across a change and its event, so that events are in the true order.
 static pthread_mutex_t order = PTHREAD_MUTEX_INITIALIZER;
 
 __attribute__((constructor)) static void begin(void) {
@@ -61,7 +61,7 @@ __attribute__((constructor)) static void begin(void) {
     trace = fcntl(0, F_DUPFD_CLOEXEC, 3);
     int nothing = syscall(SYS_openat, AT_FDCWD, "/dev/null", O_RDONLY, 0);
     if (mapped == MAP_FAILED || trace < 0 || dup2(nothing, 0) < 0) {
-        perror("cannot watch the data directory");
+        perror("cannot trace the data directory");
         _exit(2);
     }
     syscall(SYS_close, file);
@@ -85,14 +85,14 @@ static void send_all(const void *from, size_t bytes) {
     while (bytes > 0) {
         ssize_t sent = syscall(SYS_write, trace, from, bytes);
         if (sent < 0 && errno == EINTR) continue;
-        // Nobody reads any more: this process is about to end, too.
+        // The harness has exited, so this process is about to be killed.
         if (sent < 0) return;
         from = (const char *)from + sent;
         bytes -= sent;
     }
 }
 
-static void tell(struct event event, const char *path, const struct iovec *parts) {
+static void emit(struct event event, const char *path, const struct iovec *parts) {
     int error = errno;
     event.path_bytes = path ? strlen(path) : 0;
     send_all(&event, sizeof event);
@@ -102,17 +102,17 @@ static void tell(struct event event, const char *path, const struct iovec *parts
         send_all(parts->iov_base, bytes);
         left -= bytes;
     }
-    __atomic_add_fetch(&control->told, 1, __ATOMIC_SEQ_CST);
+    __atomic_add_fetch(&control->events, 1, __ATOMIC_SEQ_CST);
     errno = error;
 }
 
 // The path below the data directory, in `within`; NULL if it is elsewhere.
-static const char *inside(int folder, const char *path, char within[PATH_MAX]) {
+static const char *inside(int dir_path, const char *path, char within[PATH_MAX]) {
     if (!control) return NULL;
     char start[PATH_MAX] = "";
     if (path[0] != '/') {
         char link[64];
-        snprintf(link, sizeof link, folder == AT_FDCWD ? "/proc/self/cwd" : "/proc/self/fd/%d", folder);
+        snprintf(link, sizeof link, dir_path == AT_FDCWD ? "/proc/self/cwd" : "/proc/self/fd/%d", dir_path);
         ssize_t bytes = readlink(link, start, sizeof start - 2);
         if (bytes < 0) return NULL;
         strcpy(start + bytes, "/");
@@ -123,25 +123,25 @@ static const char *inside(int folder, const char *path, char within[PATH_MAX]) {
     return within + root_bytes + (within[root_bytes] == '/');
 }
 
-static int is_ours(int file, struct stat *about) {
-    return file >= 0 && file < FILES && ours[file] && !fstat(file, about)
-        && (S_ISREG(about->st_mode) || S_ISDIR(about->st_mode));
+static int is_ours(int file, struct stat *info) {
+    return file >= 0 && file < FILES && ours[file] && !fstat(file, info)
+        && (S_ISREG(info->st_mode) || S_ISDIR(info->st_mode));
 }
 
-static int open_at(int folder, const char *path, int flags, mode_t mode) {
+static int open_at(int dir_path, const char *path, int flags, mode_t mode) {
     char buffer[PATH_MAX];
-    const char *within = inside(folder, path, buffer);
+    const char *within = inside(dir_path, path, buffer);
     if (within) pthread_mutex_lock(&order);
-    int file = syscall(SYS_openat, folder, path, flags, mode);
+    int file = syscall(SYS_openat, dir_path, path, flags, mode);
     if (file >= 0 && file < FILES) ours[file] = within != NULL;
-    struct stat about;
-    if (within && file >= 0 && flags & (O_CREAT | O_TRUNC) && !fstat(file, &about))
-        tell((struct event){.kind = OPENED, .file = about.st_ino, .size = about.st_size}, within, NULL);
+    struct stat info;
+    if (within && file >= 0 && flags & (O_CREAT | O_TRUNC) && !fstat(file, &info))
+        emit((struct event){.kind = OPENED, .file = info.st_ino, .size = info.st_size}, within, NULL);
     if (within) pthread_mutex_unlock(&order);
     return file;
 }
 
-#define OPEN(name, arguments, folder)                              \
+#define OPEN(name, arguments, dir_path)                              \
     int name arguments {                                           \
         mode_t mode = 0;                                           \
         if (flags & (O_CREAT | O_TMPFILE)) {                       \
@@ -150,32 +150,32 @@ static int open_at(int folder, const char *path, int flags, mode_t mode) {
             mode = va_arg(more, mode_t);                           \
             va_end(more);                                          \
         }                                                          \
-        return open_at(folder, path, flags, mode);                 \
+        return open_at(dir_path, path, flags, mode);                 \
     }
 OPEN(open, (const char *path, int flags, ...), AT_FDCWD)
 OPEN(open64, (const char *path, int flags, ...), AT_FDCWD)
-OPEN(openat, (int folder, const char *path, int flags, ...), folder)
-OPEN(openat64, (int folder, const char *path, int flags, ...), folder)
+OPEN(openat, (int dir_path, const char *path, int flags, ...), dir_path)
+OPEN(openat64, (int dir_path, const char *path, int flags, ...), dir_path)
 
 int close(int file) {
     if (file >= 0 && file < FILES) ours[file] = 0;
     return syscall(SYS_close, file);
 }
 
-// `offset` < 0: where the file stands.
+// A negative `offset` means the current file position.
 static ssize_t write_parts(int file, const struct iovec *parts, int count, off_t offset) {
-    struct stat about;
-    int watched = is_ours(file, &about);
-    if (watched && fails(&control->write_fails)) return -1;
-    if (watched) pthread_mutex_lock(&order);
+    struct stat info;
+    int traced = is_ours(file, &info);
+    if (traced && fails(&control->write_fails)) return -1;
+    if (traced) pthread_mutex_lock(&order);
     ssize_t done = offset < 0 ? syscall(SYS_writev, file, parts, count)
                               : syscall(SYS_pwritev, file, parts, count, offset, 0);
-    if (watched && done > 0 && !fstat(file, &about)) {
+    if (traced && done > 0 && !fstat(file, &info)) {
         if (offset < 0) offset = lseek(file, 0, SEEK_CUR) - done;
-        struct event event = {.kind = WRITTEN, .file = about.st_ino, .offset = offset, .size = about.st_size, .bytes = done};
-        tell(event, NULL, parts);
+        struct event event = {.kind = WRITTEN, .file = info.st_ino, .offset = offset, .size = info.st_size, .bytes = done};
+        emit(event, NULL, parts);
     }
-    if (watched) pthread_mutex_unlock(&order);
+    if (traced) pthread_mutex_unlock(&order);
     return done;
 }
 
@@ -196,50 +196,50 @@ ssize_t pwritev64(int file, const struct iovec *parts, int count, off_t offset) 
 }
 
 int ftruncate(int file, off_t size) {
-    struct stat about;
-    int watched = is_ours(file, &about);
-    if (watched) pthread_mutex_lock(&order);
+    struct stat info;
+    int traced = is_ours(file, &info);
+    if (traced) pthread_mutex_lock(&order);
     int result = syscall(SYS_ftruncate, file, size);
-    if (watched && !result) tell((struct event){.kind = WRITTEN, .file = about.st_ino, .size = size}, NULL, NULL);
-    if (watched) pthread_mutex_unlock(&order);
+    if (traced && !result) emit((struct event){.kind = WRITTEN, .file = info.st_ino, .size = size}, NULL, NULL);
+    if (traced) pthread_mutex_unlock(&order);
     return result;
 }
 int ftruncate64(int file, off_t size) { return ftruncate(file, size); }
 
 static int sync_file(int file, long call) {
-    struct stat about;
-    if (!is_ours(file, &about)) return syscall(call, file);
-    uint64_t before = now(&control->told);
+    struct stat info;
+    if (!is_ours(file, &info)) return syscall(call, file);
+    uint64_t before = now(&control->events);
     usleep(now(&control->sync_micros));
-    // As the kernel does it: what could not be written counts as clean from then on, and no later sync tries it again.
+    // As in Linux, pages that failed to write are marked clean, and no later sync retries them.
     int failed = fails(&control->sync_fails);
     if (!failed && syscall(call, file)) return -1;
-    if (!failed) fstat(file, &about);
+    if (!failed) fstat(file, &info);
     char buffer[PATH_MAX];
-    const char *folder = S_ISDIR(about.st_mode) ? inside(file, ".", buffer) : NULL;
+    const char *dir_path = S_ISDIR(info.st_mode) ? inside(file, ".", buffer) : NULL;
     pthread_mutex_lock(&order);
-    struct event event = {.kind = failed ? LOST : SYNCED, .file = about.st_ino, .offset = before, .size = about.st_size};
-    tell(event, folder, NULL);
+    struct event event = {.kind = failed ? LOST : SYNCED, .file = info.st_ino, .offset = before, .size = info.st_size};
+    emit(event, dir_path, NULL);
     pthread_mutex_unlock(&order);
     return failed ? -1 : 0;
 }
 int fsync(int file) { return sync_file(file, SYS_fsync); }
 int fdatasync(int file) { return sync_file(file, SYS_fdatasync); }
 
-static int change_name(uint32_t kind, int folder, const char *path, long call, long argument) {
+static int change_name(uint32_t kind, int dir_path, const char *path, long call, long argument) {
     char buffer[PATH_MAX];
-    const char *within = inside(folder, path, buffer);
+    const char *within = inside(dir_path, path, buffer);
     if (within) pthread_mutex_lock(&order);
-    int result = syscall(call, folder, path, argument);
-    if (within && !result) tell((struct event){.kind = kind}, within, NULL);
+    int result = syscall(call, dir_path, path, argument);
+    if (within && !result) emit((struct event){.kind = kind}, within, NULL);
     if (within) pthread_mutex_unlock(&order);
     return result;
 }
-int unlinkat(int folder, const char *path, int flags) { return change_name(REMOVED, folder, path, SYS_unlinkat, flags); }
+int unlinkat(int dir_path, const char *path, int flags) { return change_name(REMOVED, dir_path, path, SYS_unlinkat, flags); }
 int unlink(const char *path) { return unlinkat(AT_FDCWD, path, 0); }
 int rmdir(const char *path) { return unlinkat(AT_FDCWD, path, AT_REMOVEDIR); }
-int mkdirat(int folder, const char *path, mode_t mode) {
-    return change_name(MADE_FOLDER, folder, path, SYS_mkdirat, mode);
+int mkdirat(int dir_path, const char *path, mode_t mode) {
+    return change_name(CREATED_DIR, dir_path, path, SYS_mkdirat, mode);
 }
 int mkdir(const char *path, mode_t mode) { return mkdirat(AT_FDCWD, path, mode); }
 
@@ -250,7 +250,7 @@ int rename(const char *from, const char *to) {
     pthread_mutex_lock(&order);
     int result = syscall(SYS_renameat2, AT_FDCWD, from, AT_FDCWD, to, 0);
     struct iovec name = {(void *)after, strlen(after)};
-    if (!result) tell((struct event){.kind = RENAMED, .bytes = name.iov_len}, before, &name);
+    if (!result) emit((struct event){.kind = RENAMED, .bytes = name.iov_len}, before, &name);
     pthread_mutex_unlock(&order);
     return result;
 }
