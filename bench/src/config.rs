@@ -1,7 +1,8 @@
-//! The time from a change to its being in force on every node, as traffic sees it, and what it costs.
+//! Config propagation: the time from a write until every node's traffic reflects it, and its CPU
+//! cost.
 //!
-//! Each run makes all traffic go from one upstream to the other, written through another node each
-//! time, while one connection per node asks all the time who answers. Owns the two upstreams.
+//! Each run switches all traffic between two upstreams served by this process, writing through a
+//! different node each time. One connection per node polls which upstream responds.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,13 +23,13 @@ use tonic::transport::Channel;
 use crate::stats::{Durations, cpu_seconds};
 use crate::store::connect;
 
-/// How long a connection rests between two questions: the resolution of the figures.
+/// The pause between polls, which is the resolution of the results.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// The time between two changes whose cost is counted.
+/// The time between changes while CPU cost is measured.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(50);
-/// A change that some node does not follow within this time fails the measurement.
+/// The measurement fails if a node does not apply a change within this time.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// What the upstreams answer, one letter each: small, and told apart at a glance.
+/// The one-letter response body of each upstream.
 const LETTERS: [char; 2] = ['a', 'b'];
 
 #[derive(clap::Args)]
@@ -36,31 +37,30 @@ pub(crate) struct Arguments {
     /// Client addresses of all nodes, HOST:PORT
     #[arg(long, value_delimiter = ',', required = true)]
     endpoints: Vec<String>,
-    /// The proxy addresses of all nodes, which differ in the IP alone
+    /// Proxy addresses of all nodes, which must share one port
     #[arg(long, value_delimiter = ',', required = true)]
     proxies: Vec<SocketAddr>,
     #[arg(long, default_value_t = 200)]
     runs: usize,
-    /// What a change changes
+    /// What each change modifies
     #[arg(long, value_enum, default_value_t = ChangeKind::Route)]
     what: ChangeKind,
-    /// Processes whose time is counted over as many changes again, while nobody asks
+    /// Processes whose CPU time is measured over a second series of changes, without polling
     #[arg(long, value_delimiter = ',')]
     pids: Vec<u32>,
 }
 
-/// What a change changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum ChangeKind {
     /// The cluster that a route names
     Route,
     /// The endpoint of a cluster
     Endpoint,
-    /// The endpoint that registered itself
+    /// A registered endpoint
     Registration,
 }
 
-/// Who answered last at one node, and when this was first so.
+/// The upstream that last responded through one node, and since when.
 type LastResponse = watch::Receiver<(char, Instant)>;
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
@@ -92,7 +92,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
 
     let (mut from_write, mut from_commit) = (Durations::default(), Durations::default());
     for run in 1..=arguments.runs {
-        // Out of step with every tick that the nodes or the questions may have.
+        // A random delay avoids synchronizing with timers in the nodes or the pollers.
         tokio::time::sleep(Duration::from_millis(rand::rng().random_range(20..70))).await;
         let started = Instant::now();
         write(&stores[run % stores.len()], scenario.change(run)).await?;
@@ -114,7 +114,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     }))
 }
 
-/// The time of each process for a change, beyond what it takes at rest, in ms.
+/// Each process's CPU time per change, minus its idle usage, in milliseconds.
 async fn cost(
     arguments: &Arguments,
     stores: &[Channel],
@@ -138,27 +138,27 @@ async fn cost(
         .collect())
 }
 
-/// When the last of the nodes began to answer with `letter`.
+/// Returns when the last node started responding with `letter`.
 async fn wait_for_all(nodes: &mut [LastResponse], letter: char) -> anyhow::Result<Instant> {
     let mut last = None;
     for node in nodes {
         let seen = tokio::time::timeout(TIMEOUT, node.wait_for(|&(now, _)| now == letter)).await;
         let (_, at) = *seen
-            .context("a node does not follow the change")?
-            .context("a node's proxy went away")?;
+            .context("a node did not apply the change in time")?
+            .context("the connection to a node's proxy failed")?;
         last = last.max(Some(at));
     }
-    last.context("no node is watched")
+    last.context("no proxies to poll")
 }
 
-/// What is asked for, and what changes.
+/// The config under test.
 struct Scenario {
     what: ChangeKind,
     upstreams: Vec<SocketAddr>,
 }
 
 impl Scenario {
-    /// What stays.
+    /// The resources that do not change.
     fn base_resources(&self, port: u16) -> Vec<Value> {
         let mut all = vec![
             json!({ "schema": 1, "kind": "Listener", "name": "bench", "bind": format!(":{port}"), "protocol": "http" }),
@@ -183,7 +183,7 @@ impl Scenario {
         all
     }
 
-    /// The key and value of the change of this number.
+    /// The key and value of the change with this number.
     fn change(&self, number: usize) -> (String, String) {
         let (letter, address) = (
             LETTERS[number % LETTERS.len()],
@@ -237,7 +237,7 @@ async fn serve_upstream(listener: TcpListener, letter: char) {
     }
 }
 
-/// A kept connection to one node's proxy.
+/// A keep-alive connection to one node's proxy.
 struct Node {
     stream: TcpStream,
     reader: MessageReader,
@@ -280,7 +280,7 @@ impl Node {
         receiver
     }
 
-    /// The letter that answers now; a space while the node has no route yet.
+    /// Returns the letter of the upstream that responds, or a space while the node has no route.
     async fn request(&mut self) -> anyhow::Result<char> {
         self.stream
             .write_all(b"GET / HTTP/1.1\r\nhost: asked\r\n\r\n")
@@ -303,7 +303,7 @@ impl Node {
     }
 }
 
-/// Reads heads and bodies off a connection; what was read too much is kept.
+/// A buffered reader of HTTP heads and bodies.
 #[derive(Default)]
 struct MessageReader {
     buffer: Vec<u8>,

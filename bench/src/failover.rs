@@ -1,7 +1,7 @@
-//! What a signal to the leader costs those who write.
+//! Write unavailability after the leader is killed or terminated.
 //!
-//! A new put starts every few milliseconds, by turns at each member that stays, and none is waited
-//! for: so neither a client's patience nor its back-off is in the figure.
+//! A put starts every few milliseconds, round-robin over the surviving members, without waiting for
+//! earlier ones. Client timeouts and back-off therefore do not affect the result.
 
 use std::time::{Duration, Instant};
 
@@ -13,23 +13,23 @@ use tokio::task::JoinSet;
 use crate::leader::put;
 use crate::store::connect;
 
-/// How often a put starts.
+/// The time between puts.
 const PERIOD: Duration = Duration::from_millis(10);
-/// After so long without success the measurement fails.
+/// The measurement fails after this long without a successful put.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a leader that ends in good order is watched.
+/// How long writes are observed after a graceful termination.
 const OBSERVATION_TIME: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Client addresses of the members that stay, HOST:PORT
+    /// Client addresses of the surviving members, HOST:PORT
     #[arg(long, value_delimiter = ',', required = true)]
     endpoints: Vec<String>,
     /// Process id of the leader
     #[arg(long)]
     leader: i32,
-    /// `kill`: the time to the first put that succeeds. `term`: the longest time in which none did,
-    /// since the leader goes on for a moment
+    /// `kill` measures the time to the first successful put; `term` the longest gap between
+    /// successful puts, since the leader keeps serving briefly
     #[arg(long, value_enum)]
     signal: SignalKind,
 }
@@ -76,7 +76,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
                     succeeded.elapsed() < TIMEOUT,
                     "no put succeeded in {TIMEOUT:?}"
                 );
-                let channel = round_robin.next().context("no endpoint stays")?.clone();
+                let channel = round_robin.next().context("no surviving endpoint")?.clone();
                 puts.spawn(async move { put(&channel).await });
             }
         }

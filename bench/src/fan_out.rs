@@ -1,6 +1,5 @@
-//! Many watchers of one prefix, each on a stream of its own, and one writer that puts as fast as it can.
-//!
-//! Owns the count of events. A run fails unless every watcher receives every put.
+//! Watch fan-out: many watchers of one prefix, each on its own stream, and one writer that puts as
+//! fast as it can. A run fails unless every watcher receives every put.
 
 use std::cell::Cell;
 use std::rc::Rc;

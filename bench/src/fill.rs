@@ -14,7 +14,7 @@ use tokio::task::LocalSet;
 
 use crate::store::{connect, key, put_op};
 
-/// Puts per transaction; 128 is the most that etcd takes.
+/// Puts per transaction; etcd allows at most 128.
 const PUTS: u32 = 100;
 /// Transactions in flight.
 const CLIENTS: usize = 8;
@@ -35,12 +35,12 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     let next = Rc::new(Cell::new(0));
     let local = LocalSet::new();
     let mut clients = Vec::new();
-    for at in 0..CLIENTS {
-        let endpoint = &arguments.endpoints[at % arguments.endpoints.len()];
+    for index in 0..CLIENTS {
+        let endpoint = &arguments.endpoints[index % arguments.endpoints.len()];
         let mut kv = KvClient::new(connect(endpoint).await?);
         let (next, keys, bytes) = (next.clone(), arguments.keys, arguments.value_bytes);
         clients.push(local.spawn_local(async move {
-            let mut rng = SmallRng::seed_from_u64(at as u64);
+            let mut rng = SmallRng::seed_from_u64(index as u64);
             loop {
                 let from = next.get();
                 if from >= keys {
@@ -63,7 +63,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     local
         .run_until(async {
             for client in clients {
-                client.await.context("a client of the load panicked")??;
+                client.await.context("a load client panicked")??;
             }
             anyhow::Ok(())
         })

@@ -1,7 +1,7 @@
-//! TLS 1.3 connections with one request each, in a closed loop: nothing is resumed.
+//! Full TLS 1.3 handshakes with one request each, in a closed loop.
 //!
-//! Keys are agreed on by X25519, whatever the machine would have its programs prefer: else the figures would
-//! compare curves. Certificates are not checked, as they are the measurement's own.
+//! The key exchange is fixed to X25519, so that results do not depend on each proxy's preferred
+//! group. Certificates are not verified, since the benchmark generates them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(crate) struct Arguments {
     seconds: f64,
 }
 
-/// How many there were.
+/// Reports the number of completed requests.
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     let connector = TlsConnector::from(Arc::new(config()?));
     let until = Instant::now() + Duration::from_secs_f64(arguments.seconds);
@@ -62,10 +62,10 @@ async fn request(connector: &TlsConnector, endpoint: &str) -> anyhow::Result<()>
     let mut stream = connector.connect(name, stream).await?;
     stream.write_all(REQUEST).await?;
     let mut response = Vec::new();
-    // Not everybody says goodbye.
+    // Some servers close without `close_notify`.
     let _ = stream.read_to_end(&mut response).await;
     let good = response.starts_with(b"HTTP/1.1 200 ");
-    good.then_some(()).context("an answer is not 200")
+    good.then_some(()).context("the response status is not 200")
 }
 
 fn config() -> anyhow::Result<ClientConfig> {

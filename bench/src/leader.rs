@@ -16,12 +16,12 @@ pub(crate) struct Arguments {
     /// Client addresses of all members, HOST:PORT
     #[arg(long, value_delimiter = ',', required = true)]
     endpoints: Vec<String>,
-    /// How long to wait for it
+    /// How long to wait
     #[arg(long, default_value_t = 30.0)]
     seconds: f64,
 }
 
-/// The leader's place among the endpoints, once a put through each of them has succeeded.
+/// Reports the leader's index among the endpoints, once a put through each of them has succeeded.
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     let deadline = Instant::now() + Duration::from_secs_f64(arguments.seconds);
     loop {
@@ -37,7 +37,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
 
 async fn find(endpoints: &[String]) -> anyhow::Result<usize> {
     let mut leader = None;
-    for (at, endpoint) in endpoints.iter().enumerate() {
+    for (index, endpoint) in endpoints.iter().enumerate() {
         let channel = connect(endpoint).await?;
         put(&channel).await?;
         let status = MaintenanceClient::new(channel)
@@ -46,13 +46,13 @@ async fn find(endpoints: &[String]) -> anyhow::Result<usize> {
             .into_inner();
         let header = status.header.context("a status has a header")?;
         if header.member_id == status.leader {
-            leader = Some(at);
+            leader = Some(index);
         }
     }
-    leader.context("no member says that it leads")
+    leader.context("no member reports itself as the leader")
 }
 
-/// One put, to see whether the store takes it.
+/// Sends one put, to check that the store accepts writes.
 pub(crate) async fn put(channel: &Channel) -> Result<(), tonic::Status> {
     let request = PutRequest {
         key: "bench-ready".into(),

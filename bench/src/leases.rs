@@ -1,5 +1,5 @@
-//! Many leases that are kept alive as etcd's own client does it: each at a third of its time, and
-//! those that are due together, twice a second.
+//! Lease keep-alive load, modelled on etcd's client: each lease is renewed at a third of its TTL,
+//! and due renewals are sent together twice a second.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -15,10 +15,10 @@ use tonic::transport::Channel;
 use crate::stats::cpu_seconds;
 use crate::store::connect;
 
-/// Grants in flight per stream while the leases are made.
+/// Grants in flight per stream while the leases are created.
 const GRANTS: usize = 4;
 
-/// How often etcd's client (`client/v3/lease.go`) looks for leases that are due.
+/// How often etcd's client (`client/v3/lease.go`) checks for leases that are due.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(clap::Args)]
@@ -28,19 +28,19 @@ pub(crate) struct Arguments {
     endpoints: Vec<String>,
     #[arg(long, default_value_t = 100_000)]
     leases: usize,
-    /// Time of each lease, in seconds
+    /// TTL of each lease, in seconds
     #[arg(long, default_value_t = 60)]
     ttl: i64,
-    /// Streams of keep-alives, each with a connection of its own
+    /// Keep-alive streams, each on its own connection
     #[arg(long, default_value_t = 48)]
     streams: usize,
-    /// Keep-alives go out one by one, evenly spread, as from clients with a lease each
+    /// Spread keep-alives evenly instead of batching them, like clients with one lease each
     #[arg(long)]
     one_by_one: bool,
     /// How long the leases are kept alive, once all are granted
     #[arg(long, default_value_t = 20.0)]
     seconds: f64,
-    /// Processes whose time is counted meanwhile
+    /// Processes whose CPU time is measured
     #[arg(long, value_delimiter = ',')]
     pids: Vec<u32>,
 }
@@ -52,10 +52,10 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
 async fn measure(arguments: Arguments) -> anyhow::Result<Value> {
     let started = Instant::now();
     let mut granting = Vec::new();
-    for at in 0..arguments.streams {
-        let endpoint = &arguments.endpoints[at % arguments.endpoints.len()];
+    for index in 0..arguments.streams {
+        let endpoint = &arguments.endpoints[index % arguments.endpoints.len()];
         let client = LeaseClient::new(connect(endpoint).await?);
-        let leases = (at..arguments.leases).step_by(arguments.streams).count();
+        let leases = (index..arguments.leases).step_by(arguments.streams).count();
         let grants = grant(client.clone(), leases, arguments.ttl);
         granting.push((client, tokio::task::spawn_local(grants)));
     }
@@ -65,18 +65,18 @@ async fn measure(arguments: Arguments) -> anyhow::Result<Value> {
     }
     let granted = started.elapsed().as_secs_f64();
 
-    // One round before it is measured, so that all keep-alives are spread over a third of a lease.
+    // Warm up first, so that keep-alives are spread over a third of the TTL.
     let period = Duration::from_secs(arguments.ttl.unsigned_abs()) / 3;
     let measured_from = Instant::now() + period.min(Duration::from_secs(5));
     let until = measured_from + Duration::from_secs_f64(arguments.seconds);
     let mut tasks = Vec::new();
-    for (at, (client, leases)) in streams.into_iter().enumerate() {
+    for (index, (client, leases)) in streams.into_iter().enumerate() {
         let check_interval = match arguments.one_by_one {
             true => period / u32::try_from(leases.len().max(1))?,
             false => CHECK_INTERVAL,
         };
-        // Clients know nothing of each other: theirs are not the same moments.
-        let phase = check_interval.mul_f64(at as f64 / arguments.streams as f64);
+        // Independent clients are not synchronized.
+        let phase = check_interval.mul_f64(index as f64 / arguments.streams as f64);
         let keeping = keep_alive(client, leases, period, check_interval, until);
         tasks.push(tokio::task::spawn_local(async move {
             tokio::time::sleep(phase).await;
@@ -106,7 +106,7 @@ async fn grant(
 ) -> anyhow::Result<Rc<Vec<i64>>> {
     let mut granting = tokio::task::JoinSet::new();
     let mut granted = Vec::with_capacity(leases);
-    for at in 0..leases {
+    for index in 0..leases {
         let mut client = client.clone();
         granting.spawn_local(async move {
             let request = LeaseGrantRequest { ttl, id: 0 };
@@ -115,7 +115,7 @@ async fn grant(
                 .await
                 .map(|it| it.into_inner().id)
         });
-        if at + 1 >= GRANTS {
+        if index + 1 >= GRANTS {
             granted.extend(granting.join_next().await.transpose()?.transpose()?);
         }
     }
@@ -130,8 +130,8 @@ async fn grant(
     Ok(Rc::new(granted))
 }
 
-/// Sends each lease's keep-alive once a period, those that are due at each `look`, and checks each
-/// answer.
+/// Renews each lease once per `period`, sending those that are due at every `check_interval`, and
+/// checks each response.
 async fn keep_alive(
     mut client: LeaseClient<Channel>,
     leases: Rc<Vec<i64>>,
@@ -141,7 +141,7 @@ async fn keep_alive(
 ) -> anyhow::Result<u64> {
     let (requests, outgoing) = mpsc::channel(1024);
     let outgoing = tokio_stream::wrappers::ReceiverStream::new(outgoing);
-    // The head of etcd's answer comes with the first of its messages.
+    // etcd sends its response headers only with the first message.
     let first = leases.first().context("a stream without leases")?;
     requests.try_send(LeaseKeepAliveRequest { id: *first })?;
     let mut responses = client.lease_keep_alive(outgoing).await?.into_inner();
@@ -153,7 +153,7 @@ async fn keep_alive(
         while Instant::now() < until {
             ticks.tick().await;
             let periods = started.elapsed().as_secs_f64() / period.as_secs_f64();
-            // What is due by now: each lease once a period.
+            // Each lease is due once per period.
             let due = (periods * leases.len() as f64) as usize;
             for id in ids.by_ref().take(due.saturating_sub(sent)) {
                 requests.send(LeaseKeepAliveRequest { id: *id }).await?;
@@ -164,14 +164,14 @@ async fn keep_alive(
         anyhow::Ok(())
     };
     let receiving = async {
-        let mut answers = 0;
+        let mut renewals = 0;
         while let Some(response) = responses.message().await? {
             anyhow::ensure!(response.ttl > 0, "lease {:x} is gone", response.id);
-            answers += 1;
+            renewals += 1;
         }
-        anyhow::Ok(answers)
+        anyhow::Ok(renewals)
     };
-    let (sent, answers) = tokio::join!(sending, receiving);
+    let (sent, renewals) = tokio::join!(sending, receiving);
     sent?;
-    answers
+    renewals
 }

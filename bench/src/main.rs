@@ -1,7 +1,8 @@
-//! The load program of `bench/run`: what Python is too slow or too coarse for.
+//! The load generator behind `bench/run`, for measurements that Python is too slow or too coarse
+//! for.
 //!
-//! Speaks etcd's interface only, so that etcd and Skein get the very same requests. Each subcommand
-//! is one measurement and prints one JSON object. Never starts or configures what it measures.
+//! It uses only etcd's API, so etcd and Skein receive identical requests. Each subcommand is one
+//! measurement and prints one JSON object. It never starts the system under test.
 
 mod abuse;
 mod config;
@@ -25,10 +26,10 @@ use clap::{Parser, Subcommand};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser)]
-#[command(about = "One measurement; `bench/run` is the whole comparison")]
+#[command(about = "Runs one measurement; `bench/run` runs the whole comparison")]
 struct Arguments {
     #[command(subcommand)]
-    what: Command,
+    command: Command,
 }
 
 #[derive(Subcommand)]
@@ -37,15 +38,15 @@ enum Command {
     Store(store::Arguments),
     /// Fills a store with keys
     Fill(fill::Arguments),
-    /// Puts at a steady pace, and how late many watchers hear of them
+    /// Watch latency with many watchers and a steady rate of puts
     Watch(watch::Arguments),
     /// Watchers of one prefix, each on its own stream, beside one writer
     FanOut(fan_out::Arguments),
-    /// Waits until every endpoint takes a put, and names the leader
+    /// Waits until every endpoint accepts a put, and reports the leader
     Leader(leader::Arguments),
-    /// Signals the leader to end, and tells how long no put succeeded
+    /// Kills or terminates the leader, and reports how long writes were unavailable
     Failover(failover::Arguments),
-    /// Changes a route, and tells when each node's traffic follows
+    /// Changes a route, and reports when each node's traffic reflects it
     Config(config::Arguments),
     /// Grants many leases and keeps them alive
     Leases(leases::Arguments),
@@ -53,14 +54,14 @@ enum Command {
     Requests(requests::Arguments),
     /// TLS connections with one request each
     Handshakes(handshakes::Arguments),
-    /// Holds thousands of useless connections, watchers and unread streams
+    /// Holds thousands of stalled connections, watchers and unread streams
     Abuse(abuse::Arguments),
 }
 
-/// One thread: the cores belong to what is measured.
+/// Single-threaded, to leave the cores to the system under test.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
-    let figures = match Arguments::parse().what {
+    let results = match Arguments::parse().command {
         Command::Store(arguments) => store::run(arguments).await?,
         Command::Fill(arguments) => fill::run(arguments).await?,
         Command::Watch(arguments) => watch::run(arguments).await?,
@@ -73,6 +74,6 @@ async fn main() -> anyhow::Result<()> {
         Command::Handshakes(arguments) => handshakes::run(arguments).await?,
         Command::Abuse(arguments) => abuse::run(arguments).await?,
     };
-    writeln!(std::io::stdout(), "{figures}")?;
+    writeln!(std::io::stdout(), "{results}")?;
     Ok(())
 }

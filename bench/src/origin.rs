@@ -1,7 +1,8 @@
-//! The upstream of a proxy that is measured, within the process that loads it.
+//! An upstream server inside the load generator's process.
 //!
-//! Owns its listener and its connections. Two processes would share a core, and whom the kernel lets wait for how long
-//! would be measured with the proxy. Answers every request with 48 bytes, and takes none with a body.
+//! As a separate process it would share a core with the generator, and scheduling delays would be
+//! attributed to the proxy. It responds to every request with 48 bytes and does not support request
+//! bodies.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -9,21 +10,21 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::event::epoll;
 
-/// As an nginx would answer.
+/// Modelled on an nginx response.
 const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\nserver: origin\r\ncontent-type: text/plain\r\n\
     content-length: 48\r\n\r\nskein bench: forty-eight bytes make this answer.";
-/// What ends a request.
+/// The end of a request head.
 const HEAD_END: &[u8] = b"\r\n\r\n";
 
 pub(crate) struct Origin {
     listener: TcpListener,
-    /// With what was read of the next request. By the number of the event, less that of the listener and one.
+    /// Each connection with its partial request, indexed by event token minus `first + 1`.
     connections: Vec<Option<(TcpStream, Vec<u8>)>>,
     first: u64,
 }
 
 impl Origin {
-    /// One at this address, whose events have the numbers from `first` on.
+    /// Listens on `address`, using epoll tokens from `first` upwards.
     pub(crate) fn listen(address: &str, poll: &OwnedFd, first: u64) -> anyhow::Result<Self> {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
@@ -35,7 +36,7 @@ impl Origin {
         })
     }
 
-    /// Does what an event of this number asks for; false if it is none of its own.
+    /// Handles an epoll event. Returns false if the token belongs to something else.
     pub(crate) fn handle(&mut self, event: u64, poll: &OwnedFd) -> anyhow::Result<bool> {
         let Some(number) = event.checked_sub(self.first) else {
             return Ok(false);
@@ -65,7 +66,7 @@ fn register(poll: &OwnedFd, source: impl AsFd, event: u64) -> anyhow::Result<()>
     Ok(epoll::add(poll, source, data, epoll::EventFlags::IN)?)
 }
 
-/// Answers what arrived; false if the connection ended.
+/// Responds to the requests that have arrived. Returns false if the connection is closed.
 fn respond(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> anyhow::Result<bool> {
     let mut chunk = [0; 4096];
     let count = match stream.read(&mut chunk) {

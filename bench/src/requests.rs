@@ -1,8 +1,8 @@
-//! HTTP/1.1 requests at a fixed rate: how late each answer is. A request that could not be sent in
-//! time, because the answer before it was late, counts from when it was due.
+//! HTTP/1.1 latency at a fixed request rate. A request that is delayed by a slow previous response
+//! is measured from when it was due, which avoids coordinated omission.
 //!
-//! One thread does it all, and is nearly always awake. With one for each connection every answer woke
-//! another one, which the kernel adds to the time of whoever answers: a tenth of what a request cost a proxy.
+//! One thread does everything and rarely sleeps. With a thread per connection, the kernel would
+//! charge each wake-up to the proxy, adding a tenth to its cost per request.
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::origin::Origin;
 use crate::stats::Durations;
 
-/// The last answers take no longer, or the measurement fails.
+/// The measurement fails if the last responses take longer than this.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args)]
@@ -29,13 +29,13 @@ pub(crate) struct Arguments {
     endpoint: String,
     #[arg(long, default_value_t = 16)]
     connections: u32,
-    /// Answer the requests that the endpoint passes on, as its upstream at this HOST:PORT
+    /// Also serve as the proxy's upstream, on this HOST:PORT
     #[arg(long)]
     origin: Option<String>,
     /// Requests per second, over all connections
     #[arg(long)]
     rate: f64,
-    /// Measured time, after a tenth of it to warm up
+    /// Measured time, after a warm-up of a tenth of it
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
 }
@@ -45,7 +45,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<Value> {
         arguments.connections > 0,
         "--connections must be at least 1"
     );
-    // Else the kernel wakes sleepers up to 50 µs late.
+    // By default the kernel may wake a thread up to 50 µs late.
     rustix::thread::set_current_timer_slack(NonZeroU64::new(1))?;
     let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let listen = |address: &String| Origin::listen(address, &poll, arguments.connections.into());
@@ -65,10 +65,10 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<Value> {
         while sent < total && due(sent) <= now {
             let connection = &mut connections[(sent % arguments.connections) as usize];
             if let Some(sent_at) = connection.sent_at {
-                // Where this program was late with that one, so it is with this.
+                // If the generator sent the previous request late, do not charge that to this one.
                 connection.overdue.push_back(due(sent).max(sent_at));
             } else {
-                // Waking late is this program's fault; being late from the start is the proxy's.
+                // Measured from now: a late wake-up is the generator's delay, not the proxy's.
                 connection.send(request.as_bytes(), now)?;
             }
             sent += 1;
@@ -83,7 +83,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<Value> {
         epoll::wait(&poll, spare_capacity(&mut ready), Some(&pause))?;
         anyhow::ensure!(
             sent < total || !ready.is_empty(),
-            "no answer in {TIMEOUT:?}"
+            "no response within {TIMEOUT:?}"
         );
         for event in &ready {
             if let Some(origin) = &mut origin
@@ -105,21 +105,21 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<Value> {
         }
     }
     let requests = durations.len();
-    let mut figures = durations.percentiles();
-    figures["requests"] = json!(requests);
-    Ok(figures)
+    let mut results = durations.percentiles();
+    results["requests"] = json!(requests);
+    Ok(results)
 }
 
-/// The connections, each with a request that is not measured. They ask all at once: else the first stall would
-/// be measured together with the upstream connections that it makes a proxy open.
+/// Opens the connections and sends one unmeasured request on all of them at once. Otherwise the
+/// first stall would include the time that the proxy needs to open upstream connections.
 fn open_all(
     arguments: &Arguments,
     poll: &OwnedFd,
     request: &[u8],
 ) -> anyhow::Result<Vec<Connection>> {
-    let open = |at: u32| {
+    let open = |index: u32| {
         let mut connection = Connection::open(&arguments.endpoint)?;
-        let data = epoll::EventData::new_u64(at.into());
+        let data = epoll::EventData::new_u64(index.into());
         epoll::add(poll, &connection.stream, data, epoll::EventFlags::IN)?;
         connection.send(request, Instant::now())?;
         Ok(connection)
@@ -129,9 +129,9 @@ fn open_all(
 
 struct Connection {
     stream: TcpStream,
-    /// From when on its request counts, while there is no answer.
+    /// The start time of the request in flight, if any.
     sent_at: Option<Instant>,
-    /// When the requests were due that wait for that answer.
+    /// The due times of the requests queued behind it.
     overdue: VecDeque<Instant>,
     buffer: Vec<u8>,
 }
@@ -151,27 +151,30 @@ impl Connection {
 
     fn send(&mut self, request: &[u8], from: Instant) -> anyhow::Result<()> {
         self.sent_at = Some(from);
-        // A connection without anything under way has room for so little.
-        self.stream.write_all(request).context("a request")
+        // An idle socket always has buffer space for one small request.
+        self.stream
+            .write_all(request)
+            .context("failed to send a request")
     }
 
-    /// Reads on. When the answer is whole, which must be a 200 with a length, from when it counted.
+    /// Reads more of the response, which must be a 200 with a `content-length`. Returns the
+    /// request's start time once it is complete.
     fn receive(&mut self) -> anyhow::Result<Option<Instant>> {
         let mut chunk = [0; 4096];
         let read = self.stream.read(&mut chunk)?;
-        anyhow::ensure!(read > 0, "the connection ended");
+        anyhow::ensure!(read > 0, "the connection was closed");
         self.buffer.extend_from_slice(&chunk[..read]);
         let mut fields = [httparse::EMPTY_HEADER; 32];
         let mut head = httparse::Response::new(&mut fields);
         let httparse::Status::Complete(head_bytes) = head.parse(&self.buffer)? else {
             return Ok(None);
         };
-        anyhow::ensure!(head.code == Some(200), "answered with {:?}", head.code);
+        anyhow::ensure!(head.code == Some(200), "unexpected status {:?}", head.code);
         let length = head
             .headers
             .iter()
             .find(|field| field.name.eq_ignore_ascii_case("content-length"))
-            .context("an answer without content-length")?;
+            .context("the response has no content-length")?;
         let length: usize = std::str::from_utf8(length.value)?.parse()?;
         if self.buffer.len() < head_bytes + length {
             return Ok(None);

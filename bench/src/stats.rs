@@ -1,13 +1,11 @@
-//! Times and their percentiles, and the time of processes.
-//!
-//! Owns every sample: runs are short, so nothing is approximated.
+//! Latency percentiles and process CPU time. Runs are short, so every sample is kept.
 
 use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::{Value, json};
 
-/// The durations that one measurement took.
+/// The latency samples of one measurement.
 #[derive(Default)]
 pub(crate) struct Durations(Vec<Duration>);
 
@@ -58,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_of_the_nearest_rank() {
+    fn percentiles_use_the_nearest_rank() {
         let mut durations = Durations::default();
         for millis in (1..=200).rev() {
             durations.add(Duration::from_millis(millis));
@@ -71,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_measured_is_null() {
+    fn percentiles_without_samples_are_null() {
         let found = Durations::default().percentiles();
         assert_eq!(found["p99_ms"], Value::Null);
     }

@@ -1,5 +1,5 @@
-//! Operations of one kind in a closed loop: as many clients as asked for, each with one request
-//! in flight, over connections that are spread over the endpoints.
+//! Store operations of one kind in a closed loop. Each client has one request in flight, over
+//! connections that are spread across the endpoints.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -24,10 +24,10 @@ use crate::stats::Durations;
 /// A request that takes longer counts as failed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A load of a number of operations gives up after so long.
+/// The time limit for a run with `--ops`.
 const MAX_DURATION: Duration = Duration::from_secs(600);
 
-/// No lease ends while the load runs.
+/// Long enough that no lease expires during a run.
 const LEASE_SECONDS: i64 = 3600;
 
 pub(crate) const PREFIX: &str = "bench/";
@@ -43,13 +43,13 @@ pub(crate) struct Arguments {
     connections: usize,
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Measured time, after a tenth of it to warm up
+    /// Measured time, after a warm-up of a tenth of it
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
-    /// Stop after so many operations instead, all of them measured
+    /// Stop after this many operations instead, measuring all of them
     #[arg(long)]
     ops: Option<u64>,
-    /// A client starts no request sooner than so many seconds after its last one
+    /// Minimum seconds between the starts of one client's requests
     #[arg(long, default_value_t = 0.0)]
     every: f64,
     #[arg(long, default_value_t = 10_000)]
@@ -64,7 +64,7 @@ enum Op {
     /// Linearizable
     Get,
     SerializableGet,
-    /// A compare that holds, and a put
+    /// A successful compare and a put
     Txn,
     LeaseGrant,
     /// All keys at once, linearizable
@@ -99,7 +99,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
             let client = Client {
                 lease: LeaseClient::new(channel.clone()),
                 maintenance: MaintenanceClient::new(channel.clone()),
-                // A range of everything is larger than a client takes by default.
+                // A range of all keys exceeds the default message size limit.
                 kv: KvClient::new(channel).max_decoding_message_size(usize::MAX),
                 rng: SmallRng::seed_from_u64(client as u64),
                 arguments: arguments.clone(),
@@ -113,7 +113,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
     local
         .run_until(async {
             for client in clients {
-                let done = client.await.context("a client of the load panicked")?;
+                let done = client.await.context("a load client panicked")?;
                 all.merge(done.durations);
                 failed += done.failed;
                 first_error = first_error.take().or(done.first_error);
@@ -122,19 +122,19 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
         })
         .await?;
     let ops = all.len();
-    let mut figures = all.percentiles();
-    figures["ops"] = json!(ops);
-    figures["per_second"] = json!(ops as f64 / budget.measured().as_secs_f64());
-    figures["failed"] = json!(failed);
-    figures["first_fault"] = json!(first_error);
-    Ok(figures)
+    let mut results = all.percentiles();
+    results["ops"] = json!(ops);
+    results["per_second"] = json!(ops as f64 / budget.measured().as_secs_f64());
+    results["failed"] = json!(failed);
+    results["first_fault"] = json!(first_error);
+    Ok(results)
 }
 
-/// From when on operations count, and when clients stop.
+/// When measurement starts and when clients stop.
 struct Budget {
     measured_from: Instant,
     until: Instant,
-    /// What is left to be started.
+    /// The number of operations left to start.
     ops: Cell<u64>,
 }
 
@@ -155,7 +155,7 @@ impl Budget {
         }
     }
 
-    /// Whether an operation starts at `now`; counts it.
+    /// Returns whether an operation may start at `now`, and counts it.
     fn try_start(&self, now: Instant) -> bool {
         let left = self.ops.get();
         self.ops.set(left.saturating_sub(1));
@@ -191,7 +191,7 @@ impl Client {
         let every = Duration::from_secs_f64(self.arguments.every);
         let mut due = Instant::now();
         loop {
-            // The runtime's clock counts milliseconds, which a closed loop must not wait for.
+            // Tokio's timer has millisecond resolution, which would throttle a closed loop.
             if !every.is_zero() {
                 tokio::time::sleep_until(due.into()).await;
             }
@@ -254,7 +254,7 @@ impl Client {
             }
             Op::Range => {
                 let request = RangeRequest {
-                    // One above the prefix's last byte.
+                    // The end of the prefix range.
                     range_end: Bytes::from_static(b"bench0"),
                     ..get(Bytes::from_static(PREFIX.as_bytes()))
                 };

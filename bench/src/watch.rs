@@ -1,7 +1,7 @@
-//! Many watchers, and puts at a steady pace or one after the other: how late each event comes.
+//! Watch latency, with puts at a fixed rate or one after another.
 //!
-//! Every put's value is its time of sending, so that whoever receives it knows the delay. Watchers
-//! share streams, as a client's watchers do.
+//! Each put's value is its send time, from which the receiver computes the delay. Watchers share
+//! streams, as they do in a real client.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -33,14 +33,14 @@ pub(crate) struct Arguments {
     endpoints: Vec<String>,
     #[arg(long, default_value_t = 1000)]
     watchers: usize,
-    /// Streams, each with a connection of its own
+    /// Watch streams, each on its own connection
     #[arg(long, default_value_t = 12)]
     streams: usize,
-    /// Watchers are spread over so many keys, and puts go to them in turn
+    /// Number of keys that watchers and puts are spread over
     #[arg(long, default_value_t = 10)]
     keys: usize,
-    /// Events that all watchers together receive per second; without it, a put follows when all
-    /// watchers have seen the one before
+    /// Total events per second across all watchers; without it, each put waits until all watchers
+    /// have seen the previous one
     #[arg(long)]
     events_per_second: Option<usize>,
     #[arg(long, default_value_t = 5.0)]
@@ -52,7 +52,7 @@ struct Received {
     durations: Durations,
     /// Watchers that the store has confirmed.
     created: usize,
-    /// Told after each response.
+    /// Notified after each response.
     notify: Rc<Notify>,
 }
 
@@ -66,11 +66,11 @@ async fn measure(arguments: Arguments) -> anyhow::Result<Value> {
     let received = Rc::new(RefCell::new(Received::default()));
     let mut channels = Vec::new();
     let mut streams = Vec::new();
-    for at in 0..arguments.streams {
-        let endpoint = &arguments.endpoints[at % arguments.endpoints.len()];
-        // A stream outlives any deadline of a request.
+    for index in 0..arguments.streams {
+        let endpoint = &arguments.endpoints[index % arguments.endpoints.len()];
+        // The request timeout does not apply to an open stream.
         let channel = connect(endpoint).await?;
-        let watchers = (at..arguments.watchers).step_by(arguments.streams);
+        let watchers = (index..arguments.watchers).step_by(arguments.streams);
         let keys = watchers.map(|watcher| key(watcher % arguments.keys));
         let (requests, responses) = open(&channel, keys.collect()).await?;
         let received = received.clone();
@@ -113,15 +113,15 @@ async fn measure(arguments: Arguments) -> anyhow::Result<Value> {
     }
     let durations = std::mem::take(&mut received.borrow_mut().durations);
     let events = durations.len();
-    let mut figures = durations.percentiles();
-    figures["events"] = json!(events);
-    figures["events_per_second"] = json!(events as f64 / seconds);
-    // No event can come before its put is committed.
-    figures["puts"] = put_latencies.percentiles();
-    Ok(figures)
+    let mut results = durations.percentiles();
+    results["events"] = json!(events);
+    results["events_per_second"] = json!(events as f64 / seconds);
+    // A lower bound for event latency: no event precedes the commit of its put.
+    results["puts"] = put_latencies.percentiles();
+    Ok(results)
 }
 
-/// Waits until the watchers have seen so many events.
+/// Waits until the watchers have received `expected` events.
 async fn wait_for_events(received: &RefCell<Received>, expected: usize) -> anyhow::Result<()> {
     let deadline = Instant::now() + TIMEOUT;
     let more = received.borrow().notify.clone();
@@ -130,12 +130,12 @@ async fn wait_for_events(received: &RefCell<Received>, expected: usize) -> anyho
         let waiting = tokio::time::timeout_at(deadline.into(), more.notified());
         waiting
             .await
-            .with_context(|| format!("{arrived} of {expected} events came"))?;
+            .with_context(|| format!("{arrived} of {expected} events arrived"))?;
     }
     Ok(())
 }
 
-/// Who puts.
+/// Sends timestamped puts.
 struct Writer {
     channels: Vec<Channel>,
     keys: usize,
@@ -143,7 +143,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// One put, through the members in turn, whose value tells when it was sent; how long it took.
+    /// Sends one put, round-robin over the members, and returns its latency.
     fn put(
         &self,
         number: usize,
@@ -162,7 +162,7 @@ impl Writer {
         }
     }
 
-    /// Puts at a steady pace, however long each takes.
+    /// Sends puts at a fixed rate, however long each takes.
     async fn at_pace(&self, per_second: f64, seconds: f64) -> anyhow::Result<Durations> {
         let puts = (seconds * per_second).ceil() as usize;
         let mut ticks = tokio::time::interval(Duration::from_secs_f64(1.0 / per_second));
@@ -173,7 +173,7 @@ impl Writer {
         }
         let mut latencies = Durations::default();
         for put in sent {
-            latencies.add(put.await.context("a put of the load panicked")??);
+            latencies.add(put.await.context("a put task panicked")??);
         }
         Ok(latencies)
     }
@@ -209,7 +209,7 @@ async fn receive(
         received.created += usize::from(response.created);
         for event in response.events {
             let value = event.kv.unwrap_or_default().value;
-            let sent = <[u8; 8]>::try_from(&*value).context("an event with a foreign value")?;
+            let sent = <[u8; 8]>::try_from(&*value).context("an event has an unexpected value")?;
             let sent = Duration::from_nanos(u64::from_be_bytes(sent));
             received.durations.add(now.saturating_sub(sent));
         }
@@ -221,7 +221,7 @@ async fn receive(
 async fn until(condition: impl Fn() -> bool) -> anyhow::Result<()> {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        anyhow::ensure!(Instant::now() < deadline, "waited {TIMEOUT:?}");
+        anyhow::ensure!(Instant::now() < deadline, "timed out after {TIMEOUT:?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Ok(())

@@ -1,6 +1,6 @@
-//! The programs under test: one, or two of neighbouring versions.
+//! The binaries under test: one, or two of consecutive minor versions.
 //!
-//! Owns that the usual one is up to date, what they say of themselves, and what tells one build from another. Never runs a node.
+//! Builds the default binary, and identifies each binary by version and hash.
 
 use std::fmt::{Display, Formatter};
 use std::path::{Path, PathBuf};
@@ -12,13 +12,13 @@ use sha2::{Digest, Sha256};
 
 use crate::report::print_line;
 
-/// So many digits of a hash are shown to people.
+/// Number of hash digits shown in the summary.
 const HASH_DIGITS: usize = 12;
 
-/// The program that is tested unless another one is named.
+/// The default binary under test.
 pub(crate) const RELEASE: &str = "target/release/skein";
 
-/// Under `cargo run`, which builds the harness alone, builds the usual program from today's sources.
+/// Under `cargo run`, which builds only the harness, also builds the default binary.
 pub(crate) fn refresh(program: &Path, with_bugs: bool) -> anyhow::Result<()> {
     let Some(cargo) = std::env::var_os("CARGO").filter(|_| program == RELEASE) else {
         return Ok(());
@@ -35,41 +35,41 @@ pub(crate) fn refresh(program: &Path, with_bugs: bool) -> anyhow::Result<()> {
     let built = build.status().context("cannot run cargo")?;
     anyhow::ensure!(
         built.success(),
-        "{RELEASE} could not be built; mend that, or give --program"
+        "failed to build {RELEASE}; fix the build, or pass --program"
     );
     Ok(())
 }
 
-/// What nodes can run.
+/// The binaries that nodes can run.
 #[derive(Debug, Default)]
 pub(crate) struct Builds {
     pub(crate) program: Build,
     /// Its minor version, such as 0.1.
     pub(crate) version: String,
-    /// The same product as the next minor version.
+    /// A build of the next minor version.
     pub(crate) next: Option<Build>,
 }
 
-/// One of them.
+/// One binary.
 #[derive(Debug, Default)]
 pub(crate) struct Build {
     pub(crate) path: PathBuf,
-    /// What it answers to `--version`.
+    /// The first line of its `--version` output.
     version_line: String,
     sha256: String,
 }
 
 impl Builds {
     /// # Errors
-    /// If one of them cannot be run, or the second does not follow the first.
+    /// If a binary cannot be run, or `next` is not the next minor version.
     pub(crate) fn new(program: &Path, next: Option<&Path>) -> anyhow::Result<Self> {
         let (program, (major, minor)) = Build::new(program)?;
         let next = next.map(Build::new).transpose()?;
         if let Some((next, found)) = &next {
             anyhow::ensure!(
                 *found == (major, minor + 1),
-                "{} is version {}.{}, and the next one after {major}.{minor} is needed; \
-                 tests/next-version builds it",
+                "{} is version {}.{}, but the next minor version after {major}.{minor} is \
+                 required; tests/next-version builds it",
                 next.path.display(),
                 found.0,
                 found.1
@@ -78,7 +78,7 @@ impl Builds {
         if let Some(source) = newer_source(&program.path) {
             let (program, source) = (program.path.display(), source.display());
             print_line(&format!(
-                "warning: {program} is older than {source}; build it again to test that"
+                "warning: {program} is older than {source}; rebuild it to test the current code"
             ));
         }
         Ok(Self {
@@ -88,7 +88,7 @@ impl Builds {
         })
     }
 
-    /// What a node runs.
+    /// The binary for a node on the current or the next version.
     pub(crate) fn path_for(&self, is_newer: bool) -> &Path {
         let next = self.next.as_ref().filter(|_| is_newer);
         &next.unwrap_or(&self.program).path
@@ -105,20 +105,21 @@ impl Display for Builds {
 }
 
 impl Build {
-    /// It, and its major and minor version.
+    /// Inspects a binary, and also returns its major and minor version.
     fn new(path: &Path) -> anyhow::Result<(Self, (u64, u64))> {
         let shown = path.display();
         let output = Command::new(path).arg("--version").output();
         let output = output.with_context(|| {
             format!(
-                "cannot run {shown}; build it (cargo build --release -p skein) or give --program"
+                "cannot run {shown}; build it (cargo build --release -p skein) or pass \
+                 --program"
             )
         })?;
         let output = String::from_utf8_lossy(&output.stdout);
         let version_line = output.lines().next().unwrap_or_default().trim().to_owned();
         let version = parse(&version_line);
         let version = version.with_context(|| {
-            format!("{shown} is not a build of skein: it says {version_line:?}")
+            format!("{shown} is not a build of skein: --version printed {version_line:?}")
         })?;
         let bytes = std::fs::read(path).with_context(|| format!("cannot read {shown}"))?;
         let sha256 = Sha256::digest(bytes);
@@ -134,7 +135,7 @@ impl Build {
         ))
     }
 
-    /// For programs.
+    /// The entry for `result.json`.
     pub(crate) fn to_json(&self) -> Value {
         json!({ "version": self.version_line, "sha256": self.sha256 })
     }
@@ -150,8 +151,8 @@ impl Display for Build {
     }
 }
 
-/// A source of a program that was changed after that was built. Cargo lists them beside what it builds; a
-/// program elsewhere has no such list.
+/// A source file that changed after the binary was built, according to the dependency file that
+/// Cargo writes beside it. `None` if there is no such file.
 fn newer_source(program: &Path) -> Option<PathBuf> {
     let built = program.metadata().ok()?.modified().ok()?;
     let list = std::fs::read_to_string(program.with_extension("d")).ok()?;
@@ -173,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_read_and_other_programs_refused() {
+    fn versions_are_parsed_and_other_programs_rejected() {
         assert_eq!(parse("skein 0.12.3"), Some((0, 12)));
         for other in ["", "skein", "skein x.1", "etcd Version: 3.4.23"] {
             assert_eq!(parse(other), None, "{other}");
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn people_and_programs_are_told_which_builds_they_were() {
+    fn builds_are_identified_in_text_and_json() {
         let build = |version_line: &str| Build {
             path: PathBuf::new(),
             version_line: version_line.to_owned(),
@@ -201,18 +202,18 @@ mod tests {
             builds.to_string(),
             "skein 0.1.0 (sha256 0123456789ab…), and skein 0.2.0 (sha256 0123456789ab…)"
         );
-        let text = builds.program.to_json();
-        assert_eq!(text["sha256"], "0123456789abcdef");
+        let json = builds.program.to_json();
+        assert_eq!(json["sha256"], "0123456789abcdef");
     }
 
     #[test]
-    fn a_program_that_is_older_than_one_of_its_sources_is_told() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn a_binary_older_than_its_sources_is_detected() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let at = |name: &str| dir.path().join(name);
         let made = |name: &str, seconds: u64| {
             let file = std::fs::File::create(at(name)).expect("a file");
             let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-            file.set_modified(time).expect("it is ours");
+            file.set_modified(time).expect("the file is writable");
         };
         made("skein", 20);
         made("old.rs", 10);

@@ -1,6 +1,6 @@
-//! Judges histories: each checker takes what clients saw and says whether the promises were kept.
+//! The checkers: each takes a history and reports an anomaly if a guarantee was violated.
 //!
-//! Owns the rules and the form of a verdict. Never talks to a node and reads no clock.
+//! Checkers do no I/O and read no clock.
 
 pub(crate) mod append;
 pub(crate) mod config;
@@ -16,18 +16,18 @@ use std::fmt::{Debug, Display, Formatter};
 
 use crate::history::{Call, Completion};
 
-/// A promise that was broken, with what shows it.
+/// A violated guarantee, with its evidence.
 ///
-/// A checker that gave up answers with one too, for that is no pass: see [`Self::is_undecided`].
+/// A checker that gives up also returns one, since that is not a pass: see [`Self::is_undecided`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Anomaly {
-    /// The broken promise, in one line.
+    /// A one-line description.
     pub(crate) summary: String,
-    /// The calls and states that show it, one a line.
+    /// The calls and states that demonstrate it, one per line.
     pub(crate) evidence: Vec<String>,
 }
 
-/// How a verdict begins that is none.
+/// The prefix of the summary when the checker gave up.
 const UNDECIDED: &str = "undecided: ";
 
 impl Anomaly {
@@ -42,7 +42,7 @@ impl Anomaly {
         Self::new(format!("{UNDECIDED}{cause}"), [])
     }
 
-    /// Whether the checker gave up: the history may be good or bad.
+    /// Whether the checker gave up, so the history may be valid or invalid.
     pub(crate) fn is_undecided(&self) -> bool {
         self.summary.starts_with(UNDECIDED)
     }
@@ -57,7 +57,7 @@ impl Display for Anomaly {
     }
 }
 
-/// Whoever was named must have been seen after all was over: what was lost without a last look would not show.
+/// Requires a final read of every key in `named`. Without one, a lost write could go unnoticed.
 pub(crate) fn check_final_reads<K: Ord + Debug>(
     named: impl IntoIterator<Item = K>,
     seen: impl IntoIterator<Item = K>,
@@ -70,13 +70,13 @@ pub(crate) fn check_final_reads<K: Ord + Debug>(
         None => Ok(()),
         Some(key) => {
             let others = unseen.len() - 1;
-            let cause = format!("nobody could look at {key:?} and {others} others in the end");
+            let cause = format!("no final read succeeded for {key:?} and {others} others");
             Err(Anomaly::undecided(&cause))
         }
     }
 }
 
-/// One call as a line of evidence.
+/// Formats a call as one line of evidence.
 fn describe<I: Debug, O: Debug>(call: &Call<I, O>) -> String {
     let Call {
         process,
@@ -86,7 +86,7 @@ fn describe<I: Debug, O: Debug>(call: &Call<I, O>) -> String {
     } = call;
     match end {
         Completion::Ok { at, output } => {
-            format!("process {process}, {invoked:.6?} to {at:.6?}: {input:?} gave {output:?}")
+            format!("process {process}, {invoked:.6?} to {at:.6?}: {input:?} returned {output:?}")
         }
         Completion::Fail { at } => {
             format!("process {process}, {invoked:.6?} to {at:.6?}: {input:?} was refused")
@@ -97,7 +97,7 @@ fn describe<I: Debug, O: Debug>(call: &Call<I, O>) -> String {
     }
 }
 
-/// Times of tests, in milliseconds.
+/// A time in milliseconds, for tests.
 #[cfg(test)]
 fn ms(time: u64) -> std::time::Duration {
     std::time::Duration::from_millis(time)
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_violation_shows_its_evidence_and_giving_up_is_told_apart() {
+    fn an_anomaly_shows_its_evidence_and_differs_from_undecided() {
         let broken = Anomaly::new("lost", ["one".to_owned(), "two".to_owned()]);
         assert_eq!(broken.to_string(), "lost\n    one\n    two");
         assert!(!broken.is_undecided());
@@ -116,9 +116,9 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_looked_at_in_the_end_leaves_a_history_undecided() {
+    fn a_missing_final_read_leaves_a_history_undecided() {
         assert_eq!(check_final_reads([1, 2, 2], [2, 1, 3]), Ok(()));
         let unseen = check_final_reads([1, 2, 3], [2]).expect_err("no pass");
-        assert!(unseen.is_undecided() && unseen.summary.contains("at 1 and 1 others"));
+        assert!(unseen.is_undecided() && unseen.summary.contains("for 1 and 1 others"));
     }
 }

@@ -1,7 +1,5 @@
-//! A client of the store that remembers what it was told.
-//!
-//! Owns the sorting of answers into done, refused and unknown, and the ledger: what all calls of all
-//! workloads say of revisions. Never tries again.
+//! A store client that classifies each outcome as ok, failed or unknown, and records revisions and
+//! acknowledged writes in a ledger shared by all workloads. It never retries.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,22 +19,22 @@ use crate::clock::Clock;
 use crate::edn::evidence;
 use crate::history::Completion;
 
-/// All that the workloads write is below it, except config.
+/// The prefix of all keys that workloads write, except config.
 pub(crate) const ROOT: &str = "jepsen/";
 
-/// A key, and its new value if it was not deleted.
+/// A key and its new value; `None` for a delete.
 pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
 
-/// What was acknowledged, by all clients together.
+/// The acknowledged calls of all clients.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// Every call on keys, with the revision that its answer named.
+    /// Every key-value call, with the revision in its response.
     pub(crate) revisions: Vec<ObservedRevision>,
     /// Every change below [`ROOT`].
     pub(crate) writes: Vec<AcknowledgedWrite>,
 }
 
-/// A client whose calls go into the ledger. A clone shares its connections.
+/// A client that records its calls in the ledger. Clones share connections.
 #[derive(Clone)]
 pub(crate) struct RecordingClient {
     client: Client,
@@ -45,16 +43,16 @@ pub(crate) struct RecordingClient {
 }
 
 impl Ledger {
-    /// Writes it into the folder of a run, for the checkers that look at all clients together.
+    /// Writes the ledger into the run's directory.
     pub(crate) fn write(&self, dir: &Path) -> anyhow::Result<()> {
         evidence::write(&dir.join("revisions.edn"), &self.revisions)
             .and_then(|()| evidence::write(&dir.join("writes.edn"), &self.writes))
-            .context("cannot write what the answers told of revisions")
+            .context("cannot write the ledger")
     }
 }
 
 impl<O> Completion<O> {
-    /// The same end, with another answer.
+    /// Maps the output of a successful call.
     pub(crate) fn map<T>(self, change: impl FnOnce(O) -> T) -> Completion<T> {
         match self {
             Self::Ok { at, output } => Completion::Ok {
@@ -76,12 +74,12 @@ impl RecordingClient {
         }
     }
 
-    /// For calls that are not about keys.
+    /// The underlying client, for calls that are not recorded.
     pub(crate) fn client(&self) -> &Client {
         &self.client
     }
 
-    /// What became of a call, as of now.
+    /// Classifies a result, timestamped now.
     pub(crate) fn completion<T>(&self, result: Result<T, ClientError>) -> Completion<T> {
         let at = self.clock.now();
         match result {
@@ -99,7 +97,7 @@ impl RecordingClient {
         end
     }
 
-    /// Writes a key; the answer has what was there before.
+    /// Writes a key. The response includes the previous value.
     pub(crate) async fn put(&self, request: PutRequest) -> Completion<PutResponse> {
         let invoked = self.clock.now();
         let change = written(&request);
@@ -112,7 +110,7 @@ impl RecordingClient {
         end
     }
 
-    /// Deletes a key; the answer has what was there before.
+    /// Deletes a key. The response includes the previous value.
     pub(crate) async fn delete(&self, key: Bytes) -> Completion<DeleteRangeResponse> {
         let invoked = self.clock.now();
         let request = DeleteRangeRequest {
@@ -170,7 +168,7 @@ impl RecordingClient {
     }
 }
 
-/// What clients share, also after a panic elsewhere.
+/// Locks a mutex, ignoring poisoning.
 pub(crate) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

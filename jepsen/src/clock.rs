@@ -1,17 +1,15 @@
-//! The one clock of a run.
-//!
-//! Owns what "now" means in every history. Never the time of day: that one may be a fault.
+//! The monotonic clock of a run, used for all times in histories. The nemesis may change wall time.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// Counts from the start of the run. A copy tells the same time.
+/// Measures time since the start of the run. Copies agree.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock(Instant);
 
 impl Clock {
-    /// Begins now.
+    /// Starts the clock.
     pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
@@ -21,7 +19,7 @@ impl Clock {
         self.0.elapsed()
     }
 
-    /// Waits until it is `at`.
+    /// Sleeps until the clock reads `at`.
     pub(crate) async fn sleep_until(self, at: Duration) {
         sleep_until(self.0 + at).await;
     }

@@ -1,7 +1,5 @@
-//! The nodes under test: processes on addresses of their own.
-//!
-//! Owns how they are started, signalled and ended, their disks, and what they say of themselves.
-//! Never decides when; knows no workload.
+//! The cluster under test: starting, signalling and stopping node processes, their disks, and their
+//! status.
 
 mod corruption;
 pub(crate) mod tmpfs;
@@ -29,13 +27,12 @@ use crate::http;
 use crate::network::{Link, Network};
 use crate::report::print_line;
 
-/// The size of each file of the log: four times as many bytes make a snapshot, and a purge behind it.
+/// The size of each log file. Four times this triggers a snapshot and a purge.
 pub(crate) const LOG_FILE_BYTES: u64 = 4 * 1024;
-/// How long a node may take to end in order.
+/// How long a node may take to shut down gracefully.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks at whether all is well.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Where distributions put the library that changes the time of day.
+/// Where distributions install libfaketime.
 const FAKETIME: [&str; 4] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
@@ -46,19 +43,19 @@ const FAKETIME: [&str; 4] = [
 /// All nodes, and the network between them.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
-    /// One that is no member, and could be.
+    /// A node that can be added as an extra member.
     pub(crate) spare: Option<Node>,
-    /// Whether it is among the members.
+    /// Whether the spare node is currently a member.
     pub(crate) has_grown: Arc<AtomicBool>,
     pub(crate) network: Network,
     pub(crate) builds: Builds,
-    /// To the next version, that is, and not back.
+    /// Whether the rolling upgrade is moving to the next version rather than back.
     pub(crate) is_upgrading: bool,
-    /// The library, if clocks are to jump.
+    /// The path of libfaketime, if clock faults are enabled.
     faketime: Option<&'static str>,
-    /// Processes that ended though nobody ended them.
+    /// Processes that exited unexpectedly.
     pub(crate) crashes: Vec<String>,
-    /// How far a fault asked to compact history.
+    /// The highest revision that the nemesis asked to compact.
     pub(crate) compacted: Arc<AtomicI64>,
 }
 
@@ -66,37 +63,38 @@ pub(crate) struct Cluster {
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) ip: Ipv4Addr,
-    /// It runs the next version, if there is a build of it.
+    /// Whether it runs the next version, if there is a build of that.
     pub(crate) is_newer: bool,
-    /// How often it was started: what it remembers in memory only counts from there.
+    /// The number of times that it was started.
     pub(crate) starts: Arc<AtomicU32>,
-    /// What was done to its disk.
+    /// The corruptions applied to its disk.
     pub(crate) corruptions: Vec<Corruption>,
     pub(crate) data: PathBuf,
     pub(crate) log: PathBuf,
-    /// How many seconds its clock is off, as libfaketime reads it.
+    /// The file from which libfaketime reads the clock offset.
     clock: PathBuf,
     arguments: Vec<String>,
     child: Option<Child>,
-    /// Its disk, if that is to lose power or to fail.
+    /// Its traced disk, if power or fsync faults are enabled.
     pub(crate) disk: Option<TracedDisk>,
-    /// The file system that its data are on, if that is to be full.
+    /// The file system of its data directory, if disk-full faults are enabled.
     tmpfs: Option<Tmpfs>,
 }
 
-/// Whether a process that got SIGTERM ended by it. Just after its start the signal itself may end it.
+/// Whether a process exited properly after SIGTERM. Just after startup the signal itself may kill
+/// it.
 fn stopped_cleanly(status: ExitStatus) -> bool {
     status.success() || status.signal() == Some(Signal::TERM.as_raw())
 }
 
-/// The library that changes the time of day, if it is installed.
+/// The path of libfaketime, if it is installed.
 pub(crate) fn faketime() -> Option<&'static str> {
     FAKETIME.into_iter().find(|path| Path::new(path).exists())
 }
 
 impl Cluster {
-    /// So many nodes that will found a mesh together, with disks and logs below `folder`. If the network has a place
-    /// more, there is a spare one.
+    /// Prepares `count` nodes that will bootstrap together, with disks and logs below `dir`. If the
+    /// network has one more address, there is a spare node.
     pub(crate) fn new(
         builds: Builds,
         network: Network,
@@ -109,24 +107,24 @@ impl Cluster {
         let mut keygen = Command::new(&builds.program.path);
         let made = keygen.args(["keygen", "-o"]).arg(&key).output()?;
         anyhow::ensure!(made.status.success(), "skein keygen failed: {made:?}");
-        let ips: Vec<Ipv4Addr> = (0..count).map(|at| network.address(at)).collect();
+        let ips: Vec<Ipv4Addr> = (0..count).map(|index| network.address(index)).collect();
         let seeds: Vec<String> = ips.iter().map(|ip| format!("{ip}:7946")).collect();
         let join = format!("--join={}", seeds.join(","));
         let common = [
             "--insecure",
             "--workers=1",
-            // The members compare their states, too: what they find is a finding.
+            // The members' own corruption check serves as one more checker.
             "--compare-every=5s",
             &format!("--log-file={LOG_FILE_BYTES}B"),
             &format!("--gossip-key-file={}", key.display()),
             &format!("--bootstrap-expect={count}"),
             &join,
         ];
-        // One alone has nobody to ask.
+        // A single node has no seeds to join.
         let common = &common[..common.len() - usize::from(count == 1)];
         let mut nodes = Vec::new();
-        for at in 0..network.nodes() {
-            let mut node = Node::new(at, network.address(at), dir, common);
+        for index in 0..network.nodes() {
+            let mut node = Node::new(index, network.address(index), dir, common);
             let watch = |library| TracedDisk::new(library, node.log.with_extension("disk"));
             node.disk = disks.map(watch).transpose()?;
             std::fs::create_dir(node.mount_point())?;
@@ -146,7 +144,8 @@ impl Cluster {
         })
     }
 
-    /// Gives each node a file system of its own, which can be full. None has run yet.
+    /// Mounts a separate file system for each node, so that it can be filled. Call before any node
+    /// starts.
     pub(crate) fn mount_tmpfs(&mut self) -> anyhow::Result<()> {
         for node in self.nodes.iter_mut().chain(&mut self.spare) {
             node.tmpfs = Some(Tmpfs::new(node.mount_point())?);
@@ -154,7 +153,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The spare node starts, and joins the others; returns its name, or `None` if it is among them already.
+    /// Starts the spare node and returns its name, or `None` if it is already a member.
     pub(crate) fn grow(&mut self) -> anyhow::Result<Option<String>> {
         let Some(mut node) = self.spare.take() else {
             return Ok(None);
@@ -167,26 +166,26 @@ impl Cluster {
         Ok(Some(name))
     }
 
-    /// The last node, which does not run and has an empty disk, is the spare one.
+    /// Makes the last node, which must be stopped and wiped, the spare.
     pub(crate) fn shrink(&mut self) {
         self.spare = self.nodes.pop();
         self.has_grown.store(false, Ordering::Relaxed);
     }
 
-    /// Ends all nodes for good, and leaves their data in the folder of the run.
+    /// Kills all nodes and leaves their data in the run's directory.
     pub(crate) fn shut_down(&mut self) -> anyhow::Result<()> {
-        // What it said counts, too.
+        // The spare node's log is checked too.
         self.nodes.extend(self.spare.take());
-        for at in 0..self.nodes.len() {
-            self.kill(at)?;
+        for index in 0..self.nodes.len() {
+            self.kill(index)?;
         }
         let mut mounts = self.nodes.iter_mut().filter_map(|node| node.tmpfs.take());
         mounts.try_for_each(Tmpfs::persist)
     }
 
-    /// Starts a node that does not run. There is room on its disk then.
-    pub(crate) fn start(&mut self, at: usize) -> anyhow::Result<()> {
-        let node = &mut self.nodes[at];
+    /// Starts a node unless it is running, after freeing its disk space.
+    pub(crate) fn start(&mut self, index: usize) -> anyhow::Result<()> {
+        let node = &mut self.nodes[index];
         if node.child.is_some() {
             return Ok(());
         }
@@ -198,7 +197,7 @@ impl Cluster {
                 .open(path)
         };
         node.free_space()?;
-        let mut command = self.network.command(at, "env");
+        let mut command = self.network.command(index, "env");
         let mut libraries = Vec::new();
         if let Some(library) = self.faketime {
             libraries.push(library.to_owned());
@@ -223,22 +222,22 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether the process of a node runs.
-    pub(crate) fn is_running(&mut self, at: usize) -> bool {
-        let child = self.nodes[at].child.as_mut();
+    /// Whether a node's process is running.
+    pub(crate) fn is_running(&mut self, index: usize) -> bool {
+        let child = self.nodes[index].child.as_mut();
         child.is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// `kill -9`. Whoever ended before that is noted.
-    pub(crate) fn kill(&mut self, at: usize) -> anyhow::Result<()> {
-        let node = &mut self.nodes[at];
+    /// Sends SIGKILL. Records a crash if the process had already exited.
+    pub(crate) fn kill(&mut self, index: usize) -> anyhow::Result<()> {
+        let node = &mut self.nodes[index];
         let Some(mut child) = node.child.take() else {
             return Ok(());
         };
         if let Some(status) = child.try_wait()? {
             let (name, log) = (&node.name, node.log.display());
             self.crashes
-                .push(format!("{name} ended by itself, {status}; see {log}"));
+                .push(format!("{name} exited unexpectedly, {status}; see {log}"));
             return Ok(());
         }
         child.kill()?;
@@ -246,73 +245,73 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGTERM, and `kill -9` if the node has not ended in time.
-    pub(crate) async fn stop(&mut self, at: usize) -> anyhow::Result<()> {
-        if !self.is_running(at) {
-            return self.kill(at);
+    /// Sends SIGTERM, then SIGKILL if the node does not exit in time.
+    pub(crate) async fn stop(&mut self, index: usize) -> anyhow::Result<()> {
+        if !self.is_running(index) {
+            return self.kill(index);
         }
-        self.nodes[at].signal(Signal::TERM)?;
+        self.nodes[index].signal(Signal::TERM)?;
         let deadline = Instant::now() + STOP_TIMEOUT;
         while Instant::now() < deadline {
-            let node = &mut self.nodes[at];
+            let node = &mut self.nodes[index];
             let ended = node.child.as_mut().map(Child::try_wait).transpose()?;
             if let Some(status) = ended.flatten() {
                 node.child = None;
                 if !stopped_cleanly(status) {
                     let (name, log) = (&node.name, node.log.display());
-                    let what = format!("{name} did not stop in order, {status}; see {log}");
-                    self.crashes.push(what);
+                    let message = format!("{name} did not shut down cleanly, {status}; see {log}");
+                    self.crashes.push(message);
                 }
                 return Ok(());
             }
             sleep(POLL_INTERVAL).await;
         }
-        // It may end just now, as it was asked to.
-        if let Some(mut child) = self.nodes[at].child.take() {
+        // Not through `kill`, which would record a crash if it exits right now.
+        if let Some(mut child) = self.nodes[index].child.take() {
             child.kill()?;
             child.wait()?;
         }
         Ok(())
     }
 
-    /// Starts whoever does not run though it should, and ends what a fault left behind that was not healed.
+    /// Heals any remaining faults and starts all stopped nodes.
     pub(crate) fn heal_all(&mut self) -> anyhow::Result<()> {
         self.network.change(|_, _, link| *link = Link::default());
-        for at in 0..self.nodes.len() {
-            self.nodes[at].signal(Signal::CONT)?;
-            self.nodes[at].free_space()?;
-            self.nodes[at].inject_disk_fault(DiskFault::Slow(Duration::ZERO))?;
-            let child = self.nodes[at].child.as_mut();
+        for index in 0..self.nodes.len() {
+            self.nodes[index].signal(Signal::CONT)?;
+            self.nodes[index].free_space()?;
+            self.nodes[index].inject_disk_fault(DiskFault::Slow(Duration::ZERO))?;
+            let child = self.nodes[index].child.as_mut();
             if child.is_some_and(|child| !matches!(child.try_wait(), Ok(None))) {
-                self.kill(at)?;
+                self.kill(index)?;
             }
-            self.start(at)?;
+            self.start(index)?;
         }
         Ok(())
     }
 
-    /// Replaces the disk of a node that does not run by an empty one.
-    pub(crate) fn wipe(&mut self, at: usize) -> anyhow::Result<()> {
-        let node = &mut self.nodes[at];
+    /// Wipes the disk of a stopped node.
+    pub(crate) fn wipe(&mut self, index: usize) -> anyhow::Result<()> {
+        let node = &mut self.nodes[index];
         if let Some(disk) = &mut node.disk {
             *disk.model() = Disk::default();
         }
-        // A mesh that went back lets nobody in who is new and of the older version, until its log from
-        // before is gone (docs/roadmap.md).
+        // A downgraded cluster admits no new member of the older version until its earlier log has
+        // been purged.
         node.is_newer = self.builds.next.is_some();
-        std::fs::remove_dir_all(&node.data).context("cannot empty a disk")
+        std::fs::remove_dir_all(&node.data).context("cannot wipe a disk")
     }
 
-    /// Takes the power from a node: of what was not synced, so much is lost.
-    pub(crate) fn lose_power(&mut self, at: usize, loss: Loss) -> anyhow::Result<()> {
-        self.kill(at)?;
-        if let Some(disk) = &mut self.nodes[at].disk {
+    /// Cuts a node's power, losing this much of its unsynced data.
+    pub(crate) fn lose_power(&mut self, index: usize, loss: Loss) -> anyhow::Result<()> {
+        self.kill(index)?;
+        if let Some(disk) = &mut self.nodes[index].disk {
             disk.model().lose_power(loss);
         }
         Ok(())
     }
 
-    /// The node that leads, by one that has a quorum.
+    /// The leader, according to a node that has a quorum.
     pub(crate) async fn leader(&self) -> Option<usize> {
         for node in &self.nodes {
             let status = node.status().await.unwrap_or_default();
@@ -325,13 +324,13 @@ impl Cluster {
         None
     }
 
-    /// A client of some nodes.
+    /// A client of the given nodes.
     pub(crate) fn client(&self, nodes: &[usize]) -> anyhow::Result<Client> {
-        let endpoints = nodes.iter().map(|&at| self.nodes[at].client());
+        let endpoints = nodes.iter().map(|&index| self.nodes[index].client());
         Ok(Client::new(endpoints, ClientOptions::default())?)
     }
 
-    /// Waits until every node sees all of them in one mesh with a quorum, in which all vote.
+    /// Waits until every node has a quorum and sees all nodes as synced voters.
     pub(crate) async fn wait_until_healthy(&self, timeout: Duration) -> anyhow::Result<()> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -339,46 +338,50 @@ impl Cluster {
                 return Ok(());
             };
             if Instant::now() > deadline {
-                return Err(error.context(format!("the mesh is not whole after {timeout:?}")));
+                return Err(error.context(format!("the cluster is not healthy after {timeout:?}")));
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn check_healthy(&self) -> anyhow::Result<()> {
-        for (at, node) in self.nodes.iter().enumerate() {
+        for (index, node) in self.nodes.iter().enumerate() {
             let name = &node.name;
             let status = node.status().await.with_context(|| name.clone())?;
             anyhow::ensure!(status["has_quorum"] == true, "{name} sees no quorum");
             let seen = status["nodes"].as_array().map_or(&[][..], Vec::as_slice);
-            let synced = seen.iter().filter(|item| item["state"] == "SYNCED").count();
+            let synced = seen.iter().filter(|peer| peer["state"] == "SYNCED").count();
             let count = self.nodes.len();
             anyhow::ensure!(synced == count, "{name} sees {synced} of {count} SYNCED");
             let linearizable = MemberListRequest { linearizable: true };
-            let members = self.client(&[at])?.member_list(linearizable).await?.members;
-            let voters = members.iter().filter(|item| !item.is_learner).count();
+            let members = self
+                .client(&[index])?
+                .member_list(linearizable)
+                .await?
+                .members;
+            let voters = members.iter().filter(|member| !member.is_learner).count();
             let all = members.len();
             anyhow::ensure!(
                 voters == count && all == count,
-                "{name} knows {all} members, {voters} of them with a vote, instead of {count}"
+                "{name} sees {all} members and {voters} voters instead of {count}"
             );
         }
         Ok(())
     }
 }
 
-/// After a fault or an interrupt, too, the disks stay in the folder of the run.
+/// Keeps the disks in the run's directory even after an error or an interrupt.
 impl Drop for Cluster {
     fn drop(&mut self) {
         if let Err(error) = self.shut_down() {
-            print_line(&format!("the disks of the nodes are lost: {error:#}"));
+            print_line(&format!("failed to save the nodes' disks: {error:#}"));
         }
     }
 }
 
 impl Node {
-    fn new(at: usize, ip: Ipv4Addr, dir: &Path, common: &[&str]) -> Self {
-        let name = format!("n{}", at + 1);
+    fn new(index: usize, ip: Ipv4Addr, dir: &Path, common: &[&str]) -> Self {
+        let name = format!("n{}", index + 1);
         let data = dir.join(&name).join("data");
         let mut arguments = vec![
             format!("--name={name}"),
@@ -392,7 +395,7 @@ impl Node {
             ("admin", 9901),
         ];
         arguments.extend(ports.map(|(flag, port)| format!("--{flag}-addr={ip}:{port}")));
-        arguments.extend(common.iter().map(|&item| item.to_owned()));
+        arguments.extend(common.iter().map(|&flag| flag.to_owned()));
         Self {
             ip,
             is_newer: false,
@@ -414,14 +417,18 @@ impl Node {
         format!("{}:2379", self.ip)
     }
 
-    /// What it says of the mesh.
+    /// Fetches the node's `/status`.
     pub(crate) async fn status(&self) -> anyhow::Result<Value> {
         let response = http::get(SocketAddr::from((self.ip, 9901)), "/status").await?;
-        anyhow::ensure!(response.status == 200, "its status is {}", response.status);
+        anyhow::ensure!(
+            response.status == 200,
+            "/status returned {}",
+            response.status
+        );
         Ok(serde_json::from_slice(&response.body)?)
     }
 
-    /// Whether its store is open and knows the others.
+    /// Whether its store is open and knows a leader.
     pub(crate) async fn has_joined(&self) -> bool {
         let status = self.status().await.unwrap_or_default();
         status["leader"]
@@ -434,7 +441,7 @@ impl Node {
         Pid::from_raw(i32::try_from(id).ok()?)
     }
 
-    /// Whether it was started, and no fault ended it since.
+    /// Whether it was started and has not been killed by the nemesis.
     pub(crate) fn is_up(&self) -> bool {
         self.child.is_some()
     }
@@ -447,32 +454,32 @@ impl Node {
         Ok(())
     }
 
-    /// Where its data directory is, and nothing else.
+    /// The directory that contains only its data directory.
     fn mount_point(&self) -> &Path {
-        self.data.parent().expect("it is in a folder")
+        self.data.parent().expect("the data directory has a parent")
     }
 
-    /// From now on there is no room on its disk.
+    /// Makes its disk full.
     pub(crate) fn fill_disk(&self) -> anyhow::Result<()> {
         self.tmpfs.as_ref().map_or(Ok(()), Tmpfs::fill)
     }
 
-    /// There is room again.
+    /// Frees space on its disk.
     pub(crate) fn free_space(&self) -> anyhow::Result<()> {
         self.tmpfs.as_ref().map_or(Ok(()), Tmpfs::free)
     }
 
-    /// From now on its disk does this wrong, until the next start.
-    pub(crate) fn inject_disk_fault(&self, trouble: DiskFault) -> anyhow::Result<()> {
+    /// Injects a disk fault, which lasts until the next start.
+    pub(crate) fn inject_disk_fault(&self, disk_fault: DiskFault) -> anyhow::Result<()> {
         match &self.disk {
-            Some(disk) => Ok(disk.inject(trouble)?),
+            Some(disk) => Ok(disk.inject(disk_fault)?),
             None => Ok(()),
         }
     }
 
-    /// Sets its time of day so many seconds off.
+    /// Offsets its wall clock by this many seconds.
     pub(crate) fn set_clock(&self, seconds: i64) -> anyhow::Result<()> {
-        // A process that reads half of it ends.
+        // Replace the file atomically: a process that reads a partial one exits.
         let temporary = self.clock.with_extension("new");
         std::fs::write(&temporary, format!("{seconds:+}\n"))?;
         Ok(std::fs::rename(&temporary, &self.clock)?)
@@ -484,7 +491,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_is_no_answer_to_a_request_to_stop() {
+    fn a_crash_is_not_a_clean_stop() {
         let ended = ["exit 0", "kill $$", "exit 101", "kill -ABRT $$"].map(|script| {
             let mut command = Command::new("sh");
             command.args(["-c", script]).status().expect("sh runs")

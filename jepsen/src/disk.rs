@@ -1,9 +1,9 @@
-//! A disk that may lose power: what is on it for sure, and what only its cache knows.
+//! A model of a disk that can lose power: what is durable, and what is only in the page cache.
 //!
-//! Owns the model: a file's bytes are safe once the file was synced, a name once its folder was. Of all
-//! else a power loss leaves what it likes. Names are lost in the order of their changes, the last first,
-//! as journals of file systems have it; sectors of 512 bytes each by itself. Never runs anything; see
-//! [`watched`].
+//! A file's contents are durable once the file is synced, and a name once its directory is. A power
+//! loss keeps an arbitrary part of the rest. Namespace changes are lost newest first, as in a
+//! journaling file system; each 512-byte sector is lost independently. [`traced`] feeds the model
+//! from a real process.
 
 mod content;
 mod events;
@@ -23,44 +23,44 @@ use content::Content;
 pub(crate) use events::Event;
 pub(crate) use traced::{DiskFault, Library, TracedDisk};
 
-/// What a disk writes whole or not at all.
+/// The unit of atomic writes.
 const SECTOR: u64 = 512;
-/// The cache of a file is written back without a sync when it has so many bytes.
+/// A file's cached writes are written back without a sync once they exceed this size.
 const CACHE_BYTES: usize = 16 * 1024 * 1024;
 
-/// What becomes of that which was not synced.
+/// How much unsynced data a power loss destroys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Loss {
     /// All of it is lost.
     All,
-    /// Some of it, by this seed.
+    /// A random part, chosen by this seed.
     Some(u64),
-    /// All of it was written back in time.
+    /// Nothing: everything was written back in time.
     None,
 }
 
 /// One node's disk.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk {
-    /// How many events it was told.
+    /// The number of events applied.
     pub(crate) seen: u64,
-    /// What there is for sure.
+    /// The durable namespace.
     durable: Namespace,
-    /// What may be lost, oldest first.
+    /// Unsynced namespace changes, oldest first.
     pending: Vec<(u64, NamespaceOp)>,
-    /// What a running process finds: all renamings done.
+    /// The namespace that a running process sees, with all pending changes applied.
     current: Namespace,
     files: BTreeMap<FileId, CachedFile>,
     inodes: HashMap<u64, FileId>,
     last_id: FileId,
-    /// All events, if they are to be played again.
+    /// All events, if they are being recorded for replay.
     pub(crate) history: Option<Vec<Event>>,
 }
 
-/// Inodes are used again, these are not.
+/// Unlike inodes, file ids are never reused.
 type FileId = u64;
 
-/// Files and folders, by their paths.
+/// Files (`Some`) and directories (`None`) by path.
 #[derive(Debug, Clone, Default)]
 struct Namespace(BTreeMap<PathBuf, Option<FileId>>);
 
@@ -71,7 +71,7 @@ enum NamespaceOp {
     Move(PathBuf, PathBuf),
 }
 
-/// A file, and the writes that were not synced, oldest first.
+/// A file's durable contents and its unsynced writes, oldest first.
 #[derive(Debug, Clone, Default)]
 struct CachedFile {
     content: Content,
@@ -85,17 +85,17 @@ struct Write {
     event: u64,
     offset: u64,
     bytes: Bytes,
-    /// Of the file, afterwards.
+    /// The file size after the write.
     size: u64,
 }
 
 impl Disk {
-    /// Remembers all events from now on.
+    /// Starts recording events.
     pub(crate) fn record(&mut self) {
         self.history = Some(Vec::new());
     }
 
-    /// Takes in what a process did.
+    /// Applies one traced event.
     pub(crate) fn apply(&mut self, event: Event) {
         if let Some(history) = &mut self.history {
             history.push(event.clone());
@@ -118,7 +118,7 @@ impl Disk {
                     file.write(self.seen, 0, size, Bytes::new());
                 }
             }
-            // The data directory itself is a matter of whoever starts the node.
+            // Creating the data directory itself is outside the model.
             Event::CreatedDir(path) if path.as_os_str().is_empty() => {}
             Event::CreatedDir(path) => self.change_namespace(NamespaceOp::Add(path, None)),
             Event::Removed(path) => self.change_namespace(NamespaceOp::Remove(path)),
@@ -139,7 +139,7 @@ impl Disk {
                     let synced = file.writes.partition_point(|write| write.event <= upto);
                     file.write_back(synced);
                     if file.writes.is_empty() {
-                        // Space may have been reserved by a call that nobody saw.
+                        // Space may have been reserved by an untraced system call.
                         file.content.resize(size);
                         file.size = size;
                     }
@@ -156,11 +156,11 @@ impl Disk {
         }
     }
 
-    /// The file at this path has other bytes now, for sure.
+    /// Durably replaces the contents of the file at `path`.
     pub(crate) fn overwrite(&mut self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
         let (inode, size) = (fs::metadata(path)?.ino(), bytes.len() as u64);
         let known = self.file(inode).is_some();
-        debug_assert!(known, "every file was seen when it was made");
+        debug_assert!(known, "the creation of every file is traced");
         let upto = self.seen;
         self.apply(Event::Written {
             inode,
@@ -193,7 +193,7 @@ impl Disk {
         self.pending.push((self.seen, op));
     }
 
-    /// The last change in this folder is on the disk, and with it all before it.
+    /// Makes the last change in this directory durable, and all changes before it.
     fn sync_dir(&mut self, dir: &Path, upto: u64) {
         // "." is the data directory.
         let dir = dir.strip_prefix(".").unwrap_or(dir);
@@ -212,7 +212,7 @@ impl Disk {
         self.drop_unlinked();
     }
 
-    /// Lets go of files that have no name any more, whatever happens.
+    /// Drops the files that cannot have a name after any power loss.
     fn drop_unlinked(&mut self) {
         let added = self.pending.iter().filter_map(|(_, it)| match it {
             NamespaceOp::Add(_, file) => *file,
@@ -223,7 +223,7 @@ impl Disk {
         self.files.retain(|file, _| held.contains(file));
     }
 
-    /// The power goes. What is left is there for sure.
+    /// Simulates a power loss. What remains is durable.
     pub(crate) fn lose_power(&mut self, loss: Loss) {
         let mut rng = SmallRng::seed_from_u64(match loss {
             Loss::Some(seed) => seed,
@@ -251,7 +251,7 @@ impl Disk {
         }
     }
 
-    /// Makes `folder` what a process would find on this disk now.
+    /// Writes the current state of this disk into `dir`.
     pub(crate) fn materialize(&mut self, dir: &Path) -> io::Result<()> {
         match fs::remove_dir_all(dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -291,8 +291,8 @@ impl Namespace {
                 let moved: Vec<PathBuf> = moved.map(|(path, _)| path.clone()).collect();
                 for path in moved {
                     let file = self.0.remove(&path).flatten();
-                    let below = path.strip_prefix(from).expect("it starts with it");
-                    // To join nothing would make a folder of it.
+                    let below = path.strip_prefix(from).expect("filtered by this prefix");
+                    // Joining an empty path would add a trailing slash.
                     let path = match below.as_os_str().is_empty() {
                         true => to.clone(),
                         false => to.join(below),
@@ -319,7 +319,7 @@ impl CachedFile {
         }
     }
 
-    /// The first so many writes are on the disk.
+    /// Makes the first `count` writes durable.
     fn write_back(&mut self, count: usize) {
         for write in self.writes.drain(..count) {
             self.bytes -= write.bytes.len();
@@ -334,9 +334,10 @@ impl CachedFile {
         all.content
     }
 
-    /// Each sector, and the size, is as of some moment since the last sync.
+    /// Resets each sector, and the size, to a random point since the last sync.
     fn tear(&mut self, rng: &mut SmallRng) {
-        // What was cut off does not come back: all is from before a cut, or from after it.
+        // Truncated data does not come back: everything is from either before or after a
+        // truncation.
         let mut size = self.content.size;
         let mut cuts = vec![0];
         for (at, write) in self.writes.iter().enumerate() {

@@ -1,7 +1,7 @@
-//! Histories in Jepsen's form, so that its own checkers (Elle, Knossos) can judge them again.
+//! Writes histories in Jepsen's EDN format, so that Elle and Knossos can check them too.
 //!
-//! Owns the form: one map a line, an `:invoke` for every call and one `:ok`, `:fail` or `:info`
-//! for its end. What checkers judge besides calls is in [`evidence`]. Never judges.
+//! Each line is one map: an `:invoke` for every call, and an `:ok`, `:fail` or `:info` for its
+//! completion. [`evidence`] writes the other observations.
 
 pub(crate) mod evidence;
 
@@ -15,21 +15,21 @@ use crate::checker::append::MicroOp;
 use crate::checker::linearizable::{RegisterOp, RegisterResult};
 use crate::history::{Call, Completion};
 
-/// An input that Jepsen knows, with outputs of type `O`.
+/// An operation that can be written in Jepsen's format, with outputs of type `O`.
 pub(crate) trait Edn<O> {
     /// The operation's name, without its colon.
     fn name(&self) -> &'static str;
 
-    /// The operation's value in EDN: what is asked, or what was answered.
+    /// The operation's `:value`: its arguments, or its result if `output` is given.
     fn value(&self, output: Option<&O>) -> String;
 
-    /// Whether the answer says that nothing was done, which Jepsen writes as `:fail`.
+    /// Whether this result means that the operation had no effect, which Jepsen writes as `:fail`.
     fn is_failure(_output: &O) -> bool {
         false
     }
 }
 
-/// A call begins or ends: when, as what, and with which answer.
+/// An invocation or completion: its time, call, `:type` and output.
 type Entry<'a, I, O> = (Duration, &'a Call<I, O>, &'static str, Option<&'a O>);
 
 /// Writes a history.
@@ -37,7 +37,7 @@ pub(crate) fn write<I: Edn<O>, O>(path: &Path, calls: &[Call<I, O>]) -> std::io:
     let mut calls: Vec<_> = calls.iter().collect();
     calls.sort_by_key(|call| call.invoked);
     let mut entries: Vec<Entry<'_, I, O>> = calls.into_iter().flat_map(entries).collect();
-    // Stable: at one instant, a process ends a call before it begins the next.
+    // The sort is stable, so a completion stays before the same process's next invocation.
     entries.sort_by_key(|(at, ..)| *at);
     let last = entries.iter().rfind(|(at, ..)| *at < Duration::MAX);
     let end = last.map_or(Duration::ZERO, |(at, ..)| *at);
@@ -59,7 +59,7 @@ fn entries<I: Edn<O>, O>(call: &Call<I, O>) -> [Entry<'_, I, O>; 2] {
         Completion::Ok { at, output } if I::is_failure(output) => (*at, "fail", Some(output)),
         Completion::Ok { at, output } => (*at, "ok", Some(output)),
         Completion::Fail { at } => (*at, "fail", None),
-        // Nobody heard of its end: it may take effect until all is over.
+        // It never completed, so it may take effect until the end of the run.
         Completion::Unknown => (Duration::MAX, "info", None),
     };
     [
@@ -83,7 +83,7 @@ impl Edn<RegisterResult> for RegisterOp {
     fn name(&self) -> &'static str {
         match self {
             Self::Read => "read",
-            // Knossos knows no delete, and writes nil as well.
+            // Knossos has no delete, so it is written as a write of nil.
             Self::Write(_) | Self::Delete => "write",
             Self::CompareAndSet { .. } => "cas",
         }
@@ -121,7 +121,7 @@ impl Edn<Self> for Vec<MicroOp> {
                     format!("[:r {key} {}]", or_nil(values.as_deref().map(list)))
                 }
             };
-            write!(steps, "{gap}{step}").expect("a string takes all");
+            write!(steps, "{gap}{step}").expect("writing to a string cannot fail");
         }
         format!("[{steps}]")
     }
@@ -149,7 +149,7 @@ mod tests {
     }
 
     fn written(write: impl FnOnce(&Path) -> std::io::Result<()>) -> String {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("history.edn");
         write(&path).expect("written");
         std::fs::read_to_string(path).expect("readable")

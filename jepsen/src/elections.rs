@@ -1,6 +1,5 @@
-//! Whether a mesh without faults keeps its leader.
-//!
-//! Owns the comparison of Raft terms before and after a run. Never decides when it applies.
+//! Checks that a cluster without faults keeps its leader, by comparing the Raft term before and
+//! after the run.
 
 use anyhow::Context;
 use store_api::etcdserverpb::MemberListRequest;
@@ -10,19 +9,19 @@ use crate::cluster::Cluster;
 use crate::verdict::Verdict;
 
 /// The highest term that any node is in.
-pub(crate) async fn term(mesh: &Cluster) -> anyhow::Result<u64> {
+pub(crate) async fn term(cluster: &Cluster) -> anyhow::Result<u64> {
     let mut highest = 0;
-    for at in 0..mesh.nodes.len() {
+    for index in 0..cluster.nodes.len() {
         let local = MemberListRequest {
             linearizable: false,
         };
-        let header = mesh.client(&[at])?.member_list(local).await?.header;
+        let header = cluster.client(&[index])?.member_list(local).await?.header;
         highest = highest.max(header.context("a response without a header")?.raft_term);
     }
     Ok(highest)
 }
 
-/// Judges the terms at the start and at the end of a run.
+/// Compares the terms at the start and at the end of a run.
 pub(crate) fn verdict(start: u64, end: anyhow::Result<u64>) -> Verdict {
     let anomaly = match end {
         Ok(end) if end == start => None,
@@ -46,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_term_is_a_violation_and_an_unknown_one_is_no_pass() {
+    fn a_new_term_is_an_anomaly_and_an_unknown_one_is_undecided() {
         let undecided = |end| verdict(2, end).anomaly.map(|it| it.is_undecided());
         assert_eq!(undecided(Ok(2)), None);
         assert_eq!(undecided(Ok(3)), Some(false));

@@ -1,44 +1,43 @@
-//! What clients saw: every call with when it began, when it ended and how.
-//!
-//! Owns the record that workloads write and checkers read. Never judges it.
+//! The history: every call with its invocation time and completion. Workloads write it and checkers
+//! read it.
 
 use std::time::Duration;
 
-/// One call of one client. Times count from the start of the run, by one monotonic clock.
+/// One call by one client. Times are measured from the start of the run, on one monotonic clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Call<I, O> {
-    /// Who called. A process has one call at a time, and none after one whose fate is unknown.
+    /// The calling process. It has one call in flight at a time, and none after an unknown outcome.
     pub(crate) process: u32,
-    /// When the call began: it took effect no earlier.
+    /// The invocation time. The call took effect no earlier.
     pub(crate) invoked: Duration,
-    /// What was asked.
+    /// The operation.
     pub(crate) input: I,
-    /// What became of it.
+    /// The outcome.
     pub(crate) completion: Completion<O>,
 }
 
 impl<I, O> Call<I, O> {
-    /// Whether it began after that, and was answered.
+    /// Whether the call was invoked after `time` and succeeded.
     pub(crate) fn is_ok_after(&self, time: Duration) -> bool {
         self.invoked > time && matches!(self.completion, Completion::Ok { .. })
     }
 }
 
-/// What became of a call.
+/// The outcome of a call: Jepsen's `:ok`, `:fail` and `:info`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Completion<O> {
     /// It took effect once, before `at`.
     Ok {
-        /// When the answer was there.
+        /// When the response arrived.
         at: Duration,
-        /// The answer.
+        /// The result.
         output: O,
     },
-    /// It surely had no effect and never will.
+    /// It certainly had no effect and never will.
     Fail {
         /// When that was known.
         at: Duration,
     },
-    /// It took effect at some time after it began, or never.
+    /// It may take effect at any time after its invocation, or never.
     Unknown,
 }

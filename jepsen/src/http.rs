@@ -1,6 +1,4 @@
-//! One HTTP request on a connection of its own.
-//!
-//! Owns the reading of the answer's head and body. Never tries again.
+//! A minimal HTTP client: one request per connection, without retries.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,12 +8,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// How long a request may take.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// More headers than any answer has that is asked for here.
+/// More than any response here has.
 const HEADERS_MAX: usize = 32;
 
-/// An answer.
+/// An HTTP response.
 pub(crate) struct Response {
     pub(crate) status: u16,
     /// Names are lower case.
@@ -26,12 +23,12 @@ pub(crate) struct Response {
 impl Response {
     /// The value of a header.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        let found = self.headers.iter().find(|(item, _)| item == name);
+        let found = self.headers.iter().find(|(key, _)| key == name);
         found.map(|(_, value)| value.as_str())
     }
 }
 
-/// Asks for a path, and reads until the other side is done.
+/// Sends a GET request and reads the response until EOF.
 pub(crate) async fn get(address: SocketAddr, path: &str) -> anyhow::Result<Response> {
     let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
@@ -41,21 +38,23 @@ pub(crate) async fn get(address: SocketAddr, path: &str) -> anyhow::Result<Respo
         stream.read_to_end(&mut bytes).await?;
         parse(&bytes)
     };
-    timeout(TIMEOUT, exchange).await.context("no answer")?
+    timeout(TIMEOUT, exchange)
+        .await
+        .context("the request timed out")?
 }
 
 fn parse(bytes: &[u8]) -> anyhow::Result<Response> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut headers);
     let httparse::Status::Complete(length) = head.parse(bytes)? else {
-        anyhow::bail!("the answer ends within its head");
+        anyhow::bail!("the response head is truncated");
     };
     let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     let headers = head.headers.iter();
     Ok(Response {
-        status: head.code.context("it has a status")?,
+        status: head.code.context("the response has no status")?,
         headers: headers
-            .map(|item| (item.name.to_lowercase(), text(item.value)))
+            .map(|header| (header.name.to_lowercase(), text(header.value)))
             .collect(),
         body: bytes[length..].to_vec(),
     })

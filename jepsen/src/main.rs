@@ -1,7 +1,7 @@
-//! Skein under faults, after Jepsen's method: clients write down what they see while nodes are killed,
-//! paused and cut off, and checkers say whether any promise was broken.
+//! Jepsen-style fault injection tests for Skein: clients record histories while a nemesis kills,
+//! pauses and partitions nodes, and checkers search the histories for anomalies.
 //!
-//! Owns the arguments, and the namespaces in which a run is apart from the host. The run itself is `run`.
+//! This file enters the namespaces that isolate a run from the host, and dispatches the command.
 
 mod builds;
 mod checker;
@@ -37,17 +37,18 @@ use nemesis::schedule::FaultKind;
 use planted::Bug;
 use workload::Workload;
 
-/// Set where the program runs apart from the host.
+/// Set in the process that runs inside the namespaces.
 const ISOLATED: &str = "JEPSEN_APART";
-/// How long an interrupted run may take to end, unless there is a second interrupt.
+/// How long an interrupted run may take to clean up, unless it is interrupted again.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Told instead of a list.
+/// The list value that selects everything.
 const ALL: &str = "all";
 
-/// Runs Skein under faults and judges what its clients saw
+/// Runs Skein under injected faults and checks the histories of its clients
 ///
-/// Exits with 0 if every promise was kept, with 1 if one was broken (the table says which, the folder
-/// holds what shows it), and with 2 if there was no run.
+/// Exits with 0 if all guarantees held, with 1 if one was violated or could not be checked (the
+/// table says which, and the output directory has the evidence), and with 2 if the test could not
+/// run.
 #[derive(Debug, Parser)]
 #[command(after_help = "Examples:
   cargo run --release -p jepsen -- --time 10m --faults kill,partition --seed 7
@@ -56,12 +57,12 @@ const ALL: &str = "all";
   cargo run --release -p jepsen -- crash-points --points 500")]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Arguments {
-    /// How long the workloads go on: 90s, 10m, 1h
+    /// How long the workloads run: 90s, 10m, 1h
     #[arg(long, default_value = "3m", value_parser = duration)]
     time: Duration,
 
-    /// What goes wrong: `all`, `none`, or some of kill, pause, partition, network, members, damage, compact,
-    /// clock, disk-full, power, fsync, comeback, upgrade
+    /// Faults to inject: `all`, `none`, or a list of kill, pause, partition, network, members,
+    /// damage, compact, clock, disk-full, power, fsync, comeback, upgrade
     #[arg(long, default_value = ALL, value_name = "FAULT,…", value_parser = list::<FaultKind>)]
     faults: List<FaultKind>,
 
@@ -72,7 +73,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "ROUND_TRIP", value_parser = duration)]
     latency: Option<Duration>,
 
-    /// What clients do: `all`, or some of register, append, set, watch, lease, lock, config,
+    /// Workloads to run: `all`, or a list of register, append, set, watch, lease, lock, config,
     /// serializable
     #[arg(long, default_value = ALL, value_name = "WORKLOAD,…", value_parser = list::<Workload>)]
     workloads: List<Workload>,
@@ -81,7 +82,7 @@ pub(crate) struct Arguments {
     #[arg(long, default_value_t = 1)]
     seed: u64,
 
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     nodes: u8,
 
@@ -89,34 +90,34 @@ pub(crate) struct Arguments {
     #[arg(long, default_value = builds::RELEASE, value_name = "FILE")]
     program: PathBuf,
 
-    /// A build of the next minor version, which `tests/next-version` makes: for the fault `upgrade`
+    /// A build of the next minor version, from `tests/next-version`, for the `upgrade` fault
     #[arg(long, value_name = "FILE")]
     next: Option<PathBuf>,
 
-    /// Show that the harness can see: plant one bug after the other into the program, and find each
-    /// within `--time` [bugs: all]
+    /// Test the harness: enable one planted bug at a time and detect each within `--time` [bugs:
+    /// all]
     ///
-    /// Needs a program built with `--features planted-bugs`. Exits with 1 if one escapes.
+    /// Requires a binary built with `--features planted-bugs`. Exits with 1 if a bug escapes.
     #[arg(long, value_name = "BUG,…", num_args = 0.., value_delimiter = ',')]
     #[arg(value_parser = planted_bugs::bugs(), conflicts_with_all = ["faults", "workloads", "latency"])]
     planted: Option<Vec<Bug>>,
 
-    /// Where histories, logs and the timeline go [default: jepsen-results/SECONDS-PROCESS, by the clock]
+    /// Directory for histories, logs and the timeline [default: jepsen-results/UNIX_TIME-PID]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 
     #[command(subcommand)]
-    instead: Option<SweepCommand>,
+    command: Option<SweepCommand>,
 }
 
-/// How every point of one node's life is tried.
+/// The options that both sweeps share.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SweepOptions {
-    /// So many points, drawn by the seed, instead of all
+    /// Test a random sample of this many points instead of all
     #[arg(long, value_name = "N")]
     points: Option<usize>,
 
-    /// Decides which points are tried, and whatever else is left to chance
+    /// Seed for the sample of points and all other random choices
     #[arg(long, default_value_t = 1)]
     seed: u64,
 
@@ -124,52 +125,54 @@ pub(crate) struct SweepOptions {
     #[arg(long, default_value = builds::RELEASE, value_name = "FILE")]
     program: PathBuf,
 
-    /// Where disks and logs are left [default: jepsen-results/SECONDS-PROCESS, by the clock]
+    /// Directory for disks and logs [default: jepsen-results/UNIX_TIME-PID]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
 
-/// Another way to break things.
+/// The single-node sweeps.
 #[derive(Debug, Subcommand)]
 enum SweepCommand {
-    /// Records what one node does to its disk, and opens its store on what a power loss may leave at
-    /// each point of that
+    /// Records one node's disk operations, then recovers its store from a simulated power loss at
+    /// each point
     CrashPoints(sweep::crash_points::Options),
-    /// Lets each write and each sync of one node fail in turn, then takes its power, and looks what is there
+    /// Fails each of one node's writes and syncs in turn, then cuts the power and verifies the
+    /// store
     FailingDisk(sweep::failing_disk::Options),
 }
 
 impl Arguments {
     fn sweep(&self) -> Option<&SweepOptions> {
-        self.instead.as_ref().map(|command| match command {
+        self.command.as_ref().map(|command| match command {
             SweepCommand::CrashPoints(options) => &options.sweep,
             SweepCommand::FailingDisk(options) => &options.sweep,
         })
     }
 
-    /// Where results go, made if it was missing.
+    /// Creates the output directory and returns its absolute path.
     fn output_dir(&self) -> anyhow::Result<PathBuf> {
         let out = self.sweep().map_or(&self.out, |sweep| &sweep.out);
         let dir = match out {
             Some(dir) => dir.clone(),
             None => {
                 let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?;
-                // Two that begin in the same second do not meet.
+                // The process id separates runs that start in the same second.
                 let name = format!("{}-{}", now.as_secs(), std::process::id());
                 PathBuf::from("jepsen-results").join(name)
             }
         };
-        std::fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
-        // Nodes are told whole paths.
+        std::fs::create_dir_all(&dir)
+            .with_context(|| format!("cannot create {}", dir.display()))?;
+        // Nodes are given absolute paths.
         Ok(dir.canonicalize()?)
     }
 }
 
-/// What was named, or all there is.
+/// A list option: the named items, or all of them.
 #[derive(Debug, Clone)]
 pub(crate) struct List<T> {
     pub(crate) items: Vec<T>,
-    /// It was asked for as a whole: what cannot be is left out.
+    /// Whether `all` was given, in which case unavailable items are skipped.
     pub(crate) is_all: bool,
 }
 
@@ -191,8 +194,11 @@ fn list<T: ValueEnum>(text: &str) -> Result<List<T>, String> {
 fn unknown_value<T: ValueEnum>(name: &str) -> String {
     let known = T::value_variants().iter();
     let known = known.filter_map(ValueEnum::to_possible_value);
-    let known: Vec<String> = known.map(|item| item.get_name().to_owned()).collect();
-    format!("`{name}` is none of {ALL}, none, {}", known.join(", "))
+    let known: Vec<String> = known.map(|value| value.get_name().to_owned()).collect();
+    format!(
+        "unknown value `{name}`; expected {ALL}, none, or any of {}",
+        known.join(", ")
+    )
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
@@ -214,7 +220,7 @@ fn main() -> ExitCode {
     })
 }
 
-/// What is done on the host.
+/// The part that runs outside the namespaces.
 fn run_on_host(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let program = arguments
         .sweep()
@@ -226,8 +232,8 @@ fn run_on_host(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Runs this very program again where it has a network and processes of its own. All of them end
-/// with it, and it ends with this one.
+/// Re-executes this program in new network and PID namespaces. Everything in them exits with it,
+/// and it exits with this process.
 #[tokio::main(flavor = "current_thread")]
 async fn run_in_namespaces() -> anyhow::Result<ExitCode> {
     let mut interrupts = signal(SignalKind::interrupt())?;
@@ -241,25 +247,25 @@ async fn run_in_namespaces() -> anyhow::Result<ExitCode> {
     command.arg(executable).args(std::env::args_os().skip(1));
     let child = command.env(ISOLATED, "1").spawn();
     let mut child = child.context("cannot run setpriv; install util-linux")?;
-    // An interrupt is for both, and the other one has disks to put away then.
+    // Both processes receive an interrupt, and the child needs time to save the nodes' disks.
     let aborted = async {
         interrupts.recv().await;
         timeout(CLEANUP_TIMEOUT, interrupts.recv()).await
     };
     let status = tokio::select! {
         status = child.wait() => status?,
-        _ = aborted => anyhow::bail!("interrupted; the disks of the nodes may be lost"),
+        _ = aborted => anyhow::bail!("interrupted; the nodes' disks may be lost"),
     };
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(ExitCode::from(code.unwrap_or(2)))
 }
 
-/// One thread: the cores belong to the nodes. It also is the one that the nodes may not outlive.
+/// Single-threaded, to leave the cores to the nodes. The nodes must not outlive this thread.
 #[tokio::main(flavor = "current_thread")]
 async fn run_isolated(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let dir = arguments.output_dir()?;
     let run = async {
-        match &arguments.instead {
+        match &arguments.command {
             Some(SweepCommand::CrashPoints(options)) => {
                 sweep::crash_points::run(options, &dir).await
             }
@@ -273,7 +279,7 @@ async fn run_isolated(arguments: Arguments) -> anyhow::Result<ExitCode> {
         passed = run => Ok(ExitCode::from(u8::from(!passed?))),
         interrupted = tokio::signal::ctrl_c() => {
             interrupted?;
-            anyhow::bail!("interrupted; {} has the logs so far", dir.display())
+            anyhow::bail!("interrupted; the logs so far are in {}", dir.display())
         }
     }
 }
@@ -283,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_say_what_they_mean() {
+    fn arguments_are_parsed_and_validated() {
         let parse = |text: &str| Arguments::try_parse_from(text.split(' '));
         let some = parse("jepsen --time 2m --faults kill,disk-full --workloads set").unwrap();
         assert_eq!(some.time, Duration::from_secs(120));

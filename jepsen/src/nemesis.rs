@@ -1,7 +1,7 @@
-//! What each fault does, and how it is healed.
+//! The nemesis: injects the scheduled faults and heals them.
 //!
-//! Owns the mesh while the workloads run: it alone starts, ends and cuts off nodes. Never decides what
-//! comes when; that is the plan. A new kind of fault is an arm in [`inject`] and one in [`heal`].
+//! While the workloads run, only the nemesis starts, stops or isolates nodes. A new kind of fault
+//! needs an arm in [`inject`] and one in [`heal`].
 
 mod disk;
 mod membership;
@@ -25,40 +25,39 @@ use crate::cluster::{Cluster, Node};
 use crate::disk::{DiskFault, Loss};
 use crate::nemesis::schedule::{Fault, FaultKind, Step, Target};
 
-/// Between two compactions, while they are the fault.
+/// The time between compactions during the `compact` fault.
 const COMPACT_INTERVAL: Duration = Duration::from_millis(200);
-/// So many revisions are left of history, at most.
+/// The number of revisions that each compaction keeps.
 const RETAINED_REVISIONS: i64 = 50;
-/// How long the nodes may take to choose a leader, …
+/// How long the nodes may take to elect a leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(6);
-/// … and how long that one leads before it is killed.
+/// How long the new leader serves writes before `comeback` kills it.
 const NEW_LEADER_TIME: Duration = Duration::from_secs(1);
-/// Between two looks at who leads.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the members may take to be whole before they are changed again.
+/// How long to wait for a healthy cluster before changing its membership.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A fault whose turn came.
+/// The record of a scheduled fault.
 #[derive(Debug, Clone)]
 pub(crate) struct FaultRecord {
     pub(crate) kind: FaultKind,
-    /// What it was, and whom it struck; or why it never was.
+    /// What was done to which nodes, or why the fault was skipped.
     pub(crate) description: String,
     pub(crate) injected: bool,
     pub(crate) from: Duration,
     pub(crate) until: Duration,
 }
 
-/// What ends a fault.
+/// How to heal a fault.
 enum Recovery {
-    /// It never was: nothing could be done just then.
+    /// The fault was skipped because it could not be injected at that time.
     Skipped,
-    /// It was over at once.
+    /// Nothing needs healing.
     None,
     Start(Vec<usize>),
-    /// The process runs, but is of no use any more, and its machine loses power.
+    /// Cut the power and restart: the process is running, but its store has stopped.
     Power(Vec<usize>, Loss),
-    /// The nodes go on by themselves then.
+    /// Free disk space, after which the nodes recover by themselves.
     FreeSpace(Vec<usize>),
     RestoreSync(Vec<usize>),
     Resume(Vec<usize>),
@@ -72,49 +71,49 @@ enum Recovery {
     Stop(JoinHandle<()>),
 }
 
-/// Plays the schedule, and heals all at `end`. Where a fault takes time to begin, all that is planned after
-/// that comes as much later: each lasts as long as it should, and so does the quiet between them. After an
-/// error the mesh is left as it was just then.
+/// Runs the schedule and heals everything by `end`. If injecting a fault takes time, the rest of
+/// the schedule shifts, so that faults and quiet periods keep their lengths. After an error the
+/// cluster is left as it is.
 pub(crate) async fn run(
     steps: &[Step],
-    mesh: &mut Cluster,
+    cluster: &mut Cluster,
     clock: Clock,
     end: Duration,
     records: &mut Vec<FaultRecord>,
 ) -> anyhow::Result<()> {
     let events = steps.iter().enumerate();
     let mut events: Vec<(Duration, bool, usize)> = events
-        .flat_map(|(at, step)| [(step.from, true, at), (step.until, false, at)])
+        .flat_map(|(index, step)| [(step.from, true, index), (step.until, false, index)])
         .collect();
     events.sort_unstable();
     let mut active = BTreeMap::new();
     let mut delay = Duration::ZERO;
-    for (when, is_start, at) in events {
+    for (when, is_start, index) in events {
         let when = when + delay;
         if is_start && when >= end {
             continue;
         }
         clock.sleep_until(when.min(end)).await;
         if is_start {
-            let Step { kind, fault, .. } = steps[at];
-            let (what, remedy) = inject(fault, mesh, active.is_empty()).await?;
+            let Step { kind, fault, .. } = steps[index];
+            let (description, recovery) = inject(fault, cluster, active.is_empty()).await?;
             let from = clock.now();
-            delay = from.saturating_sub(steps[at].from);
-            let skipped = matches!(remedy, Recovery::Skipped);
+            delay = from.saturating_sub(steps[index].from);
+            let skipped = matches!(recovery, Recovery::Skipped);
             let record = FaultRecord {
                 kind,
-                description: what,
-                // After the end no client is there to feel it.
+                description: description,
+                // After `end` no client is left to observe the fault.
                 injected: !skipped && from < end,
                 from,
                 until: from,
             };
             match skipped {
                 true => records.push(record),
-                false => _ = active.insert(at, (record, remedy)),
+                false => _ = active.insert(index, (record, recovery)),
             }
-        } else if let Some((record, remedy)) = active.remove(&at) {
-            heal(remedy, mesh)?;
+        } else if let Some((record, recovery)) = active.remove(&index) {
+            heal(recovery, cluster)?;
             let until = clock.now();
             records.push(FaultRecord { until, ..record });
         }
@@ -122,48 +121,49 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Begins a fault; says what it is and what ends it. `alone`: there is no other one just now.
+/// Injects a fault, and returns its description and how to heal it.
 async fn inject(
     fault: Fault,
-    mesh: &mut Cluster,
+    cluster: &mut Cluster,
     is_only_fault: bool,
 ) -> anyhow::Result<(String, Recovery)> {
-    let targets = select_targets(fault, mesh).await;
-    let runs: Vec<bool> = mesh.nodes.iter().map(Node::is_up).collect();
+    let targets = select_targets(fault, cluster).await;
+    let runs: Vec<bool> = cluster.nodes.iter().map(Node::is_up).collect();
     if !has_effect(fault, &targets, &runs) {
-        let what = match fault {
-            Fault::Comeback => "nobody led".into(),
-            Fault::Partition(_) => "nobody ran on one side of the cut".into(),
-            _ => format!("{} did not run", names(&targets, mesh)),
+        let description = match fault {
+            Fault::Comeback => "there was no leader".into(),
+            Fault::Partition(_) => "one side of the partition had no running node".into(),
+            _ => format!("{} was not running", names(&targets, cluster)),
         };
-        return Ok((what, Recovery::Skipped));
+        return Ok((description, Recovery::Skipped));
     }
-    let named = |what: &str| format!("{what} {}", names(&targets, mesh));
+    let named = |description: &str| format!("{description} {}", names(&targets, cluster));
     Ok(match fault {
         Fault::Kill(_) => {
-            let what = named("kill");
-            for &at in &targets {
-                mesh.kill(at)?;
+            let description = named("kill");
+            for &index in &targets {
+                cluster.kill(index)?;
             }
-            (what, Recovery::Start(targets))
+            (description, Recovery::Start(targets))
         }
         Fault::Pause(_) => {
-            for &at in &targets {
-                mesh.nodes[at].signal(Signal::STOP)?;
+            for &index in &targets {
+                cluster.nodes[index].signal(Signal::STOP)?;
             }
             (named("pause"), Recovery::Resume(targets))
         }
         Fault::Partition(cut) => (
-            network::partition(cut, &targets, mesh),
+            network::partition(cut, &targets, cluster),
             Recovery::HealPartition,
         ),
-        Fault::Network(packet_faults) => {
-            (network::degrade(packet_faults, mesh), Recovery::HealNetwork)
-        }
+        Fault::Network(packet_faults) => (
+            network::degrade(packet_faults, cluster),
+            Recovery::HealNetwork,
+        ),
         Fault::Resize if !is_only_fault => {
-            // Whom another fault struck must be there when that ends.
-            let what = "as many members as before: there is another fault";
-            (what.into(), Recovery::Skipped)
+            // The targets of the other fault must still exist when it is healed.
+            let description = "resize skipped: another fault is active";
+            (description.into(), Recovery::Skipped)
         }
         Fault::Replace(_)
         | Fault::Promote(_)
@@ -171,31 +171,31 @@ async fn inject(
         | Fault::Resize
         | Fault::Damage { .. }
         | Fault::MoveLeader { .. } => {
-            // Only one disk may be lost at a time: a majority of them is the mesh.
+            // Lose only one disk at a time, so that a majority always keeps its data.
             let timeout = if is_only_fault {
                 HEALTHY_TIMEOUT
             } else {
                 Duration::ZERO
             };
-            match mesh.wait_until_healthy(timeout).await {
-                Ok(()) => membership::change(fault, &targets, mesh).await?,
+            match cluster.wait_until_healthy(timeout).await {
+                Ok(()) => membership::change(fault, &targets, cluster).await?,
                 Err(error) => {
-                    let what = format!("members left as they are: {error:#}");
-                    (what, Recovery::Skipped)
+                    let description = format!("membership unchanged: {error:#}");
+                    (description, Recovery::Skipped)
                 }
             }
         }
-        Fault::Upgrade { first } => upgrade::roll(first, mesh).await?,
+        Fault::Upgrade { first } => upgrade::roll(first, cluster).await?,
         Fault::Compact => {
-            let everybody: Vec<usize> = (0..mesh.nodes.len()).collect();
-            let compacted = Arc::clone(&mesh.compacted);
-            let compacting = tokio::spawn(compact(mesh.client(&everybody)?, compacted));
+            let everybody: Vec<usize> = (0..cluster.nodes.len()).collect();
+            let compacted = Arc::clone(&cluster.compacted);
+            let compacting = tokio::spawn(compact(cluster.client(&everybody)?, compacted));
             ("compact".into(), Recovery::Stop(compacting))
         }
-        Fault::Comeback => start_comeback(targets[0], mesh).await?,
+        Fault::Comeback => start_comeback(targets[0], cluster).await?,
         Fault::Clock { seconds, .. } => {
-            for &at in &targets {
-                mesh.nodes[at].set_clock(seconds)?;
+            for &index in &targets {
+                cluster.nodes[index].set_clock(seconds)?;
             }
             (
                 named(&format!("clock {seconds:+} s")),
@@ -203,51 +203,51 @@ async fn inject(
             )
         }
         Fault::DiskFull(_) | Fault::Power { .. } | Fault::Disk { .. } => {
-            disk::inject(fault, targets, mesh).await?
+            disk::inject(fault, targets, cluster).await?
         }
     })
 }
 
-fn heal(remedy: Recovery, mesh: &mut Cluster) -> anyhow::Result<()> {
-    match remedy {
+fn heal(recovery: Recovery, cluster: &mut Cluster) -> anyhow::Result<()> {
+    match recovery {
         Recovery::Skipped | Recovery::None => {}
         Recovery::Start(nodes) => {
-            for at in nodes {
-                mesh.start(at)?;
+            for index in nodes {
+                cluster.start(index)?;
             }
         }
         Recovery::FreeSpace(nodes) => {
-            for at in nodes {
-                mesh.nodes[at].free_space()?;
+            for index in nodes {
+                cluster.nodes[index].free_space()?;
             }
         }
         Recovery::Power(nodes, loss) => {
-            for at in nodes {
-                mesh.lose_power(at, loss)?;
-                mesh.start(at)?;
+            for index in nodes {
+                cluster.lose_power(index, loss)?;
+                cluster.start(index)?;
             }
         }
         Recovery::RestoreSync(nodes) => {
-            for at in nodes {
-                mesh.nodes[at].inject_disk_fault(DiskFault::Slow(Duration::ZERO))?;
+            for index in nodes {
+                cluster.nodes[index].inject_disk_fault(DiskFault::Slow(Duration::ZERO))?;
             }
         }
         Recovery::Resume(nodes) => {
-            for at in nodes {
-                mesh.nodes[at].signal(Signal::CONT)?;
+            for index in nodes {
+                cluster.nodes[index].signal(Signal::CONT)?;
             }
         }
         Recovery::Comeback { old, others } => {
-            mesh.nodes[old].signal(Signal::CONT)?;
-            for at in others {
-                mesh.start(at)?;
+            cluster.nodes[old].signal(Signal::CONT)?;
+            for index in others {
+                cluster.start(index)?;
             }
         }
-        Recovery::HealPartition => network::heal_partition(mesh),
-        Recovery::HealNetwork => network::restore(mesh),
+        Recovery::HealPartition => network::heal_partition(cluster),
+        Recovery::HealNetwork => network::restore(cluster),
         Recovery::ResetClocks(nodes) => {
-            for at in nodes {
-                mesh.nodes[at].set_clock(0)?;
+            for index in nodes {
+                cluster.nodes[index].set_clock(0)?;
             }
         }
         Recovery::Stop(task) => task.abort(),
@@ -255,17 +255,22 @@ fn heal(remedy: Recovery, mesh: &mut Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Stops the leader until another one was there, and kills all others.
-async fn start_comeback(old: usize, mesh: &mut Cluster) -> anyhow::Result<(String, Recovery)> {
-    let name = names(&[old], mesh);
-    mesh.nodes[old].signal(Signal::STOP)?;
-    if !wait_for_new_leader(old, mesh).await {
-        mesh.nodes[old].signal(Signal::CONT)?;
-        return Ok((format!("nobody led after {name}"), Recovery::Skipped));
+/// Pauses the leader until another is elected, then kills all other nodes.
+async fn start_comeback(old: usize, cluster: &mut Cluster) -> anyhow::Result<(String, Recovery)> {
+    let name = names(&[old], cluster);
+    cluster.nodes[old].signal(Signal::STOP)?;
+    if !wait_for_new_leader(old, cluster).await {
+        cluster.nodes[old].signal(Signal::CONT)?;
+        return Ok((
+            format!("no leader was elected after {name}"),
+            Recovery::Skipped,
+        ));
     }
-    let others: Vec<usize> = (0..mesh.nodes.len()).filter(|&at| at != old).collect();
-    for &at in &others {
-        mesh.kill(at)?;
+    let others: Vec<usize> = (0..cluster.nodes.len())
+        .filter(|&index| index != old)
+        .collect();
+    for &index in &others {
+        cluster.kill(index)?;
     }
     Ok((
         format!("comeback of {name}"),
@@ -273,11 +278,11 @@ async fn start_comeback(old: usize, mesh: &mut Cluster) -> anyhow::Result<(Strin
     ))
 }
 
-/// Waits until another node leads and clients had time to write; false if that takes too long.
-async fn wait_for_new_leader(old: usize, mesh: &Cluster) -> bool {
+/// Waits until another node leads and clients have had time to write. Returns false on timeout.
+async fn wait_for_new_leader(old: usize, cluster: &Cluster) -> bool {
     let deadline = Instant::now() + ELECTION_TIMEOUT;
     while Instant::now() < deadline {
-        if mesh.leader().await.is_some_and(|leader| leader != old) {
+        if cluster.leader().await.is_some_and(|leader| leader != old) {
             sleep(NEW_LEADER_TIME).await;
             return true;
         }
@@ -286,7 +291,8 @@ async fn wait_for_new_leader(old: usize, mesh: &Cluster) -> bool {
     false
 }
 
-/// Whether anybody feels a fault, where only these nodes run: another one may have ended those whom it strikes.
+/// Whether a fault has any effect when only these nodes run; another fault may have killed its
+/// targets.
 fn has_effect(fault: Fault, targets: &[usize], runs: &[bool]) -> bool {
     match fault {
         Fault::Kill(_)
@@ -295,9 +301,9 @@ fn has_effect(fault: Fault, targets: &[usize], runs: &[bool]) -> bool {
         | Fault::Clock { .. }
         | Fault::Power { .. }
         | Fault::Disk { .. }
-        | Fault::DiskFull(_) => targets.iter().any(|&at| runs[at]),
+        | Fault::DiskFull(_) => targets.iter().any(|&index| runs[index]),
         Fault::Partition(cut) => network::separates_running(cut, targets, runs),
-        // These look for themselves, or are for all.
+        // These check for themselves, or affect all nodes.
         Fault::Network(_)
         | Fault::Replace(_)
         | Fault::Promote(_)
@@ -310,15 +316,15 @@ fn has_effect(fault: Fault, targets: &[usize], runs: &[bool]) -> bool {
     }
 }
 
-/// Whom a fault strikes, just now.
-async fn select_targets(fault: Fault, mesh: &Cluster) -> Vec<usize> {
+/// The nodes that a fault targets right now.
+async fn select_targets(fault: Fault, cluster: &Cluster) -> Vec<usize> {
     match fault {
         Fault::Comeback => {
             let deadline = Instant::now() + ELECTION_TIMEOUT;
-            let mut leader = mesh.leader().await;
+            let mut leader = cluster.leader().await;
             while leader.is_none() && Instant::now() < deadline {
                 sleep(POLL_INTERVAL).await;
-                leader = mesh.leader().await;
+                leader = cluster.leader().await;
             }
             leader.into_iter().collect()
         }
@@ -331,9 +337,9 @@ async fn select_targets(fault: Fault, mesh: &Cluster) -> Vec<usize> {
         | Fault::Clock { target, .. }
         | Fault::Power { target, .. }
         | Fault::Disk { target, .. }
-        | Fault::DiskFull(target) => resolve(target, mesh).await,
+        | Fault::DiskFull(target) => resolve(target, cluster).await,
         Fault::Partition(cut) => match network::target(cut) {
-            Some(target) => resolve(target, mesh).await,
+            Some(target) => resolve(target, cluster).await,
             None => Vec::new(),
         },
         Fault::Network(_)
@@ -344,24 +350,29 @@ async fn select_targets(fault: Fault, mesh: &Cluster) -> Vec<usize> {
     }
 }
 
-/// Who that is, just now.
-async fn resolve(target: Target, mesh: &Cluster) -> Vec<usize> {
-    let count = mesh.nodes.len();
+/// Resolves a target to node indices.
+async fn resolve(target: Target, cluster: &Cluster) -> Vec<usize> {
+    let count = cluster.nodes.len();
     match target {
         Target::One(node) => vec![node],
-        // Where nobody leads, anybody will do.
-        Target::Leader => vec![mesh.leader().await.unwrap_or_default()],
-        Target::Majority(first) => (first..=first + count / 2).map(|at| at % count).collect(),
+        // Without a leader, any node will do.
+        Target::Leader => vec![cluster.leader().await.unwrap_or_default()],
+        Target::Majority(first) => (first..=first + count / 2)
+            .map(|index| index % count)
+            .collect(),
         Target::All => (0..count).collect(),
     }
 }
 
-fn names(nodes: &[usize], mesh: &Cluster) -> String {
-    let names: Vec<&str> = nodes.iter().map(|&at| &*mesh.nodes[at].name).collect();
+fn names(nodes: &[usize], cluster: &Cluster) -> String {
+    let names: Vec<&str> = nodes
+        .iter()
+        .map(|&index| &*cluster.nodes[index].name)
+        .collect();
     names.join(", ")
 }
 
-/// Compacts all but the newest history, over and over, and tells before how far.
+/// Repeatedly compacts all but the newest revisions, publishing each target in `compacted` first.
 async fn compact(client: Client, compacted: Arc<AtomicI64>) {
     loop {
         if let Ok(status) = client.status().await {
@@ -371,7 +382,7 @@ async fn compact(client: Client, compacted: Arc<AtomicI64>) {
                 physical: false,
             };
             compacted.fetch_max(revision, Ordering::Relaxed);
-            // Refused where it is done already, and nobody may be there: the next one counts.
+            // It may already be compacted, or no node may respond; the next round retries.
             let _ = client.compact(request).await;
         }
         sleep(COMPACT_INTERVAL).await;
@@ -384,7 +395,7 @@ mod tests {
     use crate::nemesis::schedule::Partition;
 
     #[test]
-    fn nobody_feels_what_strikes_nodes_that_do_not_run() {
+    fn a_fault_on_stopped_nodes_has_no_effect() {
         let target = Target::One(1);
         let seconds = 9;
         let faults = [
@@ -397,7 +408,7 @@ mod tests {
             assert!(has_effect(fault, &[1], &[true, true, true]), "{fault:?}");
             assert!(!has_effect(fault, &[1], &[true, false, true]), "{fault:?}");
         }
-        // Nobody led.
+        // There was no leader.
         assert!(!has_effect(Fault::Comeback, &[], &[true; 3]));
     }
 }

@@ -1,7 +1,7 @@
-//! The network of a run: a namespace with one device for each node, and the switch between them.
+//! The virtual network: one namespace with a TUN device per node, and the switch between them.
 //!
-//! Owns addresses, and how a program is run on a node's side. All of it hangs on this process and on
-//! the namespace that it runs in: however it ends, nothing is left. Never touches the host's network.
+//! Everything is tied to this process and its namespace, so nothing remains however it exits. The
+//! host's network is never touched.
 
 mod switch;
 
@@ -25,19 +25,19 @@ const fn address(last: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, last)
 }
 
-/// All nodes' sides, and the harness's own.
+/// The namespaces of all nodes, and the switch.
 pub(crate) struct Network {
     namespaces: Vec<NodeNamespace>,
     switch: Arc<Switch>,
 }
 
-/// A namespace that exists as long as its holder, which ends with the pipe to it.
+/// A network namespace, kept alive by a process that exits when its pipe closes.
 struct NodeNamespace {
     holder: Child,
 }
 
 impl Network {
-    /// A network of so many nodes. Packets are lost and late by this seed.
+    /// A network of this many nodes. The seed determines packet loss and delay.
     pub(crate) fn new(nodes: usize, seed: u64) -> anyhow::Result<Self> {
         Self::with_latency(nodes, seed, Duration::ZERO)
     }
@@ -50,9 +50,9 @@ impl Network {
     ) -> anyhow::Result<Self> {
         let mut namespaces = Vec::new();
         let mut ports = Vec::new();
-        for at in 0..nodes {
+        for index in 0..nodes {
             let namespace = NodeNamespace::open()?;
-            let last = u8::try_from(at + 1).context("there are few nodes")?;
+            let last = u8::try_from(index + 1).context("too many nodes")?;
             ports.push((address(last), namespace.device(last)?));
             namespaces.push(namespace);
         }
@@ -63,7 +63,7 @@ impl Network {
         Ok(Self { namespaces, switch })
     }
 
-    /// How many nodes have a place in it.
+    /// The number of nodes that it has addresses for.
     pub(crate) fn nodes(&self) -> usize {
         self.namespaces.len()
     }
@@ -73,13 +73,13 @@ impl Network {
         self.switch.address(node)
     }
 
-    /// A command that runs this program on the node's side. It has the program's process id.
+    /// A command that runs `program` in the node's namespace, under the command's own process id.
     pub(crate) fn command(&self, node: usize, program: &str) -> Command {
         self.namespaces[node].command(program)
     }
 
-    /// Changes the links. It is told from which node each leads to which; the harness has the number
-    /// after the last node.
+    /// Calls `change` with the source, destination and settings of each link. The harness has the
+    /// index after the last node.
     pub(crate) fn change(&self, change: impl Fn(usize, usize, &mut Link)) {
         self.switch.change(change);
     }
@@ -93,13 +93,13 @@ impl NodeNamespace {
             .stdout(Stdio::piped())
             .spawn()
             .context("cannot run unshare; install util-linux")?;
-        // When a byte comes back, the namespace is there.
+        // Once `cat` echoes a byte, the namespace exists.
         let mut byte = [0];
         let pipes = holder.stdin.as_mut().zip(holder.stdout.as_mut());
-        let (to, from) = pipes.context("its pipes are there")?;
+        let (to, from) = pipes.context("the child has no pipes")?;
         to.write_all(&byte)?;
         from.read_exact(&mut byte)
-            .context("unshare --net ended: may this user make network namespaces?")?;
+            .context("unshare --net exited; may this user create network namespaces?")?;
         Ok(Self { holder })
     }
 
@@ -127,12 +127,12 @@ fn device(last: u8) -> anyhow::Result<SyncDevice> {
     let device = DeviceBuilder::new().name(name(last)).enable(false);
     device
         .build_sync()
-        .context("cannot make a TUN device; is there /dev/net/tun, and may this user open it?")
+        .context("cannot create a TUN device; does /dev/net/tun exist, and may this user open it?")
 }
 
 fn bring_up(ip: &dyn Fn() -> Command, last: u8) -> anyhow::Result<()> {
     let (name, address) = (name(last), format!("{}/24", address(last)));
-    // What a node says to its own address goes through loopback.
+    // Packets to a node's own address go through loopback.
     run(ip().args(["link", "set", "lo", "up"]))?;
     run(ip().args(["address", "add", &address, "dev", &name]))?;
     run(ip().args(["link", "set", &name, "up"]))

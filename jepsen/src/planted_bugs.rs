@@ -1,7 +1,7 @@
-//! Whether the harness can see: bugs planted into the program, one at a time, each of which must be found.
+//! Tests the harness itself: enables one planted bug at a time, each of which must be detected.
 //!
-//! Owns which faults and workloads should find which bug. Each try is an ordinary run, in a process of its
-//! own. A bug counts as found only if the same run keeps all promises without it.
+//! Each attempt is an ordinary run in its own process. A bug counts as detected only if the same
+//! run passes without it.
 
 use std::path::Path;
 use std::process::{Command, ExitCode};
@@ -15,17 +15,17 @@ use serde_json::Value;
 use crate::Arguments;
 use crate::report::print_line;
 
-/// How long one try goes on. The next one has another seed.
+/// The length of one attempt. Each attempt uses a new seed.
 const ATTEMPT_SECONDS: u64 = 40;
 
-/// Reads the names of bugs.
+/// The parser for bug names.
 pub(crate) fn bugs() -> impl TypedValueParser<Value = Bug> {
     let named = |name: String| Bug::ALL.into_iter().find(|bug| bug.name() == name);
     PossibleValuesParser::new(Bug::ALL.map(Bug::name))
-        .map(move |name| named(name).expect("only names of bugs pass"))
+        .map(move |name| named(name).expect("the parser accepts only bug names"))
 }
 
-/// The faults under which a bug shows, and the workloads that should see it.
+/// The faults that trigger a bug, and the workloads that should detect it.
 const fn scenario(bug: Bug) -> (&'static str, &'static str) {
     match bug {
         Bug::AckBeforeSync => ("power", "register,set"),
@@ -40,7 +40,7 @@ const fn scenario(bug: Bug) -> (&'static str, &'static str) {
     }
 }
 
-/// Tries all that were asked for, and says how it went; success if none escaped.
+/// Tests the selected bugs and prints a table. Succeeds if none escaped.
 pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let program = arguments.program.display();
     let code =
@@ -81,7 +81,7 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(u8::from(escaped)))
 }
 
-/// Who found a bug, and how long that took; nobody, if its time was over before.
+/// Returns the checkers that detected a bug (none if time ran out), and how long it took.
 fn detect(arguments: &Arguments, dir: &Path, bug: Bug) -> anyhow::Result<(Vec<String>, Duration)> {
     let started = Instant::now();
     for seed in arguments.seed.. {
@@ -91,10 +91,10 @@ fn detect(arguments: &Arguments, dir: &Path, bug: Bug) -> anyhow::Result<(Vec<St
         if !broken.is_empty() {
             let without = dir.with_extension("without");
             let result = attempt(arguments, &without, bug, seed, false)?;
-            let failed = checker_names(&result, |item| !item["violation"].is_null());
+            let failed = checker_names(&result, |verdict| !verdict["violation"].is_null());
             anyhow::ensure!(
                 failed.is_empty(),
-                "{} is not kept without a bug, too; see {}",
+                "{} fails even without the bug; see {}",
                 failed.join(", "),
                 without.display()
             );
@@ -107,7 +107,7 @@ fn detect(arguments: &Arguments, dir: &Path, bug: Bug) -> anyhow::Result<(Vec<St
     Ok((Vec::new(), started.elapsed()))
 }
 
-/// One run, with the bug or without it; returns what it says for programs.
+/// Runs once, with or without the bug, and returns its `result.json`.
 fn attempt(
     arguments: &Arguments,
     dir: &Path,
@@ -124,7 +124,7 @@ fn attempt(
     command.arg(format!("--nodes={}", arguments.nodes));
     command.arg("--program").arg(&arguments.program);
     command.arg("--out").arg(dir);
-    // It is built, and with the bugs.
+    // Prevents a rebuild without the bugs.
     command.env_remove("CARGO");
     match planted {
         true => command.env(VARIABLE, bug.name()),
@@ -134,23 +134,23 @@ fn attempt(
     let stdout = String::from_utf8_lossy(&output.stdout);
     anyhow::ensure!(
         matches!(output.status.code(), Some(0 | 1)),
-        "there was no run with {}: {stdout}",
+        "the run with {} failed to start: {stdout}",
         bug.name()
     );
     let result = std::fs::read(dir.join("result.json"))?;
     Ok(serde_json::from_slice(&result)?)
 }
 
-/// Who found something. A checker that gave up has found nothing.
+/// The checkers that found an anomaly. An undecided one has found nothing.
 fn invalid_checkers(result: &Value) -> Vec<String> {
-    checker_names(result, |item| item["broken"] == true)
+    checker_names(result, |verdict| verdict["broken"] == true)
 }
 
-/// The names of those verdicts.
+/// The names of the verdicts that match `filter`.
 fn checker_names(result: &Value, filter: impl Fn(&Value) -> bool) -> Vec<String> {
     let verdicts = result["verdicts"].as_array().map_or(&[][..], Vec::as_slice);
-    let names = verdicts.iter().filter(|item| filter(item));
-    let names = names.filter_map(|item| item["workload"].as_str());
+    let names = verdicts.iter().filter(|verdict| filter(verdict));
+    let names = names.filter_map(|verdict| verdict["workload"].as_str());
     names.map(str::to_owned).collect()
 }
 

@@ -1,6 +1,4 @@
-//! What a run says in the end: a table for people, `result.json` for programs, a timeline.
-//!
-//! Owns their forms. Never judges.
+//! The results of a run: a table on stdout, `result.json`, and the timeline.
 
 use std::io::Write;
 use std::path::Path;
@@ -13,22 +11,24 @@ use crate::nemesis::FaultRecord;
 use crate::timeline::{self, Band, Outcome, Timeline};
 use crate::verdict::Verdict;
 
-/// The page shows at most so many operations; of those that went well, some are left out.
+/// Maximum operations on the timeline. Beyond it, successful ones are sampled.
 const BARS_MAX: usize = 50_000;
 
-/// Says a line, if anybody still listens.
+/// Prints a line, ignoring a closed stdout.
 pub(crate) fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// Says how far a sweep is, after each twentieth of it.
+/// Prints a sweep's progress after every 5 percent.
 pub(crate) fn print_progress(done: usize, all: usize, broken: usize) {
     if done < all && done.is_multiple_of(all.div_ceil(20)) {
-        print_line(&format!("{done} of {all} tried, {broken} broke a promise"));
+        print_line(&format!(
+            "{done} of {all} tested, {broken} violated a guarantee"
+        ));
     }
 }
 
-/// Tells the verdicts on stdout, and all of it in the folder.
+/// Prints the verdicts and writes the result files into `dir`.
 pub(crate) fn write(
     arguments: &Arguments,
     builds: &Builds,
@@ -45,7 +45,7 @@ pub(crate) fn write(
     }
     print_line(&format!(
         "\n{} faults in {:?}, {} nodes, seed {}; histories, logs and timeline.html: {}",
-        records.iter().filter(|item| item.injected).count(),
+        records.iter().filter(|record| record.injected).count(),
         arguments.time,
         arguments.nodes,
         arguments.seed,
@@ -55,13 +55,13 @@ pub(crate) fn write(
         print_line(&format!("round trip between nodes: {latency:?}"));
     }
     print_line(&format!("tested: {builds}"));
-    for item in records {
-        let (from, until) = (item.from.as_secs_f64(), item.until.as_secs_f64());
-        let what = match item.injected {
-            true => item.description.clone(),
-            false => format!("(no {}) {}", item.kind.name(), item.description),
+    for record in records {
+        let (from, until) = (record.from.as_secs_f64(), record.until.as_secs_f64());
+        let description = match record.injected {
+            true => record.description.clone(),
+            false => format!("(no {}) {}", record.kind.name(), record.description),
         };
-        print_line(&format!("{from:>8.1} s to {until:>6.1} s  {what}"));
+        print_line(&format!("{from:>8.1} s to {until:>6.1} s  {description}"));
     }
     for verdict in &verdicts {
         if let Some(anomaly) = &verdict.anomaly {
@@ -100,7 +100,7 @@ fn row(verdict: &Verdict) -> String {
 fn timeline(arguments: &Arguments, verdicts: &mut [Verdict], records: &[FaultRecord]) -> Timeline {
     let bars = verdicts.iter_mut();
     let mut bars: Vec<_> = bars
-        .flat_map(|item| std::mem::take(&mut item.bars))
+        .flat_map(|verdict| std::mem::take(&mut verdict.bars))
         .collect();
     let stride = bars.len().div_ceil(BARS_MAX).max(1);
     let mut title = format!("{} nodes, seed {}", arguments.nodes, arguments.seed);
@@ -110,15 +110,15 @@ fn timeline(arguments: &Arguments, verdicts: &mut [Verdict], records: &[FaultRec
             at += 1;
             bar.outcome != Outcome::Done || at % stride == 0
         });
-        title += &format!("; one of {stride} operations that went well");
+        title += &format!("; showing 1 in {stride} successful operations");
     }
     let bands = records
         .iter()
-        .filter(|item| item.injected)
-        .map(|item| Band {
-            name: item.description.clone(),
-            from: item.from,
-            until: item.until,
+        .filter(|record| record.injected)
+        .map(|record| Band {
+            name: record.description.clone(),
+            from: record.from,
+            until: record.until,
         });
     Timeline {
         title,
@@ -127,7 +127,7 @@ fn timeline(arguments: &Arguments, verdicts: &mut [Verdict], records: &[FaultRec
     }
 }
 
-/// What programs read.
+/// The contents of `result.json`.
 pub(crate) fn result(
     arguments: &Arguments,
     builds: &Builds,
@@ -146,10 +146,10 @@ pub(crate) fn result(
         })
     });
     let faults = |injected: bool| {
-        let some = records.iter().filter(|item| item.injected == injected);
-        let entries = some.map(|item| {
-            let (from, until) = (item.from.as_secs_f64(), item.until.as_secs_f64());
-            json!({ "kind": item.kind.name(), "what": item.description, "from": from, "until": until })
+        let matching = records.iter().filter(|record| record.injected == injected);
+        let entries = matching.map(|record| {
+            let (from, until) = (record.from.as_secs_f64(), record.until.as_secs_f64());
+            json!({ "kind": record.kind.name(), "what": record.description, "from": from, "until": until })
         });
         entries.collect::<Vec<_>>()
     };

@@ -1,6 +1,5 @@
-//! One run: nodes, workloads and faults at the same time, then peace, then judgement.
-//!
-//! Owns the order of these. Never knows what a workload does, nor what a fault is.
+//! One test run: bootstrap the cluster, run the workloads and the nemesis together, heal, and
+//! check.
 
 use std::iter;
 use std::path::Path;
@@ -28,23 +27,23 @@ use crate::report;
 use crate::verdict::{Verdict, WorkloadResult};
 use crate::workload::{NodeInfo, TestContext, Workload};
 
-/// How long the nodes may take to found a mesh, …
+/// How long the nodes may take to bootstrap.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
-/// … and to be whole again once all faults are over.
+/// How long they may take to become healthy after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long workloads may take to end after that. They end by themselves, also without a quorum; if one
-/// does not, the others are judged all the same.
+/// How long workloads may take to finish after that. They finish even without a quorum; if one
+/// hangs, the others are still checked.
 const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(600);
-/// What no log of a node may say, whatever goes wrong around it.
-const ALARMS: [&str; 2] = ["panicked at", "this member is damaged"];
+/// Messages that must never appear in a node's log, whatever the faults.
+const ALARMS: [&str; 2] = ["panicked at", "this member's state is corrupt"];
 
-/// Runs it; whether all promises were kept.
+/// Runs the test and returns whether all guarantees held.
 pub(crate) async fn run(arguments: &Arguments, dir: &Path) -> anyhow::Result<bool> {
     let nodes = usize::from(arguments.nodes);
     let kinds = kinds(arguments)?;
-    let mut mesh = bootstrap(arguments, &kinds, dir).await?;
+    let mut cluster = bootstrap(arguments, &kinds, dir).await?;
     let first_term = match arguments.latency {
-        Some(_) if kinds.is_empty() => Some(elections::term(&mesh).await?),
+        Some(_) if kinds.is_empty() => Some(elections::term(&cluster).await?),
         _ => None,
     };
 
@@ -56,62 +55,62 @@ pub(crate) async fn run(arguments: &Arguments, dir: &Path) -> anyhow::Result<boo
         starts: Arc::clone(&node.starts),
         log: node.log.as_path().into(),
     };
-    let world = TestContext {
+    let context = TestContext {
         clock,
         seed: arguments.seed,
-        nodes: mesh.nodes.iter().map(node_info).collect(),
-        spare: mesh.spare.as_ref().map(node_info),
-        has_grown: Arc::clone(&mesh.has_grown),
+        nodes: cluster.nodes.iter().map(node_info).collect(),
+        spare: cluster.spare.as_ref().map(node_info),
+        has_grown: Arc::clone(&cluster.has_grown),
         until: arguments.time,
         ledger: Arc::clone(&ledger),
-        compacted: Arc::clone(&mesh.compacted),
+        compacted: Arc::clone(&cluster.compacted),
         healed,
     };
     let workloads = arguments.workloads.items.iter();
     let workloads: Vec<_> = workloads
-        .map(|&workload| (workload, tokio::spawn(workload.run(world.clone()))))
+        .map(|&workload| (workload, tokio::spawn(workload.run(context.clone()))))
         .collect();
     let steps = generate(arguments.seed, &kinds, nodes, arguments.time);
     let mut records = Vec::new();
-    // From here on no fault of ours ends the run: what the clients saw is judged all the same.
-    let injected = nemesis::run(&steps, &mut mesh, clock, arguments.time, &mut records).await;
+    // From here on, a harness error does not abort the run: the histories are still checked.
+    let injected = nemesis::run(&steps, &mut cluster, clock, arguments.time, &mut records).await;
     clock.sleep_until(arguments.time).await;
-    let healed_all = mesh.heal_all();
-    let recovered = mesh.wait_until_healthy(RECOVERY_TIMEOUT).await;
+    let healed_all = cluster.heal_all();
+    let recovered = cluster.wait_until_healthy(RECOVERY_TIMEOUT).await;
     heal.send_replace(Some(recovered.is_ok()));
 
     let (finished, mut harness_errors) = join_workloads(workloads).await;
     let elections = match first_term {
-        Some(first) => Some(elections::verdict(first, elections::term(&mesh).await)),
+        Some(first) => Some(elections::verdict(first, elections::term(&cluster).await)),
         None => None,
     };
     harness_errors.extend(
         finished
             .iter()
-            .filter_map(|item| error_text(item.write(dir))),
+            .filter_map(|result| error_text(result.write(dir))),
     );
     harness_errors.extend(error_text(lock(&ledger).write(dir)));
     harness_errors.extend(
-        [injected, healed_all, mesh.shut_down()]
+        [injected, healed_all, cluster.shut_down()]
             .into_iter()
             .filter_map(error_text),
     );
     let mut recovery_error = error_text(recovered);
     if !harness_errors.is_empty() {
-        // That may be why.
+        // A harness error may be why the cluster did not recover.
         harness_errors.extend(recovery_error.take());
     }
-    let mut verdicts = vec![nodes_verdict(&mesh, recovery_error)];
+    let mut verdicts = vec![nodes_verdict(&cluster, recovery_error)];
     verdicts.extend(elections);
     verdicts.extend(harness_verdict(harness_errors));
     verdicts.extend(missing_faults_verdict(arguments, &kinds, &records));
     verdicts.extend(check_histories(finished, &lock(&ledger)));
-    let passed = verdicts.iter().all(|item| item.anomaly.is_none());
-    report::write(arguments, &mesh.builds, dir, verdicts, &records)?;
+    let passed = verdicts.iter().all(|verdict| verdict.anomaly.is_none());
+    report::write(arguments, &cluster.builds, dir, verdicts, &records)?;
     Ok(passed)
 }
 
-/// Starts the nodes, equipped for these faults, and waits until they are one mesh.
+/// Starts the nodes, set up for these faults, and waits until the cluster is healthy.
 async fn bootstrap(
     arguments: &Arguments,
     kinds: &[FaultKind],
@@ -127,24 +126,24 @@ async fn bootstrap(
         .any(|kind| kinds.contains(kind));
     let disks = is_traced.then(|| Library::build(dir)).transpose()?;
     let builds = Builds::new(&arguments.program, next(arguments, kinds))?;
-    let mut mesh = Cluster::new(builds, network, nodes, dir, faketime, disks.as_ref())?;
+    let mut cluster = Cluster::new(builds, network, nodes, dir, faketime, disks.as_ref())?;
     if kinds.contains(&FaultKind::DiskFull) {
-        mesh.mount_tmpfs()?;
+        cluster.mount_tmpfs()?;
     }
     for at in 0..nodes {
-        mesh.start(at)?;
+        cluster.start(at)?;
     }
-    let bootstrapped = mesh.wait_until_healthy(BOOTSTRAP_TIMEOUT).await;
+    let bootstrapped = cluster.wait_until_healthy(BOOTSTRAP_TIMEOUT).await;
     bootstrapped.with_context(|| format!("see the logs in {}", dir.display()))?;
-    Ok(mesh)
+    Ok(cluster)
 }
 
-/// Why something was not done, if so.
+/// The error message, if any.
 fn error_text(done: anyhow::Result<()>) -> Option<String> {
     done.err().map(|error| format!("{error:#}"))
 }
 
-/// What the workloads leave, and why some leave nothing.
+/// Waits for the workloads, and returns their results and the errors of those that failed.
 async fn join_workloads(
     workloads: Vec<(Workload, JoinHandle<anyhow::Result<WorkloadResult>>)>,
 ) -> (Vec<WorkloadResult>, Vec<String>) {
@@ -154,7 +153,7 @@ async fn join_workloads(
         let ended = match timeout_at(deadline, task).await {
             Ok(joined) => joined.unwrap_or_else(|panic| Err(panic.into())),
             Err(_elapsed) => Err(anyhow::anyhow!(
-                "it did not end within {WORKLOAD_TIMEOUT:?}"
+                "it did not finish within {WORKLOAD_TIMEOUT:?}"
             )),
         };
         match ended {
@@ -165,7 +164,7 @@ async fn join_workloads(
     (finished, errors)
 }
 
-/// What can go wrong here.
+/// The selected fault kinds that are available on this machine.
 fn kinds(arguments: &Arguments) -> anyhow::Result<Vec<FaultKind>> {
     let mut kinds = arguments.faults.items.clone();
     let needs = [
@@ -177,26 +176,27 @@ fn kinds(arguments: &Arguments) -> anyhow::Result<Vec<FaultKind>> {
         (
             FaultKind::Upgrade,
             arguments.next.is_some(),
-            "the fault `upgrade` needs --next, a build that tests/next-version makes",
+            "the fault `upgrade` needs --next, a build from tests/next-version",
         ),
     ];
     for (kind, is_there, missing) in needs {
         if !is_there && kinds.contains(&kind) {
             anyhow::ensure!(arguments.faults.is_all, missing);
-            report::print_line(&format!("left out: {missing}"));
-            kinds.retain(|item| *item != kind);
+            report::print_line(&format!("skipped: {missing}"));
+            kinds.retain(|other| *other != kind);
         }
     }
     Ok(kinds)
 }
 
-/// The build of the next version. Without an upgrade no node may run it, whatever becomes of its disk.
+/// The build of the next version. Without the upgrade fault no node may run it, even after a wipe.
 fn next<'a>(arguments: &'a Arguments, kinds: &[FaultKind]) -> Option<&'a Path> {
     let next = arguments.next.as_deref();
     next.filter(|_| kinds.contains(&FaultKind::Upgrade))
 }
 
-/// Nothing is known of a fault that was named and never was. `all` are too many for a short run.
+/// A selected fault that was never injected makes the run undecided, except with `all`, which a
+/// short run cannot cover.
 fn missing_faults_verdict(
     arguments: &Arguments,
     kinds: &[FaultKind],
@@ -205,29 +205,29 @@ fn missing_faults_verdict(
     let was = |kind: &FaultKind| {
         records
             .iter()
-            .any(|item| item.injected && item.kind == *kind)
+            .any(|record| record.injected && record.kind == *kind)
     };
     let missing = kinds.iter().copied().filter(|kind| !was(kind));
     let missing: Vec<String> = missing.map(FaultKind::name).collect();
     if missing.is_empty() {
         return None;
     }
-    let what = format!("these faults never were: {}", missing.join(", "));
+    let message = format!("these faults were never injected: {}", missing.join(", "));
     if arguments.faults.is_all {
-        report::print_line(&what);
+        report::print_line(&message);
         return None;
     }
     Some(Verdict {
         name: "faults",
-        anomaly: Some(Anomaly::undecided(&what)),
+        anomaly: Some(Anomaly::undecided(&message)),
         ..Verdict::default()
     })
 }
 
-/// Where the harness itself failed, nodes and clients did not go through what they should have.
+/// A harness error makes the run undecided, since the test did not go as planned.
 fn harness_verdict(errors: Vec<String>) -> Option<Verdict> {
     let first = errors.first()?;
-    let anomaly = Anomaly::undecided(&format!("the run is not sound: {first}"));
+    let anomaly = Anomaly::undecided(&format!("the harness failed: {first}"));
     Some(Verdict {
         name: "harness",
         anomaly: Some(Anomaly {
@@ -238,26 +238,26 @@ fn harness_verdict(errors: Vec<String>) -> Option<Verdict> {
     })
 }
 
-/// Nodes go on, come back, and never find themselves wrong.
-fn nodes_verdict(mesh: &Cluster, recovery_error: Option<String>) -> Verdict {
+/// Checks that the nodes did not crash, recovered in the end, and reported no corruption.
+fn nodes_verdict(cluster: &Cluster, recovery_error: Option<String>) -> Verdict {
     let mut evidence: Vec<String> = recovery_error.into_iter().collect();
-    evidence.extend(mesh.crashes.iter().cloned());
+    evidence.extend(cluster.crashes.iter().cloned());
     let started = |node: &&Node| node.starts.load(Ordering::Relaxed) > 0;
-    for node in mesh.nodes.iter().filter(started) {
+    for node in cluster.nodes.iter().filter(started) {
         let problems = log_problems(&node.log, &node.corruptions).into_iter();
-        evidence.extend(problems.map(|what| format!("{}: {what}", node.name)));
+        evidence.extend(problems.map(|message| format!("{}: {message}", node.name)));
     }
     Verdict {
         name: "nodes",
         anomaly: (!evidence.is_empty()).then(|| Anomaly {
-            summary: "not all is well after all faults are over".into(),
+            summary: "a node crashed, logged an error or did not recover".into(),
             evidence,
         }),
         ..Verdict::default()
     }
 }
 
-/// What a node says that must not be, and what it does not say of its `damages`.
+/// Forbidden messages in a node's log, and the `corruptions` that it did not report.
 fn log_problems(log: &Path, corruptions: &[Corruption]) -> Vec<String> {
     let log = match std::fs::read(log) {
         Ok(log) => log,
@@ -268,14 +268,15 @@ fn log_problems(log: &Path, corruptions: &[Corruption]) -> Vec<String> {
     alarms.chain(undetected(&log, corruptions)).collect()
 }
 
-/// The lines of a log that tell of something which must not be.
+/// The log lines that contain a forbidden message.
 fn alarms(log: &str) -> Vec<&str> {
     let mut alarms: Vec<&str> = log.lines().collect();
     alarms.retain(|line| ALARMS.iter().any(|alarm| line.contains(alarm)));
-    // sled answers rows that a power loss tore with a panic, and the node makes them anew.
+    // sled panics on a backend torn by a power loss, and the node then rebuilds it.
     let is_sled_panic = |line: &&str| line.contains("panicked at") && line.contains("/sled-");
-    let is_rebuild =
-        |line: &&str| line.contains("found damage, and recovered") && line.contains("(a panic: ");
+    let is_rebuild = |line: &&str| {
+        line.contains("recovered from corruption on disk") && line.contains("(a panic: ")
+    };
     if alarms
         .iter()
         .copied()
@@ -294,7 +295,7 @@ fn check_histories(finished: Vec<WorkloadResult>, ledger: &Ledger) -> Vec<Verdic
         anomaly: revisions::check(&ledger.revisions).err(),
         ..Verdict::default()
     };
-    let workloads = finished.into_iter().map(|item| item.check(ledger));
+    let workloads = finished.into_iter().map(|result| result.check(ledger));
     iter::once(revisions).chain(workloads).collect()
 }
 
@@ -307,7 +308,7 @@ mod tests {
     use crate::history::Call;
 
     #[test]
-    fn a_fault_that_was_named_and_never_was_leaves_the_run_undecided() {
+    fn a_selected_fault_that_was_never_injected_leaves_the_run_undecided() {
         let record = |kind, was| FaultRecord {
             kind,
             description: String::new(),
@@ -331,8 +332,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_workload_that_fails_costs_no_other_its_history() {
-        let dir = tempfile::tempdir().expect("a folder");
+    async fn a_failing_workload_does_not_lose_other_histories() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let finished = || {
             let nothing: Vec<Call<RegisterOp, RegisterResult>> = Vec::new();
             Ok(WorkloadResult::new("register", nothing, (), |_, (), _| {
@@ -365,8 +366,8 @@ mod tests {
     }
 
     #[test]
-    fn a_log_of_any_bytes_is_read_and_one_that_cannot_be_is_told() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn logs_may_contain_any_bytes_and_unreadable_ones_are_reported() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("n1.log");
         let missing = log_problems(&path, &[]);
         assert!(missing[0].starts_with("cannot read its log"), "{missing:?}");
@@ -375,10 +376,11 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_counts_unless_it_was_of_rows_that_were_made_anew() {
+    fn a_panic_counts_unless_the_backend_was_rebuilt_after_it() {
         let refused =
             "thread '<unnamed>' (7) panicked at /registry/sled-0.34.7/src/segment.rs:367:13:";
-        let remade = "WARN found damage, and recovered fault=\"the rows are damaged (a panic: left == right)\"";
+        let remade = "WARN recovered from corruption on disk fault=\"the backend is corrupt (a panic: \
+             left == right)\"";
         let ours = "thread 'control' (8) panicked at crates/node/src/run.rs:1:1:";
         let log = |lines: &[&str]| lines.join("\n");
         assert!(alarms(&log(&[refused, remade])).is_empty());

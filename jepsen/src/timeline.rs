@@ -1,7 +1,6 @@
-//! One page that shows a run: every operation as a bar, and behind them the faults.
+//! A self-contained HTML page that shows a run: each operation as a bar, over the faults.
 //!
-//! Owns what the page shows and in which row; `timeline.html` draws it. The page needs nothing but
-//! a browser. Never judges.
+//! This module lays out the rows, and `timeline.html` draws them.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -27,10 +26,10 @@ pub(crate) struct Bar {
     pub(crate) workload: String,
     pub(crate) process: u32,
     pub(crate) from: Duration,
-    /// None: nobody knows; it is drawn until the next one in its row.
+    /// `None` if the outcome is unknown; the bar then extends to the next one in its row.
     pub(crate) until: Option<Duration>,
     pub(crate) outcome: Outcome,
-    /// What the page tells about it.
+    /// The tooltip text.
     pub(crate) details: String,
 }
 
@@ -42,7 +41,7 @@ pub(crate) enum Outcome {
     Unknown,
 }
 
-/// One fault, from its begin until it was healed.
+/// One fault, from its injection until it was healed.
 #[derive(Debug, Clone)]
 pub(crate) struct Band {
     pub(crate) name: String,
@@ -50,7 +49,7 @@ pub(crate) struct Band {
     pub(crate) until: Duration,
 }
 
-/// Longer details are cut: a read of a long list would fill the page with itself.
+/// Longer details are truncated, since reads of long lists would bloat the page.
 const DETAILS_MAX: usize = 160;
 
 impl Bar {
@@ -93,13 +92,13 @@ fn page(timeline: &Timeline) -> String {
         "rows": rows,
         "bands": bands.collect::<Vec<_>>(),
     });
-    // No text may end the script that holds it.
+    // Escape `<`, so that the data cannot close the script element.
     let data = data.to_string().replace('<', "\\u003c");
     include_str!("timeline.html").replacen("\"DATA\"", &data, 1)
 }
 
-/// Parts the bars into rows. A process that follows another after an unknown outcome takes the
-/// row that became free, so there are as many rows as clients.
+/// Arranges the bars in rows. A process that replaces another after an unknown outcome reuses its
+/// row, so there is one row per client.
 fn rows(bars: &[Bar]) -> Vec<Vec<&Bar>> {
     let mut processes: BTreeMap<(&str, u32), Vec<&Bar>> = BTreeMap::new();
     for bar in bars {
@@ -129,7 +128,7 @@ fn rows(bars: &[Bar]) -> Vec<Vec<&Bar>> {
     rows
 }
 
-/// Name of the row, and for each bar begin, end, outcome, process and details.
+/// The row's name, and each bar's start, end, outcome, process and details.
 fn row_json(row: &[&Bar]) -> Value {
     let bar = |(index, bar): (usize, &&Bar)| {
         let next = row.get(index + 1).map(|next| micros(next.from));
@@ -172,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn who_follows_a_lost_process_takes_its_row() {
+    fn a_replacement_process_reuses_the_row() {
         let bars = [
             bar(0, 0, None),
             bar(1, 0, Some(9)),
@@ -192,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_holds_its_data_whole() {
+    fn the_page_is_self_contained() {
         let band = Band {
             name: "kill".into(),
             from: Duration::ZERO,

@@ -1,7 +1,7 @@
-//! What a workload leaves when it has ended: its history, what else was seen, and how to judge both.
+//! A finished workload's history and evidence, and the verdict of its checker.
 //!
-//! Owns the count of calls, and the files of all that is judged, which are there before anybody judges it. Judges
-//! only when all workloads have ended, since some need what all of them saw.
+//! The files are written before checking. Checking waits for all workloads, because some checkers
+//! use the combined ledger.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::edn::{self, Edn};
 use crate::history::{Call, Completion};
 use crate::timeline::Bar;
 
-/// How calls ended.
+/// The number of calls by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) done: usize,
@@ -27,24 +27,24 @@ pub(crate) struct Counts {
 type Write = dyn Fn(&Path) -> anyhow::Result<()> + Send;
 type Checker = dyn FnOnce(&Ledger) -> Verdict + Send;
 
-/// A workload that has ended.
+/// A finished workload, ready to be saved and checked.
 pub(crate) struct WorkloadResult {
     write: Box<Write>,
     checker: Box<Checker>,
 }
 
-/// Whether a promise was kept.
+/// The result of one checker.
 #[derive(Default)]
 pub(crate) struct Verdict {
     pub(crate) name: &'static str,
-    /// The calls that it rests on, if it rests on calls of its own.
+    /// The calls that it checked, if it has its own history.
     pub(crate) counts: Option<Counts>,
     pub(crate) anomaly: Option<Anomaly>,
     pub(crate) bars: Vec<Bar>,
 }
 
 impl WorkloadResult {
-    /// A history, what was seen besides, and what judges them.
+    /// Bundles a history, further evidence, and their checker.
     pub(crate) fn new<I, O, S>(
         name: &'static str,
         calls: Vec<Call<I, O>>,
@@ -64,12 +64,12 @@ impl WorkloadResult {
             let file = |name: String| dir.join(name).with_extension("edn");
             let done = edn::write(&file(name.to_owned()), calls);
             done.and_then(|()| evidence::write(&file(format!("{name}-seen")), seen))
-                .with_context(|| format!("cannot write what {name} saw"))
+                .with_context(|| format!("cannot write the history of {name}"))
         };
         let checker = move |ledger: &Ledger| {
             let (calls, seen) = &*all;
             let counts = Counts::of(calls);
-            // Who was told nothing has seen nothing broken.
+            // A history without successful calls is trivially valid, which proves nothing.
             let silent = || (counts.done == 0).then(|| Anomaly::undecided("no call succeeded"));
             Verdict {
                 name,
@@ -84,12 +84,12 @@ impl WorkloadResult {
         }
     }
 
-    /// Writes the history into the folder.
+    /// Writes the history and the evidence into `dir`.
     pub(crate) fn write(&self, dir: &Path) -> anyhow::Result<()> {
         (self.write)(dir)
     }
 
-    /// Judges it.
+    /// Runs the checker.
     pub(crate) fn check(self, ledger: &Ledger) -> Verdict {
         (self.checker)(ledger)
     }
@@ -121,7 +121,7 @@ mod tests {
     use crate::checker::linearizable::{RegisterOp, RegisterResult};
 
     #[test]
-    fn a_workload_in_which_no_call_succeeded_is_no_pass() {
+    fn a_workload_without_successful_calls_is_undecided() {
         let read = |end| Call::<_, RegisterResult> {
             process: 0,
             invoked: Duration::ZERO,

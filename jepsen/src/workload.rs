@@ -1,8 +1,8 @@
-//! The workloads: what clients do while things go wrong.
+//! The workloads: what clients do while the nemesis injects faults.
 //!
-//! Owns what all of them share: who is asked, at what pace, by which dice, until when. Each workload
-//! goes on until its time is over, waits until the mesh is healed, looks once more at all that it
-//! wrote, and leaves its history to be judged. Never causes a fault.
+//! This module has what they share: node selection, pacing and seeded randomness. Each workload
+//! runs until its time is up, waits for the cluster to heal, does final reads of everything that it
+//! wrote, and returns its history.
 
 mod append;
 mod config;
@@ -22,7 +22,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use store_client::{Client, ClientOptions};
-use tokio::sync::watch as told;
+use tokio::sync;
 use tokio::time::sleep;
 
 use crate::client::{Ledger, RecordingClient};
@@ -30,112 +30,112 @@ use crate::clock::Clock;
 use crate::history::{Call, Completion};
 use crate::verdict::WorkloadResult;
 
-/// How long a call may take. Longer than an election, and short enough that many calls meet a fault.
+/// Longer than an election, and short enough that many calls overlap a fault.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a workload may look once more at what it wrote. A mesh that is whole needs seconds, a busy
-/// machine a minute.
+/// The time limit for the final reads. A healthy cluster needs seconds, a busy machine a minute.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(300);
-/// The same where the mesh is not whole: whoever answers does so at once.
+/// The time limit for the final reads if the cluster did not recover.
 const UNHEALTHY_FINAL_READ_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 60 });
 
-/// Between two tries of that.
+/// The delay between attempts of a final read.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What clients do, as the command line names it.
+/// A workload, as named on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
 pub(crate) enum Workload {
     /// Reads, writes, deletes and compare-and-set of single keys
     Register,
     /// Transactions that append to lists and read them
     Append,
-    /// Elements that must stay once they are in
+    /// Elements that must never be lost once added
     Set,
-    /// Watchers of everything, on every node
+    /// Watchers of all keys, on every node
     Watch,
-    /// Keys that live as long as their lease
+    /// Keys that must live as long as their lease
     Lease,
-    /// Locks with one holder at a time
+    /// Locks that must have one holder at a time
     Lock,
-    /// Config that is applied whole, on every node
+    /// Config changes that every node must apply atomically
     Config,
-    /// Reads of each node's own copy
+    /// Serializable reads from each node's local state
     Serializable,
 }
 
-/// A node, as clients know it.
+/// What clients know about a node.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeInfo {
     pub(crate) ip: Ipv4Addr,
-    /// How often it was started.
+    /// The number of times that it was started.
     pub(crate) starts: Arc<AtomicU32>,
-    /// What it says.
+    /// The path of its log.
     pub(crate) log: Arc<Path>,
 }
 
-/// What every client knows.
+/// The state shared by all clients.
 #[derive(Clone)]
 pub(crate) struct TestContext {
     pub(crate) clock: Clock,
     pub(crate) seed: u64,
     pub(crate) nodes: Arc<[NodeInfo]>,
-    /// One more, which is a member from time to time …
+    /// The spare node, which is a member at times.
     pub(crate) spare: Option<NodeInfo>,
-    /// … and whether it is one now.
+    /// Whether the spare node is currently a member.
     pub(crate) has_grown: Arc<AtomicBool>,
-    /// Nobody begins anything new after it.
+    /// No new operations start after this time.
     pub(crate) until: Duration,
     pub(crate) ledger: Arc<Mutex<Ledger>>,
-    /// How far history may be compacted by now.
+    /// The highest revision that may have been compacted.
     pub(crate) compacted: Arc<AtomicI64>,
-    /// Says once that all faults are over, and whether the mesh is whole then.
-    pub(crate) healed: told::Receiver<Option<bool>>,
+    /// Set once all faults are healed, to whether the cluster recovered.
+    pub(crate) healed: sync::watch::Receiver<Option<bool>>,
 }
 
-/// One client: whom it asks, its dice, and what it saw.
+/// One client: its connection, random generator and history.
 pub(crate) struct Process<I, O> {
     pub(crate) store: RecordingClient,
-    /// For when that one does not answer.
+    /// A client of all nodes, for final reads when its own node does not respond.
     any_node: RecordingClient,
     pub(crate) rng: SmallRng,
-    /// For pauses alone: how many there are is a matter of time, and what it asks must not be.
+    /// A separate generator for pauses, whose number depends on timing and must not affect the
+    /// operations.
     pace: SmallRng,
-    /// Its place among the clients of its workload.
+    /// Its index among the clients of its workload.
     pub(crate) client: u32,
-    /// How many of them there are.
+    /// The number of clients in its workload.
     count: u32,
-    /// Its number in histories: a new one after every call whose fate is unknown.
+    /// Its process number in the history, which changes after every unknown outcome.
     number: u32,
     values_generated: u64,
     calls: Vec<Call<I, O>>,
 }
 
 impl Workload {
-    /// Runs it to its end.
-    pub(crate) async fn run(self, world: TestContext) -> anyhow::Result<WorkloadResult> {
+    /// Runs the workload to completion.
+    pub(crate) async fn run(self, context: TestContext) -> anyhow::Result<WorkloadResult> {
         match self {
-            Self::Register => register::run(world).await,
-            Self::Append => append::run(world).await,
-            Self::Set => set::run(world).await,
-            Self::Watch => watch::run(world).await,
-            Self::Lease => lease::run(world).await,
-            Self::Lock => lock::run(world).await,
-            Self::Config => config::run(world).await,
-            Self::Serializable => serializable::run(world).await,
+            Self::Register => register::run(context).await,
+            Self::Append => append::run(context).await,
+            Self::Set => set::run(context).await,
+            Self::Watch => watch::run(context).await,
+            Self::Lease => lease::run(context).await,
+            Self::Lock => lock::run(context).await,
+            Self::Config => config::run(context).await,
+            Self::Serializable => serializable::run(context).await,
         }
     }
 }
 
 impl TestContext {
-    /// Whether there is time for something new.
+    /// Whether new operations may still start.
     pub(crate) fn is_running(&self) -> bool {
         self.clock.now() < self.until
     }
 
-    /// Waits until all faults are over; returns until when anybody may ask, for the mesh may have no
-    /// quorum even then.
+    /// Waits until all faults are healed, and returns the deadline for final reads. The cluster may
+    /// still have no quorum.
     pub(crate) async fn healed(&self) -> Duration {
         let mut healed = self.healed.clone();
-        // Whoever would say it is gone only when the run is, too.
+        // The sender is dropped only when the run ends.
         let healed = healed.wait_for(Option::is_some).await;
         let is_healthy = healed.is_ok_and(|healthy| *healthy == Some(true));
         self.clock.now()
@@ -146,8 +146,8 @@ impl TestContext {
             }
     }
 
-    /// Waits a moment after a call that failed, for one may be lost on a busy machine. False if it is too
-    /// late for another: the mesh has no quorum.
+    /// Waits briefly after a failed call, which can happen on a busy machine. Returns false once
+    /// the deadline has passed.
     pub(crate) async fn should_retry(&self, until: Duration) -> bool {
         sleep(RETRY_DELAY).await;
         self.clock.now() < until
@@ -168,7 +168,7 @@ impl TestContext {
         ))
     }
 
-    /// So many clients of a workload. Each is bound to one node, but the last one knows all.
+    /// Creates a workload's clients. Each is bound to one node, except the last, which uses all.
     pub(crate) fn processes<I, O>(
         &self,
         workload: Workload,
@@ -196,21 +196,21 @@ impl TestContext {
         (0..count).map(process).collect()
     }
 
-    /// The dice of one client: its own, and the same in every run with this seed.
+    /// A client's own random generator, which is the same in every run with this seed.
     pub(crate) fn rng(&self, workload: Workload, client: usize) -> SmallRng {
-        let own = workload as u64 * 1_000 + client as u64;
-        SmallRng::seed_from_u64(self.seed.wrapping_mul(1_000_003).wrapping_add(own))
+        let stream = workload as u64 * 1_000 + client as u64;
+        SmallRng::seed_from_u64(self.seed.wrapping_mul(1_000_003).wrapping_add(stream))
     }
 }
 
 impl<I, O> Process<I, O> {
-    /// A number that no client of the workload has drawn before.
+    /// A value that no client of this workload has used before.
     pub(crate) fn unique_value(&mut self) -> u64 {
         self.values_generated += 1;
         self.values_generated * u64::from(self.count) + u64::from(self.client)
     }
 
-    /// Notes a call that ended.
+    /// Records a completed call.
     pub(crate) fn record(&mut self, invoked: Duration, input: I, end: Completion<O>) {
         let process = self.number;
         if matches!(end, Completion::Unknown) {
@@ -224,29 +224,29 @@ impl<I, O> Process<I, O> {
         });
     }
 
-    /// Whether a last look that failed may be tried again. From then on any node is asked.
-    pub(crate) async fn should_retry(&mut self, world: &TestContext, until: Duration) -> bool {
+    /// Whether a failed final read may be retried. Retries go to any node.
+    pub(crate) async fn should_retry(&mut self, context: &TestContext, until: Duration) -> bool {
         self.store = self.any_node.clone();
-        world.should_retry(until).await
+        context.should_retry(until).await
     }
 
-    /// Waits for a random time of so many milliseconds on average.
+    /// Sleeps for a random time with this mean, in milliseconds.
     pub(crate) async fn pause(&mut self, millis: u64) {
         pause(&mut self.pace, millis).await;
     }
 
-    /// What it saw.
+    /// This client's history.
     pub(crate) fn into_calls(self) -> Vec<Call<I, O>> {
         self.calls
     }
 }
 
-/// Waits for a random time of so many milliseconds on average.
+/// Sleeps for a random time with this mean, in milliseconds.
 pub(crate) async fn pause(rng: &mut SmallRng, millis: u64) {
     sleep(Duration::from_millis(rng.random_range(0..=2 * millis))).await;
 }
 
-/// Runs tasks at the same time, and gathers what they return.
+/// Runs tasks concurrently and collects their results.
 pub(crate) async fn join_all<T: Send + 'static>(
     tasks: impl IntoIterator<Item = impl Future<Output = T> + Send + 'static>,
 ) -> anyhow::Result<Vec<T>> {
@@ -260,7 +260,7 @@ pub(crate) async fn join_all<T: Send + 'static>(
 
 #[cfg(test)]
 impl TestContext {
-    /// One whose time is over, with a node that never answers.
+    /// A context whose time is up, with one node that never responds.
     fn unreachable() -> Self {
         let node = NodeInfo {
             ip: Ipv4Addr::BROADCAST,
@@ -276,7 +276,7 @@ impl TestContext {
             until: Duration::ZERO,
             ledger: Arc::default(),
             compacted: Arc::default(),
-            healed: told::channel(Some(false)).1,
+            healed: sync::watch::channel(Some(false)).1,
         }
     }
 }

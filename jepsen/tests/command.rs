@@ -1,4 +1,4 @@
-//! The command as people and `.ci/run` meet it: what it refuses, and how it says so.
+//! Tests of the command line: errors, exit codes, interrupts and the automatic build.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -9,18 +9,18 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-/// Stands in for this program: tells that it began, and lasts.
+/// A stub for the harness that records its start and then sleeps.
 const SLOW_STUB: &str = "#!/bin/sh\necho begun >> \"$(dirname \"$0\")/runs\"\nexec sleep 2\n";
 
 fn jepsen(arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_jepsen"));
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     command.args(arguments).current_dir(dir.path());
     command.output().expect("jepsen runs")
 }
 
 #[test]
-fn without_a_run_the_exit_code_is_two_and_the_fault_has_its_remedy() {
+fn usage_errors_exit_with_two_and_name_the_remedy() {
     let cases: [(&[&str], &str); 3] = [
         (&["--faults", "flood"], "disk-full"),
         (&["--time", "5"], "write 5s for seconds"),
@@ -39,12 +39,12 @@ fn without_a_run_the_exit_code_is_two_and_the_fault_has_its_remedy() {
 }
 
 #[test]
-fn an_interrupt_ends_every_fault_and_begins_no_other_run() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+fn an_interrupt_stops_every_fault_without_starting_another_run() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let (program, runs) = (dir.path().join("jepsen"), dir.path().join("runs"));
     fs::write(&program, SLOW_STUB).expect("a program");
-    fs::set_permissions(&program, Permissions::from_mode(0o755)).expect("it is ours");
-    // Whoever runs tests in the background may have all of them ignore it.
+    fs::set_permissions(&program, Permissions::from_mode(0o755)).expect("the file is writable");
+    // Tests that run in the background may inherit an ignored SIGINT.
     let mut command = Command::new("env");
     command.args(["--default-signal=INT", "./every-fault", "--at-once=1"]);
     command.args(["--nodes=3", "--faults=kill,pause,network"]);
@@ -58,14 +58,14 @@ fn an_interrupt_ends_every_fault_and_begins_no_other_run() {
         sleep(Duration::from_millis(10));
     }
     let group = i32::try_from(script.id()).ok().and_then(Pid::from_raw);
-    kill_process_group(group.expect("an id"), Signal::INT).expect("it goes on");
+    kill_process_group(group.expect("an id"), Signal::INT).expect("the script is running");
     assert!(!script.wait().expect("it ends").success());
     assert_eq!(fs::read_to_string(runs).expect("one began"), "begun\n");
 }
 
 #[test]
-fn under_cargo_the_usual_program_is_built_first_and_no_other() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+fn under_cargo_only_the_default_binary_is_built_first() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let cargo = dir.path().join("cargo");
     std::os::unix::fs::symlink("/bin/echo", &cargo).expect("a program");
     let build_command = |arguments: &[&str]| {

@@ -1,12 +1,13 @@
-//! How long a mesh takes to know of a death, and whether it ever blames the living.
+//! Measures failure detection time and false positives.
 //!
-//! `cargo run --release -p mesh-gossip --example detection -- NODES RUNS` starts NODES in one
-//! process, at the interval of a real node, and RUNS times kills one of them. It prints when the
-//! first, the median and the last survivor knew, and how often a living node was held for dead.
+//! `cargo run --release -p mesh-gossip --example detection -- NODES RUNS` starts NODES nodes in one
+//! process, at the production interval, and kills one of them RUNS times. It prints when the first,
+//! the median and the last survivor detected the failure, and how often a live node was declared
+//! dead.
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,
-    reason = "a measurement prints, and may end in a panic"
+    reason = "a measurement prints its results and may panic"
 )]
 
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ use mesh_gossip::{
 };
 use model::{MeshId, NodeId};
 
-/// The detector has filled its windows of samples by then.
+/// Long enough for the failure detector to fill its sampling windows.
 const SETTLE: Duration = Duration::from_secs(6);
 
 fn metadata(id: u64) -> NodeMetadata {
@@ -48,21 +49,21 @@ fn metadata(id: u64) -> NodeMetadata {
 }
 
 fn start(id: u64, generation: u64, seed: Option<&Gossip>) -> Arc<Gossip> {
-    let mesh = Gossip::start(GossipConfig {
+    let node = Gossip::start(GossipConfig {
         generation,
         bind: ([127, 0, 0, 1], 0).into(),
-        seeds: seed.iter().map(|mesh| mesh.address().to_string()).collect(),
+        seeds: seed.iter().map(|node| node.address().to_string()).collect(),
         keys: KeyRing::development(),
         interval: GOSSIP_INTERVAL,
         metadata: metadata(id),
     });
-    Arc::new(mesh.unwrap())
+    Arc::new(node.unwrap())
 }
 
-/// Counts whenever a peer that is not `dying` is held for dead.
-async fn count_false_alarms(mesh: Arc<Gossip>, dying: Arc<AtomicU64>, alarms: Arc<AtomicU64>) {
-    let mut peers = mesh.peers();
-    drop(mesh);
+/// Counts each time that a peer other than `dying` is declared dead.
+async fn count_false_alarms(node: Arc<Gossip>, dying: Arc<AtomicU64>, alarms: Arc<AtomicU64>) {
+    let mut peers = node.peers();
+    drop(node);
     let mut down: Vec<u64> = Vec::new();
     while peers.changed().await.is_ok() {
         let now: Arc<Peers> = peers.borrow_and_update().clone();
@@ -82,8 +83,8 @@ async fn count_false_alarms(mesh: Arc<Gossip>, dying: Arc<AtomicU64>, alarms: Ar
     }
 }
 
-async fn until(mesh: &Gossip, holds: impl Fn(&Peers) -> bool) {
-    let mut peers = mesh.peers();
+async fn until(node: &Gossip, holds: impl Fn(&Peers) -> bool) {
+    let mut peers = node.peers();
     peers.wait_for(|peers| holds(peers)).await.unwrap();
 }
 
@@ -94,45 +95,49 @@ async fn main() {
         .map(|text| text.parse::<u64>().unwrap());
     let (nodes, runs) = (arguments.next().unwrap_or(3), arguments.next().unwrap_or(5));
     let (dying, alarms) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let mut meshes: BTreeMap<u64, Arc<Gossip>> = BTreeMap::new();
-    let enter = |meshes: &mut BTreeMap<u64, Arc<Gossip>>, id, generation| {
-        let mesh = start(id, generation, meshes.values().next().map(|mesh| &**mesh));
+    let mut instances: BTreeMap<u64, Arc<Gossip>> = BTreeMap::new();
+    let enter = |instances: &mut BTreeMap<u64, Arc<Gossip>>, id, generation| {
+        let node = start(
+            id,
+            generation,
+            instances.values().next().map(|node| &**node),
+        );
         tokio::spawn(count_false_alarms(
-            mesh.clone(),
+            node.clone(),
             dying.clone(),
             alarms.clone(),
         ));
-        meshes.insert(id, mesh);
+        instances.insert(id, node);
     };
     for id in 1..=nodes {
-        enter(&mut meshes, id, 1);
+        enter(&mut instances, id, 1);
     }
     let started = Instant::now();
     let mut last = Vec::new();
     for run in 1..=runs {
-        for mesh in meshes.values() {
-            until(mesh, |peers| peers.alive().count() as u64 == nodes - 1).await;
+        for node in instances.values() {
+            until(node, |peers| peers.alive().count() as u64 == nodes - 1).await;
         }
         tokio::time::sleep(SETTLE).await;
         let victim = run % nodes + 1;
         dying.store(victim, Ordering::Relaxed);
         let killed = Instant::now();
-        drop(meshes.remove(&victim));
+        drop(instances.remove(&victim));
         let mut known = Vec::new();
-        for mesh in meshes.values() {
-            let mesh = mesh.clone();
+        for node in instances.values() {
+            let node = node.clone();
             known.push(tokio::spawn(async move {
                 let down = |peers: &Peers| {
                     let peer = peers.peer(NodeId(victim));
                     peer.is_some_and(|peer| peer.liveness == Liveness::Down)
                 };
-                until(&mesh, down).await;
+                until(&node, down).await;
                 killed.elapsed().as_secs_f64()
             }));
         }
         let mut took = Vec::new();
-        for item in known {
-            took.push(item.await.unwrap());
+        for task in known {
+            took.push(task.await.unwrap());
         }
         took.sort_by(f64::total_cmp);
         last.push(took[took.len() - 1]);
@@ -142,12 +147,13 @@ async fn main() {
             took[0],
             took[took.len() - 1]
         );
-        enter(&mut meshes, victim, run + 1);
+        enter(&mut instances, victim, run + 1);
     }
     last.sort_by(f64::total_cmp);
     let watched = started.elapsed().as_secs() * nodes * (nodes - 1);
     println!(
-        "{nodes} nodes, {runs} runs: last {:.2} to {:.2} s, median {:.2} s; {} false alarms in {watched} s of watching each other",
+        "{nodes} nodes, {runs} runs: last {:.2} to {:.2} s, median {:.2} s; {} false positives \
+         in {watched} s of pairwise observation",
         last[0],
         last[last.len() - 1],
         last[last.len() / 2],

@@ -1,8 +1,7 @@
-//! The one task that drives the engine and turns what it knows into peers.
+//! The event loop that drives the engine and publishes the peer list.
 //!
-//! Owns the rhythm: what this node says, whom it calls besides chitchat's own rounds, when its view
-//! is frozen because it was late itself, and the restart of an engine that died. Never does crypto
-//! or parsing.
+//! It writes this node's state, contacts seeds and pushes updates outside chitchat's own rounds,
+//! suspends failure detection after this process stalls, and restarts a failed engine.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,35 +21,37 @@ use crate::metrics::GossipMetrics;
 use crate::peers::{Liveness, Peer, Peers};
 use crate::transport::socket::Link;
 
-/// A pause of this node's own of more than so many intervals is late...
+/// A pause of this process longer than this many intervals is a stall.
 const STALL_INTERVALS: u32 = 3;
 
-/// ...and so long after it, silence of others says nothing: the detector needs two heartbeats.
+/// Failure detection is suspended for this many intervals after a stall, because the detector needs
+/// two fresh heartbeats.
 const FREEZE_INTERVALS: u32 = 6;
 
-/// News of our own are told at once to so many peers at most, who pass them on in their rounds...
+/// Local changes are pushed immediately to at most this many peers, which spread them further.
 const PUSH_PEERS_MAX: usize = 32;
 
-/// ...but not more often than so many times in an interval.
+/// Maximum number of pushes per interval.
 const PUSHES_PER_INTERVAL: u32 = 5;
 
-/// Silent seeds (no living peer is at their address) that a node calls in one interval; where there
-/// are more, they take turns. A call to a dead address costs one datagram.
+/// Maximum number of silent seeds (those with no live peer at their address) contacted per
+/// interval, in round-robin order. Contacting a dead address costs one datagram.
 pub const SEED_CALLS_MAX: usize = 8;
 
-/// Whoever starts at the address of a seed of living nodes sees one of them alive within so many
-/// intervals, though it knows nobody: it is called within one, sees a heart beat for the second
-/// time within another, and three are to spare for datagrams that are lost and a busy machine. Each
-/// further [`SEED_CALLS_MAX`] silent seeds make it one more.
+/// A node that starts without seeds, at an address that live nodes have as a seed, sees one of them
+/// alive within this many intervals.
+///
+/// It is contacted within one interval and receives a second heartbeat within another; three more
+/// allow for packet loss and load. Each further [`SEED_CALLS_MAX`] silent seeds add one interval.
 pub const HEARD_WITHIN_INTERVALS: u32 = 5;
 
-/// A reject counts when so many intervals later still nobody with our key was heard.
+/// A reject is reported if no peer with our key is heard from within this many intervals.
 const REJECT_INTERVALS: u32 = 3;
 
-/// A leaving node says so in so many rounds, of which [`PUSHES_PER_INTERVAL`] fit an interval.
+/// Number of pushes that announce a graceful leave.
 const LEAVE_ROUNDS: u32 = 3;
 
-/// The heart's ends of the channels to [`Mesh`](crate::Mesh).
+/// The driver's ends of the channels to [`Gossip`](crate::Gossip).
 pub(crate) struct Channels {
     pub(crate) local_state: watch::Receiver<LocalState>,
     pub(crate) reports: watch::Receiver<Published>,
@@ -61,7 +62,7 @@ pub(crate) struct Channels {
     pub(crate) wrong_key: watch::Sender<Option<WrongKeyError>>,
 }
 
-/// The running part of a mesh.
+/// The gossip event loop.
 pub(crate) struct Driver {
     link: Arc<Link>,
     local: LocalNode,
@@ -70,7 +71,7 @@ pub(crate) struct Driver {
     membership: Membership,
     outbox: Outbox,
     known_peers: KnownPeers,
-    /// The seed that was called last.
+    /// The seed that was contacted last.
     last_seed: Option<SocketAddr>,
     last_awake: Instant,
     frozen_until: Option<Instant>,
@@ -103,7 +104,7 @@ impl Driver {
         }
     }
 
-    /// Beats until the mesh is left.
+    /// Runs until the node leaves.
     pub(crate) async fn run(mut self) {
         let mut engine = self.start_engine().await;
         let mut tick = tokio::time::interval(self.local.interval);
@@ -150,22 +151,22 @@ impl Driver {
         self.counters
             .reports_written
             .inc_by(writes.reports.len() as u64);
-        // A renewal of the lease can wait for the next round.
+        // A lease renewal can wait for the next round.
         self.push_due |= !writes.reports.is_empty();
     }
 
     async fn restart(&mut self, error: &str) -> Engine {
-        tracing::error!(fault = %error, "the gossip engine stopped; starting it again");
+        tracing::error!(fault = %error, "the gossip engine stopped; restarting it");
         self.counters.restarts.inc();
-        // An engine that dies at once must not be restarted in a hot loop.
+        // Avoids a hot loop if the engine fails immediately.
         tokio::time::sleep(self.local.interval).await;
         self.local.generation += 1;
         self.start_engine().await
     }
 
-    /// Calls the silent seeds, with company as without: that finds the mesh, heals a parted one, and
-    /// tells of it whoever starts where a seed was, before that founds another. One of those who were once alive is
-    /// called, too: they may have been parted from us for so long that they are forgotten.
+    /// Contacts the silent seeds, whether or not this node has peers. This joins the mesh, heals
+    /// partitions, and reaches a node that starts at a seed's address before it bootstraps a second
+    /// mesh. One former peer is contacted too, in case a long partition made chitchat forget it.
     fn contact_seeds(&mut self, engine: &Engine) {
         let local = self.local.address;
         let alive = self.alive_addrs();
@@ -224,7 +225,8 @@ impl Driver {
         }
     }
 
-    /// One seed's reject is believed only if no other seed answers soon: keys may be in rotation.
+    /// Reports a seed's reject only if no other seed responds soon: a key rotation may be in
+    /// progress.
     fn confirm_reject(&mut self) {
         if self.link.has_heard() {
             self.reject = None;
@@ -244,7 +246,7 @@ impl Driver {
         if late > self.local.interval * STALL_INTERVALS {
             tracing::warn!(
                 ?late,
-                "this node was late; its view of who is alive is kept for a while"
+                "this process stalled; suspending gossip failure detection briefly"
             );
             self.counters.freezes.inc();
             self.frozen_until = Some(now + self.local.interval * FREEZE_INTERVALS);
@@ -273,15 +275,15 @@ impl Driver {
             .duplicate_id
             .filter(|_| self.channels.peers.borrow().duplicate_id.is_none())
         {
-            tracing::error!(%address, "another process runs with this node's id; \
-                 stop one of the two and empty its data directory");
+            tracing::error!(%address, "another process is running with this node's id; stop one of them and empty its \
+                 data directory");
         }
         self.counters.record_peers(&peers);
         self.channels.peers.send_replace(Arc::new(peers));
     }
 
-    /// Says good-bye to as many as possible. Lost datagrams are made up for by repetition; who
-    /// hears nothing will see this node as down.
+    /// Announces the leave several times, to cover packet loss. Peers that miss it see this node as
+    /// down.
     async fn leave(&mut self, engine: Engine) {
         let mut values = (*self.channels.local_state.borrow().values).clone();
         values.insert(LEFT_KEY.to_owned(), "1".to_owned());
@@ -294,14 +296,15 @@ impl Driver {
     }
 }
 
-/// The next [`SEED_CALLS_MAX`] of `silent`, which is sorted, after `last`, and round again.
+/// Returns up to [`SEED_CALLS_MAX`] of the sorted `silent` seeds, starting after `last` and
+/// wrapping around.
 fn next_seeds(silent: &[SocketAddr], last: Option<SocketAddr>) -> impl Iterator<Item = SocketAddr> {
     let next = silent.partition_point(|seed| Some(*seed) <= last);
     let (before, after) = silent.split_at(next);
     after.iter().chain(before).take(SEED_CALLS_MAX).copied()
 }
 
-/// Waits until `instant`; for ever without one.
+/// Sleeps until `instant`, or forever if it is `None`.
 async fn sleep_until(instant: Option<Instant>) {
     match instant {
         Some(instant) => tokio::time::sleep_until(instant.into()).await,
@@ -314,14 +317,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silent_seeds_take_turns() {
+    fn silent_seeds_are_contacted_round_robin() {
         let seeds: Vec<SocketAddr> = (1..=10).map(|port| ([10, 0, 0, 1], port).into()).collect();
         let ports = |silent: &[SocketAddr], last| -> Vec<u16> {
             next_seeds(silent, last).map(|seed| seed.port()).collect()
         };
         assert_eq!(ports(&seeds, None), [1, 2, 3, 4, 5, 6, 7, 8]);
         assert_eq!(ports(&seeds, Some(seeds[7])), [9, 10, 1, 2, 3, 4, 5, 6]);
-        // The last one need not be silent any more, and nobody is called twice.
+        // The last seed may no longer be silent, and no seed is contacted twice.
         assert_eq!(ports(&seeds[..2], Some(seeds[7])), [1, 2]);
         assert_eq!(ports(&seeds[..2], Some(seeds[0])), [2, 1]);
         assert!(ports(&[], Some(seeds[0])).is_empty());

@@ -1,6 +1,6 @@
-//! One life of chitchat on the link.
+//! The chitchat instance: its configuration and every call into it.
 //!
-//! Owns its configuration and every call into it. Never interprets what it knows: that is `roster`.
+//! The `membership` module interprets its state.
 
 use std::collections::{BTreeMap, HashSet};
 use std::future::Future;
@@ -20,34 +20,36 @@ use crate::health_reports::{LEASE_KEY, Writes};
 use crate::membership::NodeSnapshot;
 use crate::transport::socket::{Link, SealedTransport};
 
-/// What all nodes of all meshes say: meshes are told apart by key and by mesh id.
+/// The chitchat cluster id. All meshes share it; they are distinguished by key and mesh id.
 const CLUSTER: &str = "skein";
 
-/// A node is dead when it is silent for so many mean heartbeat intervals.
+/// A node is dead after this many mean heartbeat intervals of silence.
 const PHI_THRESHOLD: f64 = 9.0;
 
-/// Heartbeat intervals that make up the mean. Chitchat adds five intervals of prior belief to them,
-/// so that few samples keep the mean between half an interval and one, however many nodes relay
-/// heartbeats: silence counts after 1.35 to 2.7 s at 300 ms. More would make a busy mesh hasty.
-/// `examples/detection.rs` measures it: with every core taken by others, three nodes knew of a death
-/// after 2.1 to 2.7 s and twenty after 3.0 to 3.6 s, and nobody was held for dead who was not.
+/// Size of the failure detector's sampling window.
+///
+/// Chitchat adds a prior of five intervals. A small window therefore keeps the mean between half an
+/// interval and one, however many nodes relay heartbeats: at 300 ms a node is suspected after 1.35
+/// to 2.7 s of silence. A larger window would cause false positives in a busy mesh.
+///
+/// `examples/detection.rs` measures this. With all cores busy, 3 nodes detected a failure in 2.1 to
+/// 2.7 s and 20 nodes in 3.0 to 3.6 s, without false positives.
 const SAMPLES: usize = 5;
 
-/// Longer gaps between heartbeats are outages and do not count as samples.
+/// Gaps between heartbeats longer than this many intervals are outages and are not sampled.
 const MAX_GAP_INTERVALS: u32 = 4;
 
-/// A dead node is remembered so long; half as long it is told to others. With an entry of about 60
-/// bytes for each life, a node that restarts every 5 s fills 7 KiB of the list in that time. Who is away for longer is
-/// found by `acquaintances`.
+/// How long a dead node is remembered; it is gossiped for half that time. At about 60 bytes per
+/// incarnation, a node that restarts every 5 s adds 7 KiB to the digest. Peers that are away longer
+/// are found through `known_peers`.
 const DEAD_NODE_GRACE_PERIOD: Duration = Duration::from_secs(1200);
 
-/// A deleted key is remembered so long; a peer that was away for longer gets everything anew.
+/// How long a deleted key is remembered. A peer that was away longer receives the full state.
 const TOMBSTONE_GRACE_PERIOD: Duration = Duration::from_secs(600);
 
-/// A shutdown that takes longer is cut off.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Who this node is to chitchat.
+/// This node's identity and gossip interval, as chitchat needs them.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LocalNode {
     pub(crate) node: NodeId,
@@ -56,27 +58,27 @@ pub(crate) struct LocalNode {
     pub(crate) interval: Duration,
 }
 
-/// A running chitchat.
+/// A running chitchat instance.
 pub(crate) struct Engine {
     handle: ChitchatHandle,
-    /// Told when a value changes.
+    /// Notified when any key changes.
     key_changed: Arc<Notify>,
-    /// Changes with the set of the living.
+    /// Changes with the set of live nodes.
     live_nodes: watch::Receiver<BTreeMap<ChitchatId, NodeState>>,
     stopped: Pin<Box<dyn Future<Output = String> + Send + Sync>>,
 }
 
-/// What happened in the engine.
+/// An event from the engine.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// It knows something new.
+    /// A key or the set of live nodes changed.
     Changed,
-    /// It stopped by itself, which it should not; with what it said.
+    /// The engine stopped unexpectedly, with this error.
     Stopped(String),
 }
 
 impl Engine {
-    /// Starts `life` on `link`, saying `values`.
+    /// Starts chitchat on `link` with `values` as this node's initial state.
     pub(crate) async fn start(
         link: &Arc<Link>,
         local: LocalNode,
@@ -85,13 +87,13 @@ impl Engine {
         let values = values
             .iter()
             .map(|(key, value)| (key.clone(), value.clone()))
-            // From the first message on, so that no peer takes this node for one without a lease.
+            // Present from the first message, so that no peer mistakes this node for a 0.1 node.
             .chain([(LEASE_KEY.to_owned(), "0".to_owned())])
             .collect();
         let transport = SealedTransport(Arc::clone(link));
         let handle = spawn_chitchat(config(local), values, &transport)
             .await
-            .expect("the link is open already, and chitchat itself has nothing else to fail at");
+            .expect("the socket is already open, and nothing else in chitchat's startup can fail");
         let key_changed = Arc::new(Notify::new());
         let live_nodes = handle
             .with_chitchat(|chitchat| {
@@ -107,7 +109,7 @@ impl Engine {
             ended
                 .await
                 .err()
-                .map_or_else(|| "it returned".to_owned(), |error| error.to_string())
+                .map_or_else(|| "the task exited".to_owned(), |error| error.to_string())
         });
         Self {
             handle,
@@ -117,7 +119,7 @@ impl Engine {
         }
     }
 
-    /// Waits for something to happen. After [`Event::Stopped`] nothing will.
+    /// Waits for the next event. None follows [`Event::Stopped`].
     pub(crate) async fn event(&mut self) -> Event {
         tokio::select! {
             () = self.key_changed.notified() => Event::Changed,
@@ -126,7 +128,7 @@ impl Engine {
         }
     }
 
-    /// Sets `values` in this node's state; those that are unchanged keep their version.
+    /// Sets `values` in this node's state. Unchanged values keep their version.
     pub(crate) async fn set_values(&self, values: &BTreeMap<String, String>) {
         self.handle
             .with_chitchat(|chitchat| {
@@ -145,7 +147,7 @@ impl Engine {
             .await;
     }
 
-    /// Shows `look` everything that chitchat knows, this node excepted.
+    /// Calls `visit` with the state of every node except this one.
     pub(crate) async fn inspect<T>(&self, look: impl FnOnce(Vec<NodeSnapshot<'_>>) -> T) -> T {
         let mut visit = Some(look);
         self.handle
@@ -156,13 +158,13 @@ impl Engine {
             .await
     }
 
-    /// Compares notes with `address` now.
+    /// Starts a gossip exchange with `address` immediately.
     pub(crate) fn gossip(&self, address: SocketAddr) {
-        // An error means that chitchat stopped; `ended` tells.
+        // An error means that chitchat has stopped, which `event` reports.
         let _ = self.handle.gossip(address);
     }
 
-    /// Ends it.
+    /// Shuts chitchat down.
     pub(crate) async fn stop(self) {
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.handle.shutdown()).await;
     }
@@ -201,7 +203,7 @@ fn config(local: LocalNode) -> ChitchatConfig {
         cluster_id: CLUSTER.to_owned(),
         gossip_interval: local.interval,
         listen_addr: local.address,
-        // Seeds are called by `heart`, which knows when it is alone.
+        // The driver contacts seeds itself, because it knows which ones are silent.
         seed_nodes: Vec::new(),
         failure_detector_config: FailureDetectorConfig {
             phi_threshold: PHI_THRESHOLD,
@@ -212,8 +214,8 @@ fn config(local: LocalNode) -> ChitchatConfig {
         },
         marked_for_deletion_grace_period: TOMBSTONE_GRACE_PERIOD,
         catchup_callback: None,
-        // This only filters what `living` carries, which is used as a signal alone. Without it,
-        // chitchat copies every key of every live node whenever one key changes.
+        // This only filters the contents of `live_nodes`, which is used purely as a signal. Without
+        // it, chitchat copies every key of every live node whenever one key changes.
         extra_liveness_predicate: Some(Box::new(|_| false)),
     }
 }
@@ -227,7 +229,7 @@ mod tests {
     use crate::metrics::GossipMetrics;
 
     #[tokio::test]
-    async fn the_end_of_the_engine_is_noticed_and_another_one_can_take_the_link() {
+    async fn a_stopped_engine_is_detected_and_another_can_reuse_the_link() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         let (link, _) = Link::new(socket, KeyRing::development(), GossipMetrics::default());
@@ -240,7 +242,7 @@ mod tests {
         };
         let values = BTreeMap::from([("a".to_owned(), "b".to_owned())]);
         let mut first = Engine::start(&link, local, &values).await;
-        // What a panic inside chitchat amounts to.
+        // Simulates a panic inside chitchat.
         first.handle.abort();
         loop {
             if let Event::Stopped(error) = first.event().await {

@@ -1,6 +1,4 @@
-//! What must hold for whatever gossip arrives: targets of `fuzz/`.
-//!
-//! Owns these claims; a claim that does not hold panics. Not part of the product.
+//! Fuzz targets for gossip input, run from `fuzz/`. A violated invariant panics.
 
 use std::time::Instant;
 
@@ -16,15 +14,15 @@ use crate::transport::socket::{Link, SealedSocket};
 
 type Target = fn(&[u8]);
 
-/// By name.
+/// The targets by name.
 pub const TARGETS: &[(&str, Target)] = &[
     ("gossip_datagrams", datagrams),
     ("gossip_facts", metadata),
     ("health_report", report),
 ];
 
-/// The first byte says whether the rest is a datagram as it is, a piece in a good seal, or a message that
-/// is cut and sealed as ours are.
+/// The first byte selects whether the rest is a raw datagram, validly sealed fragments, or a
+/// message that is fragmented and sealed normally.
 fn datagrams(bytes: &[u8]) {
     let Some((&form, rest)) = bytes.split_first() else {
         return;
@@ -43,14 +41,14 @@ fn datagrams(bytes: &[u8]) {
     };
     let arriving: Vec<Vec<u8>> = match form % 4 {
         0 => vec![rest.to_vec()],
-        // Several pieces, which may belong together.
+        // Several fragments, which may belong to one message.
         1 => (1..)
             .zip(rest.split(|byte| *byte == b'|'))
-            .map(|(counter, piece)| sealed(counter, &[piece]))
+            .map(|(counter, fragment)| sealed(counter, &[fragment]))
             .collect(),
         _ => (1..)
             .zip(split(1, &rest[..rest.len().min(MESSAGE_MAX)]))
-            .map(|(counter, (header, piece))| sealed(counter, &[&header, piece]))
+            .map(|(counter, (header, fragment))| sealed(counter, &[&header, fragment]))
             .collect(),
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -68,7 +66,7 @@ fn datagrams(bytes: &[u8]) {
     });
 }
 
-/// Identity and state of a node, a line each.
+/// The input is a node's identity and state, one per line.
 fn metadata(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -81,15 +79,16 @@ fn metadata(bytes: &[u8]) {
         return;
     };
     if let Ok([(_, identity), (_, state)]) = metadata.encode() {
-        let again = NodeMetadata::decode(&identity, Some(&state)).expect("it was written so");
+        let again =
+            NodeMetadata::decode(&identity, Some(&state)).expect("encoded metadata decodes");
         assert_eq!(
-            again.encode().expect("it fitted"),
-            metadata.encode().expect("it fitted")
+            again.encode().expect("the metadata fits"),
+            metadata.encode().expect("the metadata fits")
         );
     }
 }
 
-/// What a prober reports.
+/// The input is a health report.
 fn report(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     if let Ok(report) = Report::decode(&text) {
@@ -102,6 +101,6 @@ fn report(bytes: &[u8]) {
 mod replay;
 
 #[test]
-fn what_was_found_stays_mended() {
+fn saved_fuzz_inputs_pass() {
     replay::replay(TARGETS);
 }

@@ -1,7 +1,7 @@
-//! The handle to a running mesh.
+//! The public handle: starting gossip, publishing local state, and leaving.
 //!
-//! Owns start, publishing and leaving. Never blocks on the network: what is published is the wanted
-//! state, which the heart carries into gossip; a newer one replaces an older one that still waits.
+//! Publishing never blocks on the network. It sets the desired state, which the driver writes to
+//! the engine; a newer state replaces one that is still pending.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,51 +26,53 @@ use crate::metrics::GossipMetrics;
 use crate::peers::Peers;
 use crate::transport::socket::Link;
 
-/// The time between two rounds of gossip. After a death its last heartbeats still make the round,
-/// which takes several intervals: the shorter these are, the more patient the detector may be.
+/// The time between gossip rounds. A dead node's last heartbeats keep spreading for several rounds,
+/// so a shorter interval lets the failure detector tolerate more missed ones.
 pub const GOSSIP_INTERVAL: Duration = Duration::from_millis(300);
 
-/// The kernel's buffer for arriving datagrams that we ask for (the system may give less): a whole
-/// message of pieces from several peers at once.
+/// Requested size of the socket's receive buffer (the kernel may grant less). It holds complete
+/// fragmented messages from several peers at once.
 const RECEIVE_BUFFER: usize = 1024 * 1024;
 
-/// How a mesh is started.
+/// The settings for [`Gossip::start`].
 #[derive(Debug, Clone)]
 pub struct GossipConfig {
-    /// This incarnation of the node: must grow with every start, even if the clock was set back.
+    /// The node's incarnation number. It must increase with every start, even if the clock was set
+    /// back.
     pub generation: u64,
     /// The address to listen on; port 0 takes a free one. Other nodes are given
     /// `facts.identity.gossip_addr` if that is set (port 0 there stands for the bound port), and
     /// only then may this be a wildcard.
     pub bind: SocketAddr,
-    /// Whom to ask first, as `HOST:PORT`. The node itself may be among them.
+    /// The seeds, as `HOST:PORT`. They may include this node.
     pub seeds: Vec<String>,
-    /// The keys of the mesh.
+    /// The gossip keys.
     pub keys: KeyRing,
-    /// The time between two rounds; [`GOSSIP_INTERVAL`] except in tests. All nodes have the same.
+    /// The time between rounds: [`GOSSIP_INTERVAL`] except in tests. It must be the same on all
+    /// nodes.
     pub interval: Duration,
-    /// What this node tells about itself at first.
+    /// This node's initial metadata.
     pub metadata: NodeMetadata,
 }
 
-/// A mesh cannot be started.
+/// Gossip failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The address cannot be bound.
     #[error(
-        "cannot bind gossip address {address}/udp: {source}; \
-         stop what uses it or choose another with --gossip-addr"
+        "cannot bind gossip address {address}/udp: {source}; free the port or choose another \
+         with --gossip-addr"
     )]
     Bind {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// Others could not reach it.
+    /// The advertised address is a wildcard.
     #[error(
-        "gossip address {0} is no address that others can reach; \
-         give the address of an interface with --gossip-addr"
+        "gossip address {0} is not reachable by other nodes; set --gossip-addr to the address of \
+         a network interface"
     )]
     Unspecified(SocketAddr),
     /// An IPv4 socket cannot serve an IPv6 address, nor the reverse; only `[::]` serves both.
@@ -85,32 +87,33 @@ pub enum StartError {
         advertised: SocketAddr,
     },
     /// A seed is malformed.
-    #[error("`{0}` is not the gossip address of a node; give HOST:PORT with --join")]
+    #[error("invalid seed `{0}`; --join takes the gossip address of a node as HOST:PORT")]
     Seed(String),
-    /// The facts cannot be told.
+    /// The initial metadata cannot be published.
     #[error(transparent)]
     Metadata(#[from] PublishError),
 }
 
-/// A seed answered that it does not know our key, before anybody who does was heard.
+/// A seed rejected this node's key before any peer accepted it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{seed} does not know the gossip key of this node; \
-     give every node of the mesh the same --gossip-key-file"
+    "{seed} does not know the gossip key of this node; use the same --gossip-key-file on every \
+     node"
 )]
 pub struct WrongKeyError {
     /// The seed as it was given.
     pub seed: String,
 }
 
-/// What this node wants to say.
+/// The state that this node wants to publish.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalState {
     pub(crate) values: Arc<BTreeMap<String, String>>,
     pub(crate) mesh_id: Option<MeshId>,
 }
 
-/// A running mesh. Dropping it stops it without a word, as a crash does; [`Gossip::leave`] says so.
+/// A running gossip instance. Dropping it looks like a crash to peers; [`Gossip::leave`] stops it
+/// gracefully.
 #[derive(Debug)]
 pub struct Gossip {
     address: SocketAddr,
@@ -132,8 +135,8 @@ impl Drop for Gossip {
 }
 
 impl Gossip {
-    /// Binds and starts to gossip; does not wait for anybody. Must be called within a tokio
-    /// runtime.
+    /// Binds the socket and starts gossiping, without waiting for peers. Must be called within a
+    /// tokio runtime.
     pub fn start(config: GossipConfig) -> Result<Self, StartError> {
         if let Some(seed) = config.seeds.iter().find(|seed| !seeds::is_seed(seed)) {
             return Err(StartError::Seed(seed.clone()));
@@ -175,7 +178,7 @@ impl Gossip {
         };
         let tasks = Tasks::default();
         let driver = Driver::new(link, local, counters.clone(), channels);
-        tasks.spawn("gossip heart", driver.run());
+        tasks.spawn("gossip driver", driver.run());
         if !names.is_empty() {
             let resolver = seeds::keep_resolved(fixed, names, addresses, resolved);
             tasks.spawn("seed resolver", resolver);
@@ -200,16 +203,16 @@ impl Gossip {
     }
 
     /// The seeds that this node cannot reach from its address, each with the cause. They are logged
-    /// once and never called. A name is listed once it has been resolved.
+    /// once and never contacted. A DNS name is listed only after it has been resolved.
     pub fn unreachable_seeds(&self) -> Vec<SeedError> {
         self.seeds.borrow().unreachable.clone()
     }
 
-    /// Replaces what this node tells about itself; peers hear of it within a round. The facts are
-    /// gathered while nobody else publishes any: whoever publishes last tells what is newest.
+    /// Replaces this node's metadata; peers receive it within a round. The closure runs under a
+    /// lock, so the last publisher always publishes the newest metadata.
     ///
     /// # Errors
-    /// The facts are too large; what was told before stands.
+    /// The metadata is too large. The previous metadata stays published.
     pub fn publish(&self, metadata: impl FnOnce() -> NodeMetadata) -> Result<(), PublishError> {
         let mut outcome = Ok(());
         self.update_state(|values, mesh_id| {
@@ -222,8 +225,8 @@ impl Gossip {
         outcome
     }
 
-    /// Replaces this node's health reports, at the cost of those that changed, and renews their lease.
-    /// Call it about once a second even if nothing changed: peers stop counting the reports
+    /// Replaces this node's health reports and renews their lease. Only changed reports are sent.
+    /// Call it about once a second even if nothing changed: peers ignore the reports
     /// [`mesh_health::REPORT_LEASE`] after the last renewal.
     pub fn publish_reports(&self, reports: &Reports) {
         let published = Published::new(reports.clone(), self.started.elapsed());
@@ -234,13 +237,13 @@ impl Gossip {
         });
     }
 
-    /// Everybody else, as gossip knows them; changes whenever any of them does.
+    /// Subscribes to the list of all other nodes.
     pub fn peers(&self) -> watch::Receiver<Arc<Peers>> {
         self.peers.clone()
     }
 
-    /// Waits for a seed to say that it does not know our key while nobody who does was heard yet;
-    /// for ever when that does not happen.
+    /// Resolves if a seed rejects this node's key before any peer has accepted it. Otherwise it
+    /// never resolves.
     pub async fn wrong_key(&self) -> WrongKeyError {
         let mut wrong_key = self.wrong_key.clone();
         let error = wrong_key
@@ -254,23 +257,23 @@ impl Gossip {
         }
     }
 
-    /// Waits for a task of this mesh to end that should have run on: nobody is seen any more then,
-    /// or no seed is resolved again. For ever when that does not happen before [`Gossip::leave`].
+    /// Resolves if a gossip task exits unexpectedly, after which peers or seeds are no longer
+    /// updated. It never resolves after [`Gossip::leave`].
     pub async fn ended(&self) -> TaskFailure {
         self.tasks.first_failure().await
     }
 
-    /// What this mesh counts.
+    /// The gossip metrics.
     pub fn counters(&self) -> &GossipMetrics {
         &self.counters
     }
 
-    /// Tells the others that this node leaves, and stops; takes about an interval. Later calls of
-    /// any method change nothing.
+    /// Announces that this node is leaving and stops gossip, which takes about one interval. Later
+    /// calls of any method have no effect.
     pub async fn leave(&self) {
         self.tasks.expect_exits();
         self.leave.send_replace(true);
-        // The heart drops its ends of the channels when it has stopped.
+        // The driver drops its channel ends when it has stopped.
         let mut peers = self.peers.clone();
         while peers.changed().await.is_ok() {}
         self.tasks.stop();

@@ -1,8 +1,8 @@
-//! Health reports as gossip keys: which to write, and which to read again.
+//! Health reports as gossip keys: which to write, and which to decode again. Does no I/O.
 //!
 //! Each cluster's report is one key, written only when it changes. One more key is the lease that
-//! keeps all of them fresh. Version 0.1 ignores that key and lets each report expire, so while a peer
-//! without a lease is alive, all reports are sent again before they expire there. Pure.
+//! keeps all of them fresh. Version 0.1 ignores that key and lets each report expire, so while a
+//! peer without a lease is alive, all reports are resent before they expire there.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,13 +11,12 @@ use chitchat::NodeState;
 use mesh_health::{PeerReports, REPORT_FRESH, REPORT_LEASE, ReceivedReport, Report, Reports};
 use model::NodeId;
 
-/// Before a cluster's `namespace/name`: the gossip key of a health report.
+/// A report's gossip key is this prefix followed by the cluster's `namespace/name`.
 const HEALTH_PREFIX: &str = "health/";
 
 /// The key whose every new version renews the lease. Its value has no meaning to the reader.
 pub(crate) const LEASE_KEY: &str = "report-lease";
 
-/// The time between two renewals of the lease.
 const RENEW_INTERVAL: Duration = Duration::from_secs(REPORT_LEASE.as_secs() / 3);
 
 /// For peers without a lease, all reports are sent again after this many renewals.
@@ -27,7 +26,7 @@ const RESEND_RENEWALS: u64 = REPORT_FRESH.as_secs() / 3 / RENEW_INTERVAL.as_secs
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Published {
     reports: Reports,
-    /// The number of the renewal period in which that was.
+    /// The renewal period in which they were published.
     renewal: u64,
 }
 
@@ -38,7 +37,7 @@ impl Published {
     }
 }
 
-/// What has to be written to this node's gossip state.
+/// Pending writes to this node's gossip state.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Writes {
     /// The new value of [`LEASE_KEY`].
@@ -47,7 +46,7 @@ pub(crate) struct Writes {
     pub(crate) reports: Vec<(String, Option<String>)>,
 }
 
-/// What this node's gossip state holds of its reports.
+/// Tracks which reports this node's gossip state contains.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     written: Reports,
@@ -97,7 +96,7 @@ impl Outbox {
     }
 }
 
-/// What was read of the reports of one incarnation of a peer.
+/// The decoded reports of one incarnation of a peer.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     reports: PeerReports,
@@ -115,7 +114,8 @@ impl Inbox {
     pub(crate) fn read(&mut self, node: NodeId, state: &NodeState, now: Instant) -> u64 {
         let gc_version = state.last_gc_version();
         if gc_version != self.gc_version && gc_version > self.version {
-            // Deletions were forgotten before they got here, so the state is being sent from scratch.
+            // Tombstones were collected before they reached this node, so the full state is being
+            // resent.
             *self = Self::default();
         }
         self.gc_version = gc_version;
@@ -148,7 +148,7 @@ impl Inbox {
 fn decode(node: NodeId, cluster: &str, text: &str) -> Option<Report> {
     Report::decode(text)
         .inspect_err(
-            |error| tracing::warn!(%node, cluster, %error, "a peer's report cannot be read"),
+            |error| tracing::warn!(%node, cluster, %error, "failed to decode a peer's health report"),
         )
         .ok()
 }

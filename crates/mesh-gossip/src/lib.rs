@@ -1,8 +1,7 @@
-//! The mesh: who is there, what they say about themselves, and whom they reach.
+//! Encrypted gossip over UDP: membership, failure detection, node metadata and health reports.
 //!
-//! Owns sealed gossip over UDP (the engine is chitchat, which nobody else names): membership with
-//! liveness, every node's facts and health reports. Never decides on config, Raft or routing, and
-//! never carries anything that must not be lost.
+//! This is the only crate that uses chitchat. Gossip carries soft state only, never anything that
+//! must not be lost, and makes no decisions about config, Raft or routing.
 
 mod crypto;
 mod discovery;

@@ -1,6 +1,5 @@
-//! From what chitchat knows to peers: who is who, alive, down or gone.
-//!
-//! Owns the rules. Pure: sightings and the time are arguments. Never gossips.
+//! Derives the peer list from chitchat's node states: which incarnation represents each node, and
+//! whether it is alive, down or has left. Does no I/O and reads no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,38 +12,37 @@ use crate::health_reports::Inbox;
 use crate::metadata::{IDENTITY_KEY, NodeMetadata, STATE_KEY};
 use crate::peers::{Liveness, Peer, Peers};
 
-/// The gossip key by which a node says that it leaves.
+/// The gossip key that a node sets when it leaves gracefully.
 pub(crate) const LEFT_KEY: &str = "left";
 
-/// A second process with our id must be alive for so many intervals to be believed: news of our own
-/// last life still travel when we start.
+/// Another process with this node's id is reported only after being alive for this many intervals,
+/// because state from this node's previous incarnation still circulates after a restart.
 const DUPLICATE_ID_INTERVALS: u32 = 30;
 
-/// A node of which we only heard, and whose heart we never heard beat, is down after so many
-/// intervals: one that is alive shows it sooner.
+/// A node that was learned of indirectly and never seen alive is down after this many intervals.
 const UNCONFIRMED_INTERVALS: u32 = 8;
 
-/// One node as chitchat knows it.
+/// One node's state in chitchat.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NodeSnapshot<'a> {
     pub(crate) id: &'a ChitchatId,
     pub(crate) state: &'a NodeState,
-    /// Whether chitchat's detector holds it for alive.
+    /// Whether chitchat's failure detector considers it alive.
     pub(crate) live: bool,
 }
 
-/// When and how sightings are judged.
+/// The inputs to one membership update besides the node states.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct UpdateContext {
     pub(crate) now: Instant,
     pub(crate) wall: SystemTime,
-    /// Whether this node itself was late lately, so that silence says nothing about others.
+    /// Whether this process stalled recently, so that a peer's silence proves nothing.
     pub(crate) frozen: bool,
     /// The mesh that this node belongs to.
     pub(crate) mesh_id: Option<MeshId>,
 }
 
-/// Every life of every node that chitchat knows.
+/// Every incarnation of every node that chitchat knows.
 #[derive(Debug)]
 pub(crate) struct Membership {
     local: NodeId,
@@ -54,27 +52,27 @@ pub(crate) struct Membership {
     decoded: u64,
 }
 
-/// One life of one node: an id with a generation.
+/// One run of a node: a node id with a generation.
 #[derive(Debug)]
 struct Incarnation {
     first_seen: Instant,
-    /// Since when it is alive without a break.
+    /// The start of its current uninterrupted time alive.
     live_since: Option<Instant>,
     /// When it was first seen alive.
     first_alive: Option<Instant>,
     /// When it was last seen to stop being alive.
     ended: Option<Instant>,
-    /// The version of its values that was read last. `None`: none yet.
+    /// The version of its state that was last read, if any.
     version: Option<(u64, u64)>,
     left: bool,
     metadata: Option<NodeMetadata>,
     reports: Inbox,
-    /// The peer made of it last; made anew only when something changed.
+    /// The last published peer; rebuilt only when something changes.
     published: Option<Arc<Peer>>,
 }
 
 impl Membership {
-    /// A roster of `own`'s peers, who gossip every `interval`.
+    /// Creates the membership view of node `local`, for a mesh that gossips every `interval`.
     pub(crate) fn new(local: NodeId, interval: Duration) -> Self {
         Self {
             local,
@@ -89,7 +87,7 @@ impl Membership {
         std::mem::take(&mut self.decoded)
     }
 
-    /// Takes all that chitchat knows now; the peers that it amounts to.
+    /// Updates the view from chitchat's current node states and returns the peer list.
     pub(crate) fn update<'a>(
         &mut self,
         snapshots: impl IntoIterator<Item = NodeSnapshot<'a>>,
@@ -132,13 +130,13 @@ impl Membership {
             }
         }
         let chosen = chosen.into_iter();
-        peers.by_id = chosen.map(|(node, one)| (node, one.peer)).collect();
+        peers.by_id = chosen.map(|(node, winner)| (node, winner.peer)).collect();
         self.incarnations.retain(|id, _| known.contains(id));
         peers
     }
 }
 
-/// One of the incarnations that may stand for a node.
+/// An incarnation that may represent a node.
 struct Candidate {
     peer: Arc<Peer>,
     first_alive: Option<Instant>,
@@ -146,8 +144,8 @@ struct Candidate {
 }
 
 impl Candidate {
-    /// The incarnation that is alive stands for the node, or else the latest. The order that this
-    /// node witnessed comes before the generation, which goes back if the peer's clock does.
+    /// A live incarnation wins, otherwise the latest. The locally observed order takes precedence
+    /// over the generation, which goes back if the peer's clock does.
     fn outranks(&self, other: &Self) -> bool {
         let rank = |candidate: &Self, competitor: &Self| {
             let is_alive = candidate.peer.liveness == Liveness::Alive;
@@ -182,8 +180,8 @@ impl Incarnation {
         }
     }
 
-    /// Reads the values if they changed; facts that cannot be read are left as they were. Returns how
-    /// many reports it decoded.
+    /// Reads the state if it changed, keeping the previous metadata if the new one is invalid.
+    /// Returns the number of reports decoded.
     fn read(&mut self, node: NodeId, state: &NodeState, now: Instant) -> u64 {
         let version = Some(state.monotonic_property());
         if self.version == version {
@@ -196,9 +194,9 @@ impl Incarnation {
                 Ok(metadata) if metadata.identity.node_id == node => self.metadata = Some(metadata),
                 Ok(metadata) => {
                     let claims = metadata.identity.node_id;
-                    tracing::warn!(%node, %claims, "a peer's facts name another node");
+                    tracing::warn!(%node, %claims, "a peer's metadata has another node's id");
                 }
-                Err(error) => tracing::warn!(%node, %error, "a peer's facts cannot be read"),
+                Err(error) => tracing::warn!(%node, %error, "failed to decode a peer's metadata"),
             }
         }
         let decoded = self.reports.read(node, state, now);
@@ -206,7 +204,7 @@ impl Incarnation {
         decoded
     }
 
-    /// `None`: not known well enough to be shown.
+    /// Returns `None` if too little is known to list this incarnation yet.
     fn update_liveness(
         &mut self,
         live: bool,
@@ -243,7 +241,7 @@ impl Incarnation {
         })
     }
 
-    /// The peer that this life is, unless its facts are not known yet.
+    /// Returns this incarnation as a peer, or `None` if its metadata has not arrived yet.
     fn publish(
         &mut self,
         generation: u64,
@@ -274,7 +272,7 @@ impl Incarnation {
         self.published.as_ref()
     }
 
-    /// `peer` with what was read last.
+    /// Returns `peer` with the latest metadata and reports.
     fn peer(&self, peer: &Peer) -> Peer {
         let metadata = self
             .metadata

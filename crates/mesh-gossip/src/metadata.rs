@@ -1,8 +1,8 @@
-//! What a node tells about itself.
+//! The metadata that a node gossips about itself.
 //!
-//! Owns the gossiped form: two keys of JSON, one for what a node *is* and one for what it is doing
-//! now, so that a new config revision does not repeat the labels. Unknown fields are skipped and
-//! missing ones have defaults: two versions meet here. Never checks what a fact means.
+//! It is stored as JSON under two keys, identity and state, so that a new config revision does not
+//! resend the labels. Nodes of different versions exchange it: unknown fields are ignored and
+//! missing ones have defaults.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,86 +10,85 @@ use std::net::SocketAddr;
 use model::{ConfigRevision, HostPort, MeshId, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 
-/// The gossip key of what a node is.
+/// The gossip key of [`Identity`].
 pub(crate) const IDENTITY_KEY: &str = "identity";
 
-/// The gossip key of what a node is doing now.
+/// The gossip key of [`NodeState`].
 pub(crate) const STATE_KEY: &str = "state";
 
-/// The longest value under one of the two keys: a value must fit one gossip message with room to
-/// spare.
+/// Maximum size of the value under either key. It must fit well within one gossip message.
 pub const METADATA_BYTES_MAX: usize = 24 * 1024;
 
-/// So many refused resources are told; `refused_count` tells how many there are.
+/// Maximum number of refused resources that are gossiped; `refused_count` has the total.
 pub const REFUSED_MAX: usize = 16;
 
-/// So many warnings are told.
+/// Maximum number of warnings that are gossiped.
 const WARNINGS_MAX: usize = 16;
 
-/// How builds without [`NodeState::warnings`] begin what they told among the refused resources and is
-/// none. Kinds of resources begin with a capital.
+/// Builds without [`NodeState::warnings`] report warnings as refused resources with these prefixes.
+/// Real resources start with their capitalized kind.
 const LEGACY_WARNING_PREFIXES: [&str; 2] = ["name ", "endpoint "];
 
-/// So many listeners are told; `listener_count` tells how many there are.
+/// Maximum number of listeners that are gossiped; `listener_count` has the total.
 pub const LISTENERS_MAX: usize = 64;
 
-/// A fault's text is cut after so many characters.
+/// Error messages are truncated to this many characters.
 const ERROR_CHARS_MAX: usize = 240;
 
-/// Everything that a node tells the mesh about itself.
+/// Everything that a node gossips about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeMetadata {
-    /// Who and where it is; changes seldom.
+    /// Its identity and addresses, which rarely change.
     pub identity: Identity,
-    /// What it is doing; changes often.
+    /// Its current state, which changes often.
     pub state: NodeState,
 }
 
-/// Who and where a node is.
+/// A node's identity and addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its id.
+    /// The node id.
     pub node_id: NodeId,
-    /// Its name.
+    /// The node name.
     pub name: NodeName,
-    /// The mesh that it belongs to. `None` before it belongs to one.
+    /// The mesh that the node belongs to; `None` until it has joined one.
     #[serde(default)]
     pub mesh_id: Option<MeshId>,
-    /// The first members to which it has durably promised itself.
+    /// The initial members that the node has durably committed to bootstrapping with.
     #[serde(default)]
     pub promise: Option<Vec<BootstrapMember>>,
-    /// The size of the mesh that it was told to form.
+    /// The value of `--bootstrap-expect`.
     #[serde(default)]
     pub bootstrap_expect: Option<u32>,
-    /// Where it serves clients.
+    /// The address of the client port.
     #[serde(default)]
     pub client_addr: Option<SocketAddr>,
-    /// Whether it speaks TLS there.
+    /// Whether the client port uses TLS.
     #[serde(default)]
     pub client_tls: bool,
-    /// Where it serves Raft.
+    /// The address of the peer (Raft) port.
     #[serde(default)]
     pub peer_addr: Option<SocketAddr>,
-    /// Where it serves metrics and the dashboard.
+    /// The address of the admin port.
     #[serde(default)]
     pub admin_addr: Option<SocketAddr>,
-    /// Where it gossips; filled in by [`Mesh`](crate::Mesh).
+    /// The gossip address; filled in by [`Gossip`](crate::Gossip).
     #[serde(default)]
     pub gossip_addr: Option<SocketAddr>,
     /// The addresses that it advertises by name. The corresponding fields above are then `None`, so
     /// that a 0.1 node, which reads only those, uses the store's member record.
     #[serde(default)]
     pub named_addrs: NamedAddrs,
-    /// Its zone.
+    /// The node's zone.
     #[serde(default)]
     pub zone: Option<String>,
-    /// Its labels.
+    /// The node's labels.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// The version of its program.
+    /// The version of the node's binary.
     #[serde(default)]
     pub version: String,
-    /// What it does: `store`, `proxy`.
+    /// The node's roles: `store`, `proxy`.
     #[serde(default)]
     pub roles: Vec<String>,
 }
@@ -127,89 +126,90 @@ fn advertised(name: Option<&HostPort>, ip: Option<SocketAddr>) -> Option<HostPor
     name.cloned().or_else(|| ip.map(HostPort::from))
 }
 
-/// One member of a mesh that is being formed.
+/// An initial member of a store cluster that is being bootstrapped.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BootstrapMember {
-    /// Its id.
+    /// The node id.
     pub node_id: NodeId,
-    /// Its Raft address.
+    /// The address of the peer port.
     pub peer_addr: String,
 }
 
-/// What a node is doing.
+/// A node's current state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeState {
-    /// The config revision that it runs.
+    /// The active config revision.
     pub config_revision: ConfigRevision,
-    /// The resources that it could not bring into force; the first [`REFUSED_MAX`].
+    /// The first [`REFUSED_MAX`] resources that the node failed to apply.
     pub refused: Vec<RefusedResource>,
-    /// How many such resources there are.
+    /// The total number of refused resources.
     pub refused_count: usize,
-    /// What else is wrong and holds back no resource; the first few.
+    /// The first few problems that do not block any resource.
     pub warnings: Vec<Warning>,
-    /// Its listeners; the first [`LISTENERS_MAX`].
+    /// The first [`LISTENERS_MAX`] listeners.
     pub listeners: Vec<ListenerInfo>,
-    /// How many listeners there are.
+    /// The total number of listeners.
     pub listener_count: usize,
-    /// Why its store stopped, or what else of it ended. `None` when all works.
+    /// Why the store or another component stopped; `None` if everything is running.
     pub store_fault: Option<String>,
-    /// Whether its store stopped for good: it has no part in Raft, and takes no further config.
+    /// Whether the store has stopped permanently: the node is out of Raft and applies no new
+    /// config.
     pub store_stopped: bool,
-    /// Its proxy workers.
+    /// The number of proxy workers.
     pub workers: usize,
-    /// The share of the workers' time that is used, in percent.
+    /// Worker utilization, in percent.
     pub load_percent: u8,
 }
 
-/// A resource that kept its previous version on a node.
+/// A resource that a node failed to apply; its previous version stays active there.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RefusedResource {
-    /// The resource as people call it.
+    /// The resource's display name.
     pub resource: String,
-    /// What is wrong, with the remedy.
+    /// The error and its remedy.
     pub fault: String,
 }
 
-/// Something that people should look at, while the config is in force as it was accepted.
+/// A problem that needs attention although the config was applied in full.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Warning {
-    /// What it is about.
+    /// The subject of the warning.
     pub about: String,
-    /// What is wrong, and what that means.
+    /// The problem and its effect.
     pub fault: String,
 }
 
 /// One listener of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListenerInfo {
-    /// The Listener resource as people call it.
+    /// The display name of the Listener resource.
     pub name: String,
     /// The bound address.
     pub bind: SocketAddr,
-    /// What became of it: `listening`, `draining` or `failed`.
+    /// `listening`, `draining` or `failed`.
     pub state: String,
-    /// Why it does not work. `None` when it does.
+    /// Why the listener failed, if it did.
     #[serde(default)]
     pub fault: Option<String>,
 }
 
-/// The facts cannot be told.
+/// The node's metadata cannot be published.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {
-    /// The identity passes [`METADATA_BYTES_MAX`].
+    /// The encoded identity exceeds [`METADATA_BYTES_MAX`].
     #[error(
-        "this node's name, zone and labels are {0} bytes as gossip, more than {METADATA_BYTES_MAX}; \
-         use fewer or shorter labels"
+        "this node's name, zone and labels take {0} bytes in gossip, and the limit is \
+         {METADATA_BYTES_MAX}; use fewer or shorter labels"
     )]
     TooLarge(usize),
 }
 
 impl NodeMetadata {
-    /// The gossip values by key. Lists and texts of the state are cut to their limits, so only an
-    /// identity can be too large.
+    /// Encodes the metadata as gossip key-values. Lists and messages in the state are truncated to
+    /// fit, so only the identity can be too large.
     pub(crate) fn encode(&self) -> Result<[(&'static str, String); 2], PublishError> {
         let identity = to_json(&self.identity);
         if identity.len() > METADATA_BYTES_MAX {
@@ -230,7 +230,7 @@ impl NodeMetadata {
         Ok([(IDENTITY_KEY, identity), (STATE_KEY, text)])
     }
 
-    /// Reads gossip values; a state that is not there yet is the default one.
+    /// Decodes gossip values. A state that has not arrived yet is the default state.
     pub(crate) fn decode(identity: &str, state: Option<&str>) -> Result<Self, serde_json::Error> {
         let state: Option<NodeState> = state.map(serde_json::from_str).transpose()?;
         Ok(Self {
@@ -241,8 +241,8 @@ impl NodeMetadata {
 }
 
 impl NodeState {
-    /// As this build would have told it: an older one counts warnings as refused resources, and would
-    /// pass for a node that is behind until it is upgraded.
+    /// Moves an older build's warnings out of its refused resources. Otherwise that node would
+    /// appear to be behind until it is upgraded.
     fn split_legacy_warnings(mut self) -> Self {
         let is_warning = |refused: &mut RefusedResource| {
             let mut prefixes = LEGACY_WARNING_PREFIXES.iter();
@@ -250,35 +250,37 @@ impl NodeState {
         };
         let legacy = self.refused.extract_if(.., is_warning);
         let before = self.warnings.len();
-        self.warnings.extend(legacy.map(|item| Warning {
-            about: item.resource,
-            fault: item.fault,
+        self.warnings.extend(legacy.map(|refused| Warning {
+            about: refused.resource,
+            fault: refused.fault,
         }));
         let moved = self.warnings.len() - before;
         self.refused_count = self.refused_count.saturating_sub(moved);
         self
     }
 
-    /// With its lists and texts cut, and the lists' true lengths beside them.
+    /// Returns a copy with truncated lists and messages, and the lists' full lengths.
     fn truncated(&self) -> Self {
         let mut state = self.clone();
         state.refused_count = state.refused_count.max(state.refused.len());
         state.refused.truncate(REFUSED_MAX);
         state.warnings.truncate(WARNINGS_MAX);
         state.listener_count = state.listener_count.max(state.listeners.len());
-        // The others judge this node by what is left of the list, as it judges itself by all of it.
+        // Failed listeners go first, so that peers derive the same status from the truncated list.
         if state.listeners.len() > LISTENERS_MAX {
-            state.listeners.sort_by_key(|item| item.fault.is_none());
+            state
+                .listeners
+                .sort_by_key(|listener| listener.fault.is_none());
         }
         state.listeners.truncate(LISTENERS_MAX);
         let refused = state
             .refused
             .iter_mut()
-            .flat_map(|item| [&mut item.resource, &mut item.fault]);
+            .flat_map(|refused| [&mut refused.resource, &mut refused.fault]);
         let warnings = state
             .warnings
             .iter_mut()
-            .flat_map(|item| [&mut item.about, &mut item.fault]);
+            .flat_map(|warning| [&mut warning.about, &mut warning.fault]);
         let listeners = state
             .listeners
             .iter_mut()
@@ -292,7 +294,7 @@ impl NodeState {
 }
 
 fn to_json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("plain structs with text keys are JSON")
+    serde_json::to_string(value).expect("structs with string keys serialize to JSON")
 }
 
 fn truncate_text(text: &mut String) {
@@ -306,14 +308,14 @@ fn truncate_text(text: &mut String) {
 pub(crate) mod tests {
     use super::*;
 
-    /// Facts of a node for tests.
+    /// Minimal metadata for tests.
     pub(crate) fn metadata(id: u64, name: &str) -> NodeMetadata {
         let identity = format!(r#"{{"node_id":"{id:x}","name":"{name}"}}"#);
         NodeMetadata::decode(&identity, None).unwrap()
     }
 
     #[test]
-    fn facts_survive_and_unknown_fields_are_skipped() {
+    fn metadata_round_trips_and_unknown_fields_are_ignored() {
         let mut metadata = metadata(7, "a");
         metadata.identity.mesh_id = Some(MeshId(9));
         metadata.identity.labels.insert("rack".into(), "r1".into());
@@ -336,7 +338,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_state_is_cut_to_fit_and_counted() {
+    fn a_large_state_is_truncated_and_keeps_its_counts() {
         let mut metadata = metadata(7, "a");
         let refused = RefusedResource {
             resource: "Cluster x".into(),
@@ -359,7 +361,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_warning_of_an_older_build_is_no_refusal() {
+    fn warnings_of_older_builds_are_not_refused_resources() {
         let identity = r#"{"node_id":"7","name":"a"}"#;
         let read = |refused: &str, count: usize| {
             let state = format!(r#"{{"refused":[{refused}],"refused_count":{count}}}"#);
@@ -380,7 +382,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_listener_that_failed_is_told_however_many_work() {
+    fn a_failed_listener_survives_truncation() {
         let listener = |error: Option<&str>| ListenerInfo {
             name: "n".into(),
             bind: ([127, 0, 0, 1], 80).into(),
@@ -392,11 +394,11 @@ pub(crate) mod tests {
         metadata.state.listeners.push(listener(Some("in use")));
         let published = metadata.state.truncated().listeners;
         assert_eq!(published.len(), LISTENERS_MAX);
-        assert!(published.iter().any(|item| item.fault.is_some()));
+        assert!(published.iter().any(|listener| listener.fault.is_some()));
     }
 
     #[test]
-    fn an_identity_is_refused_rather_than_cut() {
+    fn an_oversized_identity_is_rejected() {
         let mut metadata = metadata(7, "a");
         metadata
             .identity

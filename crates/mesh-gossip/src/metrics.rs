@@ -1,6 +1,4 @@
-//! What gossip counts, for `/metrics` and for tests.
-//!
-//! Owns the names of the metrics. Never logs.
+//! The `skein_gossip_*` metrics.
 
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
@@ -10,32 +8,32 @@ use prometheus_client::registry::{Registry, Unit};
 
 use crate::peers::{Liveness, Peers};
 
-/// Why a datagram, or the message in it, went no further.
+/// Why a datagram or message was dropped. The variant names are metric label values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum DropReason {
-    /// Not of this protocol or version, or cut short.
+    /// Truncated, or of another protocol or version.
     Malformed,
-    /// Sealed with a key that is not in the ring: a stranger.
+    /// Sealed with a key that is not in the key ring.
     UnknownKey,
-    /// The seal is broken: changed on the way, or made up.
+    /// Authentication failed: the datagram was corrupted or forged.
     Forged,
-    /// Seen before, or too old to tell.
+    /// Already received, or older than the replay window.
     Replayed,
-    /// Sent by this very process: a seed list that names the node itself does that.
+    /// Sent by this process, which happens when a node is in its own seed list.
     Own,
-    /// Its pieces do not fit together.
+    /// The fragment is inconsistent with the rest of its message.
     Misfit,
-    /// Not all pieces of the message arrived in time.
+    /// Not all fragments arrived before the reassembly timeout.
     Incomplete,
-    /// Opened, but not a message of this version.
+    /// Authenticated, but not a valid message of this version.
     Undecodable,
-    /// Too many nodes are known to compare notes with one more.
+    /// This node's digest is too large to respond to another digest.
     Crowded,
-    /// A reject that answers nothing we sent lately.
+    /// A reject that matches no recently sent datagram.
     StrayReject,
-    /// One of our own messages was too long to be sent.
+    /// An outgoing message exceeded the size limit.
     Oversized,
-    /// One of our own datagrams could not be sent.
+    /// An outgoing datagram could not be sent.
     Unsent,
 }
 
@@ -49,7 +47,7 @@ struct PeersLabel {
     liveness: Liveness,
 }
 
-/// The counters of one [`Mesh`](crate::Mesh); clones share them.
+/// The metrics of one [`Gossip`](crate::Gossip) instance. Clones share the same counters.
 #[derive(Debug, Clone, Default)]
 pub struct GossipMetrics {
     pub(crate) received: Counter,
@@ -66,45 +64,45 @@ pub struct GossipMetrics {
 }
 
 impl GossipMetrics {
-    /// Adds the metrics to `registry`, below `skein_gossip_`.
+    /// Registers the metrics with the prefix `skein_gossip_`.
     pub fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("skein_gossip");
-        let peers = "Peers that gossip knows, without this node, by liveness";
+        let peers = "Known gossip peers by liveness, excluding this node";
         registry.register("peers", peers, self.peers.clone());
         let counters = [
             (
                 "datagrams_received",
-                "Datagrams that arrived, whatever they were",
+                "Datagrams received, including invalid ones",
                 &self.received,
             ),
             (
                 "datagrams_sent",
-                "Datagrams sent, rejects not counted",
+                "Datagrams sent, excluding rejects",
                 &self.sent,
             ),
             (
                 "rejects_sent",
-                "Answers to datagrams that an unknown key sealed",
+                "Rejects sent in response to datagrams sealed with an unknown key",
                 &self.rejects,
             ),
             (
                 "engine_restarts",
-                "Restarts of the gossip engine after a fault",
+                "Restarts of the gossip engine after a failure",
                 &self.restarts,
             ),
             (
                 "freezes",
-                "Times that the live set was kept because this node was late",
+                "Times failure detection was suspended because this process stalled",
                 &self.freezes,
             ),
             (
                 "reports_written",
-                "Health reports that this node published, sent again or withdrew",
+                "Health reports that this node published, resent or withdrew",
                 &self.reports_written,
             ),
             (
                 "reports_decoded",
-                "Health reports of peers that this node decoded",
+                "Health reports from peers that this node decoded",
                 &self.reports_decoded,
             ),
         ];
@@ -112,24 +110,24 @@ impl GossipMetrics {
             registry.register(name, help, counter.clone());
         }
         let received = self.received_bytes.clone();
-        registry.register_with_unit("received", "Bytes that arrived", Unit::Bytes, received);
+        registry.register_with_unit("received", "Bytes received", Unit::Bytes, received);
         let sent = self.sent_bytes.clone();
         registry.register_with_unit("sent", "Bytes sent", Unit::Bytes, sent);
-        let dropped = "Datagrams and messages that went no further, by reason";
+        let dropped = "Datagrams and messages dropped, by reason";
         registry.register("dropped", dropped, self.dropped.clone());
     }
 
-    /// Datagrams that arrived so far, whatever they were.
+    /// Number of datagrams received, including invalid ones.
     pub fn received(&self) -> u64 {
         self.received.get()
     }
 
-    /// Datagrams sent so far.
+    /// Number of datagrams sent.
     pub fn sent(&self) -> u64 {
         self.sent.get()
     }
 
-    /// What went no further so far, for `reason`.
+    /// Number of datagrams or messages dropped for `reason`.
     pub fn dropped(&self, reason: DropReason) -> u64 {
         self.dropped.get_or_create(&DropLabel { reason }).get()
     }

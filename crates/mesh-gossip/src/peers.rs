@@ -1,6 +1,4 @@
-//! The peers of a node, as its gossip knows them at one moment.
-//!
-//! Owns the shape that others read. Never decides who is alive: that is `roster`.
+//! An immutable snapshot of a node's peers. The `membership` module builds it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -13,40 +11,40 @@ use prometheus_client::encoding::EncodeLabelValue;
 
 use crate::NodeMetadata;
 
-/// What gossip holds of a peer.
+/// A peer's state according to the failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum Liveness {
-    /// Heard of lately, from itself or by way of others.
+    /// Heard from recently, directly or through other nodes.
     Alive,
     /// Silent for too long.
     Down,
-    /// It said that it leaves.
+    /// It left gracefully.
     Left,
 }
 
 /// One peer.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Peer {
-    /// What it tells about itself; for one that is not alive, what it told last.
+    /// Its metadata; the last received if it is not alive.
     pub metadata: NodeMetadata,
-    /// Which of its lives this is: grows with every start.
+    /// Its incarnation number, which increases with every start.
     pub generation: u64,
-    /// What gossip holds of it.
+    /// Its liveness.
     pub liveness: Liveness,
-    /// When `liveness` began, by this node's clock.
+    /// When `liveness` last changed, by this node's clock.
     pub since: SystemTime,
-    /// Whether it belongs to another mesh than this node. It is shown, and counts for nothing.
+    /// Whether it belongs to a different mesh. Such a peer is displayed but otherwise ignored.
     pub foreign: bool,
     /// Its health reports.
     pub reports: PeerReports,
 }
 
-/// All peers but this node itself, immutable, cheap to share.
+/// All nodes except this one. Immutable and cheap to share.
 #[derive(Debug, Clone, Default)]
 pub struct Peers {
     pub(crate) by_id: BTreeMap<NodeId, Arc<Peer>>,
-    /// The gossip address of another live process that claims this node's id: somebody copied a
-    /// data directory, and two voters with one id can break the store.
+    /// The gossip address of another live process with this node's id. It means that a data
+    /// directory was copied; two voters with one id can corrupt the store.
     pub duplicate_id: Option<SocketAddr>,
 }
 
@@ -61,13 +59,13 @@ impl Peers {
         self.by_id.get(&id).map(|peer| &**peer)
     }
 
-    /// Those that are alive and not foreign.
+    /// The peers that are alive and not foreign.
     pub fn alive(&self) -> impl Iterator<Item = &Peer> {
         self.iter()
             .filter(|peer| peer.liveness == Liveness::Alive && !peer.foreign)
     }
 
-    /// The ids of [`Peers::alive`]: with this node's own id, among whom probes are shared out.
+    /// The ids of [`Peers::alive`]. Health checks are distributed among these and this node.
     pub fn alive_ids(&self) -> BTreeSet<NodeId> {
         self.alive()
             .map(|peer| peer.metadata.identity.node_id)
@@ -81,7 +79,7 @@ impl Peers {
             .collect()
     }
 
-    /// Whether nothing changed between the two.
+    /// Whether both snapshots are identical.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.duplicate_id == other.duplicate_id
             && self.by_id.len() == other.by_id.len()

@@ -1,10 +1,8 @@
-//! Whole meshes over real UDP sockets on loopback.
-//!
-//! Owns the behaviour that users see: finding each other, dying, leaving, restarting, keys,
-//! garbage. Never looks inside.
+//! Black-box tests of several nodes over UDP on loopback: discovery, failure, leaving, restarts,
+//! keys and invalid datagrams.
 #![allow(
     clippy::unwrap_used,
-    reason = "helpers of tests fail their test by panicking"
+    reason = "test helpers fail their test by panicking"
 )]
 
 use std::collections::BTreeMap;
@@ -54,7 +52,7 @@ fn config(id: u64, seeds: &[&Gossip]) -> GossipConfig {
         bind: ([127, 0, 0, 1], 0).into(),
         seeds: seeds
             .iter()
-            .map(|mesh| mesh.address().to_string())
+            .map(|node| node.address().to_string())
             .collect(),
         keys: KeyRing::development(),
         interval: TEST_INTERVAL,
@@ -66,22 +64,22 @@ fn start(id: u64, seeds: &[&Gossip]) -> Gossip {
     Gossip::start(config(id, seeds)).unwrap()
 }
 
-/// Waits until `holds`; the peers at that moment.
-async fn until(mesh: &Gossip, what: &str, holds: impl Fn(&Peers) -> bool) -> Arc<Peers> {
-    let mut peers = mesh.peers();
+/// Waits until `holds` is true and returns the peers at that moment.
+async fn until(node: &Gossip, label: &str, holds: impl Fn(&Peers) -> bool) -> Arc<Peers> {
+    let mut peers = node.peers();
     let found = tokio::time::timeout(TIMEOUT, peers.wait_for(|peers| holds(peers))).await;
     match found {
         Ok(found) => Arc::clone(&found.unwrap()),
-        Err(_) => panic!("{what}: did not happen: {:#?}", mesh.peers().borrow()),
+        Err(_) => panic!("{label}: did not happen: {:#?}", node.peers().borrow()),
     }
 }
 
-async fn until_count(what: &str, count: impl Fn() -> u64, least: u64) {
+async fn until_count(label: &str, count: impl Fn() -> u64, least: u64) {
     let deadline = Instant::now() + TIMEOUT;
     while count() < least {
         assert!(
             Instant::now() < deadline,
-            "{what}: {} instead of {least}",
+            "{label}: {} instead of {least}",
             count()
         );
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -94,40 +92,37 @@ fn is(peers: &Peers, id: u64, liveness: Liveness) -> bool {
         .is_some_and(|peer| peer.liveness == liveness)
 }
 
-/// `count` meshes that all know each other.
+/// Starts `count` nodes and waits until they all see each other.
 async fn converged(count: u64) -> Vec<Gossip> {
-    let mut meshes = vec![start(1, &[])];
+    let mut nodes = vec![start(1, &[])];
     for id in 2..=count {
-        let next = start(id, &[&meshes[0]]);
-        meshes.push(next);
+        let next = start(id, &[&nodes[0]]);
+        nodes.push(next);
     }
-    for mesh in &meshes {
-        until(mesh, "convergence", |peers| {
+    for node in &nodes {
+        until(node, "convergence", |peers| {
             peers.alive().count() as u64 == count - 1
         })
         .await;
     }
-    meshes
+    nodes
 }
 
 #[tokio::test]
-async fn three_nodes_find_each_other_and_tell_their_facts() {
-    let meshes = converged(3).await;
-    let peers = until(&meshes[2], "facts", |peers| peers.peer(NodeId(2)).is_some()).await;
+async fn three_nodes_discover_each_other_and_exchange_metadata() {
+    let nodes = converged(3).await;
+    let peers = until(&nodes[2], "facts", |peers| peers.peer(NodeId(2)).is_some()).await;
     let peer: &Peer = peers.peer(NodeId(2)).unwrap();
     assert_eq!(peer.metadata.identity.name.as_str(), "node-2");
     assert_eq!(peer.metadata.identity.labels["rack"], "1");
-    assert_eq!(
-        peer.metadata.identity.gossip_addr,
-        Some(meshes[1].address())
-    );
+    assert_eq!(peer.metadata.identity.gossip_addr, Some(nodes[1].address()));
     assert!(!peer.foreign);
 
     let mut updated = metadata(2, "node-2");
     updated.state.config_revision = ConfigRevision(5);
-    meshes[1].publish(|| updated.clone()).unwrap();
-    for mesh in [&meshes[0], &meshes[2]] {
-        until(mesh, "the new revision", |peers| {
+    nodes[1].publish(|| updated.clone()).unwrap();
+    for node in [&nodes[0], &nodes[2]] {
+        until(node, "the new revision", |peers| {
             peers
                 .peer(NodeId(2))
                 .unwrap()
@@ -149,13 +144,13 @@ async fn a_node_that_dies_is_down_within_five_seconds() {
     let a = Gossip::start(interval(1, &[])).unwrap();
     let b = Gossip::start(interval(2, &[&a])).unwrap();
     let c = Gossip::start(interval(3, &[&a])).unwrap();
-    for mesh in [&a, &b, &c] {
-        until(mesh, "convergence", |peers| peers.alive().count() == 2).await;
+    for node in [&a, &b, &c] {
+        until(node, "convergence", |peers| peers.alive().count() == 2).await;
     }
     drop(c);
-    for mesh in [&a, &b] {
-        let peers = until(mesh, "down", |peers| is(peers, 3, Liveness::Down)).await;
-        assert_eq!(peers.alive().count(), 1, "the others are not blamed");
+    for node in [&a, &b] {
+        let peers = until(node, "down", |peers| is(peers, 3, Liveness::Down)).await;
+        assert_eq!(peers.alive().count(), 1, "the others stay alive");
         assert_eq!(
             peers
                 .peer(NodeId(3))
@@ -170,9 +165,9 @@ async fn a_node_that_dies_is_down_within_five_seconds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_publishes_last_tells_what_is_newest() {
-    let meshes = converged(2).await;
-    let nodes: Arc<[Gossip]> = meshes.into();
+async fn the_last_publisher_publishes_the_newest_metadata() {
+    let nodes = converged(2).await;
+    let nodes: Arc<[Gossip]> = nodes.into();
     let newest = Arc::new(AtomicU64::new(1));
     let metadata = |revision: u64| {
         let mut metadata = metadata(2, "node-2");
@@ -188,7 +183,7 @@ async fn who_publishes_last_tells_what_is_newest() {
                 let revision = newest.load(Ordering::SeqCst);
                 gathers.send(()).unwrap();
                 let other = overtaken.recv_timeout(Duration::from_millis(300));
-                assert!(other.is_err(), "the other was let through");
+                assert!(other.is_err(), "the second publisher did not wait");
                 metadata(revision)
             };
             nodes[1].publish(gather).unwrap();
@@ -197,28 +192,28 @@ async fn who_publishes_last_tells_what_is_newest() {
     gathering.recv_timeout(TIMEOUT).unwrap();
     newest.store(2, Ordering::SeqCst);
     let gather = || {
-        // Nobody listens any more when all is well.
+        // The receiver is already gone if the lock works.
         let _ = overtakes.send(());
         metadata(newest.load(Ordering::SeqCst))
     };
     nodes[1].publish(gather).unwrap();
     slow.join().unwrap();
     until(&nodes[0], "the newest", |peers| {
-        let told = peers
+        let seen = peers
             .peer(NodeId(2))
             .map(|peer| peer.metadata.state.config_revision);
-        told == Some(ConfigRevision(2))
+        seen == Some(ConfigRevision(2))
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_node_that_leaves_has_left_at_once() {
-    let meshes = converged(3).await;
-    meshes[2].leave().await;
-    for mesh in &meshes[..2] {
-        // Nobody is first taken for dead.
-        until(mesh, "left", |peers| {
+async fn a_graceful_leave_is_seen_immediately() {
+    let nodes = converged(3).await;
+    nodes[2].leave().await;
+    for node in &nodes[..2] {
+        // The node must not appear as down first.
+        until(node, "left", |peers| {
             assert!(!is(peers, 3, Liveness::Down));
             is(peers, 3, Liveness::Left)
         })
@@ -227,40 +222,40 @@ async fn a_node_that_leaves_has_left_at_once() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_late_itself_does_not_blame_the_others() {
-    let punctual = start(1, &[]);
-    let seed = config(2, &[&punctual]);
-    // The late node has a runtime of its own, to be stalled alone.
-    let late = tokio::task::spawn_blocking(move || {
+async fn a_stalled_node_does_not_declare_its_peers_dead() {
+    let healthy = start(1, &[]);
+    let seed = config(2, &[&healthy]);
+    // This node has its own runtime, so that only it stalls.
+    let stalled = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .unwrap();
         runtime.block_on(async move {
-            let late = Gossip::start(seed).unwrap();
-            until(&late, "the punctual node", |peers| {
+            let stalled = Gossip::start(seed).unwrap();
+            until(&stalled, "the punctual node", |peers| {
                 is(peers, 1, Liveness::Alive)
             })
             .await;
-            // Far longer than the detector's patience.
+            // Far longer than the failure detector's timeout.
             std::thread::sleep(TEST_INTERVAL * 20);
-            let mut peers = late.peers();
-            let blamed = peers.wait_for(|peers| is(peers, 1, Liveness::Down));
-            let blamed = tokio::time::timeout(TEST_INTERVAL * 15, blamed)
+            let mut peers = stalled.peers();
+            let declared_dead = peers.wait_for(|peers| is(peers, 1, Liveness::Down));
+            let declared_dead = tokio::time::timeout(TEST_INTERVAL * 15, declared_dead)
                 .await
                 .is_ok();
             let text = {
                 let mut registry = prometheus_client::registry::Registry::default();
-                late.counters().register(&mut registry);
+                stalled.counters().register(&mut registry);
                 let mut text = String::new();
                 prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
                 text
             };
-            (blamed, text)
+            (declared_dead, text)
         })
     });
-    let (blamed, metrics) = late.await.unwrap();
-    assert!(!blamed, "the punctual node was held for dead");
+    let (declared_dead, metrics) = stalled.await.unwrap();
+    assert!(!declared_dead, "the healthy node was declared dead");
     assert!(
         metrics.contains("skein_gossip_freezes_total 1"),
         "{metrics}"
@@ -268,35 +263,35 @@ async fn a_node_that_was_late_itself_does_not_blame_the_others() {
 }
 
 #[tokio::test]
-async fn a_restarted_node_and_its_replacement_are_told_apart() {
-    let mut meshes = converged(3).await;
-    let third = meshes.pop().unwrap();
+async fn a_restarted_node_is_distinguished_from_its_replacement() {
+    let mut nodes = converged(3).await;
+    let third = nodes.pop().unwrap();
     let address = third.address();
     drop(third);
     // The same node again, on its address, with its next generation.
     let again = GossipConfig {
         generation: 2,
         bind: address,
-        ..config(3, &[&meshes[0]])
+        ..config(3, &[&nodes[0]])
     };
     let again = start_when_free(again).await;
-    for mesh in &meshes {
-        until(mesh, "the second life", |peers| {
+    for node in &nodes {
+        until(node, "the second incarnation", |peers| {
             let peer = peers.peer(NodeId(3)).unwrap();
             peer.generation == 2 && peer.liveness == Liveness::Alive
         })
         .await;
     }
     drop(again);
-    // An emptied disk: the same name on the same address, but another node.
+    // A wiped disk: the same name and address, but a new node id.
     let mut replacement = GossipConfig {
         bind: address,
-        ..config(4, &[&meshes[0]])
+        ..config(4, &[&nodes[0]])
     };
     replacement.metadata = metadata(4, "node-3");
     let _replacement = start_when_free(replacement).await;
-    for mesh in &meshes {
-        let peers = until(mesh, "the replacement", |peers| {
+    for node in &nodes {
+        let peers = until(node, "the replacement", |peers| {
             is(peers, 3, Liveness::Down) && is(peers, 4, Liveness::Alive)
         })
         .await;
@@ -313,12 +308,12 @@ async fn a_restarted_node_and_its_replacement_are_told_apart() {
     }
 }
 
-/// The heart of a dropped mesh ends a moment later, and its port with it.
+/// A dropped instance releases its port a moment later, when its driver stops.
 async fn start_when_free(config: GossipConfig) -> Gossip {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match Gossip::start(config.clone()) {
-            Ok(mesh) => return mesh,
+            Ok(node) => return node,
             Err(StartError::Bind { .. }) if Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
@@ -328,22 +323,22 @@ async fn start_when_free(config: GossipConfig) -> Gossip {
 }
 
 #[tokio::test]
-async fn a_wrong_key_is_told_to_the_stranger_and_only_counted_by_the_mesh() {
-    let meshes = converged(2).await;
-    let mut outsider = config(9, &[&meshes[0]]);
+async fn a_wrong_key_is_reported_to_the_joiner_and_only_counted_by_the_mesh() {
+    let nodes = converged(2).await;
+    let mut outsider = config(9, &[&nodes[0]]);
     outsider.keys = KeyRing::parse(&"5a".repeat(32)).unwrap();
     let outsider = Gossip::start(outsider).unwrap();
     let error = tokio::time::timeout(TIMEOUT, outsider.wrong_key())
         .await
         .unwrap();
-    assert_eq!(error.seed, meshes[0].address().to_string());
+    assert_eq!(error.seed, nodes[0].address().to_string());
     assert!(error.to_string().contains("--gossip-key-file"), "{error}");
-    assert!(meshes[0].counters().dropped(DropReason::UnknownKey) > 0);
-    assert!(meshes[0].peers().borrow().peer(NodeId(9)).is_none());
+    assert!(nodes[0].counters().dropped(DropReason::UnknownKey) > 0);
+    assert!(nodes[0].peers().borrow().peer(NodeId(9)).is_none());
     assert_eq!(outsider.peers().borrow().iter().count(), 0);
     assert!(
-        is(&meshes[0].peers().borrow(), 2, Liveness::Alive),
-        "the mesh goes on"
+        is(&nodes[0].peers().borrow(), 2, Liveness::Alive),
+        "the mesh is unaffected"
     );
 }
 
@@ -368,7 +363,7 @@ async fn keys_rotate_without_a_gap() {
 #[tokio::test]
 async fn garbage_truncated_and_replayed_datagrams_are_dropped_and_counted() {
     let a = start(1, &[]);
-    // Between b and a stands an eavesdropper who repeats, cuts and invents.
+    // A socket between b and a replays, truncates and alters datagrams.
     let tap = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let tapped = tap.local_addr().unwrap();
     let mut b = config(2, &[]);
@@ -405,14 +400,14 @@ async fn garbage_truncated_and_replayed_datagrams_are_dropped_and_counted() {
     send(&stray).await;
     until_count("stray rejects", || count(DropReason::StrayReject), 1).await;
 
-    // After all that, an honest node is still welcome.
+    // A valid node can still join afterwards.
     let c = start(3, &[&a]);
     until(&a, "c", |peers| is(peers, 3, Liveness::Alive)).await;
     until(&c, "a", |peers| is(peers, 1, Liveness::Alive)).await;
 }
 
 #[tokio::test]
-async fn strangers_are_answered_briefly_and_not_endlessly() {
+async fn rejects_are_small_and_rate_limited() {
     let a = start(1, &[]);
     let outsider = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut datagram = vec![1, 1, 9, 9, 9, 9];
@@ -437,8 +432,8 @@ async fn strangers_are_answered_briefly_and_not_endlessly() {
 }
 
 #[tokio::test]
-async fn reports_travel_and_more_than_a_message_of_them_too() {
-    let meshes = converged(2).await;
+async fn reports_larger_than_one_message_propagate() {
+    let nodes = converged(2).await;
     // 60 clusters of 2 KiB each: twice what one message holds.
     let reports: Reports = (0..60)
         .map(|cluster| {
@@ -462,19 +457,19 @@ async fn reports_travel_and_more_than_a_message_of_them_too() {
         .map(|(_, report)| report.encode().len())
         .sum();
     assert!(bytes > 100_000, "{bytes}");
-    meshes[0].publish_reports(&reports);
+    nodes[0].publish_reports(&reports);
     let count = |peers: &Peers| Some(peers.peer(NodeId(1))?.reports.clusters.len());
     let all = |peers: &Peers| count(peers) == Some(reports.len());
-    let peers = until(&meshes[1], "all reports", all).await;
+    let peers = until(&nodes[1], "all reports", all).await;
     let received = &peers.reports()[&NodeId(1)];
     assert!(received.renewed.is_some());
     for (cluster, report) in reports.iter() {
         assert_eq!(received.clusters[cluster].report, *report);
     }
-    // A latecomer gets everything too, and what is withdrawn goes away.
-    let late = start(3, &[&meshes[1]]);
+    // A node that joins later receives everything too, and withdrawn reports disappear.
+    let late = start(3, &[&nodes[1]]);
     until(&late, "all reports for the latecomer", all).await;
-    meshes[0].publish_reports(&Reports::default());
+    nodes[0].publish_reports(&Reports::default());
     until(&late, "withdrawal", |peers| count(peers) == Some(0)).await;
 }
 
@@ -497,9 +492,9 @@ async fn a_node_may_be_among_its_own_seeds_and_seeds_may_come_later() {
     let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let later = free.local_addr().unwrap();
     drop(free);
-    let own = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let bind = own.local_addr().unwrap();
-    drop(own);
+    let local = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let bind = local.local_addr().unwrap();
+    drop(local);
     let mut a = config(1, &[]);
     a.bind = bind;
     a.seeds = vec![
@@ -508,7 +503,7 @@ async fn a_node_may_be_among_its_own_seeds_and_seeds_may_come_later() {
         later.to_string(),
     ];
     let a = Gossip::start(a).unwrap();
-    until_count("calls to nobody", || a.counters().sent(), 1).await;
+    until_count("datagrams sent to absent seeds", || a.counters().sent(), 1).await;
     let b = Gossip::start(GossipConfig {
         bind: later,
         ..config(2, &[])
@@ -519,7 +514,7 @@ async fn a_node_may_be_among_its_own_seeds_and_seeds_may_come_later() {
     assert_eq!(a.peers().borrow().iter().count(), 1, "not a peer of itself");
 }
 
-/// Two nodes that have each other's company, and among their seeds one that is dead.
+/// Two connected nodes that have a dead address among their seeds.
 async fn survivors(dead: SocketAddr, interval: Duration) -> [Gossip; 2] {
     let survivor = |id, seeds: &[&Gossip]| {
         let mut survivor = config(id, seeds);
@@ -529,26 +524,26 @@ async fn survivors(dead: SocketAddr, interval: Duration) -> [Gossip; 2] {
     };
     let b = survivor(2, &[]);
     let c = survivor(3, &[&b]);
-    for mesh in [&b, &c] {
-        until(mesh, "company", |peers| peers.alive().count() == 1).await;
+    for node in [&b, &c] {
+        until(node, "convergence", |peers| peers.alive().count() == 1).await;
     }
     [b, c]
 }
 
 #[tokio::test]
-async fn every_node_calls_a_silent_seed_at_every_interval() {
-    // Now and then would not do: so many calls must fit into our patience.
+async fn every_node_contacts_a_silent_seed_at_every_interval() {
+    // Enough that occasional contacts could not reach this count before the timeout.
     const CALLS: usize = 30;
     let seed = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let survivors = survivors(seed.local_addr().unwrap(), TEST_INTERVAL).await;
     let mut buffer = [0; 2048];
-    // What was said before they had company.
+    // Discard what was sent before they converged.
     while seed.try_recv_from(&mut buffer).is_ok() {}
     let mut calls: BTreeMap<SocketAddr, usize> = BTreeMap::new();
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     while !survivors
         .iter()
-        .all(|mesh| calls.get(&mesh.address()) >= Some(&CALLS))
+        .all(|node| calls.get(&node.address()) >= Some(&CALLS))
     {
         let call = tokio::time::timeout_at(deadline, seed.recv_from(&mut buffer)).await;
         let (_, caller) = call.unwrap_or_else(|_| panic!("only {calls:?}")).unwrap();
@@ -557,7 +552,7 @@ async fn every_node_calls_a_silent_seed_at_every_interval() {
 }
 
 #[tokio::test]
-async fn who_starts_without_seeds_where_a_seed_died_sees_the_mesh_within_the_promise() {
+async fn a_node_started_at_a_dead_seeds_address_finds_the_mesh_in_time() {
     let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let dead = free.local_addr().unwrap();
     drop(free);
@@ -568,43 +563,43 @@ async fn who_starts_without_seeds_where_a_seed_died_sees_the_mesh_within_the_pro
         ..config(1, &[])
     })
     .unwrap();
-    // Twice the promise: tests share the machine.
+    // Twice the guaranteed time, because tests share the machine.
     let deadline = GOSSIP_INTERVAL * HEARD_WITHIN_INTERVALS * 2;
     let mut peers = wiped.peers();
     let heard = peers.wait_for(|peers| peers.alive().next().is_some());
     let heard = tokio::time::timeout(deadline, heard).await;
-    assert!(heard.is_ok(), "heard of nobody within {deadline:?}");
+    assert!(heard.is_ok(), "no peer seen within {deadline:?}");
 }
 
 #[tokio::test]
-async fn a_heart_that_stops_is_named_and_the_mesh_can_still_be_left() {
-    // No clock ticks at this rate, at which the heart panics.
-    let mesh = Gossip::start(GossipConfig {
+async fn a_driver_failure_is_reported_and_leave_still_returns() {
+    // A zero interval makes the driver panic.
+    let node = Gossip::start(GossipConfig {
         interval: Duration::ZERO,
         ..config(1, &[])
     })
     .unwrap();
-    let error = tokio::time::timeout(TIMEOUT, mesh.ended()).await.unwrap();
-    assert_eq!(error.task, "gossip heart");
+    let error = tokio::time::timeout(TIMEOUT, node.ended()).await.unwrap();
+    assert_eq!(error.task, "gossip driver");
     assert!(error.error.contains("must be non-zero"), "{error:?}");
-    tokio::time::timeout(TIMEOUT, mesh.leave()).await.unwrap();
+    tokio::time::timeout(TIMEOUT, node.leave()).await.unwrap();
 }
 
 #[tokio::test]
-async fn leaving_is_no_fault() {
+async fn leaving_is_not_reported_as_a_failure() {
     let mut seeded = config(1, &[]);
     seeded.seeds = vec!["localhost:9".to_owned()];
-    let mesh = Gossip::start(seeded).unwrap();
+    let node = Gossip::start(seeded).unwrap();
     tokio::select! {
-        error = mesh.ended() => panic!("{error:?}"),
-        () = mesh.leave() => {}
+        error = node.ended() => panic!("{error:?}"),
+        () = node.leave() => {}
     }
-    let error = tokio::time::timeout(TEST_INTERVAL, mesh.ended()).await;
+    let error = tokio::time::timeout(TEST_INTERVAL, node.ended()).await;
     assert!(error.is_err(), "{error:?}");
 }
 
 #[tokio::test]
-async fn what_cannot_start_says_why() {
+async fn start_errors_name_their_cause() {
     let a = start(1, &[]);
     let taken = Gossip::start(GossipConfig {
         bind: a.address(),
@@ -639,10 +634,10 @@ async fn what_cannot_start_says_why() {
 }
 
 #[tokio::test]
-async fn metrics_are_registered_and_move() {
-    let meshes = converged(2).await;
+async fn metrics_are_registered_and_updated() {
+    let nodes = converged(2).await;
     let mut registry = prometheus_client::registry::Registry::default();
-    meshes[0].counters().register(&mut registry);
+    nodes[0].counters().register(&mut registry);
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
     assert!(
@@ -681,8 +676,8 @@ async fn nodes_on_wildcard_addresses_are_reached_at_the_advertised_ones() {
     assert_ne!(a.address().port(), 0);
     let b = Gossip::start(wildcard(2, "[::]:0", &[&a])).unwrap();
     let c = start(3, &[&b]);
-    for mesh in [&a, &b, &c] {
-        until(mesh, "convergence", |peers| peers.alive().count() == 2).await;
+    for node in [&a, &b, &c] {
+        until(node, "convergence", |peers| peers.alive().count() == 2).await;
     }
     let peers = c.peers().borrow().clone();
     let addresses = peers.iter().map(|peer| peer.metadata.identity.gossip_addr);
@@ -702,7 +697,7 @@ async fn a_wrong_key_is_reported_when_the_seed_replies_from_another_address() {
 }
 
 #[tokio::test]
-async fn an_unreachable_seed_is_reported_and_the_others_are_called() {
+async fn an_unreachable_seed_is_reported_and_the_others_are_contacted() {
     let a = start(1, &[]);
     let mut config = config(2, &[&a]);
     config.seeds.push("[::1]:1".to_owned());

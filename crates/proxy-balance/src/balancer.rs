@@ -1,6 +1,4 @@
-//! A cluster's algorithm and its state, one per worker.
-//!
-//! Owns the choice. Never shares state between workers: each has its own balancer and seed.
+//! The load balancing algorithms. Each worker has its own balancer and seed for a cluster.
 
 use std::time::Duration;
 
@@ -14,35 +12,35 @@ use crate::eligible::Level;
 use crate::hosts::{Host, Hosts};
 use crate::slow_start::{FULL_WEIGHT, factor};
 
-/// Chooses endpoints of one cluster.
+/// Picks endpoints of one cluster.
 #[derive(Debug)]
 pub struct Balancer {
     balance: Balance,
     slow_start: Option<SlowStart>,
-    /// Of its fair share of the requests in flight, an endpoint takes no more than so many percent.
+    /// Caps an endpoint's in-flight requests at this percentage of its fair share.
     hash_balance_factor: Option<u32>,
     seed: u64,
-    /// By the number of the level.
+    /// One scheduler per priority level.
     schedules: Vec<EdfScheduler>,
 }
 
-/// What is known of endpoints right now, by their places in the cluster. A function from the place
-/// to the number of requests will do, where time plays no part.
+/// The current load of a cluster's endpoints, by index. It is also implemented for a closure that
+/// returns the active request count, for algorithms that ignore time.
 pub trait Load {
-    /// How many requests it is busy with.
+    /// The number of requests in flight.
     fn active(&self, index: usize) -> u32;
 
-    /// The estimate of its time to the response head, in seconds ([`Ewma`](crate::Ewma)).
+    /// The estimated time to the response headers, in seconds ([`Ewma`](crate::Ewma)).
     fn response_time(&self, _index: usize) -> f64 {
         1.0
     }
 
-    /// How long it has been eligible.
+    /// How long the endpoint has been eligible.
     fn age(&self, _index: usize) -> Duration {
         Duration::MAX
     }
 
-    /// The age of the youngest.
+    /// The lowest age of any endpoint.
     fn youngest(&self) -> Duration {
         Duration::MAX
     }
@@ -54,18 +52,18 @@ impl<F: Fn(usize) -> u32> Load for F {
     }
 }
 
-/// What a request asks of the choice.
+/// The per-request inputs to [`Balancer::pick`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PickContext<'a> {
-    /// The hash of what the request is known by, for balancers that hash.
+    /// The request's hash key, for hashing balancers.
     pub key: Option<u64>,
-    /// Where earlier tries of it went: chosen only if nothing else is left.
+    /// The endpoints of earlier attempts. They are picked only if no other is eligible.
     pub avoid: &'a [usize],
 }
 
 impl Balancer {
-    /// A balancer for `cluster`. Different seeds keep the workers of a node from choosing the same
-    /// endpoints at the same time; the same seed chooses alike.
+    /// Creates a balancer for `cluster`. Different seeds keep a node's workers from picking the
+    /// same endpoints at the same time; equal seeds give equal picks.
     pub fn new(cluster: &Cluster, seed: u64) -> Self {
         Self {
             balance: cluster.balance,
@@ -76,24 +74,24 @@ impl Balancer {
         }
     }
 
-    /// The index, among the cluster's endpoints, of the one that gets the next request; `None` if
-    /// none is eligible. `eligible` must be of the cluster that the balancer was made for.
+    /// Returns the index of the endpoint for the next request, or `None` if none is eligible.
+    /// `eligible` must belong to this balancer's cluster.
     ///
-    /// - *Round robin* takes turns, in proportion to the weights and evenly spread.
-    /// - *Random* draws in proportion to the weights.
-    /// - *Least request* draws two distinct endpoints and takes the less busy one ("The power of
-    ///   two choices", Mitzenmacher, 2001). If weights differ, or one is in slow start, it takes
-    ///   turns instead, each endpoint waiting (active + 1)/weight until its next one, so that an
-    ///   idle cluster still shares by weight: both as Envoy does.
-    /// - *Peak EWMA* draws two, in proportion to the weights, and takes the one with the lower
-    ///   product of response time and busyness ("Beyond Round Robin", Buoyant, 2016).
-    /// - *Ring hash*, *Maglev* and *IP hash* look the key up in the table of the eligible; without a
-    ///   key they draw one at random (Envoy's rule). Where loads are bounded, an endpoint that has
-    ///   its share is passed over, and the next one in the table gets the request ("Consistent
-    ///   Hashing with Bounded Loads", Mirrokni, Thorup and Zadimoghaddam, 2018).
+    /// - *Round robin* interleaves endpoints evenly, in proportion to their weights.
+    /// - *Random* picks in proportion to the weights.
+    /// - *Least request* picks two distinct endpoints at random and takes the less loaded one ("The
+    ///   power of two choices", Mitzenmacher, 2001). If weights differ or an endpoint is in slow
+    ///   start, it uses weighted round robin in which an endpoint waits (active + 1)/weight for its
+    ///   next pick, so that an idle cluster is still balanced by weight. Both follow Envoy.
+    /// - *Peak EWMA* picks two in proportion to the weights and takes the one with the lower
+    ///   product of response time and load ("Beyond Round Robin", Buoyant, 2016).
+    /// - *Ring hash*, *Maglev* and *IP hash* look the key up in a table of eligible endpoints;
+    ///   without a key they use a random one, as Envoy does. With bounded loads, an endpoint at its
+    ///   limit is skipped for the next in the table ("Consistent Hashing with Bounded Loads",
+    ///   Mirrokni, Thorup and Zadimoghaddam, 2018).
     ///
-    /// The cost is constant, or logarithmic in the number of endpoints where weights differ, turns
-    /// are taken or a ring is searched; linear only with `avoid` and bounded loads.
+    /// A pick takes constant time, or logarithmic time with unequal weights, round robin or a ring.
+    /// It is linear only with `avoid` or bounded loads.
     pub fn pick(
         &mut self,
         eligible: &Eligible,
@@ -171,13 +169,13 @@ impl Balancer {
     }
 }
 
-/// The busier an endpoint is for its weight, the longer its next answer takes.
+/// The peak EWMA cost: response time scaled by the endpoint's load relative to its weight.
 fn cost(load: &impl Load, host: Host, mean_weight: f64) -> f64 {
     let queue = f64::from(load.active(host.index)) * mean_weight / f64::from(host.weight);
     load.response_time(host.index) * (1.0 + queue)
 }
 
-/// Of two at random, the one that costs less.
+/// Picks two hosts at random and returns the cheaper one.
 fn best_of_two<C: PartialOrd>(
     hosts: &Hosts,
     rng: &mut (impl Rng + ?Sized),
@@ -191,9 +189,9 @@ fn best_of_two<C: PartialOrd>(
     })
 }
 
-/// What an endpoint may be busy with at most, for its weight.
+/// The per-endpoint limit of consistent hashing with bounded loads.
 struct LoadBound<'a> {
-    /// For all together: somewhat more than there is in flight.
+    /// The limit for all endpoints together: slightly more than the requests in flight.
     capacity: u64,
     hosts: &'a Hosts,
 }
@@ -228,7 +226,7 @@ fn look_up(
     let accepts = |owner: u32| ignores_avoid || !avoid.contains(&(owner as usize));
     let owner = table
         .find(key, |owner| accepts(owner) && !is_full(owner as usize))
-        // Rather too much for one than nothing at all.
+        // Overloading an endpoint is better than failing the request.
         .or_else(|| table.find(key, accepts));
     owner.map(|owner| owner as usize)
 }

@@ -1,8 +1,7 @@
-//! Tables that lead from the hash of a key to an endpoint: ketama's ring, and Maglev's.
+//! Consistent hash tables: the ketama ring and Maglev.
 //!
-//! Owns how a table is filled, so that few keys move when endpoints come or go. A table depends on
-//! the addresses and weights alone: every worker and every node makes the same one. Made when the
-//! set of eligible endpoints changes, never per request.
+//! A table depends only on addresses and weights, so every worker and node builds the same one. It
+//! is rebuilt when the eligible endpoints change, never per request.
 
 use std::collections::HashSet;
 use std::fmt::Write as _;
@@ -10,29 +9,29 @@ use std::net::SocketAddr;
 
 use crate::hash::hash;
 
-/// The slots of a Maglev table: a prime (Envoy's default).
+/// The size of a Maglev table: a prime, and Envoy's default.
 const MAGLEV_SLOTS: usize = 65_537;
-/// So that the lightest endpoint has a whole number of points, a ring grows beyond its smallest size
-/// up to this.
+/// A ring may grow beyond its minimum size up to this, so that the lightest endpoint gets a whole
+/// number of points.
 const RING_SIZE_LIMIT: u64 = 65_536;
 
-/// An endpoint of a cluster, as tables see it.
+/// An endpoint as input to a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// Its place among the cluster's endpoints.
+    /// Its index in the cluster's endpoints.
     pub(crate) index: u32,
     pub(crate) address: SocketAddr,
     /// At least 1.
     pub(crate) weight: u32,
-    /// Whether it may be chosen. The others count, too: they keep their place, so that only their
-    /// own keys move while they are away.
+    /// Whether it may be picked. Ineligible endpoints still shape the table, so that only their own
+    /// keys move while they are out.
     pub(crate) eligible: bool,
 }
 
-/// A filled table. Its answers are places among the cluster's endpoints.
+/// Maps hash keys to endpoint indices.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum HashTable {
-    /// The points in ascending order, and whose they are.
+    /// The points in ascending order, and the endpoint that owns each.
     Ring {
         points: Box<[u64]>,
         owners: Box<[u32]>,
@@ -42,12 +41,13 @@ pub(crate) enum HashTable {
 }
 
 impl HashTable {
-    /// Consistent hashing as in libketama (Jones, 2007): an endpoint owns points in proportion to
-    /// its weight, and a key belongs to the owner of the next point. Names of points and least
-    /// number of them are those of Envoy's `RingHashLoadBalancer`. Unlike there, the points of an
-    /// endpoint do not depend on who else is eligible, and the number for the lightest one is a
-    /// power of two: so no keys move between those that stay, but where an endpoint more or less
-    /// doubles or halves that number.
+    /// Builds a ring as in libketama (Jones, 2007): an endpoint owns points in proportion to its
+    /// weight, and a key belongs to the owner of the next point.
+    ///
+    /// Point names and the minimum size follow Envoy's `RingHashLoadBalancer`. Unlike in Envoy, an
+    /// endpoint's points do not depend on which others are eligible, and the lightest endpoint's
+    /// point count is a power of two. Keys therefore move between remaining endpoints only when
+    /// adding or removing one doubles or halves that count.
     pub(crate) fn ring(entries: &[Entry], minimum_size: u32) -> Self {
         let total: u64 = entries.iter().map(|entry| u64::from(entry.weight)).sum();
         let lightest = entries.iter().map(|entry| u64::from(entry.weight)).min();
@@ -85,11 +85,11 @@ impl HashTable {
         }
     }
 
-    /// Maglev hashing ("Maglev: A Fast and Reliable Software Network Load Balancer", Eisenbud and
-    /// others, 2016, 3.4), weighted as by Envoy. Who is not eligible gets slots as well, which are
-    /// then given to the others: so only its own keys move while it is away.
+    /// Builds a Maglev table ("Maglev: A Fast and Reliable Software Network Load Balancer",
+    /// Eisenbud et al., 2016, 3.4), weighted as in Envoy. Ineligible endpoints get slots too, which
+    /// are then reassigned, so that only their own keys move.
     pub(crate) fn maglev(entries: &[Entry]) -> Self {
-        // In the order of the addresses, so that the order of the config does not matter.
+        // Sort by address, so that the order in the config does not matter.
         let mut sorted = entries.to_vec();
         sorted.sort_unstable_by_key(|entry| entry.address);
         let mut slots: Vec<Option<u32>> = vec![None; MAGLEV_SLOTS];
@@ -108,9 +108,9 @@ impl HashTable {
         }
     }
 
-    /// The endpoint that a key of this hash belongs to: a binary search on a ring, an index in
-    /// Maglev. If `passes` refuses it, the owner of the next point or slot that it takes, so that
-    /// the keys of one spread over the others; `None` if it takes nobody.
+    /// Finds the endpoint for a hash key. If `accepts` rejects it, walks on to the next point or
+    /// slot, which spreads that endpoint's keys over the others. Returns `None` if all are
+    /// rejected.
     pub(crate) fn find(&self, key: u64, accepts: impl Fn(u32) -> bool) -> Option<u32> {
         let (owners, first) = match self {
             Self::Ring { points, owners } => {
@@ -125,13 +125,13 @@ impl HashTable {
     }
 }
 
-/// The endpoints take turns in claiming the next free slot of their own permutation; a lighter one
-/// sits out turns. It ends when no slot is free, or at once if there is nobody.
+/// Fills the free slots. In each round, every endpoint claims the next free slot in its own
+/// permutation; lighter endpoints skip rounds.
 fn populate(slots: &mut [Option<u32>], entries: &[Entry]) {
     struct Claim {
         next: usize,
         skip: usize,
-        /// It sits out until the round times its weight reaches this.
+        /// The endpoint skips rounds until round × weight reaches this.
         due: u64,
     }
     let heaviest = entries.iter().map(|entry| u64::from(entry.weight)).max();

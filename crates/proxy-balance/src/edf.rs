@@ -1,12 +1,13 @@
-//! Earliest deadline first: the weighted round robin.
+//! Weighted round robin by earliest deadline first (EDF).
 //!
-//! Owns the turns. Each host has a deadline; the earliest one is chosen and its deadline moves on
-//! by a step. With steps of 1/weight, any stretch of (sum of the weights) turns has each host
-//! exactly weight times, spread evenly; with steps of (active + 1)/weight, loaded hosts come later.
-//! This is Envoy's scheduler (`EdfLoadBalancerBase`) with two differences: hosts begin at phases
-//! that are spread out and differ from worker to worker, so that turns are smooth and the workers of
-//! a node do not move in step; and a change of the eligible hosts keeps the turns of those that stay,
-//! so that flapping health does not favour the first.
+//! The host with the earliest deadline is picked, and its deadline advances by one step. With steps
+//! of 1/weight, any run of (sum of weights) picks contains each host exactly weight times, evenly
+//! spread. With steps of (active + 1)/weight, loaded hosts are picked later.
+//!
+//! This is Envoy's `EdfLoadBalancerBase` with two differences. Hosts start at evenly spread phases
+//! that differ between workers, so picks are smooth and workers are not in lockstep. And hosts keep
+//! their deadlines when the eligible set changes, so flapping health does not favour the first
+//! host.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -14,36 +15,36 @@ use std::sync::Arc;
 
 use crate::hosts::Host;
 
-/// A step of weight 1, in units of virtual time. So fine that even weights near 4 G keep their
-/// proportions, and coarse enough that deadlines last for 2^64 such steps.
+/// The step for weight 1, in virtual time. It is fine enough for weights near 2^32 to keep their
+/// proportions, and leaves room for 2^64 steps.
 const STEP: u128 = 1 << 64;
 
-/// How long a host waits, if nothing speaks for a longer wait: one step.
+/// The unit of `wait`: a delay of one step.
 pub(crate) const ONE_STEP: u64 = 1 << 16;
 
-/// The golden ratio's part behind the point, in 2^-64: its multiples spread evenly over a unit,
-/// however many are taken (Knuth, The Art of Computer Programming, 6.4).
+/// The fractional part of the golden ratio, times 2^64. Any number of its multiples are evenly
+/// spread over the unit interval (Knuth, The Art of Computer Programming, 6.4).
 const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Whose turn it is.
+/// The EDF queue of one priority level.
 #[derive(Debug)]
 pub(crate) struct EdfScheduler {
     seed: u64,
-    /// Where in its first step the host that joined last began, in 2^-64 of the step.
+    /// The initial offset of the most recently added host, in units of 2^-64 steps.
     phase: u64,
-    /// The hosts that the turns are for.
+    /// The hosts in the queue.
     hosts: Arc<[Host]>,
     queue: BinaryHeap<Reverse<QueueEntry>>,
-    /// The latest known deadline of each of the cluster's endpoints, by index; 0: none yet.
+    /// The last deadline of each of the cluster's endpoints, by index; 0 if it has had none.
     deadlines: Vec<u128>,
-    /// The virtual time: the deadline that was chosen last.
+    /// The virtual time: the deadline of the last pick.
     now: u128,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct QueueEntry {
     deadline: u128,
-    /// The host's place among the eligible ones.
+    /// The host's position in `hosts`.
     position: usize,
 }
 
@@ -59,8 +60,8 @@ impl EdfScheduler {
         }
     }
 
-    /// The index of the host whose turn it is, of those not in `avoid` unless all are. `wait` says
-    /// how long the host then waits for its next turn: [`ONE_STEP`] for plain round robin.
+    /// Returns the endpoint index of the next host, skipping those in `avoid` unless all are.
+    /// `wait` gives the delay until a host's next pick: [`ONE_STEP`] for plain round robin.
     pub(crate) fn next(
         &mut self,
         hosts: &Arc<[Host]>,
@@ -88,7 +89,7 @@ impl EdfScheduler {
         let mut top = self.queue.peek_mut()?;
         let Reverse(entry) = &mut *top;
         let host = self.hosts[entry.position];
-        // A host that was passed over may be behind; it gets its turn, but no burst of them.
+        // A host that was skipped may be behind. It gets one pick, not a burst.
         self.now = self.now.max(entry.deadline);
         let wait = u128::from(wait(host.index).max(1));
         entry.deadline = self.now + step(host) * wait / u128::from(ONE_STEP);
@@ -96,15 +97,15 @@ impl EdfScheduler {
         Some(host.index)
     }
 
-    /// Goes on with these hosts: those that have a turn ahead keep it, the others join.
+    /// Replaces the hosts. Those with a future deadline keep it; the others get a new one.
     fn set_hosts(&mut self, hosts: &Arc<[Host]>) {
         let endpoints = hosts.iter().map(|host| host.index + 1).max().unwrap_or(0);
         self.deadlines
             .resize(endpoints.max(self.deadlines.len()), 0);
         let joins = |host: &&Host| self.deadlines[host.index] <= self.now;
         let mut joining: Vec<&Host> = hosts.iter().filter(joins).collect();
-        // Hosts of one weight get consecutive phases, which are spread evenly; their order differs
-        // from worker to worker, so that not everybody's retries go from one host to the same next.
+        // Hosts of equal weight get consecutive phases, which are evenly spread. The order differs
+        // between workers, so that retries from one host do not all go to the same next host.
         joining.sort_by_key(|host| (host.weight, mix(self.seed ^ host.index as u64)));
         for host in joining {
             self.phase = self.phase.wrapping_add(GOLDEN);

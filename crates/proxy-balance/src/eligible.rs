@@ -1,7 +1,7 @@
-//! The endpoints that may be chosen now, in levels.
+//! The endpoints that may be picked, grouped into priority levels.
 //!
-//! Owns the panic rule, and what share of the requests each level gets. Made anew when config or
-//! health changes, never per request.
+//! It applies panic mode and each level's share of the traffic. It is rebuilt when config or health
+//! changes, never per request.
 
 use std::sync::Arc;
 
@@ -14,43 +14,44 @@ use crate::health::Availability;
 use crate::hosts::Hosts;
 use crate::priority::{HostCounts, shares};
 
-/// The endpoints of one cluster that may be chosen, as of one config and one health view. Cheap to
+/// The endpoints of one cluster that may be picked, for one config and one health view. Cheap to
 /// clone.
 #[derive(Debug, Clone)]
 pub struct Eligible {
-    /// In the order of preference; at least one.
+    /// In order of preference; never empty.
     levels: Arc<[Level]>,
 }
 
-/// Endpoints of one priority and nearness.
+/// The endpoints of one priority and locality.
 #[derive(Debug)]
 pub(crate) struct Level {
     pub(crate) hosts: Hosts,
-    /// For balancers that hash.
+    /// Only for hashing balancers.
     pub(crate) table: Option<HashTable>,
-    /// Of 100 requests, those up to this one belong to this level or one before.
+    /// The percentage of requests that go to this level or an earlier one.
     cumulative_percent: u32,
     panic: bool,
 }
 
 impl Eligible {
-    /// The endpoints of `cluster` that are fit. If these are fewer than the cluster's panic
-    /// threshold allows, all of them: what is known is then more likely to be wrong than
-    /// nearly everything to be broken, and the few that are left would only be overrun. That holds
-    /// for each level, and only while all levels together have too little health for the traffic
-    /// (Envoy's rule).
+    /// Selects the available endpoints of `cluster`.
     ///
-    /// A priority is a level; where the cluster prefers `zone`, it is two: that zone's endpoints,
-    /// then the others.
+    /// A level with fewer available endpoints than the panic threshold uses all of them: the health
+    /// data is then more likely wrong than the endpoints, and the remaining few would be
+    /// overloaded. As in Envoy, this applies only while all levels together cannot carry the
+    /// traffic.
     ///
-    /// Endpoints that are held back take no part in any of this, unless there are no others: a node
-    /// that has just started knows no verdict, and must serve all the same.
+    /// Each priority is one level. If the cluster prefers `zone`, it is two: that zone's endpoints,
+    /// then the rest.
+    ///
+    /// Endpoints that are waiting for their first health check are excluded unless there are no
+    /// others, because a node that has just started has no results yet and must still serve.
     pub fn new(cluster: &Cluster, availability: &Availability, zone: Option<&str>) -> Self {
         let all: Vec<usize> = (0..cluster.endpoints.len()).collect();
         Self::from_indices(cluster, &all, availability, zone)
     }
 
-    /// As [`Eligible::new`], of the endpoints at these places alone.
+    /// Like [`Eligible::new`], restricted to the endpoints at `indices`.
     pub(crate) fn from_indices(
         cluster: &Cluster,
         indices: &[usize],
@@ -58,7 +59,7 @@ impl Eligible {
         zone: Option<&str>,
     ) -> Self {
         let mut admitted = indices.to_vec();
-        admitted.retain(|place| !availability.is_held(*place));
+        admitted.retain(|index| !availability.is_held(*index));
         let indices = if admitted.is_empty() {
             indices
         } else {
@@ -68,13 +69,13 @@ impl Eligible {
             let far = cluster.prefer_zone && zone.is_some() && endpoint.zone.as_deref() != zone;
             (endpoint.priority, far)
         };
-        let endpoints = indices.iter().map(|place| &cluster.endpoints[*place]);
+        let endpoints = indices.iter().map(|index| &cluster.endpoints[*index]);
         let mut ranks: Vec<_> = endpoints.map(rank).collect();
         ranks.sort_unstable();
         ranks.dedup();
         let members = |of: &(u32, bool)| {
             let members = indices.iter().copied();
-            let members = members.filter(|place| rank(&cluster.endpoints[*place]) == *of);
+            let members = members.filter(|index| rank(&cluster.endpoints[*index]) == *of);
             members.collect::<Vec<usize>>()
         };
         let levels: Vec<Vec<usize>> = ranks.iter().map(members).collect();
@@ -102,7 +103,7 @@ impl Eligible {
         }
     }
 
-    /// How many may be chosen.
+    /// The number of eligible endpoints.
     pub fn len(&self) -> usize {
         self.levels
             .iter()
@@ -110,17 +111,17 @@ impl Eligible {
             .sum()
     }
 
-    /// Whether none may be chosen.
+    /// Whether no endpoint is eligible.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether so few are healthy that all of a level are used.
+    /// Whether any level is in panic mode.
     pub fn is_panic(&self) -> bool {
         self.levels.iter().any(|level| level.panic)
     }
 
-    /// Their places among the cluster's endpoints, ascending in each level.
+    /// The indices of the eligible endpoints in the cluster, ascending within each level.
     pub fn indices(&self) -> impl Iterator<Item = usize> + '_ {
         let hosts = self
             .levels
@@ -129,8 +130,8 @@ impl Eligible {
         hosts.map(|host| host.index)
     }
 
-    /// The level that gets a request, and its number: by the hash of its key if it has one, so that
-    /// a key stays where it is. One with endpoints not to `avoid`, if there is any.
+    /// Picks the level for a request and returns it with its index. A hash key always maps to the
+    /// same level. Prefers a level that has an endpoint outside `avoid`.
     pub(crate) fn level(
         &self,
         key: Option<u64>,
@@ -139,7 +140,7 @@ impl Eligible {
     ) -> Option<(usize, &Level)> {
         let chosen = match (&*self.levels, key) {
             ([_], _) => 0,
-            // Not the key itself, or each level would have a stretch of the ring.
+            // Rehash, or each level would get a contiguous part of the ring.
             (_, Some(key)) => self.level_at(hash(&key.to_le_bytes(), 0) % 100),
             (_, None) => self.level_at(rng.random_range(0..100)),
         };

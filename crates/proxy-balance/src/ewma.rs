@@ -1,37 +1,36 @@
-//! How long an endpoint takes to answer: a moving average that believes bad news at once.
-//!
-//! Owns the arithmetic of "peak EWMA" (Finagle's `PeakEwma`, also linkerd's). Never measures.
+//! Peak EWMA, as in Finagle and Linkerd: a moving average of response time that jumps to peaks
+//! immediately and decays slowly.
 
 use std::time::{Duration, Instant};
 
-/// What happened so long ago counts 1/e (linkerd's).
+/// The decay time constant: a sample this old has weight 1/e. Linkerd's default.
 const DECAY: Duration = Duration::from_secs(10);
-/// What is thought of an endpoint that nobody measured, where nothing better is known (linkerd's).
+/// The estimate when no endpoint has been measured yet. Linkerd's default.
 const DEFAULT_LATENCY: Duration = Duration::from_millis(30);
-/// No estimate falls below this: at zero, requests in flight would not count any more.
+/// The minimum estimate. At zero, in-flight requests would no longer affect the cost.
 const FLOOR: Duration = Duration::from_micros(100);
-/// A try that got no response head counts as one of at least this time: what refuses at once would
-/// else look like the quickest of all.
+/// The minimum latency recorded for an attempt without a response. Otherwise an endpoint that
+/// refuses connections would look fastest.
 const FAILURE_PENALTY: Duration = Duration::from_secs(1);
-/// So much does the outcome of one request count for the share of those that failed: who was sound is a failing one
-/// after four failures in a row.
+/// The weight of one request in the failure rate. A healthy endpoint counts as failing after four
+/// consecutive failures.
 const FAILURE_ALPHA: f64 = 0.2;
-/// More than any answer takes, in seconds.
+/// Added to the estimate of a failing endpoint; larger than any real response time.
 const FAILING_SECONDS: f64 = 1e6;
 
-/// The estimate of one endpoint's time to the response head.
+/// The estimate of one endpoint's time to the response headers.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Ewma {
     seconds: f64,
     updated_at: Instant,
     measured: bool,
-    /// The share of the last requests that failed.
+    /// The moving average of the share of failed requests.
     failure_rate: f64,
 }
 
 impl Ewma {
-    /// That of a new endpoint, among others of its cluster: as slow as the mean of those that were
-    /// measured. A new one that seemed to be quick would be overrun.
+    /// Creates the estimate for a new endpoint as the mean of the measured `others` in its cluster.
+    /// A lower one would attract too much traffic.
     pub fn new<'a>(others: impl IntoIterator<Item = &'a Self>, now: Instant) -> Self {
         let measured = others.into_iter().filter(|other| other.measured);
         let (sum, count) = measured.fold((0.0, 0_u32), |(sum, count), other| {
@@ -50,7 +49,7 @@ impl Ewma {
         }
     }
 
-    /// Takes in that an answer began after `took`. What is slower than the estimate becomes it.
+    /// Records a response after `took`. A sample above the estimate replaces it.
     pub fn observe(&mut self, took: Duration, now: Instant) {
         self.record(took, false, now);
     }
@@ -69,20 +68,22 @@ impl Ewma {
         self.measured = true;
     }
 
-    /// Takes in that no answer began, and that this was known after `took`.
+    /// Records an attempt that failed after `took` without a response.
     pub fn fail(&mut self, took: Duration, now: Instant) {
         self.record(took.max(FAILURE_PENALTY), true, now);
     }
 
-    /// Takes in that an answer began after `took` which is an error. One among many good ones may be the request's
-    /// fault, and makes the estimate no better.
+    /// Records an error response after `took`. It never lowers the estimate. A single error does
+    /// not raise it either, since the request may be to blame.
     pub fn observe_error(&mut self, took: Duration, now: Instant) {
         self.record(took.max(Duration::from_secs_f64(self.seconds)), true, now);
     }
 
-    /// The estimate in seconds. It decays while the endpoint is idle, so that one which was slow
-    /// is tried again; not while requests are in flight, or one that hangs would look ever better. Who mostly fails
-    /// is slower than all who do not, until some seconds went by: it would be the least busy of all.
+    /// The estimate in seconds.
+    ///
+    /// It decays while the endpoint is idle, so that a slow endpoint is retried. It does not decay
+    /// with requests in flight, or a hung endpoint would look better and better. An endpoint that
+    /// mostly fails ranks last for a few seconds, since it would otherwise be the least loaded.
     pub fn seconds(&self, now: Instant, idle: bool) -> f64 {
         let seconds = if idle {
             self.seconds * self.decay_factor(now)
@@ -93,7 +94,7 @@ impl Ewma {
         seconds.max(FLOOR.as_secs_f64()) + if is_failing { FAILING_SECONDS } else { 0.0 }
     }
 
-    /// The share of failures, which is forgotten like all else.
+    /// The failure rate, which decays like the latency.
     fn failure_rate(&self, now: Instant) -> f64 {
         self.failure_rate * self.decay_factor(now)
     }
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn peaks_are_believed_at_once_and_forgotten_slowly() {
+    fn peaks_apply_immediately_and_decay_slowly() {
         let start = Instant::now();
         let mut ewma = Ewma::new([], start);
         near(&ewma, start, false, 30.0);
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn it_decays_while_idle_only_and_never_to_nothing() {
+    fn the_estimate_decays_only_while_idle_and_has_a_floor() {
         let start = Instant::now();
         let mut ewma = Ewma::new([], start);
         ewma.observe(100 * MS, start);
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_new_is_thought_to_be_like_the_others() {
+    fn a_new_endpoint_starts_at_the_mean_of_the_others() {
         let start = Instant::now();
         let measured = |millis: u32| {
             let mut ewma = Ewma::new([], start);
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn who_mostly_fails_comes_last_for_some_seconds() {
+    fn a_mostly_failing_endpoint_ranks_last_for_a_while() {
         let start = Instant::now();
         let mut ewma = Ewma::new([], start);
         ewma.observe(50 * MS, start);
@@ -169,13 +170,13 @@ mod tests {
             ewma.observe_error(MS, start);
         }
         assert!(ewma.seconds(start + DECAY / 2, true) > FAILING_SECONDS);
-        // When it is tried again, a good answer is believed.
+        // One success after the decay clears the failing state.
         ewma.observe(50 * MS, start + DECAY / 2);
         assert!(ewma.seconds(start + DECAY / 2, true) < FAILING_SECONDS);
     }
 
     #[test]
-    fn failing_fast_does_not_pay() {
+    fn fast_failures_are_penalized() {
         let start = Instant::now();
         let mut ewma = Ewma::new([], start);
         ewma.fail(MS, start);

@@ -3,7 +3,7 @@
 //! It needs no protection against chosen keys: a client that picks colliding keys only picks the
 //! endpoint that serves them.
 
-/// The hash of `bytes`. A seed makes it another function.
+/// Hashes `bytes`. Different seeds give independent hash functions.
 pub fn hash(bytes: &[u8], seed: u64) -> u64 {
     twox_hash::XxHash64::oneshot(seed, bytes)
 }
@@ -14,7 +14,7 @@ mod tests {
 
     /// Published values of the reference implementation.
     #[test]
-    fn it_is_xxh64() {
+    fn matches_the_xxh64_test_vectors() {
         for (text, seed, expected) in [
             ("", 0, 0xef46_db37_51d8_e999),
             ("a", 0, 0xd24e_c4f1_a98c_6e5b),

@@ -1,7 +1,4 @@
-//! Which endpoints of a cluster nothing speaks against.
-//!
-//! Owns the sum of what is known against them. Never decides what follows from it: that is
-//! `eligible`'s.
+//! Combines health checks and outlier ejection into one availability flag per endpoint.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,18 +6,17 @@ use std::sync::Arc;
 use mesh_health::{Health, HealthView};
 use proxy_config::compiled::{Cluster, Endpoint};
 
-/// For each endpoint of a cluster, in the cluster's order: whether nothing speaks against it. Cheap
-/// to clone, and to compare: a balancer's tables need be made anew only if this differs.
+/// Whether each endpoint of a cluster is healthy and not ejected. Cheap to clone and compare: a
+/// balancer's tables need rebuilding only when this changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Availability {
     available: Arc<[bool]>,
-    /// The places of the new endpoints that have not passed a probe yet, ascending.
+    /// The indices of new endpoints that have not passed a health check yet, ascending.
     held: Arc<[usize]>,
 }
 
 impl Availability {
-    /// The endpoints of `cluster` that `view` does not call unhealthy, without those that are
-    /// `ejected`.
+    /// An endpoint is available unless `view` marks it unhealthy or it is `ejected`.
     pub fn new(cluster: &Cluster, view: &HealthView, ejected: impl Fn(SocketAddr) -> bool) -> Self {
         let known = view.clusters.get(&cluster.key);
         let is_available = |endpoint: &Endpoint| {
@@ -34,7 +30,7 @@ impl Availability {
         }
     }
 
-    /// The same, with the endpoints of `cluster` that `is_new` picks held back.
+    /// Holds back the endpoints for which `is_new` is true, until their first health check.
     pub fn with_held(self, cluster: &Cluster, is_new: impl Fn(SocketAddr) -> bool) -> Self {
         let endpoints = cluster.endpoints.iter().enumerate();
         let held = endpoints.filter(|(_, endpoint)| is_new(endpoint.address));
@@ -44,12 +40,12 @@ impl Availability {
         }
     }
 
-    /// Whether the endpoint at this place has yet to pass its first probe.
+    /// Whether the endpoint at `index` has yet to pass its first health check.
     pub fn is_held(&self, index: usize) -> bool {
         self.held.binary_search(&index).is_ok()
     }
 
-    /// Whether nothing speaks against the endpoint at this place.
+    /// Whether the endpoint at `index` is healthy and not ejected.
     pub fn is_available(&self, index: usize) -> bool {
         self.available.get(index).copied().unwrap_or(false)
     }

@@ -1,34 +1,34 @@
-//! The endpoints of one level that may be chosen, with tables that make a weighted draw quick.
+//! The eligible endpoints of one priority level, prepared for fast weighted random picks.
 //!
-//! Owns draws at random. Made anew when config or health changes, never per request.
+//! Rebuilt when config or health changes, never per request.
 
 use std::sync::Arc;
 
 use rand::{Rng, RngExt};
 
-/// Endpoints that may be chosen. Cheap to clone.
+/// A list of eligible endpoints. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Hosts {
-    /// In the order of their places.
+    /// Sorted by index.
     list: Arc<[Host]>,
     total: u64,
     /// All weights are the same.
     uniform: bool,
 }
 
-/// One endpoint that may be chosen.
+/// One eligible endpoint.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Host {
-    /// Its place among the cluster's endpoints.
+    /// Its index in the cluster's endpoints.
     pub(crate) index: usize,
     /// Its weight; at least 1.
     pub(crate) weight: u32,
-    /// The sum of the weights up to and with this one.
+    /// The sum of the weights up to and including this host.
     cumulative_weight: u64,
 }
 
 impl Hosts {
-    /// The endpoints of these places and weights.
+    /// Builds the list from pairs of index and weight.
     pub(crate) fn new(weighted: impl Iterator<Item = (usize, u32)>) -> Self {
         let mut total = 0;
         let list: Arc<[Host]> = weighted
@@ -67,31 +67,30 @@ impl Hosts {
         self.total
     }
 
-    /// The weight of the endpoint at this place, if it is one of them.
+    /// The weight of the endpoint at `index`, if it is in the list.
     pub(crate) fn weight(&self, index: usize) -> Option<u32> {
         let at = self.list.binary_search_by_key(&index, |host| host.index);
         at.ok().map(|at| self.list[at].weight)
     }
 
-    /// What weights are compared with: those that have it get an even share.
     pub(crate) fn mean_weight(&self) -> f64 {
         self.total as f64 / self.list.len().max(1) as f64
     }
 
-    /// Whether one of them is not in `avoid`.
+    /// Whether any host is outside `avoid`.
     pub(crate) fn has_other_than(&self, avoid: &[usize]) -> bool {
         self.list.iter().any(|host| !avoid.contains(&host.index))
     }
 
-    /// Those that are not in `avoid`; all, if every one is. The cost follows the number of
-    /// endpoints, which is for retries to bear.
+    /// The hosts outside `avoid`, or all of them if none is. Takes linear time, which only retries
+    /// pay.
     pub(crate) fn without(&self, avoid: &[usize]) -> Self {
         let kept = self.list.iter().filter(|host| !avoid.contains(&host.index));
         let rest = Self::new(kept.map(|host| (host.index, host.weight)));
         if rest.is_empty() { self.clone() } else { rest }
     }
 
-    /// One at random, in proportion to the weights.
+    /// Picks a host at random, in proportion to the weights.
     pub(crate) fn pick_random(&self, rng: &mut (impl Rng + ?Sized)) -> Option<Host> {
         if self.is_empty() {
             return None;
@@ -106,15 +105,15 @@ impl Hosts {
         Some(self.list[position])
     }
 
-    /// Two at random. Where weights are the same, distinct ones, unless there is only one; where
-    /// they differ, each in proportion to the weights, so that the two may be one.
+    /// Picks two hosts at random. With equal weights they are distinct, unless there is only one.
+    /// With unequal weights the picks are independent and may coincide.
     pub(crate) fn pick_two(&self, rng: &mut (impl Rng + ?Sized)) -> Option<(Host, Host)> {
         let count = self.list.len();
         if !self.uniform || count < 2 {
             return Some((self.pick_random(rng)?, self.pick_random(rng)?));
         }
         let first = rng.random_range(0..count);
-        // Drawn from the others: those behind the first one have moved up by a place.
+        // Pick among the others, skipping over `first`.
         let second = rng.random_range(0..count - 1);
         let second = if second < first { second } else { second + 1 };
         Some((self.list[first], self.list[second]))

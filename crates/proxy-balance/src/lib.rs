@@ -1,9 +1,8 @@
-//! Which endpoint of a cluster gets the next request.
+//! Load balancing: picks the endpoint of a cluster for the next request.
 //!
-//! Owns the algorithms, the set of endpoints that may be chosen ([`Eligible`]), and who is ejected for
-//! bad answers ([`Outliers`]). Pure: load, time
-//! and randomness are arguments, health is a view that others merged. Never opens a
-//! connection, never judges health, never adds an endpoint.
+//! Contains the algorithms, the set of eligible endpoints ([`Eligible`]) and outlier ejection
+//! ([`Outliers`]). It does no I/O: load, time, randomness and health are arguments. Health only
+//! removes endpoints from the set, never adds any.
 
 mod balancer;
 mod consistent_hash;

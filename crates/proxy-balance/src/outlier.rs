@@ -1,8 +1,7 @@
-//! Outlier detection: which endpoints are ejected for what their answers were like, and until when.
+//! Outlier detection: which endpoints are ejected because of their responses, and for how long.
 //!
-//! Owns Envoy's rules ("Outlier detection" in its architecture overview). Never counts requests and
-//! never chooses: who is ejected is filtered like one that is unhealthy. Pure: time and randomness
-//! are arguments.
+//! Follows "Outlier detection" in Envoy's architecture overview. The caller counts requests and
+//! supplies time and randomness. An ejected endpoint is filtered like an unhealthy one.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,20 +13,20 @@ use rand::{Rng, RngExt};
 /// Why an endpoint is ejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OutlierKind {
-    /// Bad answers in a row.
+    /// Consecutive 5xx responses.
     Consecutive5xx,
-    /// Answers 502, 503 or 504 in a row.
+    /// Consecutive 502, 503 or 504 responses.
     ConsecutiveGatewayFailure,
-    /// Failures in a row that were found here.
+    /// Consecutive local failures, such as connect errors and timeouts.
     ConsecutiveLocalOriginFailure,
-    /// It succeeds much less often than the others.
+    /// Its success rate is far below that of the other endpoints.
     SuccessRate,
-    /// It fails too often.
+    /// Its failure percentage reached the threshold.
     FailurePercentage,
 }
 
 impl OutlierKind {
-    /// All of them, in the order of [`OutlierKind::index`].
+    /// All kinds, in the order of [`OutlierKind::index`].
     pub const ALL: [Self; 5] = [
         Self::Consecutive5xx,
         Self::ConsecutiveGatewayFailure,
@@ -36,12 +35,12 @@ impl OutlierKind {
         Self::FailurePercentage,
     ];
 
-    /// Its place in [`OutlierKind::ALL`].
+    /// The position in [`OutlierKind::ALL`].
     pub fn index(self) -> usize {
         self as usize
     }
 
-    /// Envoy's word.
+    /// Envoy's name for this kind.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Consecutive5xx => "consecutive_5xx",
@@ -53,21 +52,21 @@ impl OutlierKind {
     }
 }
 
-/// The requests of one endpoint in one interval.
+/// One endpoint's request counts for one interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RequestCounts {
-    /// Those that came to an end.
+    /// Completed requests.
     pub requests: u64,
-    /// Those of them that ended well.
+    /// Successful requests.
     pub successes: u64,
 }
 
-/// An ejection that is under way.
+/// An active ejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ejection {
-    /// Why.
+    /// The reason.
     pub kind: OutlierKind,
-    /// It ends with the first sweep from then on.
+    /// The ejection ends at the first sweep at or after this time.
     pub until: Instant,
 }
 
@@ -75,23 +74,22 @@ pub struct Ejection {
 #[derive(Debug, Default)]
 pub struct Outliers {
     endpoints: BTreeMap<SocketAddr, EndpointState>,
-    /// How many are ejected.
+    /// The number of ejected endpoints.
     active: usize,
     enforced: [u64; OutlierKind::ALL.len()],
     overflows: u64,
 }
 
-/// What is known of one endpoint.
 #[derive(Debug, Default)]
 struct EndpointState {
     ejection: Option<Ejection>,
-    /// How many ejections it had, less one for each sweep that found it in place: the next one lasts
-    /// one more than so many base times.
+    /// Incremented by each ejection, and decremented by each sweep that finds the endpoint in
+    /// service. The next ejection lasts `multiplier + 1` times the base ejection time.
     multiplier: u32,
 }
 
 impl Outliers {
-    /// Goes on with these endpoints. What is known of those that stay, stays.
+    /// Replaces the set of endpoints, keeping the state of those that remain.
     pub fn set_endpoints(&mut self, endpoints: impl Iterator<Item = SocketAddr>) {
         let mut known = std::mem::take(&mut self.endpoints);
         for address in endpoints {
@@ -101,8 +99,8 @@ impl Outliers {
         self.recount();
     }
 
-    /// Ejects an endpoint that failed too often in a row. False, if it may not be: it is ejected
-    /// already, or as many are as may be.
+    /// Ejects an endpoint. Returns false if it is unknown or already ejected, or if
+    /// `max_ejection_percent` is reached.
     pub fn eject(
         &mut self,
         policy: &OutlierDetection,
@@ -130,8 +128,8 @@ impl Outliers {
         true
     }
 
-    /// Looks at everything once per interval: who may return, and whose rates of this interval are
-    /// too bad. Whether anything changed.
+    /// Runs once per interval: ends expired ejections and ejects endpoints by this interval's
+    /// rates. Returns whether anything changed.
     pub fn sweep(
         &mut self,
         policy: &OutlierDetection,
@@ -173,7 +171,8 @@ impl Outliers {
         changed
     }
 
-    /// Ends an ejection early, for an endpoint that recovered as others saw. Whether it was ejected.
+    /// Ends an ejection early, because health checks saw the endpoint recover. Returns whether it
+    /// was ejected.
     pub fn release(&mut self, address: SocketAddr) -> bool {
         let state = self.endpoints.get_mut(&address);
         let released = state.is_some_and(|state| state.ejection.take().is_some());
@@ -181,24 +180,24 @@ impl Outliers {
         released
     }
 
-    /// The ejection of an endpoint that is under way.
+    /// The active ejection of an endpoint, if any.
     pub fn ejection(&self, address: SocketAddr) -> Option<Ejection> {
         self.endpoints.get(&address)?.ejection
     }
 
-    /// All ejections that are under way.
+    /// All active ejections.
     pub fn ejections(&self) -> impl Iterator<Item = (SocketAddr, Ejection)> + '_ {
         let ejected =
             |(address, state): (&SocketAddr, &EndpointState)| Some((*address, state.ejection?));
         self.endpoints.iter().filter_map(ejected)
     }
 
-    /// How many there were, by [`OutlierKind::index`].
+    /// The total number of ejections, by [`OutlierKind::index`].
     pub fn enforced(&self) -> [u64; OutlierKind::ALL.len()] {
         self.enforced
     }
 
-    /// How many there were not, because as many were ejected as may be.
+    /// The number of ejections prevented by `max_ejection_percent`.
     pub fn overflows(&self) -> u64 {
         self.overflows
     }
@@ -210,7 +209,7 @@ impl Outliers {
 }
 
 impl EndpointState {
-    /// How long the next ejection lasts; counts it.
+    /// Returns the duration of the next ejection and increments the multiplier.
     fn next_ejection_time(&mut self, policy: &OutlierDetection) -> Duration {
         let wanted = policy
             .base_ejection_time
@@ -229,8 +228,8 @@ fn jitter(max: Duration, rng: &mut (impl Rng + ?Sized)) -> Duration {
     max.mul_f64(rng.random_range(0.0..1.0))
 }
 
-/// The share of successes, in percent, of those with so many requests; of nobody, if there are too
-/// few of them.
+/// The success rates, in percent, of the endpoints with at least `volume` requests. Empty if there
+/// are fewer than `hosts` of them.
 fn rates(
     counts: &[(SocketAddr, RequestCounts)],
     volume: u64,
@@ -238,10 +237,10 @@ fn rates(
 ) -> Vec<(SocketAddr, f64)> {
     let enough = counts
         .iter()
-        .filter(|(_, tally)| tally.requests >= volume.max(1));
-    let rate = |tally: &RequestCounts| tally.successes as f64 * 100.0 / tally.requests as f64;
+        .filter(|(_, count)| count.requests >= volume.max(1));
+    let rate = |count: &RequestCounts| count.successes as f64 * 100.0 / count.requests as f64;
     let rates: Vec<_> = enough
-        .map(|(address, tally)| (*address, rate(tally)))
+        .map(|(address, count)| (*address, rate(count)))
         .collect();
     if rates.len() < hosts as usize {
         return Vec::new();
@@ -249,7 +248,7 @@ fn rates(
     rates
 }
 
-/// The mean, less so many standard deviations.
+/// The mean minus this many standard deviations.
 fn success_rate_threshold(rates: &[(SocketAddr, f64)], deviations: f64) -> f64 {
     let count = rates.len().max(1) as f64;
     let mean = rates.iter().map(|(_, rate)| rate).sum::<f64>() / count;

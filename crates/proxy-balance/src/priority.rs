@@ -1,28 +1,27 @@
-//! How traffic is shared among levels: the first one gets all while it is healthy enough, and what
-//! it cannot bear goes to the next.
+//! Distribution of traffic among priority levels: the first level gets everything while it is
+//! healthy enough, and the excess spills over to the next.
 //!
-//! Owns Envoy's arithmetic of priorities ("Priority levels" and "Overprovisioning factor" in its
-//! architecture overview). Never knows which endpoints a level has.
+//! Follows "Priority levels" and "Overprovisioning factor" in Envoy's architecture overview.
 
-/// The endpoints of one level, counted.
+/// The endpoint counts of one level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HostCounts {
     pub(crate) total: usize,
     pub(crate) healthy: usize,
 }
 
-/// What a level gets.
+/// A level's share of the traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Share {
-    /// Percent of the requests; those of all levels sum up to 100.
+    /// Percentage of requests; all levels add up to 100.
     pub(crate) percent: u32,
-    /// Its unhealthy endpoints are used, too.
+    /// Whether its unhealthy endpoints are used too.
     pub(crate) panic: bool,
 }
 
-/// The share of each level. A level bears min(100, `overprovisioning` × healthy / all) percent, so
-/// with 140 it overflows when less than 72 percent of it are healthy. Below `threshold` percent of
-/// healthy ones a level panics, unless the levels together bear all traffic.
+/// Computes each level's share. A level can carry min(100, `overprovisioning` × healthy / total)
+/// percent, so with 140 it spills over below 72 percent healthy. A level with fewer than
+/// `threshold` percent healthy is in panic mode, unless the levels together can carry all traffic.
 pub(crate) fn shares(counts: &[HostCounts], overprovisioning: u32, threshold: u8) -> Vec<Share> {
     let capacity = |level: &HostCounts| {
         let percent = level.healthy * overprovisioning as usize / level.total.max(1);
@@ -34,7 +33,7 @@ pub(crate) fn shares(counts: &[HostCounts], overprovisioning: u32, threshold: u8
         sum < 100 && level.healthy * 100 < level.total * usize::from(threshold)
     };
     let panics: Vec<bool> = counts.iter().map(panics).collect();
-    // Where nobody is healthy, or all levels panic, each gets what its size is.
+    // If no endpoint is healthy, or all levels are in panic mode, share by size.
     let by_size = sum == 0 || panics.iter().all(|panic| *panic);
     let all: usize = counts.iter().map(|level| level.total).sum();
     let wanted = counts.iter().zip(&capacities).map(|(level, capacity)| {
@@ -56,7 +55,7 @@ pub(crate) fn shares(counts: &[HostCounts], overprovisioning: u32, threshold: u8
             }
         })
         .collect();
-    // What rounding leaves goes to the first level that gets anything.
+    // The rounding remainder goes to the first level that gets any traffic.
     if let Some(first) = shares.iter_mut().find(|share| share.percent > 0) {
         first.percent += left;
     } else if let Some(first) = shares.first_mut() {
@@ -69,7 +68,7 @@ pub(crate) fn shares(counts: &[HostCounts], overprovisioning: u32, threshold: u8
 mod tests {
     use super::*;
 
-    /// The percents and who panics, for levels of so many healthy of all.
+    /// The percentages and panic flags for levels given as (healthy, total).
     fn of(levels: &[(usize, usize)], threshold: u8) -> (Vec<u32>, Vec<bool>) {
         let census = levels.iter().map(|&(healthy, all)| HostCounts {
             total: all,
@@ -82,9 +81,9 @@ mod tests {
         )
     }
 
-    /// The tables of Envoy's documentation, rounding apart.
+    /// The tables in Envoy's documentation, apart from rounding.
     #[test]
-    fn the_next_level_gets_what_the_first_cannot_bear() {
+    fn excess_traffic_spills_over_to_the_next_level() {
         for (levels, percents) in [
             (vec![(100, 100), (100, 100)], vec![100, 0]),
             (vec![(72, 100), (72, 100)], vec![100, 0]),
@@ -104,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_panic_when_all_together_bear_too_little() {
+    fn levels_panic_when_their_combined_capacity_is_too_low() {
         // 35 and 35 of 100: shared evenly, and both are below the threshold.
         assert_eq!(
             of(&[(25, 100), (25, 100)], 50),
@@ -117,13 +116,13 @@ mod tests {
         assert_eq!(of(&[(0, 10), (0, 30)], 50), (vec![25, 75], vec![true; 2]));
         assert_eq!(of(&[(25, 100), (25, 100)], 0).1, [false, false]);
         assert_eq!(of(&[(0, 10), (0, 30)], 0).1, [false, false]);
-        // The same for one that is alone.
+        // The same for a single level.
         assert_eq!(of(&[(80, 100)], 90), (vec![100], vec![false]));
         assert_eq!(of(&[(70, 100)], 90), (vec![100], vec![true]));
     }
 
     #[test]
-    fn shares_sum_up_to_all_and_only_who_can_serve_gets_any() {
+    fn shares_add_up_to_100_and_go_only_to_levels_that_can_serve() {
         for first in 0..=7 {
             for second in 0..=5 {
                 for third in 0..=3 {

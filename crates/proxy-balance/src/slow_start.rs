@@ -1,16 +1,14 @@
-//! Slow start: an endpoint that is new or healthy again gets its share little by little.
-//!
-//! Owns Envoy's formula. Never knows the time: ages are arguments.
+//! Slow start: a new or recovered endpoint's weight ramps up gradually, by Envoy's formula.
 
 use std::time::Duration;
 
 use proxy_config::compiled::SlowStart;
 
-/// The whole weight, as factors are given.
+/// The factor that stands for 100 percent.
 pub(crate) const FULL_WEIGHT: u32 = 1 << 16;
 
-/// What an endpoint of this age gets of its weight, in parts of [`FULL_WEIGHT`]: at least the smallest
-/// share, then (age / window)^(1 / aggression), all of it from the end of the window.
+/// The weight factor for an endpoint of this age, relative to [`FULL_WEIGHT`]: (age / window)^(1 /
+/// aggression), but at least `min_weight_percent`.
 pub(crate) fn factor(slow_start: &SlowStart, age: Duration) -> u32 {
     if age >= slow_start.window {
         return FULL_WEIGHT;
@@ -19,11 +17,10 @@ pub(crate) fn factor(slow_start: &SlowStart, age: Duration) -> u32 {
     let grown = time.powf(1.0 / f64::from(slow_start.aggression.max(1)));
     let minimum = f64::from(slow_start.min_weight_percent) / 100.0;
     let share = grown.max(minimum) * f64::from(FULL_WEIGHT);
-    // Between 0 and the whole by then.
     (share as u32).clamp(1, FULL_WEIGHT)
 }
 
-/// What an endpoint of this age gets of its weight, in percent.
+/// The percentage of its weight that an endpoint of this age gets.
 pub fn slow_start_share(slow_start: &SlowStart, age: Duration) -> u8 {
     let percent = f64::from(factor(slow_start, age)) * 100.0 / f64::from(FULL_WEIGHT);
     // At most 100.
@@ -35,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_share_grows_from_the_least_to_the_whole() {
+    fn the_weight_ramps_from_the_minimum_to_full() {
         let linear = SlowStart {
             window: Duration::from_secs(100),
             aggression: 1,

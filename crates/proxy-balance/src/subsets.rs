@@ -1,7 +1,6 @@
-//! The endpoints of a cluster in groups: all of them, and each subset by label.
+//! Subset load balancing: one group with all endpoints, and one for each subset by label.
 //!
-//! Owns which endpoints are in which group, and which group a request gets. Never chooses among the
-//! endpoints of a group: each is an [`Eligible`] of its own.
+//! Each group has its own [`Eligible`] set.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,28 +9,28 @@ use proxy_config::compiled::{Cluster, Labels, SubsetFallback};
 
 use crate::{Availability, Eligible};
 
-/// A cluster has at most so many subsets, and so many if each has a table of its own; of further ones
-/// that endpoints register with, requests fall back.
+/// Maximum number of subsets per cluster; `TABLES_MAX` applies if each needs a hash table. Requests
+/// for further subsets, which registered endpoints can introduce, use the fallback.
 const SUBSETS_MAX: usize = 1024;
 const TABLES_MAX: usize = 64;
 
-/// The groups of one cluster, as of one config and one health view. Cheap to clone. The numbers of
-/// groups follow from the cluster alone, so they stay while health changes.
+/// The endpoint groups of one cluster, for one config and one health view. Cheap to clone. Group
+/// indices depend only on the cluster, so they are stable when health changes.
 #[derive(Debug, Clone)]
 pub struct EndpointGroups {
     list: Arc<[Eligible]>,
-    /// The numbers of the subsets.
+    /// The group index of each subset.
     subsets: Arc<HashMap<Labels, usize>>,
     fallback: Option<usize>,
     availability: Availability,
 }
 
 impl EndpointGroups {
-    /// The number of the group of all endpoints.
+    /// The index of the group of all endpoints.
     pub const ALL: usize = 0;
 
-    /// The groups of `cluster` on a node of this zone. Panic is each group's own: a subset that is
-    /// nearly all unhealthy uses all of its endpoints, never those of another.
+    /// Builds the groups of `cluster` for a node in `zone`. Panic mode is per group: a mostly
+    /// unhealthy subset uses all of its own endpoints, never those of another.
     pub fn new(cluster: &Cluster, availability: &Availability, zone: Option<&str>) -> Self {
         let mut members: Vec<Vec<usize>> = vec![(0..cluster.endpoints.len()).collect()];
         let mut subsets: HashMap<Labels, usize> = HashMap::new();
@@ -78,8 +77,8 @@ impl EndpointGroups {
         }
     }
 
-    /// The number of the group for requests that want this subset, if any; `None`: there is no
-    /// endpoint for them.
+    /// The index of the group for requests that select `subset`, or `None` if there are no
+    /// endpoints for them.
     pub fn index_of(&self, subset: Option<&Labels>) -> Option<usize> {
         match subset {
             None => Some(Self::ALL),
@@ -87,25 +86,25 @@ impl EndpointGroups {
         }
     }
 
-    /// The group of this number.
+    /// The group at this index.
     pub fn group(&self, number: usize) -> Option<&Eligible> {
         self.list.get(number)
     }
 
-    /// All of them, ascending by number.
+    /// All groups, in index order.
     pub fn iter(&self) -> impl Iterator<Item = &Eligible> {
         self.list.iter()
     }
 
-    /// Whether the endpoint at `place` is kept out of the group for `subset` until it passes a probe.
+    /// Whether the endpoint at `index` is kept out of the group for `subset` until it passes a
+    /// health check.
     pub fn is_held(&self, subset: Option<&Labels>, index: usize) -> bool {
         let group = self.index_of(subset).and_then(|number| self.group(number));
         let is_used = |group: &Eligible| group.indices().any(|used| used == index);
         self.availability.is_held(index) && !group.is_some_and(is_used)
     }
 
-    /// Whether this is still true of the same cluster when its endpoints are as fit as this: then
-    /// nothing need be made anew.
+    /// Whether these groups were built with this availability, and so need no rebuild.
     pub fn is_current(&self, availability: &Availability) -> bool {
         self.availability == *availability
     }

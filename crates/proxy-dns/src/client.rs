@@ -1,7 +1,7 @@
 //! Sends queries to the configured servers the way glibc does: one server at a time, in order.
 //!
-//! The next server is asked only after a timeout or an error. NXDOMAIN and an empty answer are
-//! final, so a name that the first server answers for never reaches another one.
+//! The next server is queried only after a timeout or an error. NXDOMAIN and an empty response are
+//! final, so a name that the first server handles never reaches another one.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,7 +20,7 @@ use crate::settings::Settings;
 
 /// The longest chain of aliases that is followed with further queries.
 const ALIASES_MAX: usize = 8;
-/// A TCP exchange gets at least so long, because a lost packet costs it a second or more.
+/// Minimum timeout of a TCP exchange, where one lost packet costs a second or more.
 const TCP_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// No server gave a usable response.
@@ -91,8 +91,8 @@ impl Client {
         results
     }
 
-    /// All `types` go to the same server at once. A server that responds to one of them is the
-    /// last one asked, so a server that mishandles AAAA does not leak the name to the next.
+    /// All `types` go to the same server at once. A server that responds to one of them is the last
+    /// one queried, so a server that mishandles AAAA does not leak the name to the next.
     async fn query_servers(
         &self,
         name: &Name,

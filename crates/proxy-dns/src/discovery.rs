@@ -1,7 +1,6 @@
-//! All names that the config asks for, each asked again when its time comes.
+//! Schedules lookups for all names in the config and reports changed endpoints.
 //!
-//! Owns what is known of them, how many are asked at a time, and the telling of what changed. Never
-//! waits for a slow name with the others.
+//! Lookups run concurrently, so a slow name never delays the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,70 +17,70 @@ use tokio::sync::{Notify, watch};
 use crate::name_state::{NameState, RefreshTimings};
 use crate::resolver::{Resolution, ResolveError, ResolvedEndpoint, Resolver};
 
-/// So many names are asked at a time; the others wait for their turn.
+/// Maximum number of concurrent lookups.
 const LOOKUPS_MAX: usize = 64;
-/// There is always something due by then.
+/// How long the loop sleeps when nothing is scheduled.
 const IDLE_WAKEUP: Duration = Duration::from_secs(3600);
 
-/// What is found for each name that changed.
+/// Receives the new endpoints of each name that changed.
 type UpdateCallback = dyn Fn(Vec<(DiscoveryTarget, Arc<[Endpoint]>)>) + Send + Sync;
 
-/// What is known of a name, for a restart.
+/// A name's last good result, saved across restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedName {
-    /// The name, as the config has it.
+    /// The name as written in the config.
     pub name: String,
-    /// Where it led.
+    /// Its endpoints.
     pub found: Vec<ResolvedEndpoint>,
-    /// As which whole name, if a domain of the search list was added to it, say.
+    /// The fully qualified name that resolved, including any search domain.
     #[serde(default)]
     pub whole: Box<str>,
 }
 
-/// How it stands with a name.
+/// The resolution status of a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NameStatus {
     /// The name.
     pub name: DnsName,
-    /// How many endpoints it leads to.
+    /// The number of endpoints.
     pub endpoints: usize,
-    /// Since when something is wrong, and what; those endpoints are older then.
+    /// When resolution started failing, and why. The endpoints are then from an earlier lookup.
     pub error: Option<(SystemTime, String)>,
 }
 
-/// The names, and what DNS says to them.
+/// Keeps a set of DNS names resolved.
 pub struct DnsDiscovery {
     resolver: Resolver,
-    times: RefreshTimings,
+    timings: RefreshTimings,
     on_update: Box<UpdateCallback>,
     table: Mutex<NameTable>,
-    /// Others are wanted.
+    /// Notified when names are added.
     added: Notify,
-    /// Counts the answers and failures.
+    /// Counts completed lookups, including failed ones.
     lookups: watch::Sender<u64>,
-    /// Counts what changed by them.
+    /// Counts changes of endpoints.
     changed: watch::Sender<u64>,
 }
 
-/// All names. What is done to one costs that one, however many there are.
+/// All names, indexed so that an operation on one name never scans the others.
 #[derive(Default)]
 struct NameTable {
     entries: BTreeMap<DnsName, Entry>,
-    /// By when they are asked, but for those that are being asked.
+    /// Names by the time of their next lookup, except those with a lookup in flight.
     schedule: BTreeSet<(Instant, DnsName)>,
-    /// Those with something wrong.
+    /// Names that currently fail to resolve.
     failing: BTreeSet<DnsName>,
-    /// Those of before that nobody wants yet.
+    /// Names restored from disk that no cluster uses yet.
     unclaimed: BTreeSet<DnsName>,
 }
 
 struct Entry {
     state: NameState,
-    /// How many want it.
+    /// The reference count.
     users: usize,
-    /// By the clock that people read.
+    /// Wall-clock time, for status output.
     failing_since: Option<SystemTime>,
-    /// When it is asked; `None`: it is being asked.
+    /// The time of the next lookup; `None` while one is in flight.
     due: Option<Instant>,
 }
 
@@ -94,11 +93,11 @@ impl fmt::Debug for DnsDiscovery {
 }
 
 impl DnsDiscovery {
-    /// Begins with what was known before. `told` hears of all names whose endpoints change, and of
-    /// those of before at once.
+    /// Starts with the `saved` results. `on_update` is called with those immediately, and later
+    /// with every name whose endpoints change.
     pub fn new(
         resolver: Resolver,
-        times: RefreshTimings,
+        timings: RefreshTimings,
         saved: Vec<SavedName>,
         on_update: impl Fn(Vec<(DiscoveryTarget, Arc<[Endpoint]>)>) + Send + Sync + 'static,
     ) -> Self {
@@ -113,12 +112,12 @@ impl DnsDiscovery {
             table
                 .entries
                 .iter()
-                .map(|(name, it)| it.endpoints(name))
+                .map(|(name, entry)| entry.endpoints(name))
                 .collect(),
         );
         Self {
             resolver,
-            times,
+            timings,
             on_update: Box::new(on_update),
             table: Mutex::new(table),
             added: Notify::new(),
@@ -127,12 +126,12 @@ impl DnsDiscovery {
         }
     }
 
-    /// Whoever panicked with it left whole entries: each is changed by itself.
+    /// Ignores poisoning: entries are updated independently, so a panic leaves them consistent.
     fn table(&self) -> MutexGuard<'_, NameTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks for these names from now on, until each was forgotten as often as it was added.
+    /// Adds a reference to each name. A name is resolved until all its references are removed.
     pub fn add(&self, names: &[DnsName]) {
         let mut table = self.table();
         for name in names {
@@ -148,7 +147,8 @@ impl DnsDiscovery {
         self.added.notify_one();
     }
 
-    /// The same, and waits until something is known of each, or that it fails; for `limit` at most.
+    /// Adds the names and waits, for at most `timeout`, until each has endpoints or a failed
+    /// lookup.
     pub async fn add_and_wait(&self, names: &[DnsName], timeout: Duration) {
         self.add(names);
         let mut lookups = self.lookups.subscribe();
@@ -160,8 +160,8 @@ impl DnsDiscovery {
         let _ = tokio::time::timeout(timeout, all).await;
     }
 
-    /// One less wants each of these names. Those that nobody wants are forgotten, and so are those of
-    /// before that nobody wanted until now.
+    /// Removes a reference to each name. Drops the names without references, including restored
+    /// ones that were never added.
     pub fn remove(&self, names: &[DnsName]) {
         let mut table = self.table();
         let mut gone = std::mem::take(&mut table.unclaimed);
@@ -182,25 +182,25 @@ impl DnsDiscovery {
         }
     }
 
-    /// Asks, for as long as this is polled.
+    /// Runs lookups for as long as the future is polled.
     pub async fn run(&self) {
         let mut in_flight = FuturesUnordered::new();
         loop {
             let (due, next) = self.take_due(LOOKUPS_MAX - in_flight.len());
             in_flight.extend(due.into_iter().map(|name| async move {
-                let response = self.resolver.resolve(&name).await;
-                (name, response)
+                let result = self.resolver.resolve(&name).await;
+                (name, result)
             }));
             let has_capacity = in_flight.len() < LOOKUPS_MAX;
             tokio::select! {
-                Some((name, response)) = in_flight.next() => self.record(&name, response),
+                Some((name, result)) = in_flight.next() => self.record(&name, result),
                 () = self.added.notified() => {}
                 () = tokio::time::sleep_until(next.into()), if has_capacity => {}
             }
         }
     }
 
-    /// Takes at most so many names that are to be asked now, and tells when the next one is.
+    /// Takes up to `limit` names that are due, and returns when the next one is due.
     fn take_due(&self, limit: usize) -> (Vec<DnsName>, Instant) {
         let now = Instant::now();
         let (mut taken, mut table) = (Vec::new(), self.table());
@@ -217,7 +217,7 @@ impl DnsDiscovery {
         (taken, now + IDLE_WAKEUP)
     }
 
-    fn record(&self, name: &DnsName, response: Result<Resolution, ResolveError>) {
+    fn record(&self, name: &DnsName, result: Result<Resolution, ResolveError>) {
         let mut table = self.table();
         let NameTable {
             entries,
@@ -225,7 +225,7 @@ impl DnsDiscovery {
             failing,
             ..
         } = &mut *table;
-        // Nobody may want it any more.
+        // The name may have been removed during the lookup.
         let Some(entry) = entries.get_mut(name) else {
             return;
         };
@@ -233,22 +233,22 @@ impl DnsDiscovery {
         let before = state.endpoints.clone();
         let was_failing = entry.failing_since.is_some();
         let now = Instant::now();
-        let next = now + state.update(response, &self.times, (now, rand::random()));
-        // It may have been forgotten and wanted again meanwhile.
+        let next = now + state.update(result, &self.timings, (now, rand::random()));
+        // It may have been removed and added again during the lookup.
         if let Some(due) = entry.due.replace(next) {
             schedule.remove(&(due, name.clone()));
         }
         schedule.insert((next, name.clone()));
         match &state.failure {
-            Some(trouble) if !was_failing => {
+            Some(failure) if !was_failing => {
                 entry.failing_since = Some(SystemTime::now());
                 failing.insert(name.clone());
-                log_failure(name, &trouble.text, state.endpoints.len());
+                log_failure(name, &failure.text, state.endpoints.len());
             }
             None if was_failing => {
                 entry.failing_since = None;
                 failing.remove(name);
-                tracing::info!(%name, "a name is resolved again");
+                tracing::info!(%name, "a DNS name resolves again");
             }
             _ => {}
         }
@@ -257,9 +257,11 @@ impl DnsDiscovery {
         if let Some(update) = update {
             match update.1.len() {
                 0 => {
-                    tracing::warn!(%name, "a name leads nowhere any more; its last endpoints are dropped");
+                    tracing::warn!(%name, "a DNS name no longer has addresses; dropping its endpoints");
                 }
-                endpoints => tracing::info!(%name, endpoints, "a name leads to other endpoints"),
+                endpoints => {
+                    tracing::info!(%name, endpoints, "the endpoints of a DNS name changed")
+                }
             }
             (self.on_update)(vec![update]);
             self.changed.send_modify(|count| *count += 1);
@@ -267,18 +269,18 @@ impl DnsDiscovery {
         self.lookups.send_modify(|count| *count += 1);
     }
 
-    /// How many names there are.
+    /// The number of names.
     pub fn count(&self) -> usize {
         self.table().entries.len()
     }
 
-    /// How it stands with a name.
+    /// The status of one name.
     pub fn status(&self, name: &DnsName) -> Option<NameStatus> {
         let table = self.table();
         Some(table.entries.get(name)?.status(name))
     }
 
-    /// How it stands with those that fail, but for so many at most.
+    /// The status of up to `limit` failing names.
     pub fn failing(&self, limit: usize) -> Vec<NameStatus> {
         let table = self.table();
         let failing = table.failing.iter().take(limit);
@@ -286,13 +288,13 @@ impl DnsDiscovery {
         statuses.collect()
     }
 
-    /// What is to be known after a restart.
+    /// The results to save for the next start.
     pub fn saved(&self) -> Vec<SavedName> {
         let table = self.table();
         let good = table
             .entries
             .iter()
-            .filter(|(_, it)| !it.state.endpoints.is_empty());
+            .filter(|(_, entry)| !entry.state.endpoints.is_empty());
         let saved = good.map(|(name, entry)| SavedName {
             name: name.to_string(),
             found: entry.state.endpoints.clone(),
@@ -301,28 +303,28 @@ impl DnsDiscovery {
         saved.collect()
     }
 
-    /// Hears from now on when that is something else.
+    /// Subscribes to changes of [`DnsDiscovery::saved`].
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// Hears from now on when anything was asked.
+    /// Subscribes to completed lookups.
     pub fn lookups(&self) -> watch::Receiver<u64> {
         self.lookups.subscribe()
     }
 }
 
-/// Whether traffic goes on is what people want to know first.
+/// Logs a failure, saying whether the name still has endpoints to serve traffic.
 fn log_failure(name: &DnsName, error: &str, endpoints: usize) {
     if endpoints == 0 {
-        tracing::warn!(%name, fault = %error, "a name is not resolved; it has no endpoints of before, and leads nowhere");
+        tracing::warn!(%name, fault = %error, "failed to resolve a DNS name; it has no endpoints");
     } else {
-        tracing::warn!(%name, fault = %error, endpoints, "a name is not resolved; its endpoints of before stay");
+        tracing::warn!(%name, fault = %error, endpoints, "failed to resolve a DNS name; keeping its previous endpoints");
     }
 }
 
 impl NameTable {
-    /// Adds a name that is not there, to be asked at once.
+    /// Adds a new name and schedules an immediate lookup.
     fn add(&mut self, name: &DnsName, state: NameState) {
         let now = Instant::now();
         let entry = Entry {
@@ -346,7 +348,7 @@ impl NameTable {
 
 impl Entry {
     fn status(&self, name: &DnsName) -> NameStatus {
-        let text = self.state.failure.as_ref().map(|it| it.text.clone());
+        let text = self.state.failure.as_ref().map(|entry| entry.text.clone());
         NameStatus {
             name: name.clone(),
             endpoints: self.state.endpoints.len(),

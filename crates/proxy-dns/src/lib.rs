@@ -1,8 +1,7 @@
-//! Endpoints that are found by name: what DNS says, asked again as long as somebody wants to know, and
-//! kept while it fails.
+//! DNS discovery: resolves names to endpoints, refreshes them while they are in use, and keeps the
+//! last good result while DNS fails.
 //!
-//! The only crate that names hickory. Owns when a name is asked and which answers count. Never runs on a
-//! proxy worker, and never knows what the endpoints are used for.
+//! This is the only crate that uses hickory. It never runs on a proxy worker.
 
 mod client;
 mod discovery;

@@ -22,7 +22,7 @@ pub(crate) struct Records {
     pub(crate) alias: Option<Name>,
 }
 
-/// What a server responded.
+/// A server's response.
 #[derive(Debug)]
 pub(crate) enum Response {
     Records(Records),

@@ -1,30 +1,30 @@
-//! What is known of one name, and when to ask again.
+//! The last good result for one name, and when to resolve it again.
 //!
-//! Owns the rule which answers count. Pure: the time and the draw are arguments.
+//! Decides which results replace it. Time and randomness are arguments.
 
 use std::time::{Duration, Instant};
 
 use crate::resolver::{Resolution, ResolveError, ResolvedEndpoint, normalize};
 
-/// When names are asked again.
+/// The intervals at which names are resolved again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RefreshTimings {
-    /// Not before, however short the records live.
+    /// The minimum refresh interval, however short the TTL.
     pub min_ttl: Duration,
-    /// At the latest, however long they live.
+    /// The maximum refresh interval, however long the TTL.
     pub max_ttl: Duration,
-    /// After a first failure; twice as long after each further one...
+    /// The delay after the first failure. It doubles with each further one.
     pub retry: Duration,
-    /// ...up to this.
+    /// The maximum delay after a failure.
     pub max_retry: Duration,
-    /// So long DNS must have said that there is nothing before it is believed.
+    /// How long DNS must keep returning no records before the endpoints are dropped.
     pub empty_grace: Duration,
 }
 
 impl Default for RefreshTimings {
     fn default() -> Self {
         Self {
-            // Envoy asks so often.
+            // Envoy's default refresh rate.
             min_ttl: Duration::from_secs(5),
             max_ttl: Duration::from_secs(300),
             retry: Duration::from_secs(1),
@@ -34,34 +34,33 @@ impl Default for RefreshTimings {
     }
 }
 
-/// All asks are a random share of this, in percent, earlier than they need to be, so that names that were
-/// asked together are not for ever.
+/// Each refresh happens up to this many percent early, so that names resolved together drift apart.
 const JITTER_PERCENT: u32 = 10;
 
-/// What is wrong with a name.
+/// Why a name currently fails to resolve.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) since: Instant,
     pub(crate) text: String,
-    /// DNS answers, and says that there is nothing.
+    /// DNS responded, but with no records.
     is_empty: bool,
 }
 
-/// What is known of a name.
+/// The resolution state of one name.
 #[derive(Debug, Default)]
 pub(crate) struct NameState {
-    /// The last good answer.
+    /// The last good result.
     pub(crate) endpoints: Vec<ResolvedEndpoint>,
-    /// The whole name that it is of.
+    /// The fully qualified name that produced it.
     pub(crate) fqdn: Box<str>,
-    /// DNS spoke, or did not, since the start.
+    /// Whether a lookup has succeeded or failed since startup.
     pub(crate) was_queried: bool,
     pub(crate) failure: Option<Failure>,
     failures: u32,
 }
 
 impl NameState {
-    /// What was known before a restart.
+    /// The state saved before a restart.
     pub(crate) fn restored(endpoints: Vec<ResolvedEndpoint>, fqdn: Box<str>) -> Self {
         Self {
             endpoints,
@@ -70,7 +69,8 @@ impl NameState {
         }
     }
 
-    /// Takes in what came of asking. `draw` is uniform in 0..1. The time until the next ask.
+    /// Records the outcome of a lookup and returns the delay until the next one. `draw` is uniform
+    /// in 0..1.
     pub(crate) fn update(
         &mut self,
         outcome: Result<Resolution, ResolveError>,
@@ -78,57 +78,57 @@ impl NameState {
         (now, draw): (Instant, f64),
     ) -> Duration {
         self.was_queried = true;
-        let pause = match outcome.and_then(|response| self.check_search_failures(response)) {
-            Ok(response) => self.on_success(response, times, now),
+        let delay = match outcome.and_then(|resolution| self.check_search_failures(resolution)) {
+            Ok(resolution) => self.on_success(resolution, times, now),
             Err(error) => {
-                let since = self.failure.take().map_or(now, |trouble| trouble.since);
+                let since = self.failure.take().map_or(now, |failure| failure.since);
                 self.failure = Some(Failure {
                     since,
                     text: error.0,
                     is_empty: false,
                 });
-                let pause = times.retry * 2_u32.saturating_pow(self.failures.min(16));
+                let delay = times.retry * 2_u32.saturating_pow(self.failures.min(16));
                 self.failures += 1;
-                pause.min(times.max_retry)
+                delay.min(times.max_retry)
             }
         };
-        pause.mul_f64(1.0 - draw * f64::from(JITTER_PERCENT) / 100.0)
+        delay.mul_f64(1.0 - draw * f64::from(JITTER_PERCENT) / 100.0)
     }
 
-    /// Turns an answer into a failure if DNS failed for a candidate that matters. While it fails for
+    /// Turns a result into a failure if DNS failed for a candidate that matters. While it fails for
     /// the name in use, a later name of the search list must not take its traffic.
-    fn check_search_failures(&self, response: Resolution) -> Result<Resolution, ResolveError> {
+    fn check_search_failures(&self, resolution: Resolution) -> Result<Resolution, ResolveError> {
         let is_in_use = |name: &str| !self.endpoints.is_empty() && *name == *self.fqdn;
-        let is_gone = response.nonexistent.iter().any(|name| is_in_use(name));
-        let is_undecided = response.endpoints.is_empty() && !is_gone;
-        let mut failed = response.failed.iter();
+        let is_gone = resolution.nonexistent.iter().any(|name| is_in_use(name));
+        let is_undecided = resolution.endpoints.is_empty() && !is_gone;
+        let mut failed = resolution.failed.iter();
         match failed.find(|(name, _)| is_undecided || is_in_use(name)) {
             Some((_, error)) => Err(error.clone()),
-            None => Ok(response),
+            None => Ok(resolution),
         }
     }
 
     fn on_success(
         &mut self,
-        response: Resolution,
+        resolution: Resolution,
         times: &RefreshTimings,
         now: Instant,
     ) -> Duration {
-        // Where a name is gone, the search list may lead to somebody else's, by a wildcard say.
-        if response.endpoints.is_empty() || response.nonexistent.contains(&self.fqdn) {
-            let pause = self.on_empty(response.ttl, times, now);
-            if response.endpoints.is_empty() || !self.endpoints.is_empty() {
-                return pause;
+        // Once a name is gone, the search list may match an unrelated one, such as a wildcard.
+        if resolution.endpoints.is_empty() || resolution.nonexistent.contains(&self.fqdn) {
+            let delay = self.on_empty(resolution.ttl, times, now);
+            if resolution.endpoints.is_empty() || !self.endpoints.is_empty() {
+                return delay;
             }
         }
         self.failure = None;
         self.failures = 0;
-        let ttl = response.ttl.unwrap_or_default();
-        self.store(response);
+        let ttl = resolution.ttl.unwrap_or_default();
+        self.store(resolution);
         ttl.clamp(times.min_ttl, times.max_ttl)
     }
 
-    /// The last good answer stands until it is sure that there is nothing any more.
+    /// Keeps the last good result until DNS has returned no records for the whole grace period.
     fn on_empty(
         &mut self,
         ttl: Option<Duration>,
@@ -136,41 +136,41 @@ impl NameState {
         now: Instant,
     ) -> Duration {
         self.failures = 0;
-        let previous = self.failure.take().filter(|trouble| trouble.is_empty);
-        let since = previous.map_or(now, |trouble| trouble.since);
+        let previous = self.failure.take().filter(|failure| failure.is_empty);
+        let since = previous.map_or(now, |failure| failure.since);
         self.failure = Some(Failure {
             since,
-            text: "DNS says that there is none".to_owned(),
+            text: "DNS returned no records".to_owned(),
             is_empty: true,
         });
         let empty_for = now.saturating_duration_since(since);
-        let pause = ttl.unwrap_or_default().clamp(times.min_ttl, times.max_ttl);
+        let delay = ttl.unwrap_or_default().clamp(times.min_ttl, times.max_ttl);
         if self.endpoints.is_empty() {
-            return pause;
+            return delay;
         }
         if empty_for >= times.empty_grace {
             self.endpoints.clear();
-            return pause;
+            return delay;
         }
-        pause.min(times.empty_grace - empty_for)
+        delay.min(times.empty_grace - empty_for)
     }
 
-    /// What DNS failed to say stays as it was.
-    fn store(&mut self, response: Resolution) {
+    /// Stores a result, keeping the previous addresses of the targets that failed to resolve.
+    fn store(&mut self, resolution: Resolution) {
         let Resolution {
             endpoints: found,
-            unresolved: silent,
-            fqdn: whole,
+            unresolved: unresolved,
+            fqdn: fqdn,
             ..
-        } = response;
-        let is_same = self.fqdn == whole;
-        self.fqdn = whole;
+        } = resolution;
+        let is_same = self.fqdn == fqdn;
+        self.fqdn = fqdn;
         let before = std::mem::take(&mut self.endpoints).into_iter();
-        let retained = before.filter(|item| {
-            let is_v6 = item.address.is_ipv6();
-            is_same && silent.contains(&(item.target.clone(), is_v6))
+        let retained = before.filter(|endpoint| {
+            let is_v6 = endpoint.address.is_ipv6();
+            is_same && unresolved.contains(&(endpoint.target.clone(), is_v6))
         });
-        self.endpoints = if silent.is_empty() {
+        self.endpoints = if unresolved.is_empty() {
             found
         } else {
             normalize(found.into_iter().chain(retained))

@@ -1,6 +1,6 @@
 //! Resolves a configured name to endpoints: the hosts file, the search list, and SRV targets.
 //!
-//! Follows glibc's rules, so that a name leads where it does for other programs on the host. Never
+//! Follows glibc's rules, so that a name resolves as it does for other programs on the host. Never
 //! caches a response.
 
 use std::collections::BTreeSet;
@@ -21,23 +21,23 @@ use crate::client::{Client, QueryError};
 use crate::message::Records;
 use crate::settings::{Candidate, Settings, absolute_name};
 
-/// So long the system's settings count before they are read anew.
+/// How long the system's resolver settings are cached.
 const SETTINGS_TTL: Duration = Duration::from_secs(10);
-/// The hosts of one service that are asked for at a time.
+/// Maximum number of concurrent lookups for the targets of one SRV name.
 const CONCURRENT_TARGETS: usize = 16;
-/// So many hosts of one service are used; further ones are left out.
+/// Maximum number of targets per SRV name; further ones are ignored.
 const TARGETS_MAX: usize = 1000;
 
-/// An endpoint that a name leads to.
+/// An endpoint that a name resolved to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ResolvedEndpoint {
-    /// Of a service, the rank of its record's priority; 0 is the first choice.
+    /// The rank of its SRV priority, where 0 is preferred; 0 for a host name.
     pub priority: u32,
-    /// Where it listens.
+    /// Its address.
     pub address: SocketAddr,
-    /// Of a service, its record's weight, at least 1. The addresses of one record share it.
+    /// Its SRV weight, at least 1. The addresses of one record share it.
     pub weight: u32,
-    /// Of a service, the host whose address it is; else empty.
+    /// Its SRV target; empty for a host name.
     pub target: Box<str>,
 }
 
@@ -48,30 +48,30 @@ impl ResolvedEndpoint {
     }
 }
 
-/// What DNS said to a name.
+/// The result of resolving a name.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Resolution {
-    /// In order, each once; empty: there is none.
+    /// Sorted and deduplicated. Empty if the name has no records.
     pub(crate) endpoints: Vec<ResolvedEndpoint>,
-    /// How long that holds, if it was said.
+    /// The TTL, if the response had one.
     pub(crate) ttl: Option<Duration>,
-    /// What DNS failed to say: the addresses of this host (as in `ResolvedEndpoint::target`) that are of IPv6, or are
-    /// not.
+    /// The address lookups that failed: the target (as in `ResolvedEndpoint::target`), and whether
+    /// the lookup was for IPv6.
     pub(crate) unresolved: Vec<(Box<str>, bool)>,
-    /// The whole name that it is of; empty where nothing was found.
+    /// The fully qualified name that resolved; empty if none did.
     pub(crate) fqdn: Box<str>,
-    /// Those that were to be tried before it. DNS says that there are none.
+    /// Earlier candidates that have no records.
     pub(crate) nonexistent: Vec<Box<str>>,
-    /// Those that were to be tried before it, and for which DNS failed.
+    /// Earlier candidates whose lookup failed.
     pub(crate) failed: Vec<(Box<str>, ResolveError)>,
 }
 
-/// DNS did not answer, or said that it cannot.
+/// DNS did not respond, or responded with an error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct ResolveError(pub(crate) String);
 
-/// Asks DNS.
+/// A stub resolver.
 #[derive(Debug)]
 pub struct Resolver {
     servers: Vec<SocketAddr>,
@@ -80,7 +80,8 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Asks these servers; none: those of `/etc/resolv.conf`, as it is at the time, and `/etc/hosts` first.
+    /// Queries `servers`, or if that is empty, the servers currently in `/etc/resolv.conf`.
+    /// `/etc/hosts` is consulted first.
     pub fn new(servers: Vec<SocketAddr>) -> Self {
         Self {
             servers,
@@ -111,7 +112,7 @@ impl Resolver {
             return Ok(snapshot.clone());
         }
         let (servers, timeout) = (self.servers.clone(), self.timeout);
-        // Files are read.
+        // Loading reads files.
         let task = tokio::task::spawn_blocking(move || ResolverSnapshot::new(servers, timeout));
         let loaded = task
             .await
@@ -126,7 +127,7 @@ impl Resolver {
     }
 }
 
-/// A way to ask, by the settings of one moment.
+/// The resolver settings and hosts file at one point in time.
 #[derive(Debug)]
 struct ResolverSnapshot {
     client: Client,
@@ -138,7 +139,7 @@ struct ResolverSnapshot {
 struct Host {
     addresses: Vec<IpAddr>,
     ttl: Option<u32>,
-    /// Those of IPv6, or the others, could not be asked for.
+    /// Set if the lookup failed for one address family: true for IPv6, false for IPv4.
     failed_family: Option<bool>,
 }
 
@@ -160,11 +161,11 @@ impl ResolverSnapshot {
         Self { client, hosts }
     }
 
-    /// The whole names that `text` may stand for, in the order to try them.
+    /// The fully qualified names to try for `text`, in order.
     fn candidates(&self, text: &str) -> Result<Vec<Candidate>, ResolveError> {
         let name = absolute_name(text);
         let name = name.ok_or_else(|| ResolveError(format!("{text} is not a valid DNS name")))?;
-        // What `/etc/hosts` has is meant as it is written, before any domain is added.
+        // A name in `/etc/hosts` is used as written, without the search list.
         if self.lookup_hosts_file(&name).is_some() {
             let is_searched = false;
             return Ok(vec![Candidate { name, is_searched }]);
@@ -172,8 +173,8 @@ impl ResolverSnapshot {
         Ok(self.client.settings.candidates(text, &name))
     }
 
-    /// Looks up the candidates for `text` until one `exists`, and notes in the answer how the others
-    /// ended. As in glibc, SERVFAIL continues the search, while a timeout or another error skips
+    /// Looks up the candidates for `text` until one `exists`, and records the outcome of the
+    /// others. As in glibc, SERVFAIL continues the search, while a timeout or another error skips
     /// the rest of the search list, but not the name as it is written.
     async fn search<T, F: Future<Output = Result<T, QueryError>>>(
         &self,
@@ -181,7 +182,7 @@ impl ResolverSnapshot {
         lookup: impl Fn(Name) -> F,
         exists: fn(&T) -> bool,
     ) -> Result<(Resolution, Option<T>), ResolveError> {
-        let (mut response, mut last) = (Resolution::default(), None);
+        let (mut resolution, mut last) = (Resolution::default(), None);
         let mut abandoned: Option<QueryError> = None;
         for Candidate { name, is_searched } in self.candidates(text)? {
             let fqdn = name.to_ascii().into();
@@ -191,14 +192,14 @@ impl ResolverSnapshot {
             };
             match result {
                 Ok(found) if exists(&found) => {
-                    return Ok((Resolution { fqdn, ..response }, Some(found)));
+                    return Ok((Resolution { fqdn, ..resolution }, Some(found)));
                 }
                 Ok(nothing) => {
-                    response.nonexistent.push(fqdn);
+                    resolution.nonexistent.push(fqdn);
                     last = Some(nothing);
                 }
                 Err(error) => {
-                    response
+                    resolution
                         .failed
                         .push((fqdn, ResolveError(error.text.clone())));
                     if is_searched && !error.continues_search {
@@ -207,7 +208,7 @@ impl ResolverSnapshot {
                 }
             }
         }
-        Ok((response, last))
+        Ok((resolution, last))
     }
 
     async fn addresses(&self, name: &Name) -> Result<Host, QueryError> {
@@ -227,12 +228,12 @@ impl ResolverSnapshot {
             _ => None,
         };
         if let (Err(_), Ok(v6)) = (&v4, &mut v6) {
-            // Addresses without a way to them are for hosts that surely have no others.
+            // Unroutable addresses are used only if the host is known to have no others.
             v6.data.retain(|data| data.ip_addr().is_some_and(is_routed));
         }
         let (v4, v6) = match (v4, v6) {
             (Err(error), Err(_)) => return Err(error),
-            // That there are none of one kind says nothing of the other.
+            // No records for one family says nothing about the other.
             (Err(error), Ok(none)) | (Ok(none), Err(error)) if none.data.is_empty() => {
                 // The server does respond, so the search goes on.
                 let continues_search = error.continues_search || types.len() > 1;
@@ -253,7 +254,7 @@ impl ResolverSnapshot {
         })
     }
 
-    /// What `/etc/hosts` says to a name; then DNS is not asked for it.
+    /// Looks a name up in `/etc/hosts`. A match bypasses DNS.
     fn lookup_hosts_file(&self, name: &Name) -> Option<Host> {
         let [v4, v6] = [RecordType::A, RecordType::AAAA].map(|kind| {
             let query = Query::query(name.clone(), kind);
@@ -276,7 +277,7 @@ impl ResolverSnapshot {
     async fn host(&self, text: &str, port: u16) -> Result<Resolution, ResolveError> {
         let lookup = |name: Name| async move { self.addresses(&name).await };
         let exists = |host: &Host| !host.addresses.is_empty();
-        let (response, host) = self.search(text, lookup, exists).await?;
+        let (resolution, host) = self.search(text, lookup, exists).await?;
         let host: Host = host.unwrap_or_default();
         let found = host.addresses.iter().map(|address| ResolvedEndpoint {
             priority: 0,
@@ -292,7 +293,7 @@ impl ResolverSnapshot {
                 .map(|of| ("".into(), of))
                 .into_iter()
                 .collect(),
-            ..response
+            ..resolution
         })
     }
 
@@ -302,10 +303,10 @@ impl ResolverSnapshot {
             results.remove(0)
         };
         let exists = |records: &Records| !records.data.is_empty();
-        let (mut response, records) = self.search(text, lookup, exists).await?;
+        let (mut resolution, records) = self.search(text, lookup, exists).await?;
         let records: Records = records.unwrap_or_default();
         let services = records.data.iter().filter_map(|data| match data {
-            // The root is nobody: there is decidedly no such service (RFC 2782).
+            // A target of "." means that the service is not available (RFC 2782).
             RData::SRV(service) if !service.target.is_root() => Some(service),
             _ => None,
         });
@@ -326,16 +327,16 @@ impl ResolverSnapshot {
                 Ok(host) => host,
                 Err(cause) => {
                     let both = [(label.clone(), false), (label, true)];
-                    response.unresolved.extend(both);
+                    resolution.unresolved.extend(both);
                     error.get_or_insert(ResolveError(cause.text));
                     continue;
                 }
             };
-            response
+            resolution
                 .unresolved
                 .extend(host.failed_family.map(|of| (label.clone(), of)));
             ttl = ttl.into_iter().chain(host.ttl).min();
-            for service in services.iter().filter(|item| item.target == target) {
+            for service in services.iter().filter(|srv| srv.target == target) {
                 let capacity = ENDPOINTS_MAX - found.len();
                 found.extend(host.addresses.iter().take(capacity).map(|address| {
                     ResolvedEndpoint {
@@ -348,7 +349,7 @@ impl ResolverSnapshot {
             }
         }
         let found = normalize(found);
-        // Those that DNS did not tell of may be there.
+        // The targets that failed to resolve may still exist.
         if found.is_empty()
             && let Some(error) = error
         {
@@ -357,15 +358,15 @@ impl ResolverSnapshot {
         Ok(Resolution {
             endpoints: found,
             ttl: seconds(ttl),
-            ..response
+            ..resolution
         })
     }
 }
 
-/// The hosts of a service, each once. The first choices come first: of more endpoints than a cluster
-/// uses, the others are left out.
+/// The distinct targets of an SRV name, by priority, so that the least preferred are dropped when
+/// there are too many endpoints.
 fn targets(services: &[&SRV]) -> Vec<Name> {
-    let targets = services.iter().map(|item| (item.priority, &item.target));
+    let targets = services.iter().map(|srv| (srv.priority, &srv.target));
     let targets: BTreeSet<(u16, &Name)> = targets.collect();
     let mut seen = BTreeSet::new();
     let targets = targets.into_iter().map(|(_, target)| target);
@@ -377,8 +378,8 @@ fn seconds(ttl: Option<u32>) -> Option<Duration> {
     ttl.map(|ttl| Duration::from_secs(ttl.into()))
 }
 
-/// The addresses of a host that this machine can use, in an order that does not depend on the answer's:
-/// that one rotates, and there may be too many.
+/// The addresses that this machine can use, sorted: servers rotate their order, and the list may be
+/// truncated later.
 fn usable(
     v4: impl IntoIterator<Item = IpAddr>,
     v6: impl IntoIterator<Item = IpAddr>,
@@ -391,9 +392,8 @@ fn usable(
     addresses
 }
 
-/// In an order that does not depend on the answer's, which rotates; of two with one address the first.
-/// Without those that nobody can connect to, which the config does not take either: `0.0.0.0` would be
-/// this very node.
+/// Sorts endpoints and keeps the first for each address. Drops those with port 0 or an unspecified
+/// address, which the config rejects too: `0.0.0.0` would reach this node itself.
 pub(crate) fn normalize(
     found: impl IntoIterator<Item = ResolvedEndpoint>,
 ) -> Vec<ResolvedEndpoint> {
@@ -406,7 +406,7 @@ pub(crate) fn normalize(
     found
 }
 
-/// Whether this machine has a way to the address. Nothing is sent.
+/// Whether this machine has a route to the address. Sends no packet.
 fn is_routed(address: IpAddr) -> bool {
     let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0));
     socket.is_ok_and(|socket| socket.connect((address, 53)).is_ok())

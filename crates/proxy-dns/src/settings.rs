@@ -1,7 +1,7 @@
 //! The resolver's settings, read from `/etc/resolv.conf` as glibc reads them (resolv.conf(5)).
 //!
-//! Owns the defaults, the limits and the order of the search list. A line or an option that is not
-//! understood is skipped; it never invalidates the rest of the file.
+//! A line or an option that is not understood is skipped; it never invalidates the rest of the
+//! file.
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
@@ -10,23 +10,23 @@ use hickory_resolver::proto::rr::Name;
 use resolv_conf::{Config, ScopedIp};
 
 const PORT: u16 = 53;
-/// glibc's limits. Further servers are never asked, and larger values are reduced.
+/// glibc's limits. Further servers are never queried, and larger values are clamped.
 const SERVERS_MAX: usize = 3;
 const NDOTS_MAX: u32 = 15;
 const TIMEOUT_SECONDS_MAX: u32 = 30;
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Which servers are asked, how, and for which names.
+/// The name servers, search list and options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Settings {
-    /// In the order in which they are asked; never empty.
+    /// In query order; never empty.
     pub(crate) servers: Vec<SocketAddr>,
     pub(crate) search: Vec<Name>,
-    /// A name with at least so many dots is tried as it is before the search list.
+    /// A name with at least this many dots is tried as it is before the search list.
     pub(crate) ndots: usize,
     /// How long one server gets for one attempt.
     pub(crate) timeout: Duration,
-    /// How often the list of servers is gone through.
+    /// The number of passes over the list of servers.
     pub(crate) attempts: u32,
     /// Each lookup starts at the next server.
     pub(crate) rotate: bool,
@@ -47,7 +47,7 @@ pub(crate) struct Candidate {
 }
 
 impl Settings {
-    /// The system's settings. Without a readable file the server on this host is asked.
+    /// The system's settings. Without a readable file, the server on localhost is used.
     pub(crate) fn from_system() -> Self {
         let file = std::fs::read("/etc/resolv.conf").unwrap_or_default();
         let mut text = String::from_utf8_lossy(&file).into_owned();
@@ -201,7 +201,10 @@ mod tests {
     fn candidates(file: &str, text: &str) -> String {
         let settings = Settings::parse(file, Some("host.test"));
         let candidates = settings.candidates(text, &absolute_name(text).unwrap());
-        let names: Vec<_> = candidates.iter().map(|item| item.name.to_ascii()).collect();
+        let names: Vec<_> = candidates
+            .iter()
+            .map(|candidate| candidate.name.to_ascii())
+            .collect();
         names.join(" ")
     }
 

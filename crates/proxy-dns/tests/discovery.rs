@@ -1,6 +1,7 @@
-//! Names against a DNS server that changes its answers, fails, truncates and falls silent.
+//! Tests of DNS discovery against a server that changes its records, fails, truncates and stops
+//! responding.
 
-// Helpers of tests may fail as tests do; the lint's own exception covers test functions only.
+// Test helpers may panic too; the lint's own exception covers test functions only.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../../../tests/harness/dns.rs"]
@@ -15,7 +16,7 @@ use proxy_config::{DnsName, ENDPOINTS_MAX, compile, parse_documents};
 use proxy_dns::{DnsDiscovery, RefreshTimings, Resolver, SavedName};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Quick enough for a test.
+/// Short intervals for tests.
 const TIMES: RefreshTimings = RefreshTimings {
     min_ttl: Duration::from_millis(20),
     max_ttl: Duration::from_millis(40),
@@ -26,7 +27,7 @@ const TIMES: RefreshTimings = RefreshTimings {
 
 type Updates = Arc<Mutex<Vec<(DiscoveryTarget, Arc<[Endpoint]>)>>>;
 
-/// Names that ask a server, and what they told last.
+/// A discovery instance that queries one server, and the updates that it reported.
 struct Fixture {
     discovery: Arc<DnsDiscovery>,
     updates: Updates,
@@ -59,14 +60,14 @@ impl Fixture {
         }
     }
 
-    /// Where the name leads, as it was told last, in short.
+    /// The last reported endpoints of a name, in short form.
     fn endpoints(&self, name: &str) -> Vec<String> {
         let updates = self.updates.lock().unwrap();
         let origin = DiscoveryTarget::Name(name.parse().unwrap());
-        let last = updates.iter().rev().find(|(text, _)| *text == origin);
-        let short = |item: &Endpoint| match (item.priority, item.weight) {
-            (0, 1) => item.address.to_string(),
-            (priority, weight) => format!("{} {priority}/{weight}", item.address),
+        let last = updates.iter().rev().find(|(updated, _)| *updated == origin);
+        let short = |endpoint: &Endpoint| match (endpoint.priority, endpoint.weight) {
+            (0, 1) => endpoint.address.to_string(),
+            (priority, weight) => format!("{} {priority}/{weight}", endpoint.address),
         };
         last.map_or_else(Vec::new, |(_, found)| found.iter().map(short).collect())
     }
@@ -84,7 +85,7 @@ impl Fixture {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let failing = self.discovery.failing(1);
-            let error = failing.first().and_then(|item| item.error.as_ref());
+            let error = failing.first().and_then(|status| status.error.as_ref());
             if error.is_some_and(|(_, text)| text.contains(expected)) {
                 return;
             }
@@ -99,7 +100,7 @@ fn parsed(names: &[&str]) -> Vec<DnsName> {
 }
 
 #[tokio::test]
-async fn a_host_leads_to_all_its_addresses_and_to_others_when_they_change() {
+async fn a_host_resolves_to_all_its_addresses_and_follows_changes() {
     let server = DnsServer::start(0);
     server.host("api.test", &["10.0.0.2", "10.0.0.1"]);
     server.host("six.test", &["2001:db8::1"]);
@@ -111,11 +112,11 @@ async fn a_host_leads_to_all_its_addresses_and_to_others_when_they_change() {
     assert_eq!(fixture.endpoints("six.test:81"), ["[2001:db8::1]:81"]);
     let endpoints = fixture.updates.lock().unwrap()[1].1.clone();
     assert!(endpoints[0].hostname.as_deref().unwrap().ends_with(".test"));
-    // The order of the answers turns, which is no change.
+    // The server rotates its records, which is not a change.
     let (asked, changes) = (server.questions(), fixture.updates.lock().unwrap().len());
     let deadline = Instant::now() + TIMEOUT;
     while server.questions() < asked + 12 {
-        assert!(Instant::now() < deadline, "nobody asks again");
+        assert!(Instant::now() < deadline, "the name was not resolved again");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(fixture.updates.lock().unwrap().len(), changes);
@@ -126,7 +127,7 @@ async fn a_host_leads_to_all_its_addresses_and_to_others_when_they_change() {
 }
 
 #[tokio::test]
-async fn the_last_good_answer_stands_while_dns_fails_and_not_when_the_name_is_gone() {
+async fn endpoints_are_kept_while_dns_fails_and_dropped_when_the_name_is_gone() {
     let server = DnsServer::start(0);
     server.host("api.test", &["10.0.0.1"]);
     let fixture = Fixture::start(&server, Vec::new(), &["api.test:80"]).await;
@@ -145,7 +146,7 @@ async fn the_last_good_answer_stands_while_dns_fails_and_not_when_the_name_is_go
     }
     server.set_behavior(DnsBehavior::Good);
     server.host("api.test", &[]);
-    fixture.until_error("there is none").await;
+    fixture.until_error("no records").await;
     assert_eq!(fixture.endpoints("api.test:80"), ["10.0.0.1:80"]);
     fixture.until("api.test:80", &[]).await;
     assert!(fixture.discovery.saved().is_empty());
@@ -155,7 +156,7 @@ async fn the_last_good_answer_stands_while_dns_fails_and_not_when_the_name_is_go
 }
 
 #[tokio::test]
-async fn an_answer_too_long_for_a_datagram_is_asked_for_by_tcp() {
+async fn a_truncated_response_is_retried_over_tcp() {
     let server = DnsServer::start(60);
     let many: Vec<String> = (1..=200).map(|last| format!("10.0.0.{last}")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
@@ -180,10 +181,10 @@ async fn a_service_has_hosts_ports_ranks_and_weights() {
     let fixture = Fixture::start(&server, Vec::new(), &[name]).await;
     let all = ["10.0.0.1:8000 0/5", "10.0.0.2:8002", "10.0.0.2:8001 1/1"];
     assert_eq!(fixture.endpoints(name), all);
-    // Who forges answers must not say whom to trust.
+    // The name to verify comes from the config, so a forged response cannot choose it.
     let endpoints = fixture.updates.lock().unwrap()[0].1.clone();
     assert_eq!(endpoints[0].hostname.as_deref(), Some("shop.test"));
-    // The root: there is decidedly no such service.
+    // A target of "." means that the service is not available.
     server.service("_http._tcp.shop.test", &[(0, 0, 0, "")]);
     fixture.until(name, &[]).await;
 }
@@ -208,7 +209,11 @@ async fn the_addresses_of_an_srv_target_share_its_weight() {
     let cluster = checked.config.clusters.values().next().unwrap();
     let found = fixture.updates.lock().unwrap()[0].1.clone();
     let cluster = cluster.with_discovered(|_| Some(&found));
-    let weights: Vec<u32> = cluster.endpoints.iter().map(|item| item.weight).collect();
+    let weights: Vec<u32> = cluster
+        .endpoints
+        .iter()
+        .map(|endpoint| endpoint.weight)
+        .collect();
     // The static endpoint, then the targets with one, two and three addresses: 1 : 1 : 4 : 1.
     assert_eq!(weights, [3, 3, 6, 6, 1, 1, 1]);
 }
@@ -237,7 +242,7 @@ async fn a_service_is_not_gone_while_dns_fails_for_some_of_its_hosts() {
     server.fail("b.test");
     server.host("c.test", &[]);
     fixture.until_error("Server Failure").await;
-    // For longer than it takes to believe that there is nothing.
+    // Longer than the grace period for empty results.
     tokio::time::sleep(2 * TIMES.empty_grace).await;
     assert_eq!(fixture.endpoints(name), all);
 }
@@ -261,7 +266,7 @@ async fn a_service_has_no_more_endpoints_than_a_cluster_uses() {
 }
 
 #[tokio::test]
-async fn an_answer_that_nobody_can_connect_to_is_none() {
+async fn unconnectable_addresses_are_dropped() {
     let server = DnsServer::start(0);
     server.host("some.test", &["0.0.0.0", "10.0.0.1"]);
     server.host("none.test", &["0.0.0.0", "::"]);
@@ -282,16 +287,16 @@ async fn a_server_that_fails_for_ipv6_hides_no_other_address() {
     server.set_behavior(DnsBehavior::FailingForIpv6);
     let fixture = Fixture::start(&server, Vec::new(), &["api.test:80"]).await;
     assert_eq!(fixture.endpoints("api.test:80"), ["10.0.0.1:80"]);
-    // Without another address it is a failure, not the word that there is none.
+    // Without an IPv4 address this is a failure, not an empty result.
     server.host("api.test", &[]);
     fixture.until_error("Server Failure").await;
     assert_eq!(fixture.endpoints("api.test:80"), ["10.0.0.1:80"]);
 }
 
 #[tokio::test]
-async fn a_server_that_fails_for_ipv4_brings_no_address_that_there_is_no_way_to() {
+async fn a_server_that_fails_for_ipv4_adds_no_unroutable_address() {
     let server = DnsServer::start(0);
-    // Without the name of an interface there is none to such a one.
+    // A link-local address without an interface is unroutable.
     server.host("api.test", &["10.0.0.1", "fe80::1"]);
     let fixture = Fixture::start(&server, Vec::new(), &["api.test:80"]).await;
     assert_eq!(fixture.endpoints("api.test:80"), ["10.0.0.1:80"]);
@@ -301,17 +306,17 @@ async fn a_server_that_fails_for_ipv4_brings_no_address_that_there_is_no_way_to(
 }
 
 #[tokio::test]
-async fn a_restart_begins_with_what_was_known_and_names_that_nobody_wants_are_forgotten() {
+async fn saved_results_are_restored_and_unused_names_are_dropped() {
     let server = DnsServer::start(0);
     server.host("api.test", &["10.0.0.1"]);
     let fixture = Fixture::start(&server, Vec::new(), &["api.test:80"]).await;
-    let kept = fixture.discovery.saved();
+    let saved = fixture.discovery.saved();
     server.set_behavior(DnsBehavior::Silent);
     let started = Instant::now();
-    let again = Fixture::start(&server, kept, &["api.test:80"]).await;
+    let again = Fixture::start(&server, saved, &["api.test:80"]).await;
     assert!(started.elapsed() < TIMEOUT / 4, "it waited for DNS");
     assert_eq!(again.endpoints("api.test:80"), ["10.0.0.1:80"]);
-    // Two clusters have it.
+    // Two clusters use the name.
     let name = parsed(&["api.test:80"]);
     again.discovery.add(&name);
     again.discovery.remove(&name);
@@ -322,7 +327,7 @@ async fn a_restart_begins_with_what_was_known_and_names_that_nobody_wants_are_fo
 }
 
 #[tokio::test]
-async fn a_name_is_asked_for_again_when_its_time_to_live_is_over_and_not_before() {
+async fn a_name_is_resolved_again_only_when_its_ttl_expires() {
     let times = RefreshTimings {
         max_ttl: Duration::from_secs(3600),
         ..TIMES

@@ -1,6 +1,5 @@
-//! What must hold for whatever certificate a client shows: targets of `fuzz/`.
-//!
-//! Owns these claims; a claim that does not hold panics. Not part of the product.
+//! Fuzz targets for client certificates and PEM files, run from `fuzz/`. A violated invariant
+//! panics.
 
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
@@ -12,7 +11,7 @@ use crate::x509::xfcc::{xfcc_element, xfcc_values};
 
 type Target = fn(&[u8]);
 
-/// By name.
+/// The targets by name.
 pub const TARGETS: &[(&str, Target)] = &[("certificate", certificate)];
 
 /// Every block that is read survives being written and read again.
@@ -24,7 +23,7 @@ fn pem_file(bytes: &[u8]) {
     }
 }
 
-/// What upstreams are told of it fits into a header, and no name in it passes for something else.
+/// The XFCC element is a valid header value, and no name in it can inject another field.
 fn certificate(bytes: &[u8]) {
     let _ = Validity::of(bytes);
     assert_ne!(common_name(bytes).as_deref(), Some(""));
@@ -55,6 +54,6 @@ fn certificate(bytes: &[u8]) {
 mod replay;
 
 #[test]
-fn what_was_found_stays_mended() {
+fn saved_fuzz_inputs_pass() {
     replay::replay(TARGETS);
 }

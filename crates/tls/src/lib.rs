@@ -1,8 +1,8 @@
-//! TLS for every plane: certificates from files, checked, reloaded while running; both ends of a
-//! connection.
+//! TLS for the node's ports and for the proxy: loading, validation and hot reload of certificates,
+//! and both sides of a connection.
 //!
-//! Owns everything that names rustls, whose types appear in no public signature. Never decides who
-//! may connect to what, and knows no protocol above TLS but the names that ALPN has for them.
+//! This is the only crate that uses rustls, whose types appear in no public signature. It does not
+//! authorize anything, and knows application protocols only by their ALPN names.
 
 mod error;
 #[cfg(any(test, fuzzing))]

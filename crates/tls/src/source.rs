@@ -1,7 +1,7 @@
-//! Where certificates come from, files or resources, and what may be wrong with them.
+//! Sources of PEM data (files or resource fields), and the error for an unusable one.
 //!
-//! Owns the words: every fault names the setting, the place, what is wrong and what helps. Never
-//! understands what is there, and never shows it.
+//! Every error names the setting, the source, the cause and the remedy, and never quotes the
+//! contents.
 
 use std::fmt;
 use std::fs::File;
@@ -9,10 +9,10 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The largest file that is read. All the CAs of the public web are a fifth of it.
+/// Maximum file size. The bundle of all public CAs is a fifth of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Where systems keep the CAs of the public web.
+/// The usual locations of the system's CA bundle.
 const SYSTEM_CAS: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -20,7 +20,7 @@ const SYSTEM_CAS: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// The file with the CAs of this system, or the one that `SSL_CERT_FILE` names.
+/// The file that `SSL_CERT_FILE` names, or else the system's CA bundle.
 pub(crate) fn system_cas(setting: &'static str) -> PemSource {
     let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
     let usual = || {
@@ -31,8 +31,8 @@ pub(crate) fn system_cas(setting: &'static str) -> PemSource {
     PemSource::new(setting, path.unwrap_or_else(|| SYSTEM_CAS[0].into()))
 }
 
-/// A text in PEM: a file, with the setting that names it as people write it (`--client-cert-file`),
-/// or a field of a resource, which is here already.
+/// A source of PEM text: a file with the setting that names it (`--client-cert-file`), or a field
+/// of a resource.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PemSource {
     pub(crate) setting: &'static str,
@@ -42,12 +42,12 @@ pub struct PemSource {
 #[derive(Clone, PartialEq, Eq)]
 enum Location {
     File(PathBuf),
-    /// The resource as people call it, and the field's text.
+    /// The resource's display name, and the field's text.
     Inline(Box<str>, Arc<str>),
 }
 
 impl PemSource {
-    /// A file that this setting names.
+    /// The file that `setting` names.
     pub fn new(setting: &'static str, path: impl Into<PathBuf>) -> Self {
         Self {
             setting,
@@ -63,7 +63,7 @@ impl PemSource {
         }
     }
 
-    /// The file or the resource.
+    /// The path or the resource name.
     pub(crate) fn location(&self) -> String {
         match &self.location {
             Location::File(path) => path.display().to_string(),
@@ -71,7 +71,7 @@ impl PemSource {
         }
     }
 
-    /// What is wrong with it, and what helps.
+    /// Builds an error about this source.
     pub fn error(&self, cause: impl fmt::Display, remedy: &'static str) -> LoadError {
         LoadError {
             origin: self.to_string(),
@@ -92,31 +92,31 @@ impl fmt::Display for PemSource {
 
 impl fmt::Debug for PemSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Not the text: it may be a private key.
+        // The text is omitted because it may be a private key.
         write!(f, "Named({self})")
     }
 }
 
-/// The files of one end of TLS, all in PEM.
+/// The PEM files of one side of a TLS connection.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TlsFiles {
-    /// What this end shows: a certificate with those between it and its CA, and its private key.
+    /// The certificate chain to present, and its private key.
     pub identity: Option<(PemSource, PemSource)>,
-    /// The CAs of those whom this end believes.
+    /// The CA bundle for verifying the other side.
     pub trusted_ca: Option<PemSource>,
 }
 
-/// A file or a field cannot be used.
+/// A certificate, key or CA bundle cannot be loaded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{origin}: {cause}; {remedy}")]
 pub struct LoadError {
-    /// As [`PemSource`] is shown.
+    /// The [`PemSource`], formatted.
     origin: String,
     cause: String,
     remedy: &'static str,
 }
 
-/// What the files held when they were read.
+/// The raw contents of the files.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Contents {
     pub(crate) identity: Option<(Vec<u8>, Vec<u8>)>,
@@ -124,12 +124,11 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
-    /// Reads them all.
     pub(crate) fn read(files: &TlsFiles) -> Result<Self, LoadError> {
-        let own = files.identity.as_ref();
-        let own = own.map(|(certificate, key)| Ok((read(certificate)?, read(key)?)));
+        let identity = files.identity.as_ref();
+        let identity = identity.map(|(certificate, key)| Ok((read(certificate)?, read(key)?)));
         Ok(Self {
-            identity: own.transpose()?,
+            identity: identity.transpose()?,
             trusted_ca: files.trusted_ca.as_ref().map(read).transpose()?,
         })
     }
@@ -140,18 +139,13 @@ pub(crate) fn read(file: &PemSource) -> Result<Vec<u8>, LoadError> {
         Location::File(path) => path,
         Location::Inline(_, text) => return Ok(text.as_bytes().to_vec()),
     };
-    let unreadable = |error| {
-        file.error(
-            error,
-            "give a PEM file that the user of this process may read",
-        )
-    };
+    let unreadable = |error| file.error(error, "use a PEM file that this process can read");
     let opened = File::open(path).map_err(unreadable)?;
     let mut content = Vec::new();
     let mut limited = opened.take(FILE_BYTES_MAX + 1);
     limited.read_to_end(&mut content).map_err(unreadable)?;
     if content.len() as u64 > FILE_BYTES_MAX {
-        return Err(file.error("it is larger than 1 MiB", "give a PEM file"));
+        return Err(file.error("the file is larger than 1 MiB", "use a PEM file"));
     }
     Ok(content)
 }

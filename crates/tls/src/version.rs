@@ -1,11 +1,9 @@
-//! The versions of TLS.
-//!
-//! Owns which there are. Nothing older than 1.2 is spoken, whoever asks.
+//! The supported TLS versions: 1.2 and 1.3.
 
 use rustls::SupportedProtocolVersion;
 use rustls::version::{TLS12, TLS13};
 
-/// A version of TLS.
+/// A TLS version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Version {
     /// RFC 5246, with forward secrecy and authenticated encryption only.
@@ -18,7 +16,7 @@ pub enum Version {
 static SINCE_12: [&SupportedProtocolVersion; 2] = [&TLS13, &TLS12];
 static SINCE_13: [&SupportedProtocolVersion; 1] = [&TLS13];
 
-/// This one and those after it.
+/// The versions from `minimum` upwards.
 pub(crate) fn versions(minimum: Version) -> &'static [&'static SupportedProtocolVersion] {
     match minimum {
         Version::V12 => &SINCE_12,

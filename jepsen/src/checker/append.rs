@@ -1,12 +1,10 @@
-//! Transactions that append to lists and read them: are they strictly serializable?
+//! The list-append checker for strict serializability, after Kingsbury and Alvaro's Elle.
 //!
-//! Owns what reads tell of the order of appends, after Kingsbury and Alvaro's Elle; `cycles` looks
-//! for contradictions in it. Every value is appended to a key once only.
-//!
-//! A list that was read names all appends before it, in order. So one transaction surely comes
-//! before another if it appended what the other found (`wr`) or followed (`ww`), if it did not see
-//! what the other appended (`rw`), or if it ended before the other began (`realtime`). The
-//! transactions have an order exactly if these edges have no cycle.
+//! Each value is appended to a key only once, so a read reveals the order of all appends before it.
+//! One transaction precedes another if the other read its append (`wr`) or appended after it
+//! (`ww`), if it did not see the other's append (`rw`), or if it completed before the other was
+//! invoked (`realtime`). The history is valid exactly if these edges form no cycle, which `cycles`
+//! checks.
 
 mod cycles;
 
@@ -17,14 +15,14 @@ use super::{Anomaly, describe};
 use crate::history::{Call, Completion};
 use cycles::{Edge, Graph};
 
-/// One step of a transaction.
+/// One micro-operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MicroOp {
     Append {
         key: u32,
         value: u64,
     },
-    /// A question has no values yet; in an answer, a list that does not exist is an empty one.
+    /// `values` is `None` in the invocation. In the result, a missing list is empty.
     Read {
         key: u32,
         values: Option<Vec<u64>>,
@@ -33,7 +31,7 @@ pub(crate) enum MicroOp {
 
 type Transaction = Call<Vec<MicroOp>, Vec<MicroOp>>;
 
-/// Refuses every history that no order of its transactions explains, and names the anomaly.
+/// Checks that some serial order explains the history, and names the anomaly otherwise.
 pub(crate) fn check(calls: &[Transaction]) -> Result<(), Anomaly> {
     let analysis = Analysis::new(calls)?;
     analysis.check_lost_appends()?;
@@ -46,15 +44,16 @@ pub(crate) fn check(calls: &[Transaction]) -> Result<(), Anomaly> {
             Edge::Ww => "appended before the next one did",
             Edge::Wr => "appended what the next one read",
             Edge::Rw => "did not see what the next one appended",
-            Edge::Realtime | Edge::Onward => "ended before the next one began",
+            Edge::Realtime | Edge::Onward => "completed before the next one was invoked",
         };
         format!("{}; it {cause}", describe(&calls[call]))
     });
-    let what = format!("{name}: transactions that each come before the next, in a circle");
-    Err(Anomaly::new(what, evidence))
+    let summary =
+        format!("{name}: a dependency cycle, in which each transaction precedes the next");
+    Err(Anomaly::new(summary, evidence))
 }
 
-/// What a transaction found in a list before it appended to it.
+/// The list that a transaction read, excluding its own appends.
 struct View<'a> {
     call: usize,
     key: u32,
@@ -63,12 +62,12 @@ struct View<'a> {
 
 struct Analysis<'a> {
     calls: &'a [Transaction],
-    /// Who appended a value to a key.
+    /// The transaction that appended each value to each key.
     writers: HashMap<(u32, u64), usize>,
     views: Vec<View<'a>>,
-    /// The longest list that was read of each key. All others are its beginnings.
+    /// The longest list read for each key. All other reads are prefixes of it.
     orders: BTreeMap<u32, &'a [u64]>,
-    /// Appends that took effect and that nobody saw, by key: they follow the longest list.
+    /// Appends that took effect but were never read, by key. They follow the longest list.
     unseen: BTreeMap<u32, Vec<(usize, u64)>>,
 }
 
@@ -79,9 +78,9 @@ impl<'a> Analysis<'a> {
         for (call, transaction) in calls.iter().enumerate() {
             if let Completion::Ok { output, .. } = &transaction.completion {
                 let found = external_reads(output).ok_or_else(|| {
-                    let what =
-                        "internal: a transaction contradicts what it read or appended itself";
-                    Anomaly::new(what, [describe(transaction)])
+                    let summary =
+                        "internal: a transaction contradicts its own earlier reads or appends";
+                    Anomaly::new(summary, [describe(transaction)])
                 })?;
                 views.extend(
                     found
@@ -100,9 +99,9 @@ impl<'a> Analysis<'a> {
                 (view, *known)
             };
             if !long.found.starts_with(short.found) {
-                let what = format!("incompatible orders of the appends to key {}", view.key);
+                let summary = format!("incompatible orders of the appends to key {}", view.key);
                 return Err(Anomaly::new(
-                    what,
+                    summary,
                     [short, long].map(|view| describe(&calls[view.call])),
                 ));
             }
@@ -122,7 +121,7 @@ impl<'a> Analysis<'a> {
         })
     }
 
-    /// Acknowledged appends that even later reads do not show.
+    /// Finds acknowledged appends that later reads do not contain.
     fn check_lost_appends(&self) -> Result<(), Anomaly> {
         let mut latest: HashMap<u32, usize> = HashMap::new();
         for view in &self.views {
@@ -137,9 +136,9 @@ impl<'a> Analysis<'a> {
                 if let (Some(reader), Some(at)) = (reader, ended(&self.calls[call]))
                     && at < reader.invoked
                 {
-                    let what = format!("lost append: nobody ever saw {value} in key {key}");
+                    let summary = format!("lost append: {value} was never read from key {key}");
                     return Err(Anomaly::new(
-                        what,
+                        summary,
                         [describe(&self.calls[call]), describe(reader)],
                     ));
                 }
@@ -181,8 +180,8 @@ impl<'a> Analysis<'a> {
         graph
     }
 
-    /// Joins who ended with who began later, by a chain of one node for each end instead of an
-    /// edge for each pair.
+    /// Adds the realtime edges, as a chain with one node per completion instead of an edge per
+    /// pair.
     fn link_realtime(&self, graph: &mut Graph) {
         let mut ends: Vec<_> = (0..self.calls.len())
             .filter_map(|call| Some((ended(&self.calls[call])?, call)))
@@ -219,9 +218,9 @@ fn writers(calls: &[Transaction]) -> Result<HashMap<(u32, u64), usize>, Anomaly>
     for (call, transaction) in calls.iter().enumerate() {
         for (key, value) in appends(transaction) {
             if let Some(other) = writers.insert((key, value), call) {
-                let what = format!("the workload appended {value} to key {key} twice");
+                let summary = format!("the workload appended {value} to key {key} twice");
                 return Err(Anomaly::new(
-                    what,
+                    summary,
                     [other, call].map(|call| describe(&calls[call])),
                 ));
             }
@@ -237,8 +236,8 @@ fn appends(transaction: &Transaction) -> impl Iterator<Item = (u32, u64)> {
     })
 }
 
-/// What an answered transaction found in each list that it read, without its own appends; None if
-/// it contradicts itself.
+/// The lists that a completed transaction read, excluding its own appends. `None` if it is
+/// internally inconsistent.
 fn external_reads(response: &[MicroOp]) -> Option<BTreeMap<u32, &[u64]>> {
     let mut found: BTreeMap<u32, &[u64]> = BTreeMap::new();
     let mut own: HashMap<u32, Vec<u64>> = HashMap::new();
@@ -258,7 +257,7 @@ fn external_reads(response: &[MicroOp]) -> Option<BTreeMap<u32, &[u64]>> {
     Some(found)
 }
 
-/// Every value that was read was appended once, by a transaction that was not refused.
+/// Checks that every value read was appended once, by a transaction that did not fail.
 fn check_sources(
     calls: &[Transaction],
     writers: &HashMap<(u32, u64), usize>,
@@ -270,23 +269,23 @@ fn check_sources(
             .get(&(view.key, *value))
             .map(|&writer| &calls[writer]);
         let problem = match writer {
-            None => "never appended: read all the same is",
+            None => "never appended: a read contains",
             Some(Call {
                 completion: Completion::Fail { .. },
                 ..
             }) => "G1a: a refused transaction appended",
-            Some(_) if !once.insert(value) => "duplicate: a read shows twice",
+            Some(_) if !once.insert(value) => "duplicate: a read repeats",
             Some(_) => continue,
         };
-        let what = format!("{problem} {value} in key {}", view.key);
+        let summary = format!("{problem} {value} in key {}", view.key);
         let calls = writer.into_iter().chain([&calls[view.call]]);
-        return Err(Anomaly::new(what, calls.map(describe)));
+        return Err(Anomaly::new(summary, calls.map(describe)));
     }
     Ok(())
 }
 
-/// Appends that nobody saw, of transactions that surely took effect: they were answered, or another
-/// append of theirs was seen.
+/// Unread appends of transactions that certainly took effect, because they were acknowledged or
+/// another of their appends was read.
 fn unseen(
     calls: &[Transaction],
     writers: &HashMap<(u32, u64), usize>,

@@ -1,6 +1,5 @@
-//! Config that is applied whole: two resources of one transaction, seen through every node's proxy.
-//!
-//! Owns the rule for what the answers may tell, and what nodes say that they have in force. Never asks one.
+//! The checker for atomic config changes: one transaction changes two resources, and every node's
+//! proxy must apply both or neither.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -8,52 +7,54 @@ use std::time::Duration;
 
 use super::Anomaly;
 
-/// What one answer of a node's proxy told.
+/// The generations seen in one response from a node's proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ProxyResponse {
     pub(crate) node: usize,
-    /// Which start of the node it was: what a node serves may go back when it starts anew.
+    /// The node's start count. Its config may be older after a restart.
     pub(crate) start: u32,
     pub(crate) at: Duration,
-    /// The generation that the listener told.
+    /// The generation of the Listener.
     pub(crate) listener: u64,
-    /// The generation that the virtual host told.
+    /// The generation of the VirtualHost.
     pub(crate) host: u64,
 }
 
-/// What a node said that it has in force.
+/// A node's report of its active config.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ActiveConfig {
     pub(crate) node: usize,
-    /// Of the config.
+    /// The config revision.
     pub(crate) revision: u64,
-    /// A hash of all resources as they are in force, and of those that were refused.
+    /// A hash of all active and all refused resources.
     pub(crate) content: u64,
 }
 
-/// One revision is one config, whoever has it in force; and each of so many nodes said what it has.
+/// Checks that all nodes have the same config at the same revision, and that every node reported
+/// one.
 pub(crate) fn check_consistent(configs: &[ActiveConfig], nodes: usize) -> Result<(), Anomaly> {
-    if let Some(silent) = (0..nodes).find(|&node| configs.iter().all(|item| item.node != node)) {
-        let what = format!("n{} never said what it has in force", silent + 1);
-        return Err(Anomaly::new(what, []));
+    if let Some(silent) = (0..nodes).find(|&node| configs.iter().all(|config| config.node != node))
+    {
+        let summary = format!("n{} never reported its active config", silent + 1);
+        return Err(Anomaly::new(summary, []));
     }
     let mut known = BTreeMap::new();
-    for item in configs {
-        match known.entry(item.revision) {
-            Entry::Vacant(slot) => _ = slot.insert(item),
-            Entry::Occupied(first) if first.get().content == item.content => {}
+    for config in configs {
+        match known.entry(config.revision) {
+            Entry::Vacant(slot) => _ = slot.insert(config),
+            Entry::Occupied(first) if first.get().content == config.content => {}
             Entry::Occupied(first) => {
-                let what = "two nodes made different configs of one revision";
-                let both = [*first.get(), item];
-                return Err(Anomaly::new(what, both.map(|it| format!("{it:?}"))));
+                let summary = "two nodes have different configs at the same revision";
+                let both = [*first.get(), config];
+                return Err(Anomaly::new(summary, both.map(|it| format!("{it:?}"))));
             }
         }
     }
     Ok(())
 }
 
-/// Both generations are alike in every answer, never go back while a node runs, and the last one of
-/// each of so many nodes is `last`.
+/// Checks that both generations are equal in every response, never go back while a node runs, and
+/// end at `last` on every node.
 pub(crate) fn check(seen: &[ProxyResponse], nodes: usize, last: u64) -> Result<(), Anomaly> {
     if let Some(torn) = seen.iter().find(|seen| seen.listener != seen.host) {
         return Err(anomaly("half of a change was applied", &[torn]));
@@ -70,15 +71,15 @@ pub(crate) fn check(seen: &[ProxyResponse], nodes: usize, last: u64) -> Result<(
         let end = seen.last().copied();
         if end.is_none_or(|end| end.listener != last) {
             let name = node + 1;
-            let what = format!("n{name} did not end with the last config, generation {last}");
-            return Err(anomaly(&what, end.as_slice()));
+            let summary = format!("n{name} did not end with the last config, generation {last}");
+            return Err(anomaly(&summary, end.as_slice()));
         }
     }
     Ok(())
 }
 
-fn anomaly(what: &str, seen: &[&ProxyResponse]) -> Anomaly {
-    Anomaly::new(what, seen.iter().map(|seen| format!("{seen:?}")))
+fn anomaly(summary: &str, seen: &[&ProxyResponse]) -> Anomaly {
+    Anomaly::new(summary, seen.iter().map(|seen| format!("{seen:?}")))
 }
 
 #[cfg(test)]
@@ -97,11 +98,11 @@ mod tests {
     }
 
     fn summary(seen: &[ProxyResponse]) -> String {
-        check(seen, 2, 3).expect_err("a violation").summary
+        check(seen, 2, 3).expect_err("an anomaly").summary
     }
 
     #[test]
-    fn a_node_may_lag_and_may_start_anew_with_an_older_config() {
+    fn a_node_may_lag_and_may_restart_with_an_older_config() {
         let good = [
             seen(0, 0, 1, 1),
             seen(1, 0, 2, 3),
@@ -124,18 +125,18 @@ mod tests {
         let bad = [active(0, 1, 10), active(0, 2, 10), active(1, 2, 20)];
         let summary = |nodes| {
             check_consistent(&bad, nodes)
-                .expect_err("a violation")
+                .expect_err("an anomaly")
                 .summary
         };
         assert_eq!(
             summary(2),
-            "two nodes made different configs of one revision"
+            "two nodes have different configs at the same revision"
         );
-        assert_eq!(summary(3), "n3 never said what it has in force");
+        assert_eq!(summary(3), "n3 never reported its active config");
     }
 
     #[test]
-    fn each_fault_is_named() {
+    fn each_anomaly_is_named() {
         let torn = ProxyResponse {
             host: 2,
             ..seen(0, 0, 1, 3)

@@ -1,25 +1,26 @@
-//! Leases that hold as long as they were promised, and locks with one holder at a time.
+//! The checkers for leases (no early expiry) and locks (mutual exclusion), using the clients'
+//! times.
 //!
-//! Owns both rules, in the clients' times. Never judges how long a lease may outlive its time.
+//! How long a lease outlives its TTL is not checked here.
 
 use std::time::Duration;
 
 use super::Anomaly;
 
-/// One lease with a key, as its keeper saw it.
+/// One lease with an attached key, as its client observed it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LeaseRecord {
     pub(crate) id: i64,
-    /// When the grant and each renewal that succeeded were invoked.
+    /// The invocation times of the grant and of each successful renewal.
     pub(crate) renewed: Vec<Duration>,
     pub(crate) ttl: Duration,
-    /// When the first read ended that missed the key.
+    /// When the first read that missed the key completed.
     pub(crate) seen_missing: Option<Duration>,
-    /// When it was asked to be revoked.
+    /// When its revocation was invoked.
     pub(crate) revoked: Option<Duration>,
 }
 
-/// One holding of a lock: by the holder's own clock, it ends when its lease may have.
+/// One period of holding a lock. It ends at the release, or when the lease may have expired.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LockHold {
     pub(crate) lock: u32,
@@ -29,7 +30,7 @@ pub(crate) struct LockHold {
     pub(crate) token: Option<i64>,
 }
 
-/// No key with a lease was missed before the last renewal's invocation plus the lease's time.
+/// Checks that no key disappeared earlier than its lease's TTL after the last renewal was invoked.
 pub(crate) fn check_leases(leases: &[LeaseRecord]) -> Result<(), Anomaly> {
     for lease in leases {
         let (Some(missing), Some(renewed)) = (lease.seen_missing, lease.renewed.iter().max())
@@ -39,27 +40,28 @@ pub(crate) fn check_leases(leases: &[LeaseRecord]) -> Result<(), Anomaly> {
         if lease.revoked.is_some_and(|revoked| revoked <= missing) {
             continue;
         }
-        let what = if *renewed > missing {
+        let summary = if *renewed > missing {
             "a lease was renewed after its key was gone"
         } else if missing < *renewed + lease.ttl {
-            "a key was gone before its lease ended"
+            "a key was gone before its lease expired"
         } else {
             continue;
         };
         let evidence = format!(
-            "lease {}: last renewed {renewed:.3?}, for {:?}; the key was missed {missing:.3?}",
+            "lease {}: last renewed at {renewed:.3?}, TTL {:?}; the key was missing at \
+             {missing:.3?}",
             lease.id, lease.ttl
         );
-        return Err(Anomaly::new(what, [evidence]));
+        return Err(Anomaly::new(summary, [evidence]));
     }
     Ok(())
 }
 
-/// No two holdings of one lock overlap, and each has a greater token than those before it.
+/// Checks that no two holds of one lock overlap, and that fencing tokens increase.
 pub(crate) fn check_locks(held: &[LockHold]) -> Result<(), Anomaly> {
     let mut held: Vec<_> = held.iter().collect();
     held.sort_by_key(|held| (held.lock, held.from));
-    // Neighbours are enough: if any two overlap, then the first of them and its next do.
+    // Comparing neighbours suffices: if any two overlap, so do the first of them and its successor.
     let shared = |pair: &&[&LockHold]| pair[0].lock == pair[1].lock && pair[1].from < pair[0].until;
     if let Some(pair) = held.windows(2).find(shared) {
         return Err(anomaly("a lock had two holders at once", pair));
@@ -67,13 +69,13 @@ pub(crate) fn check_locks(held: &[LockHold]) -> Result<(), Anomaly> {
     held.retain(|held| held.token.is_some());
     let back = |pair: &&[&LockHold]| pair[0].lock == pair[1].lock && pair[1].token <= pair[0].token;
     match held.windows(2).find(back) {
-        Some(pair) => Err(anomaly("a later holder has no greater token", pair)),
+        Some(pair) => Err(anomaly("a fencing token did not increase", pair)),
         None => Ok(()),
     }
 }
 
-fn anomaly(what: &str, held: &[&LockHold]) -> Anomaly {
-    Anomaly::new(what, held.iter().map(|held| format!("{held:?}")))
+fn anomaly(summary: &str, held: &[&LockHold]) -> Anomaly {
+    Anomaly::new(summary, held.iter().map(|held| format!("{held:?}")))
 }
 
 #[cfg(test)]
@@ -92,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_may_end_when_its_time_is_over_or_when_it_is_revoked() {
+    fn a_lease_may_end_after_its_ttl_or_when_revoked() {
         let good = [
             lease(&[0, 50], Some(150), None),
             lease(&[0], None, None),
@@ -102,14 +104,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_ended_early_is_found() {
-        let summary = |lease| check_leases(&[lease]).expect_err("a violation").summary;
+    fn an_early_expiry_is_detected() {
+        let summary = |lease| check_leases(&[lease]).expect_err("an anomaly").summary;
         let early = lease(&[0, 50], Some(149), None);
-        assert_eq!(summary(early), "a key was gone before its lease ended");
+        assert_eq!(summary(early), "a key was gone before its lease expired");
         let revoked_later = lease(&[0], Some(50), Some(60));
         assert_eq!(
             summary(revoked_later),
-            "a key was gone before its lease ended"
+            "a key was gone before its lease expired"
         );
         let revived = lease(&[0, 200], Some(150), None);
         assert_eq!(
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn holders_of_one_lock_follow_each_other() {
+    fn holds_of_one_lock_must_not_overlap() {
         let held = |lock, from, until| LockHold {
             lock,
             from: ms(from),
@@ -133,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_of_one_lock_grow() {
+    fn fencing_tokens_must_increase() {
         let held = |lock, from, token| LockHold {
             lock,
             from: ms(from),
@@ -148,7 +150,7 @@ mod tests {
         ];
         assert_eq!(check_locks(&good), Ok(()));
         let bad = [held(1, 0, Some(7)), held(1, 10, None), held(1, 20, Some(7))];
-        let summary = check_locks(&bad).expect_err("a violation").summary;
-        assert_eq!(summary, "a later holder has no greater token");
+        let summary = check_locks(&bad).expect_err("an anomaly").summary;
+        assert_eq!(summary, "a fencing token did not increase");
     }
 }

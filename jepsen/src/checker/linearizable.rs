@@ -1,9 +1,8 @@
-//! Linearizability: is there one order of all calls that explains every answer?
+//! The linearizability checker: is there one order of all calls that explains every result?
 //!
-//! Owns the search, after Wing and Gong, with Lowe's memory of configurations and his rule that a
-//! call is placed only when an answer asks for it. Knows no register or lock: a [`Model`] does.
-//! Takes the history of one key; [`by_key`] parts a longer one, for keys are linearizable each
-//! by itself.
+//! The search is Wing and Gong's, with Lowe's memoization of configurations and just-in-time
+//! linearization. It is generic over a [`Model`] and checks one key at a time: linearizability is
+//! compositional, so [`by_key`] splits longer histories.
 
 mod register;
 
@@ -17,56 +16,58 @@ pub(crate) use register::{Register, RegisterOp, RegisterResult};
 use super::{Anomaly, describe};
 use crate::history::{Call, Completion};
 
-/// What is believed to behave like one object that takes one call after the other.
+/// The sequential specification of an object.
 pub(crate) trait Model {
     type Input: Clone + Debug;
     type Output: Clone + PartialEq + Debug;
-    /// Its default is how every history begins.
+    /// The default is the initial state.
     type State: Clone + Eq + Hash + Default + Debug;
 
-    /// The state after a call, or None if the call cannot have had this output in this state.
-    /// An output of None is an unknown one, which every state permits.
+    /// The state after a call, or `None` if the call cannot return this output in this state. An
+    /// `output` of `None` is unknown and fits every state.
     fn step(
         state: &Self::State,
         input: &Self::Input,
         output: Option<&Self::Output>,
     ) -> Option<Self::State>;
 
-    /// Of each call, the one other call without which it never has an effect, if there is one: its
-    /// condition comes once, and goes for good. Like [`Self::hints`], it only makes the search shorter.
+    /// For each call, the one other call that must precede it for it to have an effect, if any. Its
+    /// precondition then holds once and never again. Like [`Self::hints`], this only prunes the
+    /// search.
     fn causes(calls: &[Call<Self::Input, Self::Output>]) -> Vec<Option<usize>> {
         vec![None; calls.len()]
     }
 
-    /// What the whole history tells of each call. Never needed for a right verdict, but dozens of
-    /// calls of unknown outcome take too long without.
+    /// What the whole history reveals about each call. Hints never change the verdict, but without
+    /// them dozens of calls with unknown outcomes take too long.
     fn hints(calls: &[Call<Self::Input, Self::Output>]) -> Vec<Hint<Self::Output>> {
         calls.iter().map(|_| Hint::None).collect()
     }
 }
 
-/// What the whole history tells of one call.
+/// What the whole history reveals about one call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Hint<O> {
     None,
     /// If it took effect, this would have been its output.
     Output(O),
-    /// It never changes a state. So it takes effect as soon as one permits it, for waiting would
-    /// gain it nothing; or never, if its outcome is unknown.
+    /// It never changes the state, so it is linearized as soon as a state permits it, or never if
+    /// its outcome is unknown.
     ReadOnly,
-    /// Its outcome is unknown, and nobody can tell its effect from that of the earlier call with
-    /// this index, whose outcome is unknown too.
+    /// Its outcome is unknown, and its effect is indistinguishable from that of the earlier call
+    /// with this index, whose outcome is unknown too.
     EquivalentTo(usize),
 }
 
-/// Configurations to look at for one answer: some hundred megabytes. Tests are slower, and wait less.
+/// Maximum configurations per completion: a few hundred megabytes. Lower in tests, which run
+/// unoptimized.
 const CONFIGS_MAX: usize = if cfg!(test) { 10_000 } else { 300_000 };
-/// Steps of the model for one history: some seconds.
+/// Maximum model steps per history: a few seconds.
 const STEPS_MAX: usize = 20_000_000;
-/// How many calls and states of a kind a violation shows.
+/// Maximum number of calls or states in each part of the evidence.
 const EVIDENCE_MAX: usize = 8;
 
-/// Parts a history by key; `split` takes an input apart into its key and what the model knows.
+/// Splits a history by key. `split` separates an input into its key and the model's input.
 pub(crate) fn by_key<I, O: Clone, K: Ord, J>(
     calls: &[Call<I, O>],
     split: impl Fn(&I) -> (K, J),
@@ -84,8 +85,8 @@ pub(crate) fn by_key<I, O: Clone, K: Ord, J>(
     keys
 }
 
-/// Looks for an order of all calls in which each took effect between its begin and its end. A
-/// search that grows too large ends as [`Anomaly::is_undecided`].
+/// Searches for an order in which each call takes effect between its invocation and its completion.
+/// If the search grows too large, the result is [`Anomaly::is_undecided`].
 pub(crate) fn check<M: Model>(calls: &[Call<M::Input, M::Output>]) -> Result<(), Anomaly> {
     let mut search = Search::<M>::new(calls);
     let mut configs = vec![Config::default()];
@@ -105,8 +106,8 @@ pub(crate) fn check<M: Model>(calls: &[Call<M::Input, M::Output>]) -> Result<(),
     Ok(())
 }
 
-/// Begins and ends (`true`) of calls in the order of time. What happens in the same instant is
-/// taken for concurrent, so begins come first.
+/// Invocations and completions (`true`) in time order. Events at the same instant count as
+/// concurrent, so invocations come first.
 fn events<I, O>(calls: &[Call<I, O>]) -> Vec<(Duration, bool, usize)> {
     let mut events = Vec::new();
     for (index, call) in calls.iter().enumerate() {
@@ -122,18 +123,18 @@ fn events<I, O>(calls: &[Call<I, O>]) -> Vec<(Duration, bool, usize)> {
     events
 }
 
-/// One way in which it may have gone so far.
+/// A configuration: one possible linearization of the history so far.
 #[derive(Clone, Default)]
 struct Config<S> {
     state: S,
-    /// Calls that took effect and whose answers are still to come, sorted.
+    /// Calls that took effect but have not completed yet, sorted.
     linearized: Vec<usize>,
-    /// Calls of unknown outcome that took effect and might do so again, sorted.
+    /// Calls with unknown outcomes that took effect and could otherwise do so again, sorted.
     used: Vec<usize>,
 }
 
-/// Configurations seen. Who needed fewer calls of unknown outcome for the same can do all that
-/// others can, so only the least sets of them are kept.
+/// The visited configurations. One that used a subset of another's unknown calls subsumes it, so
+/// only minimal sets are kept.
 struct Seen<S> {
     least: HashMap<(S, Vec<usize>), Vec<Vec<usize>>>,
     count: usize,
@@ -147,7 +148,7 @@ impl<S: Clone + Eq + Hash> Seen<S> {
         }
     }
 
-    /// Whether it is new, and no other makes it superfluous.
+    /// Adds a configuration unless an existing one subsumes it, and returns whether it was added.
     fn insert(&mut self, config: &Config<S>) -> bool {
         let key = (config.state.clone(), config.linearized.clone());
         let sets = self.least.entry(key).or_default();
@@ -173,9 +174,9 @@ impl<S: Clone + Eq + Hash> Seen<S> {
     }
 }
 
-/// Whether all of `few` is in `many`; both are sorted.
+/// Whether `subset` is contained in `set`; both are sorted.
 fn is_subset(subset: &[usize], set: &[usize]) -> bool {
-    subset.len() <= set.len() && subset.iter().all(|item| set.binary_search(item).is_ok())
+    subset.len() <= set.len() && subset.iter().all(|index| set.binary_search(index).is_ok())
 }
 
 fn insert(set: &mut Vec<usize>, value: usize) {
@@ -186,16 +187,16 @@ fn insert(set: &mut Vec<usize>, value: usize) {
 
 struct Search<'a, M: Model> {
     calls: &'a [Call<M::Input, M::Output>],
-    /// What each call gave, as far as anybody knows.
+    /// Each call's output, if known.
     outputs: Vec<Option<M::Output>>,
-    /// Of calls that nobody can tell apart, the earlier ones take effect first.
+    /// Among equivalent calls, the one that must take effect before this one.
     after: Vec<Option<usize>>,
     read_only: Vec<bool>,
     causes: Vec<Option<usize>>,
     completed: Vec<bool>,
-    /// Calls that have begun and whose answers are still to come.
+    /// Calls that have been invoked and will complete later.
     open: Vec<usize>,
-    /// Calls of unknown outcome that have begun.
+    /// Calls with unknown outcomes that have been invoked.
     unknown: Vec<usize>,
     steps: usize,
 }
@@ -242,7 +243,8 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// All ways to go on in which the call took effect that is answered now.
+    /// Returns all configurations in which the call at `index`, which completes now, has taken
+    /// effect.
     fn complete(
         &mut self,
         configs: &[Config<M::State>],
@@ -261,7 +263,7 @@ impl<'a, M: Model> Search<'a, M> {
             self.steps += self.open.len() + self.unknown.len();
             if seen.count + next.count > CONFIGS_MAX || self.steps > STEPS_MAX {
                 return Err(Anomaly::undecided(
-                    "too many orders are possible; shorter histories per key help",
+                    "too many possible orders; use shorter histories per key",
                 ));
             }
             for config in self.successors(&config) {
@@ -275,7 +277,7 @@ impl<'a, M: Model> Search<'a, M> {
         Ok(next.into_configs())
     }
 
-    /// Places the idle calls that the state permits.
+    /// Linearizes the read-only calls that the state permits.
     fn linearize_reads(&self, config: &mut Config<M::State>) {
         for &index in &self.open {
             if self.read_only[index] && self.step(&config.state, index).is_some() {
@@ -284,7 +286,7 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// What may come next: one more call takes effect.
+    /// The configurations in which one more call takes effect.
     fn successors(&self, config: &Config<M::State>) -> Vec<Config<M::State>> {
         let mut successors = Vec::new();
         let mut follow = |state, index, is_open| {
@@ -324,8 +326,8 @@ impl<'a, M: Model> Search<'a, M> {
         successors
     }
 
-    /// Whether a call that had an effect cannot have one again, so that it does not matter whether it did.
-    /// Its cause came before it, so this asks in no circle.
+    /// Whether a call can never take effect again, so that it need not be tracked in `used`. The
+    /// recursion terminates because a cause precedes its call.
     fn is_spent(&self, config: &Config<M::State>, index: usize) -> bool {
         let acts = |next| next != config.state;
         let came = |cause: usize| {
@@ -347,23 +349,25 @@ impl<'a, M: Model> Search<'a, M> {
 
     fn anomaly(&self, before: &[Config<M::State>], index: usize, completed: &[usize]) -> Anomaly {
         let call = |&index: &usize| format!("  {}", describe(&self.calls[index]));
-        let mut evidence = vec!["this call has no place:".to_owned(), call(&index)];
-        evidence.push("possible states before its answer, and calls that had taken effect:".into());
+        let mut evidence = vec!["this call cannot be linearized:".to_owned(), call(&index)];
+        evidence
+            .push("possible states before it completed, and calls that had taken effect:".into());
         evidence.extend(before.iter().take(EVIDENCE_MAX).map(|config| {
             let early = config.linearized.iter().chain(&config.used);
             let early: Vec<_> = early.map(|&index| &self.calls[index].input).collect();
             format!("  {:?}, with {early:?}", config.state)
         }));
-        evidence.push("the last answers before it:".into());
+        evidence.push("the last calls completed before it:".into());
         evidence.extend(completed.iter().rev().take(EVIDENCE_MAX).rev().map(call));
-        evidence.push("other calls under way:".into());
+        evidence.push("other calls in flight:".into());
         let others = self.open.iter().chain(self.unknown.iter().rev());
         evidence.extend(others.take(EVIDENCE_MAX).map(call));
-        let what = format!(
-            "not linearizable: the first {} answers have an order, the next one fits into none",
+        let summary = format!(
+            "not linearizable: the first {} completed calls have a valid order, but the next one \
+             does not fit",
             completed.len()
         );
-        Anomaly::new(what, evidence)
+        Anomaly::new(summary, evidence)
     }
 }
 

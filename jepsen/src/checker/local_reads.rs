@@ -1,27 +1,31 @@
-//! What nodes answer from their own copies: one state that was, however old.
-//!
-//! Owns the rules for such answers. Never asks how old they are.
+//! The checker for serializable (local) reads: each must return a state that existed, however
+//! stale.
 
 use std::collections::{BTreeMap, HashMap};
 
 use super::Anomaly;
 
-/// Keys with their values and the revisions that wrote these. Every transaction writes all keys.
+/// Keys with their values and modification revisions. Every transaction writes all keys.
 pub(crate) type KeyValues = BTreeMap<Vec<u8>, (Vec<u8>, i64)>;
 
-/// One answer. Those of one node are in the order in which they came.
+/// One serializable read. A node's reads are listed in the order in which they completed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LocalRead {
     pub(crate) node: usize,
-    /// Which start of the node it was: a copy may be older after a restart.
+    /// The node's start count. Its state may be older after a restart.
     pub(crate) start: u32,
     pub(crate) revision: i64,
     pub(crate) kvs: KeyValues,
 }
 
-/// A copy has all rows of one transaction, or none before the first; it never goes back while its node
-/// runs, but as often as that is `excused` for each node; and it is what the store had at its revision, as far
-/// as `truth` and the acknowledged `writes` tell: each by its revision. Each node must have told some.
+/// Checks that each read:
+///
+/// - has all keys of one transaction, or none before the first;
+/// - never goes back while its node runs, except `allowed_regressions` times per node;
+/// - matches the store's state at its revision, as far as `reference` and the acknowledged `writes`
+///   show it.
+///
+/// The result is undecided unless every node served at least one read.
 pub(crate) fn check(
     reads: &[LocalRead],
     allowed_regressions: &[usize],
@@ -35,17 +39,17 @@ pub(crate) fn check(
         let written = read.written();
         let complete = read.kvs.is_empty() || keys.is_none_or(|keys| read.kvs.len() == keys);
         if !complete || read.kvs.values().any(|(_, revision)| *revision != written) {
-            return Err(anomaly("a copy has half of a transaction", &[read]));
+            return Err(anomaly("a read saw a partial transaction", &[read]));
         }
         if let Some(before) = newest.insert((read.node, read.start), read)
             && (read.revision < before.revision || written < before.written())
         {
             let Some(fewer) = allowed_regressions[read.node].checked_sub(1) else {
-                return Err(anomaly("a copy went back", &[before, read]));
+                return Err(anomaly("a node's state went back", &[before, read]));
             };
             allowed_regressions[read.node] = fewer;
         }
-        // After the last write that was acknowledged there may be one of unknown outcome.
+        // A write with an unknown outcome may follow the last acknowledged one.
         let last = writes.range(..=read.revision).next_back();
         let differs =
             |(at, rows): (&i64, &KeyValues)| written < *at || (written == *at && read.kvs != *rows);
@@ -54,28 +58,28 @@ pub(crate) fn check(
             || known.is_some_and(|rows| *rows != read.kvs)
             || written > read.revision
         {
-            return Err(anomaly("a copy is of no state that was", &[read]));
+            return Err(anomaly("a read saw a state that never existed", &[read]));
         }
     }
     let has_read = |node| reads.iter().any(|copy| copy.node == node);
     match (0..allowed_regressions.len()).find(|&node| !has_read(node)) {
         None => Ok(()),
         Some(silent) => Err(Anomaly::undecided(&format!(
-            "n{} never told its copy",
+            "n{} never served a serializable read",
             silent + 1
         ))),
     }
 }
 
 impl LocalRead {
-    /// The revision that wrote its rows; 0 if there are none.
+    /// The revision that wrote its keys; 0 if there are none.
     fn written(&self) -> i64 {
         let first = self.kvs.values().next();
         first.map_or(0, |(_, revision)| *revision)
     }
 }
 
-fn anomaly(what: &str, reads: &[&LocalRead]) -> Anomaly {
+fn anomaly(summary: &str, reads: &[&LocalRead]) -> Anomaly {
     let describe = |copy: &&LocalRead| {
         let (node, revision) = (copy.node + 1, copy.revision);
         let rows = copy.kvs.iter().map(|(key, (value, written))| {
@@ -85,7 +89,7 @@ fn anomaly(what: &str, reads: &[&LocalRead]) -> Anomaly {
         let rows: Vec<String> = rows.collect();
         format!("n{node} at revision {revision}: {}", rows.join(", "))
     };
-    Anomaly::new(what, reads.iter().map(describe))
+    Anomaly::new(summary, reads.iter().map(describe))
 }
 
 #[cfg(test)]
@@ -107,13 +111,13 @@ mod tests {
         }
     }
 
-    /// Nobody knows what became of the write at revision 8.
+    /// The outcome of the write at revision 8 is unknown.
     fn writes() -> BTreeMap<i64, KeyValues> {
         BTreeMap::from([3, 10].map(|revision| (revision, rows([revision; 2]))))
     }
 
     #[test]
-    fn copies_may_be_old_and_older_after_a_restart() {
+    fn reads_may_be_stale_and_go_back_after_a_restart() {
         let reads = [
             LocalRead {
                 kvs: KeyValues::new(),
@@ -131,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_may_go_back_as_often_as_its_node_said_so() {
+    fn a_node_may_go_back_as_often_as_it_logged() {
         let reads = [
             local_read(1, 0, 9, 8),
             local_read(1, 0, 4, 3),
@@ -143,43 +147,43 @@ mod tests {
         assert_eq!(check([0, 2]), Ok(()));
         assert_eq!(
             check([2, 1]).expect_err("once too often").summary,
-            "a copy went back"
+            "a node's state went back"
         );
     }
 
     #[test]
-    fn each_fault_is_named() {
+    fn each_anomaly_is_named() {
         let reference = BTreeMap::from([(9, rows([8; 2]))]);
         let anomaly = |reads: &[LocalRead]| {
             let checked = check(reads, &[0], &reference, &writes());
-            checked.expect_err("a violation").summary
+            checked.expect_err("an anomaly").summary
         };
         let torn = LocalRead {
             kvs: rows([3, 4]),
             ..local_read(0, 0, 4, 4)
         };
-        assert_eq!(anomaly(&[torn]), "a copy has half of a transaction");
+        assert_eq!(anomaly(&[torn]), "a read saw a partial transaction");
         let mut part = local_read(0, 0, 4, 3);
         part.kvs.pop_last();
-        assert_eq!(anomaly(&[part]), "a copy has half of a transaction");
+        assert_eq!(anomaly(&[part]), "a read saw a partial transaction");
         let back = [local_read(0, 0, 5, 3), local_read(0, 0, 4, 3)];
-        assert_eq!(anomaly(&back), "a copy went back");
+        assert_eq!(anomaly(&back), "a node's state went back");
         let back = [local_read(0, 0, 8, 8), local_read(0, 0, 8, 3)];
-        assert_eq!(anomaly(&back), "a copy went back");
+        assert_eq!(anomaly(&back), "a node's state went back");
         let mut other = local_read(0, 0, 5, 3);
         other.kvs.insert(b"a".to_vec(), (b"7".to_vec(), 3));
         let empty = LocalRead {
             kvs: KeyValues::new(),
             ..local_read(0, 0, 5, 0)
         };
-        // Against the truth, without an acknowledged write, with another one, without any row.
+        // Differs from the reference, misses an acknowledged write, has a wrong value, has no keys.
         for wrong in [
             local_read(0, 0, 9, 7),
             local_read(0, 0, 11, 8),
             other,
             empty,
         ] {
-            assert_eq!(anomaly(&[wrong]), "a copy is of no state that was");
+            assert_eq!(anomaly(&[wrong]), "a read saw a state that never existed");
         }
     }
 }

@@ -1,23 +1,22 @@
-//! The store's revision as a clock: who begins after another ended sees no smaller one.
-//!
-//! Owns one rule over all keys and kinds of call. Never looks at what was read or written.
+//! The checker for revision monotonicity across all keys and workloads: a call that starts after
+//! another has completed never sees a lower revision.
 
 use std::time::Duration;
 
 use super::Anomaly;
 
-/// One answered call and the revision in the header of its answer.
+/// A completed call and the revision in its response header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ObservedRevision {
     pub(crate) invoked: Duration,
     pub(crate) ended: Duration,
     pub(crate) revision: i64,
-    /// Whether it changed something, and so made this revision.
+    /// Whether the call created this revision.
     pub(crate) wrote: bool,
 }
 
-/// If A ended before B began, B's revision is not smaller, and greater if B wrote; no two writes
-/// share one.
+/// If A completed before B was invoked, B's revision is at least A's, and higher if B wrote. No two
+/// writes share a revision.
 pub(crate) fn check(calls: &[ObservedRevision]) -> Result<(), Anomaly> {
     let mut writes: Vec<_> = calls.iter().filter(|call| call.wrote).collect();
     writes.sort_by_key(|call| call.revision);
@@ -44,7 +43,11 @@ pub(crate) fn check(calls: &[ObservedRevision]) -> Result<(), Anomaly> {
                 return Err(anomaly("the revision went back", newest, call));
             }
             Some(newest) if call.wrote && call.revision == newest.revision => {
-                return Err(anomaly("a write made no new revision", newest, call));
+                return Err(anomaly(
+                    "a write did not create a new revision",
+                    newest,
+                    call,
+                ));
             }
             _ => {}
         }
@@ -52,8 +55,8 @@ pub(crate) fn check(calls: &[ObservedRevision]) -> Result<(), Anomaly> {
     Ok(())
 }
 
-fn anomaly(what: &str, first: &ObservedRevision, second: &ObservedRevision) -> Anomaly {
-    Anomaly::new(what, [first, second].map(|call| format!("{call:?}")))
+fn anomaly(summary: &str, first: &ObservedRevision, second: &ObservedRevision) -> Anomaly {
+    Anomaly::new(summary, [first, second].map(|call| format!("{call:?}")))
 }
 
 #[cfg(test)]
@@ -73,11 +76,11 @@ mod tests {
     }
 
     fn summary(calls: &[ObservedRevision]) -> String {
-        check(calls).expect_err("a violation").summary
+        check(calls).expect_err("an anomaly").summary
     }
 
     #[test]
-    fn calls_at_the_same_time_may_answer_in_any_order() {
+    fn concurrent_calls_may_complete_in_any_order() {
         let calls = [
             call(0, 10, 5, true),
             call(1, 9, 4, true),
@@ -88,11 +91,11 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_is_named() {
+    fn each_anomaly_is_named() {
         let back = [call(0, 1, 5, true), call(2, 3, 4, false)];
         assert_eq!(summary(&back), "the revision went back");
         let still = [call(0, 1, 5, false), call(2, 3, 5, true)];
-        assert_eq!(summary(&still), "a write made no new revision");
+        assert_eq!(summary(&still), "a write did not create a new revision");
         let shared = [call(0, 9, 5, true), call(2, 3, 5, true)];
         assert_eq!(summary(&shared), "two writes share a revision");
     }

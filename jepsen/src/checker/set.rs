@@ -1,6 +1,4 @@
-//! A set that only grows: what was added stays, and nothing else is in it.
-//!
-//! Owns the names of what can go wrong with one element. Never compares elements with each other.
+//! The checker for a grow-only set: every acknowledged element stays, and no other appears.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -11,19 +9,19 @@ use crate::history::{Call, Completion};
 type Add = Call<u64, ()>;
 type Read = Call<(), Vec<u64>>;
 
-/// An answered read, ready to be asked.
+/// A successful read, with its elements indexed.
 struct CompletedRead<'a> {
     call: &'a Read,
     ended: Duration,
     elements: HashSet<u64>,
 }
 
-/// Every element is in all reads that began after it was surely there, and in none that ended
-/// before it was added.
+/// Checks that each element is in every read invoked after it was known to be present, and in no
+/// read that completed before it was added.
 pub(crate) fn check(adds: &[Add], reads: &[Read]) -> Result<(), Anomaly> {
     let completed = completed_reads(reads)?;
     let added: HashMap<u64, &Add> = adds.iter().map(|add| (add.input, add)).collect();
-    // When each element was surely there: its addition was answered, or a read had shown it.
+    // When each element was known to be present: its add was acknowledged, or a read returned it.
     let mut present_since: HashMap<u64, Duration> = HashMap::new();
     let mut mark_present = |element, at: Duration| {
         let known = present_since.entry(element).or_insert(at);
@@ -40,7 +38,7 @@ pub(crate) fn check(adds: &[Add], reads: &[Read]) -> Result<(), Anomaly> {
                 None => return Err(anomaly("was never added", element, None, &[response])),
                 Some(add) if matches!(add.completion, Completion::Fail { .. }) => {
                     return Err(anomaly(
-                        "is there although refused",
+                        "is present although its add was refused",
                         element,
                         Some(add),
                         &[response],
@@ -48,7 +46,7 @@ pub(crate) fn check(adds: &[Add], reads: &[Read]) -> Result<(), Anomaly> {
                 }
                 Some(add) if response.ended < add.invoked => {
                     return Err(anomaly(
-                        "was there before it was added",
+                        "was read before it was added",
                         element,
                         Some(add),
                         &[response],
@@ -72,7 +70,7 @@ pub(crate) fn check(adds: &[Add], reads: &[Read]) -> Result<(), Anomaly> {
     Ok(())
 }
 
-/// The answered reads in the order in which they began.
+/// The successful reads, in invocation order.
 fn completed_reads(reads: &[Read]) -> Result<Vec<CompletedRead<'_>>, Anomaly> {
     let mut completed = Vec::new();
     for call in reads {
@@ -82,7 +80,7 @@ fn completed_reads(reads: &[Read]) -> Result<Vec<CompletedRead<'_>>, Anomaly> {
         let elements: HashSet<u64> = output.iter().copied().collect();
         if elements.len() < output.len() {
             return Err(Anomaly::new(
-                "a read shows an element twice",
+                "a read contains an element twice",
                 [describe(call)],
             ));
         }
@@ -96,19 +94,19 @@ fn completed_reads(reads: &[Read]) -> Result<Vec<CompletedRead<'_>>, Anomaly> {
     Ok(completed)
 }
 
-/// Names what became of an element that `missing` should have shown.
+/// Names the anomaly for an element that the read `missing` should have contained.
 fn classify_missing(
     add: &Add,
     missing: &CompletedRead<'_>,
-    answers: &[CompletedRead<'_>],
+    completed: &[CompletedRead<'_>],
 ) -> Anomaly {
     let element = add.input;
     let shows = |response: &&CompletedRead<'_>| response.elements.contains(&element);
-    let before = answers
+    let before = completed
         .iter()
         .filter(shows)
         .find(|response| response.ended < missing.call.invoked);
-    let after = answers
+    let after = completed
         .iter()
         .filter(shows)
         .find(|response| missing.ended < response.call.invoked);
@@ -125,12 +123,17 @@ fn classify_missing(
     }
 }
 
-fn anomaly(what: &str, element: u64, add: Option<&Add>, reads: &[&CompletedRead<'_>]) -> Anomaly {
+fn anomaly(
+    summary: &str,
+    element: u64,
+    add: Option<&Add>,
+    reads: &[&CompletedRead<'_>],
+) -> Anomaly {
     let read = |response: &&CompletedRead<'_>| {
         let shows = if response.elements.contains(&element) {
-            "shows it"
+            "contains it"
         } else {
-            "does not show it"
+            "does not contain it"
         };
         let Read {
             process, invoked, ..
@@ -141,7 +144,7 @@ fn anomaly(what: &str, element: u64, add: Option<&Add>, reads: &[&CompletedRead<
         )
     };
     let evidence = add.map(describe).into_iter().chain(reads.iter().map(read));
-    Anomaly::new(format!("element {element} {what}"), evidence)
+    Anomaly::new(format!("element {element} {summary}"), evidence)
 }
 
 #[cfg(test)]
@@ -176,11 +179,11 @@ mod tests {
     }
 
     fn summary(adds: &[Add], reads: &[Read]) -> String {
-        check(adds, reads).expect_err("a violation").summary
+        check(adds, reads).expect_err("an anomaly").summary
     }
 
     #[test]
-    fn what_is_under_way_may_be_seen_or_not() {
+    fn in_flight_adds_may_or_may_not_be_visible() {
         let adds = [
             added(0, 10, 1),
             add(0, 2, Completion::Unknown),
@@ -197,12 +200,12 @@ mod tests {
     }
 
     #[test]
-    fn each_fault_is_named() {
-        let item = [added(0, 10, 1)];
-        assert_eq!(summary(&item, &[read(11, 12, &[])]), "element 1 is lost");
+    fn each_anomaly_is_named() {
+        let single = [added(0, 10, 1)];
+        assert_eq!(summary(&single, &[read(11, 12, &[])]), "element 1 is lost");
         let later = [read(11, 12, &[]), read(13, 14, &[1])];
         assert_eq!(
-            summary(&item, &later),
+            summary(&single, &later),
             "element 1 was missing from a stale read"
         );
         let unknown = [add(0, 1, Completion::Unknown)];
@@ -217,14 +220,14 @@ mod tests {
         let refused = [add(0, 1, Completion::Fail { at: ms(5) })];
         assert_eq!(
             summary(&refused, &early),
-            "element 1 is there although refused"
+            "element 1 is present although its add was refused"
         );
         let future = [added(2, 3, 1)];
         assert_eq!(
             summary(&future, &early),
-            "element 1 was there before it was added"
+            "element 1 was read before it was added"
         );
         let twice = [read(11, 12, &[1, 1])];
-        assert_eq!(summary(&item, &twice), "a read shows an element twice");
+        assert_eq!(summary(&single, &twice), "a read contains an element twice");
     }
 }

@@ -1,8 +1,8 @@
-//! Watches: every observer sees every change once, whole and in order.
+//! The watch checker: every watcher sees every change exactly once, atomically and in order.
 //!
-//! Owns the guarantees that etcd's robustness tests check: ordered, unique, reliable, atomic,
-//! resumable, bookmarkable, previous values, creations, filters. `truth` holds what all of them
-//! and the acknowledged writes say together. Never assumes how often anybody hears.
+//! It checks the same guarantees as etcd's robustness tests: ordered, unique, reliable, atomic,
+//! resumable, bookmarkable, previous values, create events and filters. It assumes nothing about
+//! delivery times.
 
 mod changelog;
 
@@ -11,7 +11,7 @@ use std::collections::HashSet;
 use super::Anomaly;
 use changelog::Changelog;
 
-/// One watcher with all its sessions. All observers watch the same keys.
+/// One watcher with all its sessions. All watchers watch the same keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Watcher {
     pub(crate) name: String,
@@ -19,7 +19,7 @@ pub(crate) struct Watcher {
     pub(crate) sessions: Vec<Session>,
 }
 
-/// Which events an observer wants to see.
+/// The event types that a watcher requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Filter {
     pub(crate) put: bool,
@@ -29,16 +29,17 @@ pub(crate) struct Filter {
 /// One watch from its creation to its end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Session {
-    /// The first revision that was asked for. A watch from now on has the one after its creation;
-    /// 0 is not known, and promises nothing before the first event.
+    /// The first revision requested. For a watch from now on, it is the one after its creation. 0
+    /// means unknown, which guarantees nothing before the first event.
     pub(crate) start_revision: i64,
-    /// What came, fragments put together; without the answer to the creation.
+    /// The responses after the creation response, with fragments joined.
     pub(crate) batches: Vec<Batch>,
-    /// How far history was compacted, if that ended the watch.
+    /// The compaction revision, if compaction ended the watch.
     pub(crate) compacted: Option<i64>,
 }
 
-/// One answer. Without events it is a progress notice: all up to its revision was delivered.
+/// One response. Without events it is a progress notification: everything up to its revision has
+/// been delivered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Batch {
     pub(crate) revision: i64,
@@ -49,17 +50,17 @@ pub(crate) struct Batch {
 pub(crate) struct Event {
     pub(crate) revision: i64,
     pub(crate) key: Vec<u8>,
-    /// None: deleted.
+    /// `None` for a delete.
     pub(crate) value: Option<Vec<u8>>,
-    /// Not looked at when deleted, like `version`.
+    /// Ignored for a delete, like `version`.
     pub(crate) create_revision: i64,
     pub(crate) version: i64,
-    /// The value before; the outer None: not asked for, or lost to a compaction.
+    /// The previous value. The outer `None` means that it was not requested or was compacted.
     pub(crate) previous: Option<Option<Vec<u8>>>,
 }
 
-/// An acknowledged write with all that it changed among the watched keys. What deleted a key that
-/// did not exist changed nothing.
+/// An acknowledged write and its changes to the watched keys. Deleting a missing key is not a
+/// change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AcknowledgedWrite {
     pub(crate) revision: i64,
@@ -77,7 +78,7 @@ impl Filter {
 }
 
 impl Session {
-    /// The first revision and the last one of which all was delivered, if anything was.
+    /// The range of revisions that was fully delivered, if any.
     fn delivered(&self) -> Option<(i64, i64)> {
         let events = || self.batches.iter().flat_map(|batch| &batch.events);
         let notices = self.batches.iter().filter(|batch| batch.events.is_empty());
@@ -93,7 +94,7 @@ impl Session {
     }
 }
 
-/// Checks every session against the order of its own events, and all against what all say together.
+/// Checks each session on its own, then against the changelog built from all watchers and writes.
 pub(crate) fn check(watchers: &[Watcher], writes: &[AcknowledgedWrite]) -> Result<(), Anomaly> {
     let sessions = || {
         let of = |watcher: &'_ Watcher| watcher.sessions.len();
@@ -102,19 +103,19 @@ pub(crate) fn check(watchers: &[Watcher], writes: &[AcknowledgedWrite]) -> Resul
             .flat_map(move |watcher| (0..of(watcher)).map(move |at| (watcher, at)))
     };
     for (watcher, at) in sessions() {
-        let to_anomaly = |what: String| session_anomaly(watcher, at, &what);
+        let to_anomaly = |summary: String| session_anomaly(watcher, at, &summary);
         check_order(&watcher.sessions[at]).map_err(to_anomaly)?;
         check_requested(&watcher.sessions[at], watcher.filter).map_err(to_anomaly)?;
     }
     let changelog = Changelog::new(watchers, writes)?;
     for (watcher, at) in sessions() {
         check_complete(&watcher.sessions[at], watcher.filter, &changelog)
-            .map_err(|what| session_anomaly(watcher, at, &what))?;
+            .map_err(|summary| session_anomaly(watcher, at, &summary))?;
     }
     changelog.check_key_history(watchers)
 }
 
-fn session_anomaly(watcher: &Watcher, session: usize, what: &str) -> Anomaly {
+fn session_anomaly(watcher: &Watcher, session: usize, summary: &str) -> Anomaly {
     let Session {
         start_revision,
         batches,
@@ -125,10 +126,10 @@ fn session_anomaly(watcher: &Watcher, session: usize, what: &str) -> Anomaly {
         watcher.name,
         batches.len()
     );
-    Anomaly::new(what, [shown])
+    Anomaly::new(summary, [shown])
 }
 
-/// Ordered, unique, atomic, bookmarkable: what a session shows by itself.
+/// Checks the ordered, unique, atomic and bookmarkable guarantees within one session.
 fn check_order(session: &Session) -> Result<(), String> {
     let mut seen = HashSet::new();
     let mut last = 0;
@@ -149,18 +150,22 @@ fn check_order(session: &Session) -> Result<(), String> {
             let key_name = String::from_utf8_lossy(key);
             if !seen.insert((revision, key)) {
                 return Err(format!(
-                    "unique: {key_name} at revision {revision} came twice"
+                    "unique: {key_name} at revision {revision} was delivered twice"
                 ));
             }
             if *revision < last {
-                return Err(format!("ordered: revision {revision} came after {last}"));
+                return Err(format!(
+                    "ordered: revision {revision} was delivered after {last}"
+                ));
             }
             if *revision == before {
-                return Err(format!("atomic: revision {revision} came in two parts"));
+                return Err(format!(
+                    "atomic: revision {revision} was delivered in two parts"
+                ));
             }
             if *revision <= notice {
                 return Err(format!(
-                    "bookmarkable: revision {revision} came after progress {notice}"
+                    "bookmarkable: revision {revision} was delivered after progress {notice}"
                 ));
             }
             last = *revision;
@@ -169,8 +174,8 @@ fn check_order(session: &Session) -> Result<(), String> {
     Ok(())
 }
 
-/// Resumable and filter: nothing that was not asked for; and compaction ends only who needs what
-/// it took.
+/// Checks the resumable and filter guarantees: only requested events are delivered, and compaction
+/// ends only watches that need compacted revisions.
 fn check_requested(session: &Session, filter: Filter) -> Result<(), String> {
     for event in session.batches.iter().flat_map(|batch| &batch.events) {
         let Event {
@@ -192,13 +197,14 @@ fn check_requested(session: &Session, filter: Filter) -> Result<(), String> {
         .map_or(session.start_revision, |(_, last)| last + 1);
     match session.compacted {
         Some(compacted) if next >= compacted && next > 0 => Err(format!(
-            "resumable: refused revision {next} as compacted, but only {compacted} was"
+            "resumable: revision {next} was refused as compacted, but the compaction revision is \
+             {compacted}"
         )),
         _ => Ok(()),
     }
 }
 
-/// Reliable: all that happened from the start to the last revision heard of was delivered.
+/// Checks the reliable guarantee: every change in the session's delivered range was delivered.
 fn check_complete(
     session: &Session,
     filter: Filter,
@@ -217,7 +223,7 @@ fn check_complete(
             let guarantee = if part { "atomic" } else { "reliable" };
             let key = String::from_utf8_lossy(key);
             return Err(format!(
-                "{guarantee}: {key} at revision {revision} never came"
+                "{guarantee}: {key} at revision {revision} was never delivered"
             ));
         }
     }

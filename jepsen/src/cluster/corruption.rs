@@ -1,6 +1,4 @@
-//! Damage to the disk of a node that does not run.
-//!
-//! Owns which bits are flipped, and what a node has to say of that. Never starts or ends a node.
+//! Corrupts a stopped node's disk, and checks from its log that the node detects it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,46 +9,50 @@ use rand::{RngExt, SeedableRng};
 
 use super::Cluster;
 
-/// A byte of a log file's head, which has a checksum of its own.
+/// A byte in a log file's header, which has its own checksum.
 const SEGMENT_HEADER_BYTE: usize = 8;
-/// So many bits are flipped in each file of a damaged folder.
+/// Number of bits flipped in each file.
 const FLIPS: usize = 3;
-/// The folder of the log.
+/// The directory of the write-ahead log.
 const LOG: &str = "wal";
-/// That of the snapshots.
+/// The directory of the snapshots.
 const SNAPSHOTS: &str = "snapshots";
 
-/// What a node says when it returns after its log was damaged, also if it was killed just then.
+/// What a node logs when it rejoins after its log was corrupted, including if it was killed while
+/// doing so.
 const REJOIN_MESSAGES: [&str; 2] = [
     "this node joins its mesh anew",
     "the content of the data directory was being exchanged",
 ];
-/// What it says of a damaged snapshot.
-const SKIPPED_SNAPSHOT_MESSAGE: &str = "skipped a damaged snapshot";
-/// What it says where entries are neither in its log nor before it.
-const LOG_GAP_MESSAGE: &str = "neither rows nor a snapshot reach the log";
+/// What it logs for a corrupt snapshot.
+const SKIPPED_SNAPSHOT_MESSAGE: &str = "skipped a corrupt snapshot";
+/// What it logs when neither the backend nor a snapshot reaches the start of its log.
+const LOG_GAP_MESSAGE: &str = "there is a gap before the log";
 
-/// What was damaged at one time. Rows are not among it: a flip may hit what sled has no use for any more.
+/// One injected corruption. The backend is not tracked, because a flip may hit pages that sled no
+/// longer uses.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Corruption {
-    /// So many bytes had the node said until then.
+    /// The length of the node's log output at that time.
     log_offset: usize,
     log: bool,
     snapshots: bool,
 }
 
-/// Where what a node `told` does not fit what was done to its disk.
+/// Lists the mismatches between a node's log and the corruptions applied to its disk.
 pub(crate) fn undetected(log: &[u8], corruptions: &[Corruption]) -> Vec<String> {
     let text = |from: usize, to: Option<&Corruption>| {
         String::from_utf8_lossy(&log[from..to.map_or(log.len(), |it| it.log_offset)])
     };
     let mut problems = Vec::new();
-    // It heals itself of that, and so nobody else would see it.
+    // The node recovers from a gap by itself, so no other checker would see it.
     if text(0, corruptions.iter().find(|it| it.snapshots)).contains(LOG_GAP_MESSAGE) {
-        problems.push(format!("{LOG_GAP_MESSAGE}, though no snapshot was damaged"));
+        problems.push(format!(
+            "{LOG_GAP_MESSAGE}, although no snapshot was corrupted"
+        ));
     }
-    for (at, damage) in corruptions.iter().enumerate() {
-        let after = text(damage.log_offset, corruptions.get(at + 1));
+    for (index, damage) in corruptions.iter().enumerate() {
+        let after = text(damage.log_offset, corruptions.get(index + 1));
         let rejoined = REJOIN_MESSAGES.iter().any(|line| after.contains(line));
         let missed = match damage {
             Corruption { log: true, .. } => (!rejoined).then_some("log"),
@@ -59,23 +61,24 @@ pub(crate) fn undetected(log: &[u8], corruptions: &[Corruption]) -> Vec<String> 
             } => (!after.contains(SKIPPED_SNAPSHOT_MESSAGE)).then_some("snapshots"),
             _ => None,
         };
-        problems
-            .extend(missed.map(|what| format!("did not notice damage {} to its {what}", at + 1)));
+        problems.extend(
+            missed.map(|what| format!("did not detect corruption {} of its {what}", index + 1)),
+        );
     }
     problems
 }
 
 impl Cluster {
-    /// Flips bits on the disk of a node that does not run, and tells in which folders. Where what it holds is lost
-    /// with that, the node will be a new one.
-    pub(crate) fn corrupt(&mut self, at: usize, seed: u64) -> anyhow::Result<String> {
-        let node = &mut self.nodes[at];
-        // As for an empty disk: it may lose all by its rows and snapshots, too.
+    /// Flips bits on a stopped node's disk and returns the affected directories. If that loses its
+    /// data, the node rejoins as a new member.
+    pub(crate) fn corrupt(&mut self, index: usize, seed: u64) -> anyhow::Result<String> {
+        let node = &mut self.nodes[index];
+        // As after a wipe: corrupting the backend and the snapshots can lose everything too.
         node.is_newer = self.builds.next.is_some();
         let mut hit = Vec::new();
         for &dir in target_dirs(seed) {
             let flipped = flip_bits(&node.data.join(dir), seed);
-            let flipped = flipped.with_context(|| format!("cannot damage {dir}"))?;
+            let flipped = flipped.with_context(|| format!("cannot corrupt {dir}"))?;
             hit.extend((!flipped.is_empty()).then_some(dir));
             for (path, bytes) in flipped {
                 if let Some(disk) = &mut node.disk {
@@ -92,7 +95,7 @@ impl Cluster {
     }
 }
 
-/// The folders of a data directory that are damaged.
+/// The subdirectories of the data directory to corrupt.
 fn target_dirs(seed: u64) -> &'static [&'static str] {
     match seed % 6 {
         0 | 1 => &[LOG],
@@ -103,13 +106,13 @@ fn target_dirs(seed: u64) -> &'static [&'static str] {
     }
 }
 
-/// Flips some bits in each file of a folder; returns what they are now.
+/// Flips bits in each file of a directory, and returns the new contents.
 fn flip_bits(dir: &Path, seed: u64) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut flipped = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
-        // What was being made holds nothing yet.
+        // Temporary files hold no data yet.
         if path.is_dir() || path.extension() == Some("tmp".as_ref()) {
             continue;
         }
@@ -118,7 +121,7 @@ fn flip_bits(dir: &Path, seed: u64) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
             continue;
         };
         if path.extension() == Some("wal".as_ref()) {
-            // Damage in the last batch alone could pass for one that a crash cut off.
+            // Corruption in the last batch alone could pass for a torn write.
             bytes[SEGMENT_HEADER_BYTE] ^= 1;
         }
         for _ in 0..FLIPS {
@@ -135,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_damage_has_to_be_told_of_before_the_next() {
+    fn each_corruption_must_be_logged_before_the_next() {
         let damage = |log_offset, log, snapshots| Corruption {
             log_offset,
             log,
@@ -152,22 +155,25 @@ mod tests {
         assert_eq!(check(&[damage(0, true, true)]), [""; 0]);
         assert!(check(&[damage(0, true, false)])[0].starts_with(LOG_GAP_MESSAGE));
         let late = [damage(0, false, true), damage(output.len(), true, false)];
-        assert_eq!(check(&late), ["did not notice damage 2 to its log"]);
+        assert_eq!(check(&late), ["did not detect corruption 2 of its log"]);
         let late = [damage(1, false, true)];
-        assert_eq!(check(&late), ["did not notice damage 1 to its snapshots"]);
+        assert_eq!(
+            check(&late),
+            ["did not detect corruption 1 of its snapshots"]
+        );
     }
 
     #[test]
-    fn a_log_is_damaged_in_all_of_its_files_and_not_in_those_that_were_being_made() {
-        let log = tempfile::tempdir().expect("a folder");
-        let at = |name| log.path().join(name);
-        std::fs::write(at("1.wal"), [7; 100]).expect("a file");
-        std::fs::write(at("2.wal.tmp"), []).expect("a file");
+    fn all_log_files_are_corrupted_except_temporary_ones() {
+        let log = tempfile::tempdir().expect("a temporary directory");
+        let index = |name| log.path().join(name);
+        std::fs::write(index("1.wal"), [7; 100]).expect("a file");
+        std::fs::write(index("2.wal.tmp"), []).expect("a file");
         let flipped = flip_bits(log.path(), 1).expect("a log");
         let [(path, bytes)] = &flipped[..] else {
             panic!("{flipped:?}");
         };
-        assert_eq!(*path, at("1.wal"));
+        assert_eq!(*path, index("1.wal"));
         assert_ne!(*bytes, [7; 100]);
         assert_eq!(std::fs::read(path).expect("a file"), *bytes);
     }

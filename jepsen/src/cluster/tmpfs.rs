@@ -1,7 +1,5 @@
-//! The room that a node has on its disk.
-//!
-//! Owns a file system in memory, which can be full. It ends with the namespace of the run. Never looks at
-//! what is there.
+//! A tmpfs for one node's data, which can be shrunk to simulate a full disk. It disappears with the
+//! run's namespace.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,27 +8,27 @@ use anyhow::Context;
 use rustix::fs::{StatVfs, statvfs};
 use rustix::mount::{MountFlags, mount, mount_remount};
 
-/// What a node has while all is well.
+/// The normal size.
 const SIZE: u64 = 1 << 30;
-/// A node that writes just then takes what was to be left.
+/// Shrinking fails if the node writes in between, so it is retried.
 const ATTEMPTS: usize = 100;
-/// Puts what is there where no file system is mounted any more.
+/// Replaces the mount with a plain copy of its contents.
 const PERSIST_SCRIPT: &str =
     r#"cp -a "$0" "$0.kept" && umount "$0" && rmdir "$0" && mv "$0.kept" "$0""#;
 
-/// A mounted file system.
+/// A mounted tmpfs.
 #[derive(Debug)]
 pub(crate) struct Tmpfs(PathBuf);
 
 impl Tmpfs {
-    /// An empty one in this folder.
+    /// Mounts an empty tmpfs on `dir`.
     pub(crate) fn new(dir: &Path) -> anyhow::Result<Self> {
         mount("jepsen", dir, "tmpfs", MountFlags::empty(), &*size(SIZE))
             .with_context(|| format!("cannot mount a file system at {}", dir.display()))?;
         Ok(Self(dir.to_owned()))
     }
 
-    /// There is no more than what is taken.
+    /// Shrinks it to the space in use.
     pub(crate) fn fill(&self) -> anyhow::Result<()> {
         let mut resized = Ok(());
         for _ in 0..ATTEMPTS {
@@ -43,7 +41,7 @@ impl Tmpfs {
         resized
     }
 
-    /// There is enough.
+    /// Restores the normal size.
     pub(crate) fn free(&self) -> anyhow::Result<()> {
         self.resize(SIZE)
     }
@@ -53,24 +51,28 @@ impl Tmpfs {
         resized.with_context(|| format!("cannot resize {} to {bytes} B", self.0.display()))
     }
 
-    /// Leaves the files behind for whoever looks at the run.
+    /// Unmounts it, leaving its files in place for inspection.
     pub(crate) fn persist(self) -> anyhow::Result<()> {
         let kept = Command::new("sh")
             .args(["-c", PERSIST_SCRIPT])
             .arg(&self.0)
             .status()?;
-        anyhow::ensure!(kept.success(), "cannot keep {}", self.0.display());
+        anyhow::ensure!(
+            kept.success(),
+            "cannot save the contents of {}",
+            self.0.display()
+        );
         Ok(())
     }
 }
 
-/// How much is taken, in bytes. It is a block at least, for a size of 0 is no limit.
+/// The bytes in use; at least one block, because a size of 0 means unlimited.
 fn used_bytes(now: &StatVfs) -> u64 {
     (now.f_blocks - now.f_bfree).max(1) * now.f_frsize
 }
 
 fn size(bytes: u64) -> std::ffi::CString {
-    std::ffi::CString::new(format!("size={bytes}")).expect("it has no zero in it")
+    std::ffi::CString::new(format!("size={bytes}")).expect("the text has no NUL byte")
 }
 
 #[cfg(test)]

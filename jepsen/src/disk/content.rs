@@ -1,6 +1,5 @@
-//! What a file holds, as pages: most of a log is zeros that nobody wrote.
-//!
-//! Owns the bytes of one file in memory. A clone shares its pages.
+//! A file's contents in memory, as sparse pages, since most of a log file is preallocated zeros.
+//! Clones share pages.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,7 +9,7 @@ use std::sync::Arc;
 
 const PAGE: usize = 4096;
 
-/// Bytes by offset; what is not there is zero.
+/// Bytes by offset; missing pages are zero.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Content {
     pages: BTreeMap<u64, Arc<[u8; PAGE]>>,
@@ -18,7 +17,7 @@ pub(super) struct Content {
 }
 
 impl Content {
-    /// Changes bytes, and grows with them.
+    /// Writes bytes, extending the file if needed.
     pub(super) fn write(&mut self, mut offset: u64, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let (page, begin) = (offset / PAGE as u64, (offset % PAGE as u64) as usize);
@@ -34,7 +33,7 @@ impl Content {
         self.size = self.size.max(offset);
     }
 
-    /// Cuts it, or adds zeros.
+    /// Truncates the file or extends it with zeros.
     pub(super) fn resize(&mut self, size: u64) {
         if size < self.size {
             self.pages.split_off(&size.div_ceil(PAGE as u64));
@@ -45,7 +44,7 @@ impl Content {
         self.size = size;
     }
 
-    /// Writes all of it to an empty file.
+    /// Writes the contents to an empty file.
     pub(super) fn write_to(&self, file: &File) -> io::Result<()> {
         for (page, bytes) in &self.pages {
             file.write_all_at(&bytes[..], page * PAGE as u64)?;

@@ -1,4 +1,4 @@
-//! What a disk keeps, and that nothing is missed of what a process does to it.
+//! Tests of the disk model, and that tracing captures everything that a process does.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use super::*;
 
-/// Every file below a folder, with what it holds.
+/// The contents of every file below a directory.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     let mut dirs = vec![dir.to_owned()];
@@ -25,7 +25,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// What is left after a loss.
+/// The files that remain after a power loss.
 fn surviving_files(disk: &Disk, loss: Loss) -> BTreeMap<PathBuf, Vec<u8>> {
     let temp = tempfile::tempdir().unwrap();
     let mut disk = disk.clone();
@@ -41,7 +41,7 @@ fn write_files(root: &Path) {
     File::open(root).unwrap().sync_all().unwrap();
     let temp = dir.join("a.tmp");
     let mut file = File::create(&temp).unwrap();
-    // Nobody sees this call: it does not go through libc.
+    // This call is not traced, because it bypasses libc.
     let none = rustix::fs::FallocateFlags::empty();
     rustix::fs::fallocate(&file, none, 0, 5_000).unwrap();
     file.write_all(&[1; 1_000]).unwrap();
@@ -57,27 +57,27 @@ fn write_files(root: &Path) {
     fs::remove_dir_all(dir.join("d")).unwrap();
 }
 
-/// This very test is also the process that is watched.
+/// The test binary runs itself as the traced process.
 #[test]
-fn a_power_loss_leaves_what_was_synced_and_of_the_rest_what_it_likes() {
+fn a_power_loss_keeps_synced_data_and_any_part_of_the_rest() {
     if let Some(root) = std::env::var_os("DISK_ROOT") {
         return write_files(Path::new(&root));
     }
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path().join("disk");
     let library = Library::build(temp.path()).unwrap();
-    let mut watched = TracedDisk::new(&library, temp.path().join("page")).unwrap();
-    let (environment, pipe) = watched.start(&root).unwrap();
-    let name = "disk::tests::a_power_loss_leaves_what_was_synced_and_of_the_rest_what_it_likes";
+    let mut traced = TracedDisk::new(&library, temp.path().join("page")).unwrap();
+    let (environment, pipe) = traced.start(&root).unwrap();
+    let name = "disk::tests::a_power_loss_keeps_synced_data_and_any_part_of_the_rest";
     let mut command = Command::new("env");
     command.args(environment);
-    command.arg(format!("LD_PRELOAD={}", watched.library()));
+    command.arg(format!("LD_PRELOAD={}", traced.library()));
     command.arg(std::env::current_exe().unwrap());
     command.args([name, "--exact"]).stdin(pipe);
     let ended = command.stdout(Stdio::null()).status();
     drop(command);
     assert!(ended.unwrap().success());
-    let disk = watched.model();
+    let disk = traced.model();
 
     let (a, b) = (PathBuf::from("folder/a"), PathBuf::from("folder/b"));
     let all = files(&root);
@@ -85,7 +85,7 @@ fn a_power_loss_leaves_what_was_synced_and_of_the_rest_what_it_likes() {
     assert_eq!(
         surviving_files(disk, Loss::None),
         all,
-        "something was not seen"
+        "a change was not traced"
     );
     let mut synced = vec![1; 1_000];
     synced.resize(5_000, 0);
@@ -106,7 +106,7 @@ fn a_power_loss_leaves_what_was_synced_and_of_the_rest_what_it_likes() {
 }
 
 #[test]
-fn what_a_failed_sync_should_have_kept_is_lost_even_if_a_later_one_succeeds() {
+fn writes_covered_by_a_failed_sync_are_lost_despite_a_later_sync() {
     let mut disk = Disk::default();
     let inode = 7;
     let write = |offset: u64, byte| Event::Written {

@@ -1,7 +1,7 @@
-//! A process whose disk is watched.
+//! Traces a process's disk operations and injects disk faults.
 //!
-//! Owns the library that stands between the two (`between.c`), the pipe from it and the page that tells it
-//! what is to go wrong. Never starts or ends a process.
+//! A preloaded library (`trace.c`) sends events through a pipe, and reads the faults to inject from
+//! a shared control page.
 
 use std::fs::File;
 use std::io::{self, BufReader, PipeWriter};
@@ -16,26 +16,26 @@ use anyhow::Context;
 use super::Disk;
 use super::events::Event;
 
-const SOURCE: &str = include_str!("between.c");
+const SOURCE: &str = include_str!("trace.c");
 
-/// The library, compiled.
+/// The compiled tracing library.
 #[derive(Debug, Clone)]
 pub(crate) struct Library(PathBuf);
 
-/// What a disk does wrong.
+/// A disk fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DiskFault {
-    /// Each sync takes so much longer.
+    /// Every sync takes this much longer.
     Slow(Duration),
-    /// The sync after so many others fails, once.
+    /// One sync fails, after this many successful ones.
     Sync(u32),
-    /// The write after so many others fails, once.
+    /// One write fails with `EIO`, after this many successful ones.
     Write(u32),
-    /// The write after so many others finds no room, once.
+    /// One write fails with `ENOSPC`, after this many successful ones.
     Full(u32),
 }
 
-/// The words of the page.
+/// The fields of the control page.
 #[derive(Debug, Clone, Copy)]
 enum ControlWord {
     EventCount,
@@ -45,24 +45,24 @@ enum ControlWord {
     Error,
 }
 
-/// A disk, and who watches it while a process uses it.
+/// A disk model and the thread that updates it while a process runs.
 #[derive(Debug)]
 pub(crate) struct TracedDisk {
     library: Library,
     control: PathBuf,
     page: File,
-    /// As of when it last was at rest.
+    /// The model as of the last time that no process was running.
     disk: Disk,
     reader: Option<JoinHandle<Disk>>,
-    /// What is wrong from the next start on.
+    /// The fault to inject at the next start.
     startup_fault: Option<DiskFault>,
 }
 
 impl Library {
-    /// Compiles it into a folder.
+    /// Compiles the library into `dir`.
     pub(crate) fn build(dir: &Path) -> anyhow::Result<Self> {
-        let source = dir.join("between.c");
-        let library = dir.join("between.so");
+        let source = dir.join("trace.c");
+        let library = dir.join("trace.so");
         std::fs::write(&source, SOURCE)?;
         let mut command = Command::new("cc");
         command.args(["-O2", "-shared", "-fPIC", "-pthread", "-o"]);
@@ -75,7 +75,7 @@ impl Library {
 }
 
 impl TracedDisk {
-    /// An empty disk. The page is a file of this name.
+    /// Creates an empty disk whose control page is the file `control`.
     pub(crate) fn new(library: &Library, control: PathBuf) -> io::Result<Self> {
         let mut options = File::options();
         let options = options.read(true).write(true).create(true).truncate(true);
@@ -91,8 +91,8 @@ impl TracedDisk {
         })
     }
 
-    /// Makes `folder` what is on the disk, for a process that starts with the library and with this
-    /// environment, and has this pipe as its standard input.
+    /// Writes the disk's state into `dir`. Returns the environment and the standard input for a
+    /// process that is started with the library preloaded.
     pub(crate) fn start(&mut self, dir: &Path) -> anyhow::Result<([String; 2], PipeWriter)> {
         self.model().materialize(dir)?;
         for word in [
@@ -102,12 +102,12 @@ impl TracedDisk {
         ] {
             self.set(word, 0)?;
         }
-        if let Some(trouble) = self.startup_fault.take() {
-            self.inject(trouble)?;
+        if let Some(disk_fault) = self.startup_fault.take() {
+            self.inject(disk_fault)?;
         }
         let started = Event::ProcessStarted(self.event_count()?);
         let (from, to) = io::pipe()?;
-        // Whatever failed before this has cost it nothing.
+        // Taken last, so that an earlier error does not lose the model.
         let mut disk = std::mem::take(&mut self.disk);
         disk.apply(started);
         let mut from = BufReader::with_capacity(64 * 1024, from);
@@ -124,26 +124,26 @@ impl TracedDisk {
         Ok((environment, to))
     }
 
-    /// The disk of a process that has ended.
+    /// The disk model, after waiting for the process to exit.
     pub(crate) fn model(&mut self) -> &mut Disk {
         if let Some(watcher) = self.reader.take() {
-            self.disk = watcher.join().expect("the watcher does not panic");
+            self.disk = watcher.join().expect("the reader thread does not panic");
         }
         &mut self.disk
     }
 
-    /// What the process is to have in `LD_PRELOAD`.
+    /// The path for `LD_PRELOAD`.
     pub(crate) fn library(&self) -> String {
         self.library.0.display().to_string()
     }
 
-    /// This goes wrong from the next start on, until the one after that.
-    pub(crate) fn inject_at_startup(&mut self, trouble: DiskFault) {
-        self.startup_fault = Some(trouble);
+    /// Injects a fault into the next process only, from its start.
+    pub(crate) fn inject_at_startup(&mut self, disk_fault: DiskFault) {
+        self.startup_fault = Some(disk_fault);
     }
 
-    /// From now on this goes wrong, until the next start.
-    pub(crate) fn inject(&self, trouble: DiskFault) -> io::Result<()> {
+    /// Injects a fault into the running process.
+    pub(crate) fn inject(&self, disk_fault: DiskFault) -> io::Result<()> {
         let fails = |word, after: u32, errno: rustix::io::Errno| {
             self.set(
                 ControlWord::Error,
@@ -151,7 +151,7 @@ impl TracedDisk {
             )?;
             self.set(word, u64::from(after) + 1)
         };
-        match trouble {
+        match disk_fault {
             DiskFault::Slow(by) => self.set(ControlWord::SyncMicros, by.as_micros() as u64),
             DiskFault::Sync(after) => fails(ControlWord::SyncFails, after, rustix::io::Errno::IO),
             DiskFault::Write(after) => fails(ControlWord::WriteFails, after, rustix::io::Errno::IO),
@@ -161,7 +161,8 @@ impl TracedDisk {
         }
     }
 
-    /// How many events have been told: whatever the process answered before, they are among them.
+    /// The number of events emitted so far, which includes all that precede any response already
+    /// received.
     pub(crate) fn event_count(&self) -> io::Result<u64> {
         let mut word = [0; 8];
         self.page

@@ -1,7 +1,8 @@
-//! What checkers judge besides calls: what watchers, proxies and copies told, and what clients held.
+//! Writes the observations that checkers use besides calls: watch events, proxy responses, local
+//! reads, leases and lock holds.
 //!
-//! Owns its form: one map a line, so that a verdict can be judged again from the folder of a run. Times are
-//! in nanoseconds, as in histories. Never judges.
+//! Each line is one EDN map, so that a run can be checked again from its directory. Times are in
+//! nanoseconds, as in histories.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::{Display, Formatter};
@@ -19,13 +20,13 @@ use crate::checker::local_reads::{KeyValues, LocalRead};
 use crate::checker::revisions::ObservedRevision;
 use crate::checker::watch::{AcknowledgedWrite, Event, Watcher};
 
-/// Something that a checker judges.
+/// Observations that a checker uses.
 pub(crate) trait Evidence {
-    /// All that the checker looks at, as maps.
+    /// Everything that the checker uses, as maps.
     fn lines(&self) -> impl Iterator<Item = Value>;
 }
 
-/// Writes it, one line after the other; no file if there is nothing.
+/// Writes the evidence, one map per line. Creates no file if there is none.
 pub(crate) fn write(path: &Path, evidence: &impl Evidence) -> std::io::Result<()> {
     let mut lines = evidence.lines().peekable();
     if lines.peek().is_none() {
@@ -61,13 +62,13 @@ impl Display for EdnValue<'_> {
                 }
                 f.write_str("}")
             }
-            // Both forms write these alike.
+            // EDN and JSON agree on these.
             Value::Bool(_) | Value::Number(_) | Value::String(_) => write!(f, "{}", self.0),
         }
     }
 }
 
-/// The calls are all there is.
+/// For workloads whose history is all the evidence.
 impl Evidence for () {
     fn lines(&self) -> impl Iterator<Item = Value> {
         iter::empty()
@@ -86,8 +87,8 @@ impl<A: Evidence, B: Evidence> Evidence for (A, B) {
     }
 }
 
-/// Each session with where it began, then what came in it. Most watchers hear the same, so an event is told where it
-/// comes first, and named by its number from there on.
+/// Each session's parameters, followed by its responses. Most watchers receive the same events, so
+/// an event is written in full once and then referred to by number.
 impl Evidence for Vec<Watcher> {
     fn lines(&self) -> impl Iterator<Item = Value> {
         let sessions = self.iter().flat_map(|watcher| {
@@ -131,7 +132,7 @@ fn event_json(event: &Event, number: usize) -> Value {
         "value": event.value.as_deref().map(text),
         "created": event.create_revision, "version": event.version,
     });
-    // Not nil, which is that there was none.
+    // Omitted if unknown, because nil means that there was no previous value.
     if let Some(previous) = &event.previous {
         line["previous"] = json!(previous.as_deref().map(text));
     }
@@ -157,7 +158,6 @@ impl Evidence for ObservedRevision {
     }
 }
 
-/// What a node answered from its own copy.
 impl Evidence for LocalRead {
     fn lines(&self) -> impl Iterator<Item = Value> {
         iter::once(json!({
@@ -167,7 +167,7 @@ impl Evidence for LocalRead {
     }
 }
 
-/// What the store said afterwards that it had been.
+/// The store's state at past revisions, read after the run.
 impl Evidence for BTreeMap<i64, KeyValues> {
     fn lines(&self) -> impl Iterator<Item = Value> {
         let states = self.iter();
@@ -175,14 +175,13 @@ impl Evidence for BTreeMap<i64, KeyValues> {
     }
 }
 
-/// Each with its value and the revision that wrote it.
+/// Each key with its value and modification revision.
 fn key_values(rows: &KeyValues) -> Vec<(String, String, i64)> {
     let rows = rows.iter();
     rows.map(|(key, (value, written))| (text(key), text(value), *written))
         .collect()
 }
 
-/// What a proxy answered.
 impl Evidence for ProxyResponse {
     fn lines(&self) -> impl Iterator<Item = Value> {
         iter::once(json!({
@@ -238,23 +237,23 @@ mod tests {
     use crate::checker::watch::{Batch, Filter, Session};
     use crate::checker::{Anomaly, local_reads, watch};
 
-    /// What a file says, read by its text alone.
+    /// Writes the evidence and parses the file back.
     fn written(evidence: &impl Evidence) -> Vec<Value> {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("seen.edn");
         write(&path, evidence).expect("written");
         let text = std::fs::read_to_string(path).expect("readable");
         text.lines().map(|mut line| read(&mut line)).collect()
     }
 
-    /// Whether a text goes on like this, which is taken off it then.
+    /// Consumes `begin` if the text starts with it.
     fn skip(text: &mut &str, begin: &str) -> bool {
         let rest = text.trim_start_matches([' ', ',']);
         *text = rest.strip_prefix(begin).unwrap_or(rest);
         rest.starts_with(begin)
     }
 
-    /// Takes the first value off a text.
+    /// Parses and consumes one value.
     fn read(text: &mut &str) -> Value {
         if skip(text, "[") {
             let items = iter::from_fn(|| (!skip(text, "]")).then(|| read(text)));
@@ -272,7 +271,7 @@ mod tests {
             Value::Null
         } else {
             let mut values = Deserializer::from_str(text).into_iter();
-            let value = values.next().expect("a value").expect("one that is whole");
+            let value = values.next().expect("a value").expect("a complete value");
             *text = &text[values.byte_offset()..];
             value
         }
@@ -295,7 +294,7 @@ mod tests {
                 continue;
             };
             if watchers.last().is_none_or(|last| last.name != name) {
-                let wants = |kind: &str| line[kind].as_bool().expect("it is told first");
+                let wants = |kind: &str| line[kind].as_bool().expect("the session comes first");
                 watchers.push(Watcher {
                     name: name.to_owned(),
                     filter: Filter {
@@ -350,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_event_is_found_in_what_was_written() {
+    fn a_lost_event_can_be_found_from_the_files() {
         let put = |revision, value: &[u8], previous: Option<&[u8]>| Event {
             revision,
             key: b"a \"key\"".to_vec(),
@@ -393,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_no_state_that_was_is_found_in_what_was_written() {
+    fn an_impossible_local_read_can_be_found_from_the_files() {
         let state =
             |value: &str, revision| KeyValues::from([(b"a".to_vec(), (value.into(), revision))]);
         let copy = |revision, rows| LocalRead {
@@ -426,6 +425,9 @@ mod tests {
         assert_eq!((&read_copies, &read_truth), (&reads, &reference));
         let anomaly = local_reads::check(&read_copies, &[0, 0], &read_truth, &BTreeMap::new());
         let anomaly = anomaly.err().map(|Anomaly { summary: what, .. }| what);
-        assert_eq!(anomaly.as_deref(), Some("a copy is of no state that was"));
+        assert_eq!(
+            anomaly.as_deref(),
+            Some("a read saw a state that never existed")
+        );
     }
 }

@@ -1,6 +1,4 @@
-//! Disks that lose what was not synced, are slow, or fail once.
-//!
-//! Owns what these faults do. What a disk keeps is decided in `disk`.
+//! Disk faults: power loss, slow or failing syncs and writes, and a full disk.
 
 use std::time::Duration;
 
@@ -11,22 +9,24 @@ use crate::cluster::Cluster;
 use crate::disk::DiskFault;
 use crate::nemesis::schedule::Fault;
 
-/// How late syncs are just before the power goes.
+/// The sync delay just before a power loss.
 const SYNC_DELAY: Duration = Duration::from_millis(300);
 
-/// Begins a fault of disks; says what it is and what ends it.
+/// Injects a disk fault, and returns its description and how to heal it.
 pub(super) async fn inject(
     fault: Fault,
     targets: Vec<usize>,
-    mesh: &mut Cluster,
+    cluster: &mut Cluster,
 ) -> anyhow::Result<(String, Recovery)> {
-    let node_names = names(&targets, mesh);
+    let node_names = names(&targets, cluster);
     match fault {
-        Fault::Disk { trouble, loss, .. } => {
-            for &at in &targets {
-                mesh.nodes[at].inject_disk_fault(trouble)?;
+        Fault::Disk {
+            disk_fault, loss, ..
+        } => {
+            for &index in &targets {
+                cluster.nodes[index].inject_disk_fault(disk_fault)?;
             }
-            Ok(match trouble {
+            Ok(match disk_fault {
                 DiskFault::Slow(by) => (
                     format!("fsync {by:?} late {node_names}"),
                     Recovery::RestoreSync(targets),
@@ -42,26 +42,26 @@ pub(super) async fn inject(
             })
         }
         Fault::Power { loss, .. } => {
-            // Much is on its way to the disks then: what was acknowledged too early is surely among it.
-            for &at in &targets {
-                mesh.nodes[at].inject_disk_fault(DiskFault::Slow(SYNC_DELAY))?;
+            // Slow syncs widen the window in which a prematurely acknowledged write is lost.
+            for &index in &targets {
+                cluster.nodes[index].inject_disk_fault(DiskFault::Slow(SYNC_DELAY))?;
             }
             sleep(2 * SYNC_DELAY).await;
-            for &at in &targets {
-                mesh.lose_power(at, loss)?;
+            for &index in &targets {
+                cluster.lose_power(index, loss)?;
             }
             Ok((format!("power {node_names}"), Recovery::Start(targets)))
         }
         _ => {
-            for &at in &targets {
-                // One that never had anything to serve ends where it cannot write.
-                if !mesh.nodes[at].has_joined().await {
-                    let what = format!("{node_names} had not joined the others yet");
-                    return Ok((what, Recovery::Skipped));
+            for &index in &targets {
+                // A node that has never had anything to serve exits if it cannot write.
+                if !cluster.nodes[index].has_joined().await {
+                    let description = format!("{node_names} had not joined the cluster yet");
+                    return Ok((description, Recovery::Skipped));
                 }
             }
-            for &at in &targets {
-                mesh.nodes[at].fill_disk()?;
+            for &index in &targets {
+                cluster.nodes[index].fill_disk()?;
             }
             Ok((
                 format!("disk full {node_names}"),

@@ -1,6 +1,7 @@
-//! Changes of the members: disks lost or damaged, members removed, added and promoted, leadership moved.
+//! Membership faults: wiping or corrupting a disk, removing, adding and promoting members, and
+//! transferring leadership.
 //!
-//! Owns the order of the steps. Never loses more than one disk; the caller waits until all is whole.
+//! Each affects at most one disk; the caller first waits until the cluster is healthy.
 
 use std::time::Duration;
 
@@ -14,76 +15,82 @@ use super::Recovery;
 use crate::cluster::Cluster;
 use crate::nemesis::schedule::Fault;
 
-/// A node with an empty disk is a learner within so long, unless another fault keeps it from that.
+/// How long a wiped node may take to rejoin as a learner, unless another fault prevents it.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Often: the mesh promotes it by itself when it has caught up.
+/// Short, to race the automatic promotion that follows once the learner has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Changes the members; says how that went.
+/// Injects a membership fault, and returns its description and how to heal it.
 pub(super) async fn change(
     fault: Fault,
     targets: &[usize],
-    mesh: &mut Cluster,
+    cluster: &mut Cluster,
 ) -> anyhow::Result<(String, Recovery)> {
     if let Fault::MoveLeader { to } = fault {
-        let Some(leader) = mesh.leader().await else {
-            return Ok(("nobody led".into(), Recovery::Skipped));
+        let Some(leader) = cluster.leader().await else {
+            return Ok(("there was no leader".into(), Recovery::Skipped));
         };
-        // Whoever leads already has nothing to take over.
-        let to = (to + usize::from(to == leader)) % mesh.nodes.len();
-        let client = mesh.client(&[leader])?;
-        let moved = move_leader(&client, &mesh.nodes[to].name).await;
-        let what = format!(
+        // Transfer to a node other than the current leader.
+        let to = (to + usize::from(to == leader)) % cluster.nodes.len();
+        let client = cluster.client(&[leader])?;
+        let moved = move_leader(&client, &cluster.nodes[to].name).await;
+        let description = format!(
             "move leader to {}{}",
-            mesh.nodes[to].name,
+            cluster.nodes[to].name,
             error_suffix(&moved)
         );
-        return Ok((what, moved.map_or(Recovery::Skipped, |()| Recovery::None)));
+        return Ok((
+            description,
+            moved.map_or(Recovery::Skipped, |()| Recovery::None),
+        ));
     }
     let resizes = fault == Fault::Resize;
-    if resizes && let Some(name) = mesh.grow()? {
+    if resizes && let Some(name) = cluster.grow()? {
         return Ok((format!("add {name}"), Recovery::None));
     }
-    let at = if resizes {
-        mesh.nodes.len() - 1
+    let index = if resizes {
+        cluster.nodes.len() - 1
     } else {
         targets[0]
     };
-    let name = mesh.nodes[at].name.clone();
-    let others: Vec<usize> = (0..mesh.nodes.len()).filter(|&other| other != at).collect();
+    let name = cluster.nodes[index].name.clone();
+    let others: Vec<usize> = (0..cluster.nodes.len())
+        .filter(|&other| other != index)
+        .collect();
     if matches!(fault, Fault::Replace(_) | Fault::Promote(_)) {
-        mesh.kill(at)?;
-        mesh.wipe(at)?;
-        mesh.start(at)?;
-        let mut what = format!("empty disk for {name}");
+        cluster.kill(index)?;
+        cluster.wipe(index)?;
+        cluster.start(index)?;
+        let mut description = format!("wipe {name}");
         if matches!(fault, Fault::Promote(_)) {
-            let promoted = timeout(LEARNER_TIMEOUT, promote(&mesh.client(&others)?, &name)).await;
-            what += &match promoted {
+            let promoted =
+                timeout(LEARNER_TIMEOUT, promote(&cluster.client(&others)?, &name)).await;
+            description += &match promoted {
                 Ok(promoted) => format!(", promote it{}", error_suffix(&promoted)),
                 Err(_) => ", which could not be promoted in time".to_owned(),
             };
         }
-        return Ok((what, Recovery::None));
+        return Ok((description, Recovery::None));
     }
     if let Fault::Damage { seed, .. } = fault {
-        mesh.kill(at)?;
-        let dirs = mesh.corrupt(at, seed)?;
-        mesh.start(at)?;
+        cluster.kill(index)?;
+        let dirs = cluster.corrupt(index, seed)?;
+        cluster.start(index)?;
         return Ok(match dirs.is_empty() {
-            true => (format!("nothing to damage for {name}"), Recovery::Skipped),
-            false => (format!("damaged {dirs} for {name}"), Recovery::None),
+            true => (format!("nothing to corrupt on {name}"), Recovery::Skipped),
+            false => (format!("corrupt {dirs} on {name}"), Recovery::None),
         });
     }
-    let removed = remove(&mesh.client(&others)?, &name).await;
-    mesh.kill(at)?;
-    mesh.wipe(at)?;
-    let what = format!("remove {name}{}", error_suffix(&removed));
+    let removed = remove(&cluster.client(&others)?, &name).await;
+    cluster.kill(index)?;
+    cluster.wipe(index)?;
+    let description = format!("remove {name}{}", error_suffix(&removed));
     if resizes && removed.is_ok() {
-        mesh.shrink();
-        return Ok((format!("{what} for good"), Recovery::None));
+        cluster.shrink();
+        return Ok((format!("{description} permanently"), Recovery::None));
     }
-    // It is added when it starts again.
-    Ok((what, Recovery::Start(vec![at])))
+    // It rejoins when it restarts.
+    Ok((description, Recovery::Start(vec![index])))
 }
 
 fn error_suffix(result: &Result<(), ClientError>) -> String {
@@ -98,7 +105,7 @@ async fn find(client: &Client, name: &str) -> Result<Member, ClientError> {
     let members = client.member_list(request).await?.members;
     let found = members.into_iter().find(|member| member.name == name);
     found.ok_or_else(|| ClientError::NotFound {
-        message: format!("no member is called {name}"),
+        message: format!("no member is named {name}"),
     })
 }
 
@@ -108,7 +115,7 @@ async fn move_leader(client: &Client, to: &str) -> Result<(), ClientError> {
     client.move_leader(request).await.map(drop)
 }
 
-/// Asks for the vote of a learner of this name as soon as there is one, and again while it is refused and a learner.
+/// Promotes the learner with this name as soon as it appears, retrying while it is still a learner.
 async fn promote(client: &Client, name: &str) -> Result<(), ClientError> {
     let mut refused = None;
     loop {

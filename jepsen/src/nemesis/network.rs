@@ -1,13 +1,12 @@
-//! Faults of the network: who does not reach whom, and what becomes of packets.
-//!
-//! Owns the shapes of partitions. Never cuts the clients off.
+//! Network faults: partitions, and packet loss, duplication and delay. Clients are never
+//! partitioned from the nodes.
 
 use super::names;
 use crate::cluster::Cluster;
 use crate::nemesis::schedule::{PacketFaults, Partition, Target};
 use crate::network::Link;
 
-/// Whom a cut names, if it names anybody.
+/// The nodes that a partition singles out, if any.
 pub(super) fn target(cut: Partition) -> Option<Target> {
     match cut {
         Partition::Isolate(target)
@@ -17,32 +16,32 @@ pub(super) fn target(cut: Partition) -> Option<Target> {
     }
 }
 
-/// Cuts links; `struck` are those whom the cut names. Says what it did.
-pub(super) fn partition(cut: Partition, targets: &[usize], mesh: &Cluster) -> String {
-    let count = mesh.nodes.len();
-    mesh.network.change(|from, to, link| {
+/// Cuts the links of a partition, and returns its description.
+pub(super) fn partition(cut: Partition, targets: &[usize], cluster: &Cluster) -> String {
+    let count = cluster.nodes.len();
+    cluster.network.change(|from, to, link| {
         let among_nodes = from < count && to < count && from != to;
         link.cut |= among_nodes && is_cut(cut, targets, count, from, to);
     });
     match cut {
-        Partition::Isolate(_) => format!("cut off {}", names(targets, mesh)),
-        Partition::DropOutbound(_) => format!("nobody hears {}", names(targets, mesh)),
-        Partition::DropInbound(_) => format!("deaf: {}", names(targets, mesh)),
-        Partition::Halves(first) => format!("halves, from {} on", names(&[first], mesh)),
-        Partition::Ring(first) => format!("ring, from {} on", names(&[first], mesh)),
+        Partition::Isolate(_) => format!("isolate {}", names(targets, cluster)),
+        Partition::DropOutbound(_) => format!("drop packets from {}", names(targets, cluster)),
+        Partition::DropInbound(_) => format!("drop packets to {}", names(targets, cluster)),
+        Partition::Halves(first) => format!("halves, starting at {}", names(&[first], cluster)),
+        Partition::Ring(first) => format!("ring, starting at {}", names(&[first], cluster)),
     }
 }
 
-/// Whether a cut comes between any two nodes that run.
+/// Whether a partition separates any two running nodes.
 pub(super) fn separates_running(cut: Partition, targets: &[usize], runs: &[bool]) -> bool {
-    let running = || (0..runs.len()).filter(|&at| runs[at]);
+    let running = || (0..runs.len()).filter(|&index| runs[index]);
     running().any(|from| running().any(|to| is_cut(cut, targets, runs.len(), from, to)))
 }
 
-/// Whether a cut severs the way from one node to another.
+/// Whether a partition cuts the link from one node to another.
 fn is_cut(cut: Partition, targets: &[usize], count: usize, from: usize, to: usize) -> bool {
     let (is_sender, is_receiver) = (targets.contains(&from), targets.contains(&to));
-    // Where a node is, counted from the first one.
+    // A node's position, counted from `first`.
     let position = |first: usize, node: usize| (node + count - first) % count;
     match cut {
         Partition::Isolate(_) => is_sender != is_receiver,
@@ -60,20 +59,20 @@ fn is_cut(cut: Partition, targets: &[usize], count: usize, from: usize, to: usiz
     }
 }
 
-/// All nodes reach each other again.
-pub(super) fn heal_partition(mesh: &Cluster) {
-    mesh.network.change(|_, _, link| link.cut = false);
+/// Restores all cut links.
+pub(super) fn heal_partition(cluster: &Cluster) {
+    cluster.network.change(|_, _, link| link.cut = false);
 }
 
-/// Makes all links bad. Says how.
-pub(super) fn degrade(packet_faults: PacketFaults, mesh: &Cluster) -> String {
+/// Applies packet faults to all links, and returns their description.
+pub(super) fn degrade(packet_faults: PacketFaults, cluster: &Cluster) -> String {
     let PacketFaults {
         loss,
         duplication: twice,
         delay,
         jitter,
     } = packet_faults;
-    mesh.network.change(|_, _, link| {
+    cluster.network.change(|_, _, link| {
         *link = Link {
             cut: link.cut,
             loss,
@@ -83,7 +82,7 @@ pub(super) fn degrade(packet_faults: PacketFaults, mesh: &Cluster) -> String {
         };
     });
     format!(
-        "network: {:.0} % lost, {:.0} % twice, {} to {} ms late",
+        "network: {:.0} % lost, {:.0} % duplicated, {} to {} ms delay",
         loss * 100.0,
         twice * 100.0,
         delay.as_millis(),
@@ -91,9 +90,9 @@ pub(super) fn degrade(packet_faults: PacketFaults, mesh: &Cluster) -> String {
     )
 }
 
-/// All links are good again.
-pub(super) fn restore(mesh: &Cluster) {
-    mesh.network.change(|_, _, link| {
+/// Removes the packet faults from all links.
+pub(super) fn restore(cluster: &Cluster) {
+    cluster.network.change(|_, _, link| {
         *link = Link {
             cut: link.cut,
             ..Link::default()
@@ -105,7 +104,7 @@ pub(super) fn restore(mesh: &Cluster) {
 mod tests {
     use super::*;
 
-    /// How many nodes each reaches, itself among them.
+    /// How many nodes each node reaches, including itself.
     fn reached(cut: Partition, targets: &[usize], count: usize) -> Vec<usize> {
         let reaches = |from| {
             let others = (0..count).filter(move |&to| to != from);
@@ -117,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn cuts_have_the_shapes_that_their_names_say() {
+    fn partitions_have_the_expected_shapes() {
         let target = Target::One(1);
         assert_eq!(
             reached(Partition::Isolate(target), &[1], 5),
@@ -129,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_feels_a_cut_around_those_who_do_not_run() {
+    fn a_partition_around_stopped_nodes_has_no_effect() {
         let off = Partition::Isolate(Target::One(1));
         assert!(separates_running(off, &[1], &[true, true, false]));
         assert!(!separates_running(off, &[1], &[true, false, true]));
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_ring_everybody_sees_a_majority() {
+    fn in_a_ring_every_node_sees_a_majority() {
         assert_eq!(reached(Partition::Ring(2), &[], 5), [3; 5]);
         assert_eq!(reached(Partition::Ring(0), &[], 3), [2, 3, 2]);
     }

@@ -1,7 +1,6 @@
-//! From a seed to the schedule of faults.
+//! Generates the nemesis schedule from a seed: which fault happens when, and to which nodes.
 //!
-//! Owns what happens when, and to whom. Pure: the same seed gives the same schedule. Never does
-//! anything; who leads is found out when a fault begins.
+//! The same seed gives the same schedule. The leader is resolved only when a fault is injected.
 
 use std::time::Duration;
 
@@ -14,11 +13,11 @@ use crate::disk::{DiskFault, Loss};
 
 /// How long a fault lasts, in milliseconds.
 const DURATION_MS: std::ops::Range<u64> = 1_500..10_000;
-/// How long all is well between two, in milliseconds.
+/// The quiet time between faults, in milliseconds.
 const QUIET_MS: std::ops::Range<u64> = 3_000..8_000;
 /// How much longer a slow sync takes, in milliseconds.
 const SYNC_MS: std::ops::Range<u64> = 5..1_500;
-/// With several kinds, so often a second one joins the first.
+/// The probability that a second kind of fault overlaps the first.
 const OVERLAP_PROBABILITY: f64 = 0.4;
 
 /// A kind of fault, as the command line names it.
@@ -26,41 +25,41 @@ const OVERLAP_PROBABILITY: f64 = 0.4;
 pub(crate) enum FaultKind {
     /// `kill -9` of one node, the leader, a majority or all
     Kill,
-    /// Processes that stand still for a while
+    /// Processes paused with SIGSTOP
     Pause,
-    /// Nodes that do not reach each other: one alone, halves, a ring, one way only
+    /// Partitions: one node isolated, halves, a ring, or one direction only
     Partition,
-    /// Packets lost, late, out of order, twice
+    /// Packet loss, delay, reordering and duplication
     Network,
-    /// A disk replaced by an empty one, members removed and added, one more of them and one less, leadership moved
+    /// Disks wiped, members removed and added, the cluster resized, leadership transferred
     Members,
-    /// Bits flipped in log, rows or snapshots of one node, which heals by itself
+    /// Bit flips in one node's log, backend or snapshots, from which it must recover by itself
     Damage,
-    /// History compacted all the time
+    /// Continuous compaction
     Compact,
-    /// The time of day jumps (needs libfaketime)
+    /// Wall clock jumps (needs libfaketime)
     Clock,
-    /// No room on the disk
+    /// A full disk
     DiskFull,
-    /// Power losses: the disk keeps what was synced, and of the rest what it likes
+    /// Power loss: the disk keeps synced data and an arbitrary part of the rest
     Power,
-    /// A leader that stood still returns to members that chose another, wrote, and were killed
+    /// A paused leader resumes after the others elected a successor, wrote, and were killed
     Comeback,
-    /// Syncs that are slow; a sync or a write that fails once
+    /// Slow syncs, or one failed sync or write
     Fsync,
-    /// Nodes go to the next version, one after the other, and then back (needs `--next`)
+    /// A rolling upgrade to the next version and back (needs `--next`)
     Upgrade,
 }
 
 impl FaultKind {
-    /// As the command line names it.
+    /// Its name on the command line.
     pub(crate) fn name(self) -> String {
         let value = self.to_possible_value();
         value.map_or_else(String::new, |value| value.get_name().to_owned())
     }
 }
 
-/// One fault and its time.
+/// One scheduled fault.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Step {
     pub(crate) from: Duration,
@@ -69,35 +68,37 @@ pub(crate) struct Step {
     pub(crate) fault: Fault,
 }
 
-/// What goes wrong.
+/// A fault with its parameters.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Fault {
     Kill(Target),
     Pause(Target),
     Partition(Partition),
     Network(PacketFaults),
-    /// The disk is lost; an empty one takes its place.
+    /// The node's disk is wiped.
     Replace(Target),
-    /// The same, and somebody promotes the learner that it becomes without waiting for the mesh to do so.
+    /// Like `Replace`, and the resulting learner is promoted explicitly, racing automatic
+    /// promotion.
     Promote(Target),
-    /// Removed from the members, and added again with an empty disk.
+    /// The member is removed and rejoins with an empty disk.
     Remove(Target),
-    /// One member more than founded the mesh, or as many again.
+    /// The spare node is added, or removed if it is a member.
     Resize,
     MoveLeader {
         to: usize,
     },
-    /// Bits of its log, rows or snapshots are flipped, as the seed says.
+    /// Bits in the log, backend or snapshots are flipped, as chosen by the seed.
     Damage {
         target: Target,
         seed: u64,
     },
     Compact,
-    /// One node more changes its version: the first whose turn it is, from this one on.
+    /// The next node, searching from `first`, is upgraded or downgraded.
     Upgrade {
         first: usize,
     },
-    /// The leader stands still until the others have another and wrote; they are killed before it goes on.
+    /// The leader is paused until the others have elected a successor and written. They are killed
+    /// before it resumes.
     Comeback,
     Clock {
         target: Target,
@@ -108,58 +109,58 @@ pub(crate) enum Fault {
         target: Target,
         loss: Loss,
     },
-    /// Afterwards the power is lost, too: what was not written shows.
+    /// A failed write or sync is followed by a power loss, which exposes the lost data.
     Disk {
         target: Target,
-        trouble: DiskFault,
+        disk_fault: DiskFault,
         loss: Loss,
     },
 }
 
-/// Whom it strikes.
+/// The nodes that a fault targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Target {
     One(usize),
     Leader,
-    /// The smallest majority, from this node on.
+    /// The smallest majority, starting at this node.
     Majority(usize),
     All,
 }
 
-/// Which nodes do not reach which. Clients reach all of them.
+/// The shape of a partition between nodes. Clients still reach all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Partition {
-    /// It is alone.
+    /// The target is cut off in both directions.
     Isolate(Target),
-    /// The smaller half, from this node on, and the rest.
+    /// The smaller half, starting at this node, is cut off from the rest.
     Halves(usize),
-    /// Each reaches its neighbours only, in a row that begins with this node (closed, if there are
-    /// more than three): everybody sees a majority, and no two the same.
+    /// Each node reaches only its neighbours in a line that starts at this node, closed to a ring
+    /// if there are more than three. Every node sees a different majority.
     Ring(usize),
-    /// Nobody hears it, and it hears all.
+    /// Packets from the target are dropped.
     DropOutbound(Target),
-    /// It hears nobody, and all hear it.
+    /// Packets to the target are dropped.
     DropInbound(Target),
 }
 
-/// What becomes of packets, on all links.
+/// Packet faults, applied to all links.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(crate) struct PacketFaults {
-    /// The share that is lost.
+    /// The probability that a packet is lost.
     pub(crate) loss: f64,
-    /// The share that comes twice.
+    /// The probability that a packet is duplicated.
     pub(crate) duplication: f64,
-    /// How late all of them are.
+    /// The delay of every packet.
     pub(crate) delay: Duration,
-    /// How much later each may be, by itself: so they overtake each other.
+    /// The maximum additional random delay, which reorders packets.
     pub(crate) jitter: Duration,
 }
 
-/// The faults of a run that lasts `time`, in the order in which they begin.
+/// The schedule for a run that lasts `time`, ordered by start time.
 pub(crate) fn generate(seed: u64, kinds: &[FaultKind], nodes: usize, time: Duration) -> Vec<Step> {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut steps = Vec::new();
-    // Every kind has its turn before one comes again.
+    // Every kind is used once before any repeats.
     let mut remaining: Vec<FaultKind> = Vec::new();
     let mut from = millis(&mut rng, QUIET_MS);
     while !kinds.is_empty() {
@@ -171,7 +172,7 @@ pub(crate) fn generate(seed: u64, kinds: &[FaultKind], nodes: usize, time: Durat
             remaining = kinds.to_vec();
             remaining.shuffle(&mut rng);
         }
-        let kind = remaining.pop().expect("it was filled where it was empty");
+        let kind = remaining.pop().expect("refilled above if it was empty");
         let fault = random_fault(kind, nodes, &mut rng);
         steps.push(Step {
             from,
@@ -254,7 +255,7 @@ fn random_fault(kind: FaultKind, nodes: usize, rng: &mut SmallRng) -> Fault {
         },
         FaultKind::Fsync => Fault::Disk {
             target: single,
-            trouble: match rng.random_range(0..4) {
+            disk_fault: match rng.random_range(0..4) {
                 0 => DiskFault::Write(rng.random_range(0..10_u8).into()),
                 1 => DiskFault::Slow(millis(rng, SYNC_MS)),
                 _ => DiskFault::Sync(rng.random_range(0..10_u8).into()),
@@ -281,7 +282,7 @@ fn random_packet_faults(rng: &mut SmallRng) -> PacketFaults {
         loss: random_up_to(0.3),
         duplication: random_up_to(0.3),
         delay: Duration::from_secs_f64(random_up_to(0.1)),
-        // Something always happens.
+        // Always some jitter, so that the fault is never a no-op.
         jitter: Duration::from_secs_f64(random_up_to(0.1) + 0.005),
     }
 }
@@ -293,7 +294,7 @@ mod tests {
     const TIME: Duration = Duration::from_secs(600);
 
     #[test]
-    fn the_same_seed_gives_the_same_schedule_and_another_one_another() {
+    fn the_schedule_is_determined_by_the_seed() {
         let all = FaultKind::value_variants();
         assert_eq!(generate(7, all, 3, TIME), generate(7, all, 3, TIME));
         assert_ne!(generate(7, all, 3, TIME), generate(8, all, 3, TIME));
@@ -315,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn one_kind_alone_stays_alone_and_none_is_no_fault() {
+    fn only_the_selected_kinds_are_scheduled() {
         let steps = generate(1, &[FaultKind::Pause], 3, TIME);
         let paused = |step: &Step| matches!(step.fault, Fault::Pause(_));
         assert!(!steps.is_empty() && steps.iter().all(paused));

@@ -1,7 +1,7 @@
-//! The switch: takes packets from each node's device and gives them to another's, or does not.
+//! The switch: forwards packets between the nodes' TUN devices, or drops, duplicates or delays
+//! them.
 //!
-//! Owns the rules of every link, one for each direction, and packets that are late. Never looks
-//! further into a packet than to its destination.
+//! Each direction of each link has its own settings. Only a packet's destination is inspected.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -15,37 +15,37 @@ use tun_rs::SyncDevice;
 
 /// The largest packet: more than any device's MTU.
 const PACKET_MAX: usize = 65_536;
-/// The first byte of a destination in an IPv4 header.
+/// The offset of the destination address in an IPv4 header.
 const DESTINATION: usize = 16;
-/// So many packets may be late at a time; more are lost, as in any queue.
+/// Maximum number of delayed packets; further ones are dropped.
 const DELAYED_MAX: usize = 100_000;
 
-/// What happens to packets in one direction between two places.
+/// The faults of one direction of a link.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Link {
-    /// Nothing gets through.
+    /// Whether all packets are dropped.
     pub(crate) cut: bool,
-    /// The share that is lost.
+    /// The probability that a packet is lost.
     pub(crate) loss: f64,
-    /// The share that comes twice.
+    /// The probability that a packet is duplicated.
     pub(crate) duplication: f64,
-    /// How late all are.
+    /// The delay of every packet.
     pub(crate) delay: Duration,
-    /// How much later each may be, by itself: so they overtake each other.
+    /// The maximum additional random delay, which reorders packets.
     pub(crate) jitter: Duration,
 }
 
 pub(super) struct Switch {
     ports: Vec<(Ipv4Addr, SyncDevice)>,
-    /// By where a packet comes from, and where it goes.
+    /// Indexed by source, then destination.
     links: RwLock<Vec<Vec<Link>>>,
-    /// The one-way delay between any two nodes, whatever their link adds.
+    /// The one-way delay between any two nodes, in addition to their link's.
     latency: Duration,
     delayed: Mutex<BinaryHeap<Reverse<DelayedPacket>>>,
     wakeup: Condvar,
 }
 
-/// A packet that waits: until when, for which port, and its bytes.
+/// A delayed packet: its due time, destination port and bytes.
 type DelayedPacket = (Instant, usize, Vec<u8>);
 
 impl Switch {
@@ -72,7 +72,7 @@ impl Switch {
         }
         let delivering = Arc::clone(&switch);
         std::thread::Builder::new()
-            .name("late packets".into())
+            .name("delayed packets".into())
             .spawn(move || delivering.deliver())?;
         Ok(switch)
     }
@@ -90,7 +90,7 @@ impl Switch {
         }
     }
 
-    /// Forwards all that comes from a port.
+    /// Forwards every packet that arrives on a port.
     fn read_port(&self, from: usize, mut rng: SmallRng) {
         let mut packet = vec![0; PACKET_MAX];
         while let Ok(length) = self.ports[from].1.recv(&mut packet) {
@@ -130,11 +130,11 @@ impl Switch {
     }
 
     fn send(&self, to: usize, packet: &[u8]) {
-        // A device that takes no more loses packets, as a real one does.
+        // A full device drops packets, as a real one does.
         let _ = self.ports[to].1.send(packet);
     }
 
-    /// Sends late packets when their time has come.
+    /// Sends delayed packets when they are due.
     fn deliver(&self) {
         let mut waiting = self.delayed.lock().unwrap_or_else(PoisonError::into_inner);
         loop {

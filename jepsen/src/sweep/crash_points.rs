@@ -1,9 +1,8 @@
-//! Power losses at every point of a node's life.
+//! The `crash-points` command: a power loss at every point of one run.
 //!
-//! One node is written to while its disk is watched: through snapshots, purges of the log, compactions
-//! and a restart. Then, for each change that it made on its disk, the store is opened on what a power loss
-//! just there may leave. Owns the order of this, and what it says. The run is [`recorded`], the openings
-//! are [`reopened`].
+//! [`record`] traces one node's disk while clients write to it, through snapshots, log purges,
+//! compactions and restarts. For each traced event, [`recover`] then opens the store on what a
+//! power loss at that point may leave.
 
 mod record;
 mod recover;
@@ -20,25 +19,25 @@ use crate::disk::{Disk, Event, Loss};
 use crate::report::{print_line, print_progress};
 use record::Recording;
 
-/// So many of the points are tried with a process, too, which takes a second each.
+/// Number of points that are also tested with a real process, which takes a second each.
 const PROCESSES: usize = 5;
-/// So many syncs are left out to see whether that shows.
+/// Number of syncs that the sensitivity check omits.
 const UNSYNCED: usize = 20;
-/// Faults that are told.
+/// Maximum number of failures printed.
 const REPORTED_MAX: usize = 20;
 
-/// What can be chosen.
+/// The options of `crash-points`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     pub(crate) sweep: SweepOptions,
 
-    /// How many writes are recorded
+    /// Number of writes to record
     #[arg(long, default_value_t = 2_000, value_name = "N")]
     writes: u64,
 }
 
-/// Tries them; whether all promises were kept.
+/// Runs the sweep and returns whether every point passed.
 pub(crate) async fn run(options: &Options, dir: &Path) -> anyhow::Result<bool> {
     let recording = record::record(
         &options.sweep.program,
@@ -46,8 +45,8 @@ pub(crate) async fn run(options: &Options, dir: &Path) -> anyhow::Result<bool> {
         options.writes,
         dir,
     );
-    let (mut mesh, recorded) = recording.await?;
-    let Recording { events, .. } = &recorded;
+    let (mut cluster, recording) = recording.await?;
+    let Recording { events, .. } = &recording;
     let mut rng = SmallRng::seed_from_u64(options.sweep.seed);
     let count = options
         .sweep
@@ -57,14 +56,14 @@ pub(crate) async fn run(options: &Options, dir: &Path) -> anyhow::Result<bool> {
     let mut points = index::sample(&mut rng, events.len(), count).into_vec();
     points.sort_unstable();
     print_line(&format!(
-        "{} writes were acknowledged; {count} of {} points are tried",
-        recorded.changes.len(),
+        "{} writes were acknowledged; testing {count} of {} points",
+        recording.changes.len(),
         events.len()
     ));
 
-    check_sensitivity(&recorded, dir).await?;
+    check_sensitivity(&recording, dir).await?;
 
-    let begun = Instant::now();
+    let start_time = Instant::now();
     let (mut tried, mut opened, mut errors) = (0, 0, Vec::new());
     let mut disk = Disk::default();
     let mut next = points.iter().peekable();
@@ -76,14 +75,14 @@ pub(crate) async fn run(options: &Options, dir: &Path) -> anyhow::Result<bool> {
         for loss in losses(event, rng.random()) {
             let path = dir.join(format!("point-{point}-{loss:?}"));
             opened += 1;
-            if let Err(error) = recover::open(&path, &disk, loss, &recorded).await {
+            if let Err(error) = recover::open(&path, &disk, loss, &recording).await {
                 errors.push(format!("{}: {error:#}", path.display()));
             }
         }
         if tried % count.div_ceil(PROCESSES) == 0 {
             let mut left = disk.clone();
             left.lose_power(Loss::Some(rng.random()));
-            let started = recover::start(&mut mesh, left, &recorded, disk.seen).await;
+            let started = recover::start(&mut cluster, left, &recording, disk.seen).await;
             if let Err(error) = started {
                 errors.push(format!("a node started at point {point}: {error:#}"));
             }
@@ -94,17 +93,18 @@ pub(crate) async fn run(options: &Options, dir: &Path) -> anyhow::Result<bool> {
     for error in errors.iter().take(REPORTED_MAX) {
         print_line(error);
     }
-    print_line(&format!("tested: {}", mesh.builds));
+    print_line(&format!("tested: {}", cluster.builds));
     let verdict = if errors.is_empty() { "kept" } else { "BROKEN" };
     print_line(&format!(
-        "{opened} power losses in {:?}, {} broke a promise: {verdict}",
-        begun.elapsed(),
+        "{opened} power losses in {:?}, {} violated a guarantee: {verdict}",
+        start_time.elapsed(),
         errors.len()
     ));
     Ok(errors.is_empty())
 }
 
-/// Nothing that follows would prove anything if a store were not found out whose last syncs did nothing.
+/// Checks that the sweep detects a store whose last syncs did nothing. Otherwise it would prove
+/// nothing.
 async fn check_sensitivity(recording: &Recording, dir: &Path) -> anyhow::Result<()> {
     let is_sync = |event: &&Event| matches!(event, Event::Synced { .. });
     let syncs = recording.events.iter().filter(is_sync).count();
@@ -119,16 +119,16 @@ async fn check_sensitivity(recording: &Recording, dir: &Path) -> anyhow::Result<
     }
     let path = dir.join("without-syncs");
     match recover::open(&path, &disk, Loss::All, recording).await {
-        Ok(()) => anyhow::bail!("a store that does not sync would not be found out"),
+        Ok(()) => anyhow::bail!("the sweep would not detect a store that does not sync"),
         Err(error) => print_line(&format!("Without the last {UNSYNCED} syncs: {error:#}")),
     }
     Ok(std::fs::remove_dir_all(path)?)
 }
 
-/// What may have become of this event.
+/// The kinds of loss to test after this event.
 fn losses(event: &Event, seed: u64) -> Vec<Loss> {
     match event {
-        // Only a sync changes what is there for sure.
+        // Only a sync changes what is durable.
         Event::Synced { .. } | Event::SyncedDir { .. } => vec![Loss::All, Loss::Some(seed)],
         _ => vec![Loss::Some(seed), Loss::None],
     }

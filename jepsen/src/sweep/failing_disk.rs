@@ -1,9 +1,9 @@
-//! A disk that fails at every point of a node's life, once.
+//! The `failing-disk` command: one disk error at every point of one run.
 //!
-//! One node founds a mesh and is written to, until a snapshot is there and the log before it is gone. Then the same
-//! again for each write and each sync that it made: that one fails, the machine loses power soon after, and the node
-//! starts anew. Owns the order of this and the promise: all that was acknowledged is there, and besides it at most
-//! the write whose outcome nobody was told.
+//! One node bootstraps and takes writes until it has a snapshot and has purged its log. The run is
+//! then repeated for each of its writes and syncs: that operation fails, the machine loses power,
+//! and the node restarts. Every acknowledged write must be present, plus at most the one whose
+//! outcome is unknown.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -25,59 +25,62 @@ use crate::network::Network;
 use crate::report::{print_line, print_progress};
 
 const PREFIX: &[u8] = b"k/";
-/// So many keys are written again and again.
+/// Number of distinct keys.
 const KEYS: usize = 7;
-/// So long are values: a life of the usual length has a snapshot and a purge of the log.
+/// Large enough that a run of the default length takes a snapshot and purges the log.
 const VALUE_BYTES: usize = 400;
-/// How long a node may take to serve, or to say that it never will, or to purge its log, …
+/// How long a node may take to become ready, to report a failure, or to purge its log.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// … and how long a write to a store that may have stopped.
+/// The timeout for a write to a store that may have stopped.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Between two looks at that.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What can be chosen.
+/// The options of `failing-disk`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     pub(crate) sweep: SweepOptions,
 
-    /// How many writes each life has; more if the log is not purged by then
+    /// Number of writes per run; more if the log has not been purged by then
     #[arg(long, default_value_t = 60, value_name = "N")]
     writes: usize,
 }
 
-/// What a life came to.
+/// The outcome of one run of the node.
 #[derive(Debug, Default)]
 struct RunOutcome {
-    /// So many writes were acknowledged, one after the other.
+    /// The number of acknowledged writes, which are sequential.
     acknowledged: usize,
-    /// Nobody knows of the one behind them.
+    /// Whether the next write has an unknown outcome.
     has_unknown: bool,
-    /// Why it ended before all was written.
+    /// Why the run ended early, if it did.
     stopped: Option<String>,
 }
 
-/// Tries them; whether all promises were kept.
+/// Runs the sweep and returns whether every point passed.
 pub(crate) async fn run(options: &Options, dir: &Path) -> anyhow::Result<bool> {
     let library = Library::build(dir)?;
     let (builds, network) = (
         Builds::new(&options.sweep.program, None)?,
         Network::new(1, options.sweep.seed)?,
     );
-    let mut mesh = Cluster::new(builds, network, 1, dir, None, Some(&library))?;
+    let mut cluster = Cluster::new(builds, network, 1, dir, None, Some(&library))?;
 
-    disk(&mut mesh)?.model().record();
-    let outcome = run_node(&mut mesh, options.writes, TIMEOUT).await?;
+    disk(&mut cluster)?.model().record();
+    let outcome = run_node(&mut cluster, options.writes, TIMEOUT).await?;
     if let Some(error) = outcome.stopped {
-        anyhow::bail!("a write failed though all was well: {error}");
+        anyhow::bail!("a write failed without any fault: {error}");
     }
-    mesh.kill(0)?;
-    let events = disk(&mut mesh)?.model().history.take().unwrap_or_default();
-    let count = |kind: fn(&Event) -> bool| events.iter().filter(|item| kind(item)).count() as u32;
-    let writes = count(|item| matches!(item, Event::Written { .. }));
-    let syncs = count(|item| matches!(item, Event::Synced { .. } | Event::SyncedDir { .. }));
-    let failures = (0..writes).flat_map(|at| [DiskFault::Write(at), DiskFault::Full(at)]);
+    cluster.kill(0)?;
+    let events = disk(&mut cluster)?
+        .model()
+        .history
+        .take()
+        .unwrap_or_default();
+    let count = |kind: fn(&Event) -> bool| events.iter().filter(|event| kind(event)).count() as u32;
+    let writes = count(|event| matches!(event, Event::Written { .. }));
+    let syncs = count(|event| matches!(event, Event::Synced { .. } | Event::SyncedDir { .. }));
+    let failures = (0..writes).flat_map(|index| [DiskFault::Write(index), DiskFault::Full(index)]);
     let failures: Vec<DiskFault> = failures.chain((0..syncs).map(DiskFault::Sync)).collect();
     let drawn = options
         .sweep
@@ -88,65 +91,69 @@ pub(crate) async fn run(options: &Options, dir: &Path) -> anyhow::Result<bool> {
     let mut points = index::sample(&mut rng, failures.len(), drawn).into_vec();
     points.sort_unstable();
     print_line(&format!(
-        "{writes} writes and {syncs} syncs can fail; {drawn} of {} failures are tried",
+        "{writes} writes and {syncs} syncs can fail; testing {drawn} of {} failures",
         failures.len()
     ));
 
     let (started, mut broken, mut stopped, mut acknowledged) = (Instant::now(), 0, 0, 0);
-    for (tried, trouble) in (1..).zip(points.into_iter().map(|at| failures[at])) {
-        *disk(&mut mesh)?.model() = Disk::default();
-        disk(&mut mesh)?.inject_at_startup(trouble);
-        let outcome = run_node(&mut mesh, options.writes, WRITE_TIMEOUT).await?;
+    for (tried, disk_fault) in (1..).zip(points.into_iter().map(|index| failures[index])) {
+        *disk(&mut cluster)?.model() = Disk::default();
+        disk(&mut cluster)?.inject_at_startup(disk_fault);
+        let outcome = run_node(&mut cluster, options.writes, WRITE_TIMEOUT).await?;
         stopped += usize::from(outcome.stopped.is_some());
         acknowledged += outcome.acknowledged;
-        mesh.lose_power(0, Loss::All)?;
-        if let Err(error) = verify(&mut mesh, &outcome).await {
+        cluster.lose_power(0, Loss::All)?;
+        if let Err(error) = verify(&mut cluster, &outcome).await {
             broken += 1;
-            print_line(&format!("{trouble:?}, then {outcome:?}: {error:#}"));
+            print_line(&format!("{disk_fault:?}, then {outcome:?}: {error:#}"));
         }
-        mesh.kill(0)?;
+        cluster.kill(0)?;
         print_progress(tried, drawn, broken);
     }
-    print_line(&format!("tested: {}", mesh.builds));
+    print_line(&format!("tested: {}", cluster.builds));
     let verdict = if broken == 0 { "kept" } else { "BROKEN" };
     print_line(&format!(
-        "{drawn} failures in {:?}, {stopped} of them stopped the store, after {acknowledged} writes in all; {broken} broke a promise: {verdict}",
+        "{drawn} failures in {:?}, {stopped} of which stopped the store, after {acknowledged} \
+         writes in total; {broken} violated a guarantee: {verdict}",
         started.elapsed()
     ));
-    // Nothing was proven if the store noticed none of them, or had promised nothing before.
+    // The sweep proves nothing if no failure stopped the store or no write was acknowledged.
     Ok(broken == 0 && stopped > 0 && acknowledged > 0)
 }
 
-fn disk(mesh: &mut Cluster) -> anyhow::Result<&mut crate::disk::TracedDisk> {
-    mesh.nodes[0].disk.as_mut().context("it is watched")
+fn disk(cluster: &mut Cluster) -> anyhow::Result<&mut crate::disk::TracedDisk> {
+    cluster.nodes[0]
+        .disk
+        .as_mut()
+        .context("the disk is not traced")
 }
 
-/// The file that a purge takes first.
-fn oldest_log(mesh: &Cluster) -> anyhow::Result<PathBuf> {
-    let files = std::fs::read_dir(mesh.nodes[0].data.join("wal"))?;
+/// The log file that a purge removes first.
+fn oldest_log(cluster: &Cluster) -> anyhow::Result<PathBuf> {
+    let files = std::fs::read_dir(cluster.nodes[0].data.join("wal"))?;
     let files = files.map(|file| Ok(file?.path()));
     let files: Vec<PathBuf> = files.collect::<std::io::Result<_>>()?;
-    files.into_iter().min().context("a node has a log")
+    files.into_iter().min().context("the node has no log file")
 }
 
-fn value(at: usize) -> Vec<u8> {
-    format!("{at:0VALUE_BYTES$}").into_bytes()
+fn value(index: usize) -> Vec<u8> {
+    format!("{index:0VALUE_BYTES$}").into_bytes()
 }
 
-fn key(at: usize) -> Vec<u8> {
-    [PREFIX, (at % KEYS).to_string().as_bytes()].concat()
+fn key(index: usize) -> Vec<u8> {
+    [PREFIX, (index % KEYS).to_string().as_bytes()].concat()
 }
 
-/// Starts the node and writes to it, until that is done and the log was purged, or one fails or takes longer than
-/// `deadline`.
+/// Starts the node and writes until `writes` are done and the log is purged, or until a write fails
+/// or exceeds `deadline`.
 async fn run_node(
-    mesh: &mut Cluster,
+    cluster: &mut Cluster,
     writes: usize,
     deadline: Duration,
 ) -> anyhow::Result<RunOutcome> {
-    mesh.start(0)?;
+    cluster.start(0)?;
     let mut outcome = RunOutcome {
-        stopped: wait_for_startup(mesh).await?,
+        stopped: wait_for_startup(cluster).await?,
         ..RunOutcome::default()
     };
     if outcome.stopped.is_some() {
@@ -156,19 +163,19 @@ async fn run_node(
         deadline,
         ..ClientOptions::default()
     };
-    let client = Client::new([mesh.nodes[0].client()], options)?;
-    let (oldest, purged_by) = (oldest_log(mesh)?, Instant::now() + TIMEOUT);
+    let client = Client::new([cluster.nodes[0].client()], options)?;
+    let (oldest, purged_by) = (oldest_log(cluster)?, Instant::now() + TIMEOUT);
     while outcome.acknowledged < writes || oldest.exists() {
-        let at = outcome.acknowledged;
-        if at >= writes {
-            // A snapshot that found no room is tried again after some seconds.
+        let index = outcome.acknowledged;
+        if index >= writes {
+            // A snapshot that failed with a full disk is retried after a few seconds.
             let is_late = Instant::now() > purged_by;
             anyhow::ensure!(!is_late, "the log was not purged within {TIMEOUT:?}");
             sleep(POLL_INTERVAL).await;
         }
         let put = PutRequest {
-            key: key(at).into(),
-            value: value(at).into(),
+            key: key(index).into(),
+            value: value(index).into(),
             ..PutRequest::default()
         };
         if let Err(error) = client.put(put).await {
@@ -180,14 +187,14 @@ async fn run_node(
     Ok(outcome)
 }
 
-/// Waits until the node serves, or has ended or says why its store did.
-async fn wait_for_startup(mesh: &mut Cluster) -> anyhow::Result<Option<String>> {
+/// Waits until the node is ready. Returns the reason if it exited or its store stopped instead.
+async fn wait_for_startup(cluster: &mut Cluster) -> anyhow::Result<Option<String>> {
     let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
-        if !mesh.is_running(0) {
-            return Ok(Some("the node ended".to_owned()));
+        if !cluster.is_running(0) {
+            return Ok(Some("the node exited".to_owned()));
         }
-        if let Ok(status) = mesh.nodes[0].status().await {
+        if let Ok(status) = cluster.nodes[0].status().await {
             if status["has_quorum"] == true {
                 return Ok(None);
             }
@@ -198,26 +205,26 @@ async fn wait_for_startup(mesh: &mut Cluster) -> anyhow::Result<Option<String>> 
         }
         sleep(POLL_INTERVAL).await;
     }
-    anyhow::bail!("the node neither serves nor says why after {TIMEOUT:?}")
+    anyhow::bail!("the node is neither ready nor reports an error after {TIMEOUT:?}")
 }
 
-/// Starts the node on what is left, and looks whether it is all.
-async fn verify(mesh: &mut Cluster, outcome: &RunOutcome) -> anyhow::Result<()> {
-    mesh.start(0)?;
-    mesh.wait_until_healthy(TIMEOUT).await?;
+/// Restarts the node and checks that it has exactly the expected keys.
+async fn verify(cluster: &mut Cluster, outcome: &RunOutcome) -> anyhow::Result<()> {
+    cluster.start(0)?;
+    cluster.wait_until_healthy(TIMEOUT).await?;
     let (from, range_end) = KeyRange::prefix(PREFIX).to_etcd();
     let request = RangeRequest {
         key: from,
         range_end,
         ..RangeRequest::default()
     };
-    let found = mesh.client(&[0])?.range(request).await?.kvs.into_iter();
+    let found = cluster.client(&[0])?.range(request).await?.kvs.into_iter();
     let found: Vec<_> = found
         .map(|row| (row.key.to_vec(), row.value.to_vec()))
         .collect();
     let after = |count: usize| -> Vec<_> {
         let newest = (0..count).rev().take(KEYS);
-        let mut rows: Vec<_> = newest.map(|at| (key(at), value(at))).collect();
+        let mut rows: Vec<_> = newest.map(|index| (key(index), value(index))).collect();
         rows.sort_unstable();
         rows
     };
@@ -227,7 +234,7 @@ async fn verify(mesh: &mut Cluster, outcome: &RunOutcome) -> anyhow::Result<()> 
     let values = values.map(|it| it.trim_start_matches('0').to_owned());
     anyhow::ensure!(
         known || unknown,
-        "something else is there: {:?}",
+        "unexpected values: {:?}",
         values.collect::<Vec<_>>()
     );
     Ok(())

@@ -1,7 +1,7 @@
-//! Transactions that append to lists and read them.
+//! The list-append workload: transactions that append to lists and read them.
 //!
-//! Owns how a list is one key: whoever appends reads it first, and the transaction holds only if
-//! nobody wrote it since. Who loses that race had no effect.
+//! Each list is one key. An append reads the list first, and the transaction is guarded on the list
+//! being unchanged; if the guard fails, it has no effect.
 
 use std::time::Duration;
 
@@ -20,18 +20,18 @@ use crate::client::{ROOT, RecordingClient};
 use crate::history::{Call, Completion};
 use crate::verdict::WorkloadResult;
 
-/// So many lists are in use at a time, and others from then on.
+/// Number of lists in use at a time. They are replaced every `ROTATION_INTERVAL`.
 const LISTS: u32 = 5;
 const ROTATION_INTERVAL: Duration = Duration::from_secs(10);
 const PAUSE_MS: u64 = 60;
 
 type Transaction = Call<Vec<MicroOp>, Vec<MicroOp>>;
 
-pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
-    let processes = world.processes(Workload::Append, world.nodes.len() + 2)?;
+pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> {
+    let processes = context.processes(Workload::Append, context.nodes.len() + 2)?;
     let tasks = processes
         .into_iter()
-        .map(|item| run_client(item, world.clone()));
+        .map(|process| run_client(process, context.clone()));
     let calls = join_all(tasks).await?.concat();
     Ok(WorkloadResult::new(
         "append",
@@ -39,7 +39,7 @@ pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
         (),
         move |calls, (), _| {
             append::check(calls)?;
-            let last = calls.iter().filter(|it| it.is_ok_after(world.until));
+            let last = calls.iter().filter(|it| it.is_ok_after(context.until));
             check_final_reads(keys(calls), keys(last))
         },
     ))
@@ -54,29 +54,30 @@ fn keys<'a>(calls: impl IntoIterator<Item = &'a Transaction>) -> impl Iterator<I
 
 async fn run_client(
     mut process: Process<Vec<MicroOp>, Vec<MicroOp>>,
-    world: TestContext,
+    context: TestContext,
 ) -> Vec<Transaction> {
     let age = |at: Duration| (at.as_secs() / ROTATION_INTERVAL.as_secs()) as u32;
-    while world.is_running() {
-        let first = age(world.clock.now()) * LISTS;
+    while context.is_running() {
+        let first = age(context.clock.now()) * LISTS;
         let ops = random_transaction(&mut process, first);
-        call(&mut process, &world, ops).await;
+        call(&mut process, &context, ops).await;
         process.pause(PAUSE_MS).await;
     }
-    let until = world.healed().await;
-    // All that ever was, shared among the clients.
-    let all = (age(world.until) + 1) * LISTS;
-    let own = (process.client..all).step_by(process.count as usize);
-    for key in own.take_while(|_| world.clock.now() < until) {
+    let until = context.healed().await;
+    // Final reads of all lists, divided among the clients.
+    let all = (age(context.until) + 1) * LISTS;
+    let share = (process.client..all).step_by(process.count as usize);
+    for key in share.take_while(|_| context.clock.now() < until) {
         let ops = vec![MicroOp::Read { key, values: None }];
-        while !call(&mut process, &world, ops.clone()).await
-            && process.should_retry(&world, until).await
+        while !call(&mut process, &context, ops.clone()).await
+            && process.should_retry(&context, until).await
         {}
     }
     process.into_calls()
 }
 
-/// One to four operations; at most one append to each list, as a store takes one put to each key.
+/// One to four operations, with at most one append per list, because a transaction may put a key
+/// only once.
 fn random_transaction(
     process: &mut Process<Vec<MicroOp>, Vec<MicroOp>>,
     first: u32,
@@ -96,13 +97,13 @@ fn random_transaction(
     (0..count).map(op).collect()
 }
 
-/// Whether it succeeded.
+/// Runs and records a transaction, and returns whether it succeeded.
 async fn call(
     process: &mut Process<Vec<MicroOp>, Vec<MicroOp>>,
-    world: &TestContext,
+    context: &TestContext,
     ops: Vec<MicroOp>,
 ) -> bool {
-    let invoked = world.clock.now();
+    let invoked = context.clock.now();
     let end = transact(&process.store, &ops).await;
     let done = matches!(end, Completion::Ok { .. });
     process.record(invoked, ops, end);
@@ -131,7 +132,7 @@ async fn transact(store: &RecordingClient, ops: &[MicroOp]) -> Completion<Vec<Mi
                     Completion::Ok { output, .. } => {
                         output.kvs.into_iter().next().unwrap_or_default()
                     }
-                    // Only reads so far.
+                    // Nothing has been written yet.
                     Completion::Fail { at } => return Completion::Fail { at },
                     Completion::Unknown => return Completion::Unknown,
                 };
@@ -158,7 +159,8 @@ async fn transact(store: &RecordingClient, ops: &[MicroOp]) -> Completion<Vec<Mi
     }
 }
 
-/// Nobody wrote the list since `row` was read; 0 stands for a list that is not there.
+/// The guard that the list is unchanged since `row` was read. Revision 0 means that it does not
+/// exist.
 fn unchanged(key: u32, row: &KeyValue) -> Compare {
     Compare {
         result: compare::CompareResult::Equal.into(),
@@ -181,9 +183,9 @@ fn append_request(key: u32, row: &KeyValue, value: u64) -> PutRequest {
     }
 }
 
-/// The same operations, with what was read.
+/// The same operations, with the results of the reads filled in.
 fn with_results(ops: &[MicroOp], response: &TxnResponse) -> Vec<MicroOp> {
-    let results = response.responses.iter().map(|item| &item.response);
+    let results = response.responses.iter().map(|op| &op.response);
     let filled = ops
         .iter()
         .zip(results)
@@ -201,7 +203,7 @@ fn with_results(ops: &[MicroOp], response: &TxnResponse) -> Vec<MicroOp> {
 
 fn list(row: &KeyValue) -> Vec<u64> {
     let text = String::from_utf8_lossy(&row.value);
-    // Nobody appends 0, so what cannot be read shows.
+    // No client appends 0, so the checker reports an unparsable value.
     text.split(',')
         .map(|value| value.parse().unwrap_or_default())
         .collect()

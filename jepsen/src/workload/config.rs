@@ -1,7 +1,7 @@
-//! Config that is applied whole, on every node.
+//! The config workload: changes must be applied atomically on every node.
 //!
-//! Owns one generation after the other: a transaction puts the same number into a Listener and into a
-//! VirtualHost, and both add it to every answer. Never writes over a config that it does not know.
+//! Each transaction writes the same generation number to a Listener and a VirtualHost, and both add
+//! it to every response as a header. Each write is guarded on the previous one.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use store_api::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op,
 };
-use tokio::sync::watch as told;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::{NodeInfo, Process, TestContext, Workload, join_all, pause};
@@ -26,15 +26,15 @@ use crate::verdict::WorkloadResult;
 
 const PORT: u16 = 8080;
 const ADMIN_PORT: u16 = 9901;
-/// After so many answers a node is also asked what it has in force, on average.
+/// On average, a node's active config is fetched once per this many requests.
 const CONFIG_DUMP_RATIO: u32 = 10;
-/// Between two changes, on average.
+/// The mean time between changes.
 const CHANGE_MS: u64 = 150;
-/// Between two requests to each node's proxy, on average.
+/// The mean time between requests to each node's proxy.
 const REQUEST_MS: u64 = 40;
-/// How long nodes may take to have the last config in force once all is well.
+/// How long nodes may take to apply the last config after healing.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 30 });
-/// The headers that tell the generation of each resource.
+/// The headers that carry each resource's generation.
 const LISTENER: &str = "x-listener";
 const HOST: &str = "x-host";
 
@@ -52,16 +52,16 @@ impl Edn<()> for Generation {
     }
 }
 
-pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
-    // Asked at once, the writer knows all nodes, as `skein apply` does.
-    let mut writers = world.processes(Workload::Config, 1)?;
-    let writer = writers.pop().expect("one was asked for");
-    let (sender, last) = told::channel(None);
-    let pollers = world.nodes.iter().enumerate();
+pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> {
+    // A single writer uses all nodes, as `skein apply` does.
+    let mut writers = context.processes(Workload::Config, 1)?;
+    let writer = writers.pop().expect("one writer was created");
+    let (sender, last) = watch::channel(None);
+    let pollers = context.nodes.iter().enumerate();
     let pollers: Vec<_> = pollers
-        .map(|(at, node)| tokio::spawn(poll_proxy(at, node.clone(), world.clone(), last.clone())))
+        .map(|(at, node)| tokio::spawn(poll_proxy(at, node.clone(), context.clone(), last.clone())))
         .collect();
-    let (process, generation) = write(writer, &world).await;
+    let (process, generation) = write(writer, &context).await;
     sender.send_replace(Some(generation));
     let pollers = pollers
         .into_iter()
@@ -69,13 +69,13 @@ pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
     let observations = join_all(pollers).await?;
     let seen = observations
         .iter()
-        .flat_map(|item| item.seen.clone())
+        .flat_map(|node| node.seen.clone())
         .collect::<Vec<_>>();
     let active = observations
         .into_iter()
-        .flat_map(|item| item.active)
+        .flat_map(|node| node.active)
         .collect::<Vec<_>>();
-    let nodes = world.nodes.len();
+    let nodes = context.nodes.len();
     let evidence = (seen, active);
     Ok(WorkloadResult::new(
         "config",
@@ -88,21 +88,21 @@ pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
     ))
 }
 
-/// Writes generation after generation; returns the last one, which is in the store if that took any in the end.
+/// Writes successive generations and returns the last, which is committed if the store recovered.
 async fn write(
     mut process: Process<Generation, ()>,
-    world: &TestContext,
+    context: &TestContext,
 ) -> (Process<Generation, ()>, u64) {
     let mut generation = 0;
-    // The revision of the listener, where it is known.
+    // The listener's modification revision, if known.
     let mut known = Some(0);
     let mut until = None;
     loop {
-        let last = !world.is_running();
+        let last = !context.is_running();
         if last && until.is_none() {
-            until = Some(world.healed().await);
+            until = Some(context.healed().await);
         }
-        if until.is_some_and(|until| world.clock.now() > until) {
+        if until.is_some_and(|until| context.clock.now() > until) {
             return (process, generation);
         }
         generation += 1;
@@ -116,14 +116,14 @@ async fn write(
                 }
             },
         };
-        let invoked = world.clock.now();
+        let invoked = context.clock.now();
         let request = change(generation, revision);
         let end = match process.store.txn(request).await {
             Completion::Ok { at, output } if output.succeeded => {
                 known = output.header.map(|header| header.revision);
                 Completion::Ok { at, output: () }
             }
-            // A change whose fate was unknown came first.
+            // An earlier change with an unknown outcome may have taken effect.
             Completion::Ok { at, .. } | Completion::Fail { at } => {
                 known = None;
                 Completion::Fail { at }
@@ -146,7 +146,7 @@ fn key(kind: &str) -> String {
     format!("/skein/config/default/{kind}/jepsen")
 }
 
-/// The revision at which the listener was written last; 0 if it never was.
+/// The listener's modification revision; 0 if it does not exist.
 async fn revision(store: &RecordingClient) -> Option<i64> {
     let request = RangeRequest {
         key: key("Listener").into(),
@@ -158,7 +158,7 @@ async fn revision(store: &RecordingClient) -> Option<i64> {
     }
 }
 
-/// Both resources at once, if nobody changed them since `revision`.
+/// Writes both resources, guarded on the listener being at `revision`.
 fn change(generation: u64, revision: i64) -> TxnRequest {
     let headers = |name: &str| {
         let generation = generation.to_string();
@@ -203,14 +203,14 @@ fn put(mut resource: Value) -> RequestOp {
     }
 }
 
-/// What one node told.
+/// What was observed from one node.
 #[derive(Debug, Default)]
 struct Observations {
     seen: Vec<ProxyResponse>,
     active: Vec<ActiveConfig>,
 }
 
-/// What it has in force, if it says so.
+/// Fetches a node's active config.
 async fn active_config(at: usize, node: &NodeInfo) -> Option<ActiveConfig> {
     let address = SocketAddr::from((node.ip, ADMIN_PORT));
     let response = http::get(address, "/config_dump").await.ok()?;
@@ -226,14 +226,15 @@ async fn active_config(at: usize, node: &NodeInfo) -> Option<ActiveConfig> {
     })
 }
 
-/// Asks one node's proxy over and over, until it answers by the last generation and the node says what it has in force.
+/// Polls one node's proxy until it serves the last generation and the node has reported its active
+/// config.
 async fn poll_proxy(
     at: usize,
     node: NodeInfo,
-    world: TestContext,
-    last: told::Receiver<Option<u64>>,
+    context: TestContext,
+    last: watch::Receiver<Option<u64>>,
 ) -> Observations {
-    let mut rng = world.rng(Workload::Config, 1 + at);
+    let mut rng = context.rng(Workload::Config, 1 + at);
     let address = SocketAddr::from((node.ip, PORT));
     let Observations {
         mut seen,
@@ -243,7 +244,7 @@ async fn poll_proxy(
     loop {
         let start = node.starts.load(Ordering::Relaxed);
         let response = http::get(address, "/").await;
-        // An answer around a restart belongs to neither.
+        // A response that overlaps a restart cannot be attributed to either run.
         let same = node.starts.load(Ordering::Relaxed) == start;
         if let Some(response) = response.ok().filter(|_| same) {
             let generation = |name| response.header(name).and_then(|value| value.parse().ok());
@@ -252,8 +253,8 @@ async fn poll_proxy(
                 seen.push(ProxyResponse {
                     node: at,
                     start,
-                    at: world.clock.now(),
-                    // Half of a config that is there is told as such.
+                    at: context.clock.now(),
+                    // A missing header counts as generation 0, which the checker reports.
                     listener: listener.unwrap_or_default(),
                     host: host.unwrap_or_default(),
                 });
@@ -261,7 +262,7 @@ async fn poll_proxy(
         }
         let known = *last.borrow();
         if let Some(last) = known {
-            let now = world.clock.now();
+            let now = context.clock.now();
             let deadline = *deadline.get_or_insert(now + PROPAGATION_TIMEOUT);
             let is_current = seen.last().is_some_and(|seen| seen.listener == last);
             let end = if is_current {
@@ -291,7 +292,7 @@ mod tests {
     use crate::client::Ledger;
 
     #[tokio::test]
-    async fn a_mesh_without_a_quorum_at_the_end_is_given_up_and_judged() {
+    async fn a_cluster_that_never_recovers_still_gets_a_verdict() {
         let ended = run(TestContext::unreachable()).await.expect("a history");
         let verdict = ended.check(&Ledger::default());
         assert!(verdict.anomaly.is_some());

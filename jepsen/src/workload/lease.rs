@@ -1,7 +1,7 @@
-//! Keys that live as long as their lease.
+//! The lease workload: keys must live as long as their lease.
 //!
-//! Owns the keepers: each grants a lease, keeps it for a while, and then looks when its key goes.
-//! Never judges that a lease lives too long, but at the end, when nobody keeps any.
+//! Each client grants a lease, renews it for a while, and observes when its key disappears. Late
+//! expiry is checked only at the end, when no lease is renewed any more.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -20,13 +20,12 @@ use crate::edn::Edn;
 use crate::history::Completion;
 use crate::verdict::WorkloadResult;
 
-/// Between two looks at a key.
+/// The mean time between reads of a key.
 const POLL_INTERVAL_MS: u64 = 150;
-/// How long leases that nobody keeps may stay once all is well: the longest time to live, the time
-/// that passes while a leader is found, and some patience.
+/// How long abandoned leases may remain after healing: the longest TTL, an election, and a margin.
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What is asked of the store; it answers with the lease.
+/// A lease operation. Its output is the lease id.
 #[derive(Debug, Clone, Copy)]
 enum LeaseOp {
     Grant,
@@ -48,29 +47,29 @@ impl Edn<i64> for LeaseOp {
     }
 }
 
-/// What one keeper leaves.
+/// The history and leases of one client.
 struct ClientResult {
     process: Process<LeaseOp, i64>,
     leases: Vec<LeaseRecord>,
 }
 
-pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
-    let processes = world.processes(Workload::Lease, 2 * world.nodes.len())?;
+pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> {
+    let processes = context.processes(Workload::Lease, 2 * context.nodes.len())?;
     let tasks = processes
         .into_iter()
-        .map(|item| run_client(item, world.clone()));
+        .map(|process| run_client(process, context.clone()));
     let results = join_all(tasks).await?;
-    world.healed().await;
+    context.healed().await;
     let (mut calls, mut leases) = (Vec::new(), Vec::new());
-    for item in results {
-        leases.extend(item.leases);
-        calls.extend(item.process.into_calls());
+    for result in results {
+        leases.extend(result.leases);
+        calls.extend(result.process.into_calls());
     }
     let ours = calls.iter().filter_map(|call| match call.completion {
         Completion::Ok { output, .. } => Some(output),
         _ => None,
     });
-    let left = wait_for_expiry(&world, &ours.collect()).await;
+    let left = wait_for_expiry(&context, &ours.collect()).await;
     Ok(WorkloadResult::new(
         "lease",
         calls,
@@ -79,12 +78,12 @@ pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
             lease::check_leases(leases)?;
             match left {
                 Err(error) => Err(Anomaly::undecided(&format!(
-                    "nobody could tell which leases are left: {error:#}"
+                    "failed to list the remaining leases: {error:#}"
                 ))),
                 Ok(left) if left.is_empty() => Ok(()),
                 Ok(left) => Err(Anomaly {
                     summary: format!(
-                        "leases or their keys are there {EXPIRY_TIMEOUT:?} after all was well"
+                        "leases or their keys remain {EXPIRY_TIMEOUT:?} after healing"
                     ),
                     evidence: left,
                 }),
@@ -93,14 +92,17 @@ pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
     ))
 }
 
-/// What does not go, of our leases and of the keys that were bound to any.
-async fn wait_for_expiry(world: &TestContext, ours: &HashSet<i64>) -> anyhow::Result<Vec<String>> {
-    let store = world.store(&world.nodes)?;
-    let deadline = world.clock.now() + EXPIRY_TIMEOUT;
+/// Waits for this workload's leases and keys to expire, and returns those that remain.
+async fn wait_for_expiry(
+    context: &TestContext,
+    ours: &HashSet<i64>,
+) -> anyhow::Result<Vec<String>> {
+    let store = context.store(&context.nodes)?;
+    let deadline = context.clock.now() + EXPIRY_TIMEOUT;
     loop {
         match remaining(store.client(), ours).await {
-            Ok(left) if left.is_empty() || world.clock.now() > deadline => return Ok(left),
-            Err(error) if world.clock.now() > deadline => return Err(error.into()),
+            Ok(left) if left.is_empty() || context.clock.now() > deadline => return Ok(left),
+            Err(error) if context.clock.now() > deadline => return Err(error.into()),
             _ => sleep(Duration::from_millis(POLL_INTERVAL_MS)).await,
         }
     }
@@ -108,8 +110,8 @@ async fn wait_for_expiry(world: &TestContext, ours: &HashSet<i64>) -> anyhow::Re
 
 async fn remaining(client: &Client, ours: &HashSet<i64>) -> Result<Vec<String>, ClientError> {
     let leases = client.lease_leases().await?.leases.into_iter();
-    let leases = leases.filter(|item| ours.contains(&item.id));
-    let leases = leases.map(|item| format!("lease {}", item.id));
+    let leases = leases.filter(|lease| ours.contains(&lease.id));
+    let leases = leases.map(|lease| format!("lease {}", lease.id));
     let prefix = format!("{ROOT}lease/");
     let request = RangeRequest {
         range_end: prefix_end(prefix.as_bytes()),
@@ -122,14 +124,14 @@ async fn remaining(client: &Client, ours: &HashSet<i64>) -> Result<Vec<String>, 
     Ok(leases.chain(keys).collect())
 }
 
-async fn run_client(mut process: Process<LeaseOp, i64>, world: TestContext) -> ClientResult {
+async fn run_client(mut process: Process<LeaseOp, i64>, context: TestContext) -> ClientResult {
     let mut leases = Vec::new();
-    // Who looks asks another node than who keeps.
-    let other = (process.client as usize + 1) % world.nodes.len();
-    let reader = world.store(&world.nodes[other..=other]);
+    // Read through a different node than the one that renews.
+    let other = (process.client as usize + 1) % context.nodes.len();
+    let reader = context.store(&context.nodes[other..=other]);
     let reader = reader.unwrap_or_else(|_| process.store.clone());
-    while world.is_running() {
-        if let Some(lease) = run_lease(&mut process, &world, &reader).await {
+    while context.is_running() {
+        if let Some(lease) = run_lease(&mut process, &context, &reader).await {
             leases.push(lease);
         }
         process.pause(POLL_INTERVAL_MS).await;
@@ -137,22 +139,22 @@ async fn run_client(mut process: Process<LeaseOp, i64>, world: TestContext) -> C
     ClientResult { process, leases }
 }
 
-/// How long a lease lives without its keeper, how often that renews it, and whether it is revoked then. All
-/// dice at once: what becomes of a call must not change what is asked after it.
+/// Returns a lease's TTL, its number of renewals, and whether it is then revoked. All are drawn up
+/// front, so that outcomes do not affect later operations.
 fn random_plan(rng: &mut SmallRng) -> (i64, u32, bool) {
     let (ttl, renewals) = (rng.random_range(2..6), rng.random_range(0..6));
     (ttl, renewals, rng.random_bool(0.2))
 }
 
-/// The life of one lease; nothing if it never had a key.
+/// Runs one lease from grant to expiry. Returns `None` if its key was never written.
 async fn run_lease(
     process: &mut Process<LeaseOp, i64>,
-    world: &TestContext,
+    context: &TestContext,
     reader: &RecordingClient,
 ) -> Option<LeaseRecord> {
     let key = format!("{ROOT}lease/{}", process.unique_value());
     let (ttl, mut renewals, revokes) = random_plan(&mut process.rng);
-    let invoked = world.clock.now();
+    let invoked = context.clock.now();
     let request = LeaseGrantRequest { ttl, id: 0 };
     let granted = process.store.client().lease_grant(request).await;
     let granted = process.store.completion(granted);
@@ -179,21 +181,21 @@ async fn run_lease(
     let Completion::Ok { .. } = process.store.put(request).await else {
         return None;
     };
-    let mut next = world.clock.now() + lease.ttl / 3;
-    // Once nobody keeps it, it is looked at until it is gone.
-    while lease.seen_missing.is_none() && (world.is_running() || renewals > 0) {
-        if renewals > 0 && world.clock.now() >= next {
+    let mut next = context.clock.now() + lease.ttl / 3;
+    // After the last renewal, poll until the key is gone.
+    while lease.seen_missing.is_none() && (context.is_running() || renewals > 0) {
+        if renewals > 0 && context.clock.now() >= next {
             renewals -= 1;
-            let invoked = world.clock.now();
+            let invoked = context.clock.now();
             let renewed = process.store.client().lease_keep_alive(output.id).await;
             let renewed = process.store.completion(renewed);
-            next = world.clock.now() + lease.ttl / 3;
+            next = context.clock.now() + lease.ttl / 3;
             if matches!(renewed, Completion::Ok { .. }) {
                 lease.renewed.push(invoked);
             }
             process.record(invoked, LeaseOp::Renew, renewed.map(|_| output.id));
         } else if renewals == 0 && revokes && lease.revoked.is_none() {
-            let invoked = world.clock.now();
+            let invoked = context.clock.now();
             lease.revoked = Some(invoked);
             let revoked = process.store.client().lease_revoke(output.id).await;
             let revoked = process.store.completion(revoked);
@@ -218,12 +220,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_lease_that_is_refused_changes_none_of_the_next() -> anyhow::Result<()> {
-        let world = TestContext::unreachable();
-        let mut process = world.processes(Workload::Lease, 1)?.remove(0);
-        let mut rng = world.rng(Workload::Lease, 0);
+    async fn a_failed_grant_does_not_change_later_operations() -> anyhow::Result<()> {
+        let context = TestContext::unreachable();
+        let mut process = context.processes(Workload::Lease, 1)?.remove(0);
+        let mut rng = context.rng(Workload::Lease, 0);
         let reader = process.store.clone();
-        assert!(run_lease(&mut process, &world, &reader).await.is_none());
+        assert!(run_lease(&mut process, &context, &reader).await.is_none());
         random_plan(&mut rng);
         assert_eq!(random_plan(&mut process.rng), random_plan(&mut rng));
         Ok(())

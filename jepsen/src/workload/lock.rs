@@ -1,8 +1,7 @@
-//! Locks: by the holders' own clocks, one at a time.
+//! The lock workload: mutual exclusion, by the holders' own clocks, and fencing tokens.
 //!
-//! Owns when a holder thinks that it holds a lock: from the answer until it begins to unlock, and never
-//! longer than its lease surely lasts; and the fencing token that it gets. Some whom one node did not answer
-//! ask another with the same lease, as etcd's clients do.
+//! A client holds a lock from the response until it starts to unlock, but no longer than its lease
+//! is guaranteed. Some clients retry on another node with the same lease, as etcd's clients do.
 
 use std::time::Duration;
 
@@ -21,24 +20,24 @@ use crate::history::Completion;
 use crate::verdict::WorkloadResult;
 
 const LOCKS: u32 = 2;
-/// The time to live of a holder's lease: short, so that a fault outlasts it.
+/// The TTL of a holder's lease: short, so that a fault outlasts it.
 const TTL_SECONDS: i64 = 3;
 const PAUSE_MS: u64 = 100;
-/// A lock is held for as long, on average; often longer than between two renewals.
+/// The mean hold time, which often spans a renewal.
 const HOLD_MS: u64 = 400;
 const RENEW_INTERVAL: Duration = Duration::from_millis(700);
-/// Who got a lock from the second node that was asked holds it for so long: until the first one, which did not
-/// answer, may have found out that nobody waits there any more, and cleaned up.
+/// The hold time after acquiring a lock through a second node: long enough for the first node to
+/// resume and clean up the abandoned call.
 const HOLD_AFTER_FAILOVER: Duration = Duration::from_secs(5);
 
-/// What is asked, and of which lock.
+/// A lock operation, with the lock's number.
 #[derive(Debug, Clone, Copy)]
 enum Input {
     Acquire(u32),
     Release(u32),
 }
 
-/// Jepsen's `mutex`, with several of them.
+/// Jepsen's `mutex`, with several locks.
 impl Edn<()> for Input {
     fn name(&self) -> &'static str {
         match self {
@@ -53,18 +52,18 @@ impl Edn<()> for Input {
     }
 }
 
-/// A lease, and until when it surely lasts.
+/// A lease, and until when it is guaranteed to be valid.
 struct Lease {
     id: i64,
     ttl: Duration,
     valid_until: Duration,
-    /// Whom its renewals go to.
+    /// The client for renewals.
     client: RecordingClient,
 }
 
 impl Lease {
-    async fn renew(&mut self, world: &TestContext) {
-        let invoked = world.clock.now();
+    async fn renew(&mut self, context: &TestContext) {
+        let invoked = context.clock.now();
         let renewed = self.client.client().lease_keep_alive(self.id).await;
         if renewed.is_ok() {
             self.valid_until = invoked + self.ttl;
@@ -72,11 +71,11 @@ impl Lease {
     }
 }
 
-pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
-    let processes = world.processes(Workload::Lock, 2 * world.nodes.len())?;
+pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> {
+    let processes = context.processes(Workload::Lock, 2 * context.nodes.len())?;
     let tasks = processes
         .into_iter()
-        .map(|item| run_client(item, world.clone()));
+        .map(|process| run_client(process, context.clone()));
     let (mut calls, mut held) = (Vec::new(), Vec::new());
     for (process, own) in join_all(tasks).await? {
         calls.extend(process.into_calls());
@@ -89,18 +88,18 @@ pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
 
 async fn run_client(
     mut process: Process<Input, ()>,
-    world: TestContext,
+    context: TestContext,
 ) -> (Process<Input, ()>, Vec<LockHold>) {
     let mut held = Vec::new();
-    let next = (process.client as usize + 1) % world.nodes.len();
-    let next = world.store(&world.nodes[next..=next]);
+    let next = (process.client as usize + 1) % context.nodes.len();
+    let next = context.store(&context.nodes[next..=next]);
     let next = next.unwrap_or_else(|_| process.store.clone());
-    while world.is_running() {
-        // All dice at once: what becomes of a call must not change what is asked after it.
+    while context.is_running() {
+        // Draw everything up front, so that outcomes do not affect later operations.
         let lock = process.rng.random_range(0..LOCKS);
         let holds = Duration::from_millis(process.rng.random_range(0..2 * HOLD_MS));
         let second = process.rng.random_bool(0.5).then_some(&next);
-        let invoked = world.clock.now();
+        let invoked = context.clock.now();
         let request = LeaseGrantRequest {
             ttl: TTL_SECONDS,
             id: 0,
@@ -111,11 +110,11 @@ async fn run_client(
                 id: granted.id,
                 ttl,
                 valid_until: invoked + ttl,
-                // It must outlast the first node's silence.
+                // The lease must survive while the first node does not respond.
                 client: second.unwrap_or(&process.store).clone(),
             };
-            held.extend(hold(&mut process, &world, lock, holds, second, &mut lease).await);
-            // Where this fails, the lease ends by itself, and the lock with it.
+            held.extend(hold(&mut process, &context, lock, holds, second, &mut lease).await);
+            // If this fails, the lease expires and releases the lock.
             let _ = lease.client.client().lease_revoke(lease.id).await;
         }
         process.pause(PAUSE_MS).await;
@@ -123,37 +122,37 @@ async fn run_client(
     (process, held)
 }
 
-/// Waits for a lock, holds it for a while, and gives it back. Asks the `second` node, too, if need be.
+/// Acquires a lock, holds it, and releases it. Falls back to the `second` node if there is one.
 async fn hold(
     process: &mut Process<Input, ()>,
-    world: &TestContext,
+    context: &TestContext,
     lock: u32,
     mut holds: Duration,
     second: Option<&RecordingClient>,
     lease: &mut Lease,
 ) -> Option<LockHold> {
     let mut store = process.store.clone();
-    let mut locked = wait(process, world, &store, lock, lease).await;
+    let mut locked = wait(process, context, &store, lock, lease).await;
     if let Some(second) = second
         && !matches!(locked, Completion::Ok { .. })
     {
         (store, holds) = (second.clone(), HOLD_AFTER_FAILOVER);
-        locked = wait(process, world, &store, lock, lease).await;
+        locked = wait(process, context, &store, lock, lease).await;
     }
     let Completion::Ok { at: from, output } = locked else {
         return None;
     };
     let token = token(&store, &output).await;
     let ends = from + holds;
-    while world.clock.now() < ends {
+    while context.clock.now() < ends {
         sleep((ends - from).min(RENEW_INTERVAL)).await;
-        lease.renew(world).await;
+        lease.renew(context).await;
     }
-    let invoked = world.clock.now();
+    let invoked = context.clock.now();
     let until = invoked.min(lease.valid_until);
     let unlocked = store.completion(release(&store, output).await);
     process.record(invoked, Input::Release(lock), unlocked);
-    // An answer may come when the lease is over: then it was never held.
+    // If the response arrived after the lease expired, the lock was never held.
     (from < until).then_some(LockHold {
         lock,
         from,
@@ -162,22 +161,22 @@ async fn hold(
     })
 }
 
-/// Asks one node for a lock, and keeps the lease meanwhile.
+/// Requests a lock from one node, renewing the lease while waiting.
 async fn wait(
     process: &mut Process<Input, ()>,
-    world: &TestContext,
+    context: &TestContext,
     store: &RecordingClient,
     lock: u32,
     lease: &mut Lease,
 ) -> Completion<LockResponse> {
-    let invoked = world.clock.now();
+    let invoked = context.clock.now();
     let locking = acquire(store, lock, lease.id);
     tokio::pin!(locking);
     let mut renewals = interval(RENEW_INTERVAL);
     let locked = loop {
         tokio::select! {
             locked = &mut locking => break locked,
-            _ = renewals.tick() => lease.renew(world).await,
+            _ = renewals.tick() => lease.renew(context).await,
         }
     };
     let locked = store.completion(locked);
@@ -185,7 +184,7 @@ async fn wait(
     locked
 }
 
-/// What a holder shows to whatever the lock protects, so that its predecessors are refused there.
+/// The fencing token, with which a protected resource can reject earlier holders.
 async fn token(store: &RecordingClient, locked: &LockResponse) -> Option<i64> {
     let request = RangeRequest {
         key: locked.key.clone(),

@@ -1,7 +1,6 @@
-//! Single keys as registers: read, write, delete, compare-and-set.
+//! The register workload: reads, writes, deletes and compare-and-sets of single keys.
 //!
-//! Owns how a register is one key. Answers tell versions, too, so that a lost or doubled write shows
-//! even where nobody reads.
+//! Results include versions, so a lost or duplicated write is detected even without a read.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -22,18 +21,18 @@ use crate::edn::Edn;
 use crate::history::{Call, Completion};
 use crate::verdict::WorkloadResult;
 
-/// So many registers are in use at a time, …
+/// Number of registers in use at a time.
 const REGISTERS: u32 = 4;
-/// … and others from then on, so that no register's history grows too long to be judged.
+/// How often the registers are replaced, which keeps each history short enough to check.
 const ROTATION_INTERVAL: Duration = Duration::from_secs(8);
 const PAUSE_MS: u64 = 40;
-/// After so many registers that the checker gave up on no more are judged: each took it some seconds.
+/// Checking stops after this many undecided registers, since each takes seconds.
 const UNDECIDED_MAX: usize = 8;
 
-/// A register's number, and what is asked of it.
+/// A register's number and the operation on it.
 type Input = (u32, RegisterOp);
 
-/// As Jepsen's `independent` writes it: the key, and what is asked of it.
+/// Written as by Jepsen's `independent`: the key, then the value.
 impl Edn<RegisterResult> for Input {
     fn name(&self) -> &'static str {
         self.1.name()
@@ -48,19 +47,19 @@ impl Edn<RegisterResult> for Input {
     }
 }
 
-pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
-    // One for the member that is added, if there will be one.
-    let spare_clients = world.spare.iter().len();
-    let processes = world.processes(
+pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> {
+    // One extra client for the spare node, if there is one.
+    let spare_clients = context.spare.iter().len();
+    let processes = context.processes(
         Workload::Register,
-        spare_clients + 2 * world.nodes.len() + 1,
+        spare_clients + 2 * context.nodes.len() + 1,
     )?;
     let known = LastValues::default();
     let tasks = processes.into_iter().enumerate().map(|(at, process)| {
         run_client(
             process,
             at < spare_clients,
-            world.clone(),
+            context.clone(),
             Arc::clone(&known),
         )
     });
@@ -73,7 +72,7 @@ pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
         (),
         move |calls, (), _| {
             check(calls)?;
-            let last = calls.iter().filter(|it| it.is_ok_after(world.until));
+            let last = calls.iter().filter(|it| it.is_ok_after(context.until));
             check_final_reads(numbers(calls), numbers(last))
         },
     ))
@@ -85,7 +84,7 @@ fn numbers<'a>(
     calls.into_iter().map(|call| call.input.0)
 }
 
-/// Each register by itself. One that is surely broken tells more than those that nobody could judge.
+/// Checks each register separately. A definite anomaly takes precedence over undecided results.
 fn check(calls: &[Call<Input, RegisterResult>]) -> Result<(), Anomaly> {
     let registers = linearizable::by_key(calls, |&input| input);
     let mut undecided = Vec::new();
@@ -101,32 +100,32 @@ fn check(calls: &[Call<Input, RegisterResult>]) -> Result<(), Anomaly> {
     undecided.pop().map_or(Ok(()), Err)
 }
 
-/// What anybody saw last in each register: a swap by it may succeed.
+/// The last value that any client saw in each register, so that compare-and-sets often succeed.
 type LastValues = Arc<Mutex<HashMap<u32, u64>>>;
 
-/// One client. A guest asks the spare node alone, and only while that is a member.
+/// One client. With `uses_spare` it calls only the spare node, and only while that is a member.
 async fn run_client(
     mut process: Process<Input, RegisterResult>,
     uses_spare: bool,
-    world: TestContext,
+    context: TestContext,
     known: LastValues,
 ) -> anyhow::Result<Vec<Call<Input, RegisterResult>>> {
     let age = |at: Duration| (at.as_secs() / ROTATION_INTERVAL.as_secs()) as u32;
     let initial_client = process.store.clone();
     if uses_spare {
-        process.store = world.store(world.spare.as_slice())?;
+        process.store = context.store(context.spare.as_slice())?;
     }
-    while world.is_running() {
-        if uses_spare && !world.has_grown.load(Ordering::Relaxed) {
+    while context.is_running() {
+        if uses_spare && !context.has_grown.load(Ordering::Relaxed) {
             process.pause(PAUSE_MS).await;
             continue;
         }
-        let some = process.rng.random_range(0..REGISTERS);
-        let register = age(world.clock.now()) * REGISTERS + some;
+        let offset = process.rng.random_range(0..REGISTERS);
+        let register = age(context.clock.now()) * REGISTERS + offset;
         let before = process.rng.random::<u32>() % (register + 1);
         if uses_spare && process.rng.random_bool(0.5) {
-            // Whoever is new must have what was there before it, too.
-            call(&mut process, &world, (before, RegisterOp::Read)).await;
+            // A new member must also have the data from before it joined.
+            call(&mut process, &context, (before, RegisterOp::Read)).await;
             process.pause(PAUSE_MS).await;
             continue;
         }
@@ -139,7 +138,7 @@ async fn run_client(
                 new: process.unique_value(),
             },
         };
-        let response = call(&mut process, &world, (register, op)).await;
+        let response = call(&mut process, &context, (register, op)).await;
         match (response, op) {
             (Some(RegisterResult::Found(Some((value, _)))), RegisterOp::Read)
             | (
@@ -151,17 +150,17 @@ async fn run_client(
         }
         process.pause(PAUSE_MS).await;
     }
-    let until = world.healed().await;
-    if !world.has_grown.load(Ordering::Relaxed) {
+    let until = context.healed().await;
+    if !context.has_grown.load(Ordering::Relaxed) {
         process.store = initial_client;
     }
-    // All that ever was, shared among the clients.
-    let all = (age(world.until) + 1) * REGISTERS;
-    let own = (process.client..all).step_by(process.count as usize);
-    for register in own.take_while(|_| world.clock.now() < until) {
+    // Final reads of all registers, divided among the clients.
+    let all = (age(context.until) + 1) * REGISTERS;
+    let share = (process.client..all).step_by(process.count as usize);
+    for register in share.take_while(|_| context.clock.now() < until) {
         let read = (register, RegisterOp::Read);
-        while call(&mut process, &world, read).await.is_none()
-            && process.should_retry(&world, until).await
+        while call(&mut process, &context, read).await.is_none()
+            && process.should_retry(&context, until).await
         {}
     }
     Ok(process.into_calls())
@@ -169,10 +168,10 @@ async fn run_client(
 
 async fn call(
     process: &mut Process<Input, RegisterResult>,
-    world: &TestContext,
+    context: &TestContext,
     input: Input,
 ) -> Option<RegisterResult> {
-    let invoked = world.clock.now();
+    let invoked = context.clock.now();
     let end = invoke(&process.store, input).await;
     let response = match &end {
         Completion::Ok { output, .. } => Some(*output),
@@ -220,7 +219,7 @@ async fn invoke(store: &RecordingClient, (register, ask): Input) -> Completion<R
             let end = store.txn(request).await;
             end.map(|response| {
                 let first = response.responses.into_iter().next();
-                match first.and_then(|item| item.response) {
+                match first.and_then(|op| op.response) {
                     Some(response_op::Response::ResponsePut(put)) => written(put.prev_kv.as_ref()),
                     _ => RegisterResult::Mismatch,
                 }
@@ -229,7 +228,7 @@ async fn invoke(store: &RecordingClient, (register, ask): Input) -> Completion<R
     }
 }
 
-/// Holds if this is the value, or if there is none.
+/// A guard on the value, or on the key's absence.
 fn equals(key: &str, expected: Option<u64>) -> Compare {
     let (target, expected) = match expected {
         Some(value) => (
@@ -250,14 +249,14 @@ fn equals(key: &str, expected: Option<u64>) -> Compare {
     }
 }
 
-/// A write's answer tells the version by the row that it replaced.
+/// Derives the new version from the previous key-value.
 fn written(before: Option<&KeyValue>) -> RegisterResult {
     RegisterResult::Written(Some(before.map_or(0, |row| row.version) + 1))
 }
 
 fn value_and_version(found: &KeyValue) -> (u64, i64) {
     let value = std::str::from_utf8(&found.value).unwrap_or_default();
-    // Nobody writes 0, so what cannot be read shows.
+    // No client writes 0, so the checker reports an unparsable value.
     (value.parse().unwrap_or_default(), found.version)
 }
 
@@ -266,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broken_register_is_found_behind_one_that_nobody_can_judge() {
+    fn an_anomaly_is_found_behind_an_undecided_register() {
         let call = |register, input, output| Call {
             process: 0,
             invoked: Duration::ZERO,
@@ -280,7 +279,7 @@ mod tests {
         let mut calls: Vec<_> = (1..40).map(write).collect();
         let anomaly = |calls: &[_]| check(calls).expect_err("no pass");
         assert!(anomaly(&calls).is_undecided());
-        // Nobody wrote that.
+        // No client wrote this value.
         calls.push(call(
             1,
             RegisterOp::Read,

@@ -1,7 +1,7 @@
-//! Serializable reads: what each node answers from its own copy, also when it is cut off.
+//! The serializable workload: reads from each node's local state, including during partitions.
 //!
-//! Owns the keys, all of which every write changes to the same value, and the question that settles it:
-//! what the store says afterwards of the revisions that were read. Never judges how old an answer is.
+//! Every write sets all keys to the same value. Afterwards, a sample of the revisions that were
+//! read is fetched from the store for comparison. Staleness is not checked.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,11 +21,11 @@ use crate::history::Call;
 use crate::verdict::WorkloadResult;
 
 const KEYS: u32 = 4;
-/// A full disk has room again, and no majority answers: see docs/guarantees.md.
+/// Logged when a node recovers from a full disk without reaching a quorum; see docs/guarantees.md.
 const MAY_BE_OLDER: &str = "clients may read an older state than before the disk was full";
-/// Between two writes of a client, and between two reads of a node, on average.
+/// The mean time between a client's writes, and between reads of a node.
 const PAUSE_MS: u64 = 80;
-/// So many of the revisions that were read are looked up afterwards.
+/// Maximum number of revisions fetched for comparison.
 const LOOKED_UP_MAX: usize = 500;
 /// Lookups in flight. One at a time would take minutes with a long round trip.
 const CONCURRENT_LOOKUPS: usize = 16;
@@ -44,21 +44,23 @@ impl Edn<()> for Written {
     }
 }
 
-pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
-    let nodes = world.nodes.iter().cloned().enumerate();
-    let reading = nodes.map(|(at, node)| read(at, node, world.clone()));
+pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> {
+    let nodes = context.nodes.iter().cloned().enumerate();
+    let reading = nodes.map(|(index, node)| read(index, node, context.clone()));
     let reading = tokio::spawn(join_all(reading.collect::<Vec<_>>()));
-    let processes = world.processes(Workload::Serializable, world.nodes.len())?;
-    let writing = processes.into_iter().map(|item| write(item, world.clone()));
+    let processes = context.processes(Workload::Serializable, context.nodes.len())?;
+    let writing = processes
+        .into_iter()
+        .map(|process| write(process, context.clone()));
     let calls = join_all(writing).await?.concat();
     let reads = reading.await??.concat();
-    let reference = look_up(&world, &reads).await?;
+    let reference = look_up(&context, &reads).await?;
     Ok(WorkloadResult::new(
         "serializable",
         calls,
         (reads, reference),
         move |_, (reads, reference), ledger| {
-            let excused = world
+            let excused = context
                 .nodes
                 .iter()
                 .map(|node| allowed_regressions(&node.log));
@@ -68,13 +70,13 @@ pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
     ))
 }
 
-/// How often a node said that its copy may be older than before.
+/// How often a node logged that its state may have gone back.
 fn allowed_regressions(log: &Path) -> usize {
     let log = std::fs::read(log).unwrap_or_default();
     String::from_utf8_lossy(&log).matches(MAY_BE_OLDER).count()
 }
 
-/// What the acknowledged writes left behind, by revision.
+/// The state after each acknowledged write, by revision.
 fn acknowledged(writes: &[AcknowledgedWrite]) -> BTreeMap<i64, KeyValues> {
     let mut all = BTreeMap::<i64, KeyValues>::new();
     for AcknowledgedWrite { revision, changes } in writes {
@@ -94,8 +96,8 @@ fn prefix() -> String {
     format!("{ROOT}serializable/")
 }
 
-async fn write(mut process: Process<Written, ()>, world: TestContext) -> Vec<Call<Written, ()>> {
-    while world.is_running() {
+async fn write(mut process: Process<Written, ()>, context: TestContext) -> Vec<Call<Written, ()>> {
+    while context.is_running() {
         let value = process.unique_value();
         let put = |key| PutRequest {
             key: format!("{}{key}", prefix()).into(),
@@ -109,7 +111,7 @@ async fn write(mut process: Process<Written, ()>, world: TestContext) -> Vec<Cal
             success: puts.collect(),
             ..TxnRequest::default()
         };
-        let invoked = world.clock.now();
+        let invoked = context.clock.now();
         let end = process.store.txn(request).await.map(drop);
         process.record(invoked, Written(value), end);
         process.pause(PAUSE_MS).await;
@@ -131,26 +133,26 @@ fn key_values(found: Vec<KeyValue>) -> KeyValues {
     found.into_iter().map(row).collect()
 }
 
-/// Reads one node's copy over and over.
-async fn read(at: usize, node: NodeInfo, world: TestContext) -> Vec<LocalRead> {
-    let mut rng = world.rng(Workload::Serializable, 100 + at);
+/// Reads one node's local state repeatedly.
+async fn read(index: usize, node: NodeInfo, context: TestContext) -> Vec<LocalRead> {
+    let mut rng = context.rng(Workload::Serializable, 100 + index);
     let mut reads = Vec::new();
-    let Ok(store) = world.store(std::slice::from_ref(&node)) else {
+    let Ok(store) = context.store(std::slice::from_ref(&node)) else {
         return reads;
     };
-    while world.is_running() {
+    while context.is_running() {
         let start = node.starts.load(Ordering::Relaxed);
         let request = RangeRequest {
             serializable: true,
             ..all()
         };
-        // Not by `Store::range`: its revision may be one of the past.
+        // Not recorded in the ledger, because its revision may be stale.
         let response = store.client().range(request).await;
-        // An answer around a restart belongs to neither.
+        // A response that overlaps a restart cannot be attributed to either run.
         let same = node.starts.load(Ordering::Relaxed) == start;
         if let Some(response) = response.ok().filter(|_| same) {
             reads.push(LocalRead {
-                node: at,
+                node: index,
                 start,
                 revision: response.header.unwrap_or_default().revision,
                 kvs: key_values(response.kvs),
@@ -161,17 +163,17 @@ async fn read(at: usize, node: NodeInfo, world: TestContext) -> Vec<LocalRead> {
     reads
 }
 
-/// What the store says of some of the revisions that were read, as far as they are not compacted.
+/// Fetches a sample of the revisions that were read, except compacted ones.
 async fn look_up(
-    world: &TestContext,
+    context: &TestContext,
     reads: &[LocalRead],
 ) -> anyhow::Result<BTreeMap<i64, KeyValues>> {
     let step = reads.len().div_ceil(LOOKED_UP_MAX).max(1);
-    let some = reads.iter().step_by(step);
-    let revisions: Vec<i64> = some.map(|copy| copy.revision).collect();
+    let sample = reads.iter().step_by(step);
+    let revisions: Vec<i64> = sample.map(|copy| copy.revision).collect();
     let shares = revisions.chunks(revisions.len().div_ceil(CONCURRENT_LOOKUPS).max(1));
     let tasks: Vec<_> = shares
-        .map(|share| read_revisions(world.clone(), share.to_vec()))
+        .map(|share| read_revisions(context.clone(), share.to_vec()))
         .collect();
     let mut reference = BTreeMap::new();
     for found in join_all(tasks).await? {
@@ -182,14 +184,14 @@ async fn look_up(
 
 /// Reads these revisions one after another, once all faults are over.
 async fn read_revisions(
-    world: TestContext,
+    context: TestContext,
     revisions: Vec<i64>,
 ) -> anyhow::Result<BTreeMap<i64, KeyValues>> {
-    let store = world.store(&world.nodes)?;
-    let until = world.healed().await;
+    let store = context.store(&context.nodes)?;
+    let until = context.healed().await;
     let mut reference = BTreeMap::new();
     for revision in revisions {
-        if world.clock.now() >= until {
+        if context.clock.now() >= until {
             break;
         }
         let request = RangeRequest { revision, ..all() };
@@ -197,12 +199,12 @@ async fn read_revisions(
             match store.client().range(request.clone()).await {
                 Ok(response) => _ = reference.insert(revision, key_values(response.kvs)),
                 Err(ClientError::Answered { message, .. }) => {
-                    // Else it is compacted.
+                    // Any other error means that the revision was compacted.
                     if message == errors::future_revision().message() {
                         reference.insert(revision, KeyValues::new());
                     }
                 }
-                Err(_) if world.should_retry(until).await => continue,
+                Err(_) if context.should_retry(until).await => continue,
                 Err(_) => {}
             }
             break;

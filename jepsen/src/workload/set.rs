@@ -1,6 +1,4 @@
-//! A set that only grows: each element is a key, and reads take all of them.
-//!
-//! Owns the keys. Never removes an element.
+//! The set workload: each element is a key, and a read fetches all of them.
 
 use rand::RngExt;
 use store_api::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
@@ -14,17 +12,17 @@ use crate::history::{Call, Completion};
 use crate::verdict::WorkloadResult;
 
 const PAUSE_MS: u64 = 100;
-/// One call of so many is a read: they grow with the set.
+/// One in this many calls is a read, since reads grow with the set.
 const READ_RATIO: u32 = 60;
 
-/// What is asked of the set.
+/// An operation on the set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Input {
     Add(u64),
     Read,
 }
 
-/// What it answers: all elements to a read, none to an addition.
+/// All elements for a read; empty for an add.
 type Output = Vec<u64>;
 
 /// Jepsen's `set`.
@@ -45,11 +43,11 @@ impl Edn<Output> for Input {
     }
 }
 
-pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
-    let processes = world.processes(Workload::Set, world.nodes.len() + 1)?;
+pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> {
+    let processes = context.processes(Workload::Set, context.nodes.len() + 1)?;
     let tasks = processes
         .into_iter()
-        .map(|item| run_client(item, world.clone()));
+        .map(|process| run_client(process, context.clone()));
     let calls = join_all(tasks).await?.concat();
     Ok(WorkloadResult::new(
         "set",
@@ -77,7 +75,7 @@ pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
                 }
             }
             set::check(&adds, &reads)?;
-            let last = reads.iter().filter(|it| it.is_ok_after(world.until));
+            let last = reads.iter().filter(|it| it.is_ok_after(context.until));
             check_final_reads(["all elements"], last.map(|_| "all elements"))
         },
     ))
@@ -85,26 +83,26 @@ pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
 
 async fn run_client(
     mut process: Process<Input, Output>,
-    world: TestContext,
+    context: TestContext,
 ) -> Vec<Call<Input, Output>> {
-    while world.is_running() {
+    while context.is_running() {
         let input = match process.rng.random_range(0..READ_RATIO) {
             0 => Input::Read,
             _ => Input::Add(process.unique_value()),
         };
-        call(&mut process, &world, input).await;
+        call(&mut process, &context, input).await;
         process.pause(PAUSE_MS).await;
     }
-    let until = world.healed().await;
-    while !call(&mut process, &world, Input::Read).await
-        && process.should_retry(&world, until).await
+    let until = context.healed().await;
+    while !call(&mut process, &context, Input::Read).await
+        && process.should_retry(&context, until).await
     {}
     process.into_calls()
 }
 
-/// Whether it succeeded.
-async fn call(process: &mut Process<Input, Output>, world: &TestContext, input: Input) -> bool {
-    let invoked = world.clock.now();
+/// Runs and records an operation, and returns whether it succeeded.
+async fn call(process: &mut Process<Input, Output>, context: &TestContext, input: Input) -> bool {
+    let invoked = context.clock.now();
     let end = invoke(&process.store, input).await;
     let done = matches!(end, Completion::Ok { .. });
     process.record(invoked, input, end);
@@ -137,6 +135,6 @@ async fn invoke(store: &RecordingClient, input: Input) -> Completion<Output> {
 fn elements(response: &RangeResponse, prefix: usize) -> Vec<u64> {
     let texts = response.kvs.iter().map(|row| &row.key[prefix..]);
     let number = |text| std::str::from_utf8(text).ok()?.parse().ok();
-    // Nobody adds 0, so what cannot be read shows.
+    // No client adds 0, so the checker reports an unparsable key.
     texts.map(|text| number(text).unwrap_or_default()).collect()
 }

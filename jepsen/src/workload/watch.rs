@@ -1,16 +1,16 @@
-//! Watchers of all that the workloads write, on every node, and writers of their own.
+//! The watch workload: watchers of all workloads' keys on every node, plus its own writers.
 //!
-//! Owns what each kind of watcher asks for, and that in the end all of them must have come as far as
-//! the store. Speaks etcd's protocol itself: a client that resumes and filters would hide faults.
+//! In the end every watcher must have caught up with the store. Watchers use etcd's protocol
+//! directly, because a client that resumes and deduplicates would hide anomalies.
 
-mod observer;
+mod watcher;
 
 use std::time::Duration;
 
 use rand::RngExt;
 use serde_json::json;
 use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, request_op};
-use tokio::sync::watch as told;
+use tokio::sync;
 
 use super::{Process, TestContext, Workload, join_all};
 use crate::checker::Anomaly;
@@ -20,15 +20,15 @@ use crate::edn::Edn;
 use crate::edn::evidence::EdnValue;
 use crate::history::{Call, Completion};
 use crate::verdict::WorkloadResult;
-use observer::{WatcherKind, run_watcher};
+use watcher::{WatcherKind, run_watcher};
 
-/// The writers' own keys: few, so that rows have a past.
+/// The writers use few keys, so that each is modified often.
 const KEYS: usize = 16;
 const PAUSE_MS: u64 = 60;
-/// How long watchers may take to come to the end once all is well.
+/// How long watchers may take to catch up after healing.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a writer asks for: keys, each with its new value, or with none to delete it.
+/// A write: keys, each with its new value or `None` to delete it.
 #[derive(Debug, Clone)]
 struct Write(Vec<(String, Option<String>)>);
 
@@ -46,23 +46,25 @@ impl Edn<()> for Write {
     }
 }
 
-pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
-    let (sender, last) = told::channel(None);
-    let kinds = (0..world.nodes.len()).flat_map(|node| WatcherKind::ALL.map(|kind| (node, kind)));
+pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> {
+    let (sender, last) = sync::watch::channel(None);
+    let kinds = (0..context.nodes.len()).flat_map(|node| WatcherKind::ALL.map(|kind| (node, kind)));
     let watching: Vec<_> = kinds
-        .map(|(node, kind)| tokio::spawn(run_watcher(world.clone(), node, kind, last.clone())))
+        .map(|(node, kind)| tokio::spawn(run_watcher(context.clone(), node, kind, last.clone())))
         .collect();
-    let processes = world.processes(Workload::Watch, world.nodes.len() + 1)?;
-    let tasks = processes.into_iter().map(|item| write(item, world.clone()));
+    let processes = context.processes(Workload::Watch, context.nodes.len() + 1)?;
+    let tasks = processes
+        .into_iter()
+        .map(|process| write(process, context.clone()));
     let calls = join_all(tasks).await?.concat();
-    let end = write_end_marker(&world).await?;
-    let follow_until = world.clock.now() + CATCH_UP_TIMEOUT;
+    let end = write_end_marker(&context).await?;
+    let follow_until = context.clock.now() + CATCH_UP_TIMEOUT;
     sender.send_replace(Some((end.unwrap_or(0), follow_until)));
     let (mut watchers, mut behind) = (Vec::new(), Vec::new());
     for task in watching {
         let (watcher, reached) = task.await?;
         if end.is_some_and(|end| reached < end) {
-            behind.push(format!("{} came to {reached}", watcher.name));
+            behind.push(format!("{} reached revision {reached}", watcher.name));
         }
         watchers.push(watcher);
     }
@@ -72,25 +74,26 @@ pub(super) async fn run(world: TestContext) -> anyhow::Result<WorkloadResult> {
         watchers,
         move |_, watchers, ledger| {
             watch::check(watchers, &ledger.writes)?;
-            let what = match end {
-                None => "the mesh took no write after all was healed".to_owned(),
+            let summary = match end {
+                None => "the cluster accepted no write after healing".to_owned(),
                 Some(_) if behind.is_empty() => return Ok(()),
                 Some(end) => {
-                    format!("watchers did not come to revision {end} within {CATCH_UP_TIMEOUT:?}")
+                    format!("watchers did not reach revision {end} within {CATCH_UP_TIMEOUT:?}")
                 }
             };
             Err(Anomaly {
-                summary: what,
+                summary: summary,
                 evidence: behind,
             })
         },
     ))
 }
 
-/// Writes a last key and deletes it, so that whoever filters sees an end, too; nothing if nobody takes that.
-async fn write_end_marker(world: &TestContext) -> anyhow::Result<Option<i64>> {
-    let store = world.store(&world.nodes)?;
-    let until = world.healed().await;
+/// Writes and deletes a final key, so that filtered watchers see an end marker too. Returns `None`
+/// if the store accepts no write.
+async fn write_end_marker(context: &TestContext) -> anyhow::Result<Option<i64>> {
+    let store = context.store(&context.nodes)?;
+    let until = context.healed().await;
     let key = format!("{ROOT}watch/end");
     let put = PutRequest {
         key: key.clone().into(),
@@ -102,16 +105,16 @@ async fn write_end_marker(world: &TestContext) -> anyhow::Result<Option<i64>> {
         {
             return Ok(Some(output.header.unwrap_or_default().revision));
         }
-        if !world.should_retry(until).await {
+        if !context.should_retry(until).await {
             return Ok(None);
         }
     }
 }
 
-async fn write(mut process: Process<Write, ()>, world: TestContext) -> Vec<Call<Write, ()>> {
-    while world.is_running() {
+async fn write(mut process: Process<Write, ()>, context: TestContext) -> Vec<Call<Write, ()>> {
+    while context.is_running() {
         let write = random_write(&mut process);
-        let invoked = world.clock.now();
+        let invoked = context.clock.now();
         let end = invoke(&process.store, &write).await;
         process.record(invoked, write, end);
         process.pause(PAUSE_MS).await;
@@ -119,7 +122,7 @@ async fn write(mut process: Process<Write, ()>, world: TestContext) -> Vec<Call<
     process.into_calls()
 }
 
-/// One put, one delete, or several of both in a transaction, which takes each key once.
+/// One put, one delete, or a transaction with several of both on distinct keys.
 fn random_write(process: &mut Process<Write, ()>) -> Write {
     let (count, puts) = match process.rng.random_range(0..10) {
         0..4 => (1, 1.0),

@@ -1,25 +1,25 @@
-//! The datagrams on the wire: how one is sealed, recognized and opened.
-//!
-//! Owns the layout. Never sends, never judges replays (`replay`) or joins pieces (`pieces`).
+//! The datagram wire format and its encryption.
 //!
 //! ```text
-//! sealed  version=1  kind=1  key id (4)  boot id (16)  counter (8)  sealed bytes  tag (16)
+//! sealed  version=1  kind=1  key id (4)  boot id (16)  counter (8)  ciphertext  tag (16)
 //! reject  version=1  kind=2  boot id (16)  counter (8)
 //! ```
-//! Boot id and counter together are XChaCha20's nonce of 24 bytes: the boot id is drawn at random
-//! by each process, the counter (big-endian) counts its datagrams from 1, so no nonce is used
-//! twice. What stands before the sealed bytes is authenticated too. A reject answers a datagram
-//! whose key id is not known: it is not sealed, echoes the nonce to prove that it saw the datagram,
-//! and is shorter than any datagram that it answers.
+//!
+//! The boot id and the counter form XChaCha20's 24-byte nonce. Each process picks a random boot id
+//! and counts its datagrams from 1 (big-endian), so no nonce is reused. The header is authenticated
+//! as associated data.
+//!
+//! A reject is the response to a datagram with an unknown key id. It is not encrypted, echoes the
+//! nonce to prove that the datagram was received, and is shorter than any sealed datagram.
 
 use chacha20poly1305::{AeadInPlace, Tag, XNonce};
 
 use crate::crypto::keys::{Key, KeyId, KeyRing};
 
-/// The longest datagram: fits every path's MTU, so that no piece is fragmented by IP.
+/// Maximum datagram size. It fits every path's MTU, which avoids IP fragmentation.
 pub(crate) const DATAGRAM_MAX: usize = 1200;
 
-/// What sealing adds.
+/// Bytes added by sealing.
 pub(crate) const OVERHEAD: usize = HEADER + TAG;
 
 const VERSION: u8 = 1;
@@ -29,11 +29,11 @@ const HEADER: usize = 30;
 const TAG: usize = 16;
 const REJECT_BYTES: usize = 26;
 
-/// One life of one process, drawn at random when it starts.
+/// Identifies one run of a process; chosen at random at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct BootId(pub(crate) [u8; 16]);
 
-/// Who sent a datagram and which one of its datagrams it is; never used twice.
+/// The sender and sequence number of a datagram. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Nonce {
     pub(crate) boot: BootId,
@@ -52,22 +52,22 @@ impl Nonce {
         let (boot, counter) = bytes.split_at(16);
         Self {
             boot: BootId(boot.try_into().expect("split at 16")),
-            counter: u64::from_be_bytes(counter.try_into().expect("24 less 16 is 8")),
+            counter: u64::from_be_bytes(counter.try_into().expect("8 bytes remain")),
         }
     }
 }
 
-/// What a datagram's clear part says.
+/// A datagram's unencrypted header.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Datagram {
-    /// Something for those who have the key.
+    /// An encrypted datagram.
     Sealed {
         /// The key to open it with.
         key: KeyId,
         /// Its nonce.
         nonce: Nonce,
     },
-    /// The receiver of our datagram with this nonce does not know our key.
+    /// The receiver of our datagram with this nonce does not have our key.
     Reject(Nonce),
 }
 
@@ -76,11 +76,11 @@ pub(crate) enum Datagram {
 pub(crate) enum OpenError {
     /// Sealed with a key that is not in the ring.
     UnknownKey,
-    /// The key is known, but it did not make this seal over these bytes.
+    /// The key is known, but authentication failed.
     Forged,
 }
 
-/// Seals `plain` with `key` into `out`, whose old content is lost.
+/// Encrypts `plain` with `key`, replacing the contents of `out`.
 pub(crate) fn seal(key: &Key, nonce: Nonce, plain: &[&[u8]], out: &mut Vec<u8>) {
     let nonce = nonce.to_bytes();
     out.clear();
@@ -94,11 +94,11 @@ pub(crate) fn seal(key: &Key, nonce: Nonce, plain: &[&[u8]], out: &mut Vec<u8>) 
     let tag = key
         .cipher
         .encrypt_in_place_detached(&XNonce::from(nonce), header, text)
-        .expect("a datagram is far shorter than the cipher's limit");
+        .expect("a datagram is far below the cipher's limit");
     out.extend_from_slice(&tag);
 }
 
-/// Reads the clear part. `None`: not a datagram of this protocol.
+/// Parses the header. Returns `None` for a datagram of another protocol.
 pub(crate) fn parse_header(datagram: &[u8]) -> Option<Datagram> {
     let (&[version, kind], rest) = datagram.split_first_chunk()?;
     match (version, kind) {
@@ -117,7 +117,7 @@ pub(crate) fn parse_header(datagram: &[u8]) -> Option<Datagram> {
     }
 }
 
-/// Opens a datagram that [`parse_header`] called sealed, in place; returns what was sealed.
+/// Decrypts, in place, a datagram that [`parse_header`] found to be sealed.
 pub(crate) fn open<'a>(
     ring: &KeyRing,
     key: KeyId,
@@ -141,7 +141,7 @@ pub(crate) fn open<'a>(
     Ok(text)
 }
 
-/// The answer to the datagram with `nonce`, sealed with a key that is not known here.
+/// Builds the reject for the datagram with `nonce`, whose key is unknown.
 pub(crate) fn reject(nonce: Nonce) -> [u8; REJECT_BYTES] {
     let mut bytes = [0; REJECT_BYTES];
     bytes[..2].copy_from_slice(&[VERSION, REJECT]);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sealed_is_opened_and_cannot_be_read_in_between() {
+    fn a_sealed_datagram_round_trips_and_hides_its_contents() {
         let mut datagram = sealed(b"hello, skein");
         assert_eq!(datagram.len(), 12 + OVERHEAD);
         assert!(!datagram.windows(5).any(|window| window == b"skein"));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let datagram = sealed(b"payload");
         for bit in 0..datagram.len() * 8 {
             let mut changed = datagram.clone();
@@ -212,7 +212,7 @@ mod tests {
             Err(OpenError::UnknownKey)
         );
         let response = reject(nonce);
-        assert!(response.len() < OVERHEAD, "an answer must not amplify");
+        assert!(response.len() < OVERHEAD, "a reject must not amplify");
         assert_eq!(parse_header(&response), Some(Datagram::Reject(NONCE)));
     }
 

@@ -1,12 +1,12 @@
-//! What one node tells another beside gossip, and nobody else may read: sealed under the gossip key.
-//!
-//! Owns the form. Never sends; a letter may come twice, so whoever takes one must not mind.
+//! Envelopes: messages encrypted with the gossip key that nodes exchange outside gossip.
 //!
 //! ```text
-//! key id (4)  nonce (24)  sealed bytes  tag (16)
+//! key id (4)  nonce (24)  ciphertext  tag (16)
 //! ```
-//! The nonce is drawn at random. What the letter is for is authenticated too, so that none passes for
-//! another kind, nor for a datagram.
+//!
+//! The nonce is random. The envelope's kind is authenticated as associated data, so an envelope
+//! cannot be substituted for one of another kind or for a datagram. There is no replay protection:
+//! receivers must tolerate duplicates.
 
 use chacha20poly1305::XNonce;
 use chacha20poly1305::aead::{Aead, Payload};
@@ -14,7 +14,7 @@ use chacha20poly1305::aead::{Aead, Payload};
 use crate::crypto::keys::{KeyId, KeyRing};
 
 impl KeyRing {
-    /// Seals `text` for whoever has the gossip key, as a letter of this kind.
+    /// Encrypts `plaintext` as an envelope of this kind, for any holder of the gossip key.
     pub fn seal_envelope(&self, kind: &str, plaintext: &[u8]) -> Vec<u8> {
         let key = self.primary();
         let nonce: [u8; 24] = rand::random();
@@ -23,11 +23,11 @@ impl KeyRing {
             aad: kind.as_bytes(),
         };
         let sealed = key.cipher.encrypt(&XNonce::from(nonce), payload);
-        let sealed = sealed.expect("a letter is far shorter than the cipher's limit");
+        let sealed = sealed.expect("an envelope is far below the cipher's limit");
         [&key.id.0[..], &nonce, &sealed].concat()
     }
 
-    /// The text of a letter of this kind; `None` if its sender has none of these keys.
+    /// Decrypts an envelope of this kind. Returns `None` if no key in the ring authenticates it.
     pub fn open_envelope(&self, kind: &str, envelope: &[u8]) -> Option<Vec<u8>> {
         let (&id, rest) = envelope.split_first_chunk()?;
         let (&nonce, sealed) = rest.split_first_chunk::<24>()?;
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn a_letter_opens_for_those_with_the_key_and_as_its_kind_only() {
+    fn an_envelope_opens_only_with_its_key_and_kind() {
         let envelope = ring("a").seal_envelope("greeting", b"hello");
         assert_eq!(
             ring("a").open_envelope("greeting", &envelope).as_deref(),

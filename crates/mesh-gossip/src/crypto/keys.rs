@@ -1,6 +1,4 @@
-//! The gossip keys of a mesh and the file that holds them.
-//!
-//! Owns parsing and key ids. Never prints a key, never seals: that is `seal`.
+//! The gossip key ring and its file format. Keys never appear in errors or logs.
 
 use std::fmt;
 use std::io;
@@ -12,23 +10,23 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use chacha20poly1305::{AeadInPlace, Key as KeyBytes, KeyInit, XChaCha20Poly1305, XNonce};
 use data_encoding::HEXLOWER_PERMISSIVE;
 
-/// The length of a key.
 const KEY_BYTES: usize = 32;
 
-/// The most keys that a ring holds: a rotation needs two.
+/// Maximum number of keys in a ring. A rotation needs two.
 pub const KEYS_MAX: usize = 8;
 
-/// The longest key file that is read.
+/// Maximum size of a key file.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
-/// The key that everybody knows. It only keeps meshes that never chose a key compatible.
+/// The publicly known default key. It provides no security.
 const DEVELOPMENT_KEY: &[u8; KEY_BYTES] = b"skein-development-key-not-secret";
 
-/// Which key sealed a datagram: said in clear, so that a receiver need not try all of its keys.
+/// Identifies the key that sealed a datagram. It is sent in clear, so that the receiver need not
+/// try every key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyId(pub(crate) [u8; 4]);
 
-/// One key, ready to use.
+/// A key's id and cipher.
 #[derive(Clone)]
 pub(crate) struct Key {
     pub(crate) id: KeyId,
@@ -38,11 +36,11 @@ pub(crate) struct Key {
 impl Key {
     fn new(bytes: [u8; KEY_BYTES]) -> Self {
         let cipher = XChaCha20Poly1305::new(&KeyBytes::from(bytes));
-        // The tag of nothing, under a nonce that no datagram has (their last eight bytes are a
-        // counter that never gets there), tells keys apart and tells nothing about them.
+        // The id is the tag of an empty message, which reveals nothing about the key. No datagram
+        // uses this nonce: its last eight bytes are a counter that never gets that high.
         let tag = cipher
             .encrypt_in_place_detached(&XNonce::from([0xff; 24]), b"skein gossip key id", &mut [])
-            .expect("an empty text is never too long");
+            .expect("an empty message is within the cipher's limit");
         Self {
             id: KeyId([tag[0], tag[1], tag[2], tag[3]]),
             cipher,
@@ -50,8 +48,10 @@ impl Key {
     }
 }
 
-/// The keys of a mesh: the first one seals, every one opens. So a key is rotated by adding the new
-/// one last everywhere, then moving it first everywhere, then removing the old one.
+/// The gossip keys. The first key encrypts, and every key decrypts.
+///
+/// To rotate, append the new key on every node, then move it first on every node, then remove the
+/// old key.
 #[derive(Clone)]
 pub struct KeyRing {
     keys: Arc<[Key]>,
@@ -60,55 +60,53 @@ pub struct KeyRing {
 /// A key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// It cannot be read.
-    #[error(
-        "cannot read gossip key file {path}: {source}; \
-         give a readable file (`skein keygen -o FILE` makes one)"
-    )]
+    /// The file cannot be read.
+    #[error("cannot read gossip key file {path}: {source}; create one with `skein keygen -o FILE`")]
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A line or the number of lines is wrong.
+    /// The file's contents are invalid.
     #[error("gossip key file {path}: {error}")]
     Invalid {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The parse error.
         error: KeyParseError,
     },
 }
 
-/// The text of a key file is wrong. Never quotes the text: it may be secret.
+/// The contents of a key file are invalid. The message never quotes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyParseError {
-    /// No key at all.
+    /// The file contains no key.
     #[error(
-        "it holds no key; \
-         put 32 random bytes in base64 or hexadecimal on a line (`skein keygen` makes one)"
+        "no key found; add a line with 32 random bytes in base64 or hexadecimal (`skein keygen` \
+         generates one)"
     )]
     Empty,
-    /// A line is no key.
+    /// The line with this number is not a key.
     #[error(
-        "line {0} is not a key of 32 bytes in base64 or hexadecimal; make one with `skein keygen`"
+        "line {0} is not a key of 32 bytes in base64 or hexadecimal; generate one with `skein \
+         keygen`"
     )]
     Line(usize),
     /// A key appears twice.
     #[error("line {0} repeats a key; remove it")]
     Repeated(usize),
     /// More than [`KEYS_MAX`] keys.
-    #[error("it holds more than {KEYS_MAX} keys; remove those that are no longer in use")]
+    #[error("more than {KEYS_MAX} keys; remove those that are no longer in use")]
     TooMany,
-    /// The file is far too long.
-    #[error("it is longer than 64 KiB; give a file with one key on each line")]
+    /// The file exceeds the size limit.
+    #[error("the file is larger than 64 KiB; expected one key per line")]
     TooLong,
 }
 
 impl KeyRing {
-    /// Reads a key file: one key on each line, as base64 or hexadecimal; empty lines and what
-    /// follows a `#` are skipped. Warns in the log when others than the owner may read the file.
+    /// Reads a key file: one key per line, in base64 or hexadecimal. Empty lines and `#` comments
+    /// are ignored. Logs a warning if the file is accessible to group or others.
     pub fn load(path: &Path) -> Result<Self, KeyError> {
         let invalid = |fault| KeyError::Invalid {
             path: path.to_owned(),
@@ -124,7 +122,7 @@ impl KeyRing {
         Self::parse(&text).map_err(invalid)
     }
 
-    /// Reads the text of a key file.
+    /// Parses the contents of a key file.
     pub fn parse(text: &str) -> Result<Self, KeyParseError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let mut keys: Vec<Key> = Vec::new();
@@ -150,20 +148,20 @@ impl KeyRing {
         Ok(Self { keys: keys.into() })
     }
 
-    /// The published key for a mesh on one machine: it keeps nobody out.
+    /// The publicly known development key, for a mesh on one machine. It provides no security.
     pub fn development() -> Self {
         Self {
             keys: Arc::new([Key::new(*DEVELOPMENT_KEY)]),
         }
     }
 
-    /// Whether the published key opens datagrams here, wherever it came from.
+    /// Whether the ring contains the development key, even if it came from a file.
     pub fn has_development_key(&self) -> bool {
         let published = Key::new(*DEVELOPMENT_KEY).id;
         self.keys.iter().any(|key| key.id == published)
     }
 
-    /// The key that seals.
+    /// The key used for encryption.
     pub(crate) fn primary(&self) -> &Key {
         &self.keys[0]
     }
@@ -204,7 +202,7 @@ fn warn_if_readable_by_others(path: &Path, file: &std::fs::Metadata) {
         tracing::warn!(
             path = %path.display(),
             mode = format_args!("{mode:o}"),
-            "others may read the gossip key file; restrict it with chmod 600"
+            "the gossip key file is readable by other users; restrict it with chmod 600"
         );
     }
 }

@@ -1,33 +1,31 @@
-//! Which datagrams of which sender were seen already.
+//! Replay protection: one sliding window per sender process (RFC 4303, 3.4.3), stored as a ring of
+//! bits (RFC 6479).
 //!
-//! Owns one sliding window per sender's boot. Is asked only about datagrams that were opened, so
-//! that strangers cannot fill it. What it cannot know: datagrams that were recorded before this
-//! process began, or for another receiver. Whoever replays those cannot change what a node says,
-//! which gossip's own versions order, but can make a dead node look alive for as long as they go on.
-//!
-//! Source: the sliding window of RFC 4303, 3.4.3, as a ring of bits (RFC 6479).
+//! Only authenticated datagrams are checked, so outsiders cannot fill the table. It cannot detect
+//! datagrams that were recorded before this process started or that were sent to another node.
+//! Replaying those cannot change a node's state, which is versioned, but it can make a dead node
+//! look alive while the replay continues.
 
 use std::collections::HashMap;
 use std::time::Instant;
 
 use crate::crypto::datagram::{BootId, Nonce};
 
-/// So many datagrams of a sender may overtake each other; older ones count as replayed.
+/// Maximum reordering, in datagrams. Older datagrams count as replayed.
 const WINDOW: u64 = 1024;
 const WORDS: usize = (WINDOW / 64) as usize;
 
-/// The most boots that are remembered. At the limit the one that is silent the longest is
-/// forgotten.
+/// Maximum number of tracked senders. At the limit the least recently heard one is evicted.
 const SENDERS_MAX: usize = 4096;
 
-/// The boots that were heard of.
+/// The replay windows of all senders.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayFilter {
     windows: HashMap<BootId, (Window, Instant)>,
 }
 
 impl ReplayFilter {
-    /// Whether the datagram with `nonce` is new; if so, it is remembered.
+    /// Returns whether the datagram with `nonce` is new, and records it.
     pub(crate) fn admit(&mut self, nonce: Nonce, now: Instant) -> bool {
         if self.windows.len() >= SENDERS_MAX && !self.windows.contains_key(&nonce.boot) {
             let silent = self.windows.iter().min_by_key(|(_, (_, heard))| *heard);
@@ -47,9 +45,9 @@ impl ReplayFilter {
 /// The last [`WINDOW`] counters of one sender.
 #[derive(Debug, Default)]
 struct Window {
-    /// The highest counter seen; 0, which no datagram has, before the first.
+    /// The highest counter seen. Initially 0, which no datagram uses.
     highest: u64,
-    /// The bit `counter % WINDOW` says whether that counter was seen.
+    /// Bit `counter % WINDOW` is set if that counter was seen.
     seen: [u64; WORDS],
 }
 
@@ -94,10 +92,10 @@ mod tests {
         let mut window = Window::default();
         assert!(window.admit(5));
         assert!(!window.admit(5));
-        assert!(window.admit(3), "overtaken, not replayed");
+        assert!(window.admit(3), "reordered, not replayed");
         assert!(!window.admit(3));
         assert!(window.admit(5 + WINDOW));
-        assert!(!window.admit(5), "too old to tell");
+        assert!(!window.admit(5), "outside the window");
         assert!(window.admit(6), "the oldest that is remembered");
         assert!(!window.admit(0), "no sender counts from 0");
         assert!(window.admit(u64::MAX));
@@ -105,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn senders_are_told_apart_and_bounded() {
+    fn senders_are_tracked_separately_and_bounded() {
         let mut senders = ReplayFilter::default();
         let start = Instant::now();
         let nonce = |n: u16| {
@@ -124,7 +122,7 @@ mod tests {
         assert_eq!(senders.windows.len(), SENDERS_MAX);
         assert!(
             !senders.windows.contains_key(&nonce(0).boot),
-            "silent the longest"
+            "least recently heard"
         );
     }
 

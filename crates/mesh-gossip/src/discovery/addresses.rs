@@ -1,6 +1,4 @@
-//! The address that gossip listens on, the one it advertises, and the seeds they cannot reach.
-//!
-//! Never sends a datagram.
+//! This node's bound and advertised gossip addresses, and whether they can reach a seed.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
@@ -13,13 +11,13 @@ pub(crate) struct Addresses {
     pub(crate) advertised: SocketAddr,
 }
 
-/// Why no datagram of this node can reach a seed.
+/// Why this node cannot reach a seed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SeedError {
     /// A socket bound to loopback cannot send to another host.
     #[error(
-        "cannot reach {seed}: gossip is bound to the loopback address {bound}, and the seed is on \
-         another host; give the address of a network interface with --gossip-addr"
+        "cannot reach {seed}: gossip is bound to the loopback address {bound}, and the seed is \
+         on another host; set --gossip-addr to the address of a network interface"
     )]
     Loopback {
         /// The seed as it was given.
@@ -41,7 +39,7 @@ pub enum SeedError {
 }
 
 impl Addresses {
-    /// Advertises `advertised`, where port 0 stands for the bound port, or else the bound address.
+    /// Advertises `advertised` if set (port 0 means the bound port), otherwise the bound address.
     pub(crate) fn new(bound: SocketAddr, advertised: Option<SocketAddr>) -> Self {
         let mut advertised = advertised.unwrap_or(bound);
         if advertised.port() == 0 {
@@ -50,7 +48,7 @@ impl Addresses {
         Self { bound, advertised }
     }
 
-    /// Checks that `address`, which `seed` resolved to, is within this node's reach.
+    /// Checks that this node can reach `address`, which `seed` resolved to.
     pub(crate) fn check_seed(&self, seed: &str, address: SocketAddr) -> Result<(), SeedError> {
         if address.is_ipv4() != self.advertised.is_ipv4() {
             return Err(SeedError::IpVersion {

@@ -1,21 +1,21 @@
-//! Where peers were that this node once knew.
+//! Addresses of peers that this node has seen alive.
 //!
-//! Owns the addresses by which two halves of a mesh find each other after they forgot each other: the seeds
-//! of a node's start may be gone by then. Never sends a datagram.
+//! After a long partition both sides have forgotten each other, and the seeds may be gone. These
+//! addresses let them reconnect.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-/// So many addresses are remembered; of a larger mesh, some. Half of the places are for those who are silent: when a
-/// mesh parts, all who are left would take them else.
+/// Maximum number of remembered addresses. Half of the slots are reserved for silent peers:
+/// otherwise the peers on this side of a partition would take them all.
 const KNOWN_PEERS_MAX: usize = 64;
 
-/// Those who were alive, the next to be called first.
+/// Peers that were alive at some time, in the order in which they will be contacted.
 #[derive(Debug, Default)]
 pub(crate) struct KnownPeers(VecDeque<SocketAddr>);
 
 impl KnownPeers {
-    /// Takes in who is alive, and who said that it leaves.
+    /// Adds the peers that are alive and removes those that left gracefully.
     pub(crate) fn update(&mut self, alive: &[SocketAddr], left: &[SocketAddr]) {
         self.0.retain(|known| !left.contains(known));
         for address in alive {
@@ -34,7 +34,7 @@ impl KnownPeers {
         }
     }
 
-    /// The next one who is not alive, as far as is known. All of them have their turn.
+    /// Returns the next peer that is not alive, in round-robin order.
     pub(crate) fn next_silent(&mut self, alive: &[SocketAddr]) -> Option<SocketAddr> {
         let silent = self.0.iter().position(|known| !alive.contains(known))?;
         self.0.rotate_left(silent + 1);
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn who_falls_silent_is_called_until_it_leaves() {
+    fn silent_peers_are_contacted_until_they_leave() {
         let mut known = KnownPeers::default();
         known.update(&at(1..=4), &[]);
         assert_eq!(known.next_silent(&at(1..=4)), None);
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_are_alive_leave_half_of_the_places_to_those_who_are_not() {
+    fn half_of_the_slots_are_reserved_for_silent_peers() {
         let mut known = KnownPeers::default();
         known.update(&at(1..=200), &[]);
         assert_eq!(known.0.len(), KNOWN_PEERS_MAX);

@@ -1,7 +1,7 @@
-//! The addresses by which a node finds its mesh.
+//! Parsing and resolution of seeds (`HOST:PORT`).
 //!
-//! Owns parsing and resolving of `HOST:PORT`. Names are resolved again and again, because machines
-//! move; a name that fails keeps its last addresses. Never sends a datagram.
+//! Names are resolved periodically because addresses change. A name that fails to resolve keeps its
+//! last addresses.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,24 +12,24 @@ use tokio::sync::watch;
 
 use crate::discovery::addresses::{Addresses, SeedError};
 
-/// While a name does not resolve, it is tried so often.
+/// The time between lookups while any name fails to resolve.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// When all names did, they are looked up so often.
+/// The time between lookups when all names resolve.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The seeds as far as they are resolved.
+/// The seeds that have been resolved so far.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Seeds {
-    /// The addresses to call, each with its seed as it was written.
+    /// The addresses to contact, each with its seed as configured.
     pub(crate) reachable: BTreeMap<SocketAddr, String>,
     /// The seeds none of whose addresses this node can reach.
     pub(crate) unreachable: Vec<SeedError>,
 }
 
 impl Seeds {
-    /// Sorts `resolved` by whether `own` can reach them. Logs each unreachable seed that `before`
-    /// does not have.
+    /// Splits `resolved` by whether `local` can reach them. Logs each unreachable seed that is not
+    /// in `before`.
     pub(crate) fn new(
         resolved: BTreeMap<SocketAddr, String>,
         local: Addresses,
@@ -75,7 +75,7 @@ pub(crate) fn is_seed(seed: &str) -> bool {
         })
 }
 
-/// The seeds that are addresses already, and the names.
+/// Splits seeds into literal addresses and DNS names.
 pub(crate) fn split(seeds: &[String]) -> (BTreeMap<SocketAddr, String>, Vec<String>) {
     let mut addresses = BTreeMap::new();
     let mut names = Vec::new();
@@ -90,7 +90,7 @@ pub(crate) fn split(seeds: &[String]) -> (BTreeMap<SocketAddr, String>, Vec<Stri
     (addresses, names)
 }
 
-/// Keeps `resolved` up to date for ever, beginning with `fixed`.
+/// Resolves `names` periodically and publishes the results, together with `fixed`.
 pub(crate) async fn keep_resolved(
     fixed: BTreeMap<SocketAddr, String>,
     names: Vec<String>,
@@ -107,7 +107,7 @@ pub(crate) async fn keep_resolved(
                 }
                 Err(error) => {
                     failed = true;
-                    tracing::debug!(seed = %name, %error, "seed does not resolve");
+                    tracing::debug!(seed = %name, %error, "failed to resolve a gossip seed");
                 }
             }
         }
@@ -152,16 +152,16 @@ mod tests {
         let resolved = resolved.map(|(address, seed)| (address.parse().unwrap(), seed.to_owned()));
         let seeds = Seeds::new(resolved.into(), loopback(), &Seeds::default());
         assert_eq!(seeds.reachable.values().collect::<Vec<_>>(), ["near:1"]);
-        let own = loopback().bound;
+        let local = loopback().bound;
         let (far, six) = ("far:1".to_owned(), "six:2".to_owned());
         let expected = [
             SeedError::Loopback {
                 seed: far,
-                bound: own,
+                bound: local,
             },
             SeedError::IpVersion {
                 seed: six,
-                advertised: own,
+                advertised: local,
             },
         ];
         assert_eq!(seeds.unreachable, expected);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn names_are_resolved_and_remembered_by_what_was_written() {
+    async fn resolved_addresses_keep_their_configured_seed() {
         let (fixed, names) = split(&["127.0.0.9:1".to_owned(), "localhost:7".to_owned()]);
         let (tx, mut rx) = watch::channel(Arc::<Seeds>::default());
         let task = tokio::spawn(keep_resolved(fixed, names, loopback(), tx));

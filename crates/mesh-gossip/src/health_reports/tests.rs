@@ -1,4 +1,4 @@
-//! How many reports are written and decoded, and what version 0.1 makes of them.
+//! Tests of how many reports are written and decoded, and of compatibility with version 0.1.
 
 use std::collections::BTreeMap;
 
@@ -133,7 +133,7 @@ fn reports_of_a_peer_of_version_0_1_expire_one_by_one() {
 }
 
 #[test]
-fn a_state_that_is_sent_from_scratch_drops_what_it_no_longer_has() {
+fn a_full_resend_drops_reports_that_no_longer_exist() {
     let mut path = Pipeline::new();
     path.publish(0, false);
     let mut reset = NodeState::for_test();

@@ -1,4 +1,4 @@
-//! The rules of the roster, without a network.
+//! Tests of the membership rules, without a network.
 
 use super::*;
 use crate::metadata::tests::metadata;
@@ -70,7 +70,7 @@ fn liveness(peers: &Peers, node: u64) -> Option<(Liveness, u64)> {
 }
 
 #[test]
-fn a_peer_goes_down_and_comes_back_with_the_times_of_both() {
+fn a_peer_goes_down_and_recovers_with_correct_timestamps() {
     let mut world = Fixture::new();
     let mut b = fake_node(2, 1, "b");
     world.update(0, &[&b]);
@@ -92,7 +92,7 @@ fn a_peer_goes_down_and_comes_back_with_the_times_of_both() {
 }
 
 #[test]
-fn hearsay_is_not_down_at_once() {
+fn an_unconfirmed_peer_is_not_immediately_down() {
     let mut world = Fixture::new();
     let mut b = fake_node(2, 1, "b");
     b.live = false;
@@ -104,7 +104,7 @@ fn hearsay_is_not_down_at_once() {
 }
 
 #[test]
-fn leaving_counts_at_once_although_the_heart_still_beats() {
+fn a_leave_takes_effect_while_heartbeats_continue() {
     let mut world = Fixture::new();
     let mut b = fake_node(2, 1, "b");
     world.update(0, &[&b]);
@@ -116,7 +116,7 @@ fn leaving_counts_at_once_although_the_heart_still_beats() {
 }
 
 #[test]
-fn a_restarted_node_is_its_living_or_else_its_latest_life() {
+fn the_live_or_latest_incarnation_represents_a_node() {
     let mut world = Fixture::new();
     let mut old = fake_node(2, 1, "b");
     let mut new = fake_node(2, 2, "b");
@@ -131,7 +131,7 @@ fn a_restarted_node_is_its_living_or_else_its_latest_life() {
         Some((Liveness::Alive, 2))
     );
     new.live = false;
-    // An old life that is replayed, or a clock that went back: what is alive stands for the node.
+    // Even if it is a replayed incarnation or the clock went back, the live one wins.
     assert_eq!(
         liveness(&world.update(2, &[&old, &new]), 2),
         Some((Liveness::Alive, 1))
@@ -182,7 +182,7 @@ fn the_same_name_with_another_id_is_another_peer() {
 }
 
 #[test]
-fn a_late_node_keeps_its_live_set_but_revives_nobody() {
+fn a_stalled_node_keeps_its_live_set_but_revives_no_peer() {
     let mut world = Fixture::new();
     let (mut b, mut c) = (fake_node(2, 1, "b"), fake_node(3, 1, "c"));
     world.update(0, &[&b, &c]);
@@ -201,7 +201,7 @@ fn a_late_node_keeps_its_live_set_but_revives_nobody() {
 }
 
 #[test]
-fn foreign_is_another_mesh_only_when_both_have_one() {
+fn a_peer_is_foreign_only_if_both_nodes_have_a_mesh_id() {
     let mut world = Fixture::new();
     let mut b = fake_node(2, 1, "b");
     let set_mesh_id = |b: &mut FakeNode, mesh| {
@@ -219,7 +219,7 @@ fn foreign_is_another_mesh_only_when_both_have_one() {
     assert!(peers.peer(NodeId(2)).unwrap().foreign);
     assert!(
         peers.alive_ids().is_empty(),
-        "strangers are shown, but count for nothing"
+        "foreign peers are listed but not counted"
     );
     set_mesh_id(&mut b, Some(MeshId(1)));
     assert!(!world.update(2, &[&b]).peer(NodeId(2)).unwrap().foreign);
@@ -242,14 +242,14 @@ fn reports_carry_the_time_of_their_own_arrival() {
         let reports = &peers.reports()[&NodeId(2)].clusters;
         reports
             .iter()
-            .map(|(cluster, item)| (cluster.to_string(), at - item.received))
+            .map(|(cluster, report)| (cluster.to_string(), at - report.received))
             .collect()
     };
     assert_eq!(
         ages(&first, world.context.now),
         [("default/api".to_owned(), Duration::ZERO)]
     );
-    // Another key's news do not make this one younger; its own do.
+    // An update to another key does not refresh this report.
     b.state.set("health/default/web", "1 1 15");
     let second = world.update(4, &[&b]);
     assert_eq!(ages(&second, world.context.now)[0].1, INTERVAL * 4);
@@ -264,12 +264,12 @@ fn reports_carry_the_time_of_their_own_arrival() {
     b.live = false;
     assert!(
         world.update(9, &[&b]).reports().is_empty(),
-        "the dead have no say"
+        "reports of dead peers are ignored"
     );
 }
 
 #[test]
-fn facts_under_another_nodes_id_are_not_believed() {
+fn metadata_with_another_nodes_id_is_ignored() {
     let mut world = Fixture::new();
     let mut b = fake_node(2, 1, "b");
     b.state
@@ -278,7 +278,7 @@ fn facts_under_another_nodes_id_are_not_believed() {
 }
 
 #[test]
-fn a_twin_is_believed_when_it_stays() {
+fn a_duplicate_id_is_reported_if_it_persists() {
     let mut world = Fixture::new();
     let duplicate = fake_node(1, 9, "a");
     assert_eq!(world.update(0, &[&duplicate]).duplicate_id, None);
@@ -288,7 +288,7 @@ fn a_twin_is_believed_when_it_stays() {
 }
 
 #[test]
-fn what_chitchat_forgets_is_forgotten() {
+fn nodes_that_chitchat_forgets_are_removed() {
     let mut world = Fixture::new();
     let b = fake_node(2, 1, "b");
     world.update(0, &[&b]);

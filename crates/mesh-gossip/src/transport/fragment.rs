@@ -1,7 +1,7 @@
-//! Messages longer than a datagram: cut into pieces, joined again.
+//! Fragmentation and reassembly of messages that exceed one datagram.
 //!
-//! Owns the piece header (message number, index, count) and the bounded memory of unfinished
-//! messages. Never sees a byte that was not opened: strangers cannot fill the memory.
+//! Each fragment has a header of message number, index and count. Reassembly memory is bounded, and
+//! only authenticated fragments reach it.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -9,33 +9,34 @@ use std::time::{Duration, Instant};
 
 use crate::crypto::datagram::{BootId, DATAGRAM_MAX, OVERHEAD};
 
-/// The longest message; chitchat's own limit for one is 65,507 bytes and a few.
+/// Maximum message size. Chitchat's own limit is slightly over 65,507 bytes.
 pub(crate) const MESSAGE_MAX: usize = 64 * 1024;
 
-/// What stands before a piece's bytes.
+/// Size of the fragment header, in bytes.
 pub(crate) const FRAGMENT_HEADER: usize = 6;
 
-/// The bytes in each piece but the last.
+/// Payload size of every fragment except the last.
 const FRAGMENT_BYTES: usize = DATAGRAM_MAX - OVERHEAD - FRAGMENT_HEADER;
 
-/// The most pieces of a message; must fit the bits of `Partial::missing`.
+/// Maximum fragments per message; must fit in the bits of `Partial::missing`.
 const FRAGMENTS_MAX: usize = MESSAGE_MAX.div_ceil(FRAGMENT_BYTES);
 const _: () = assert!(FRAGMENTS_MAX < 64);
 
-/// Unfinished messages at one time, so at most 4 MiB. At the limit the oldest is given up.
+/// Maximum number of incomplete messages (4 MiB in total). At the limit the oldest is dropped.
 const PARTIALS_MAX: usize = 64;
 
-/// A message whose pieces do not all arrive in this time is given up; gossip will say it again.
+/// An incomplete message is dropped after this time; gossip will resend its contents.
 const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Cuts `message`, which has the sender's number `number` and at most [`MESSAGE_MAX`] bytes.
+/// Splits a message of at most [`MESSAGE_MAX`] bytes into fragment headers and payloads. `number`
+/// is the sender's sequence number for it.
 pub(crate) fn split(
     number: u32,
     message: &[u8],
 ) -> impl ExactSizeIterator<Item = ([u8; FRAGMENT_HEADER], &[u8])> {
     debug_assert!(
         message.len() <= MESSAGE_MAX,
-        "the caller refuses longer ones"
+        "the caller drops oversized messages"
     );
     let count = message.len().div_ceil(FRAGMENT_BYTES);
     message
@@ -47,18 +48,18 @@ pub(crate) fn split(
         })
 }
 
-/// What a piece leads to.
+/// The result of adding a fragment.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Reassembly<'a> {
-    /// The message is whole.
+    /// The message is complete.
     Complete(Cow<'a, [u8]>),
-    /// Others are missing yet.
+    /// More fragments are needed.
     Incomplete,
-    /// It does not fit its message: nobody of ours sent it.
+    /// The fragment is inconsistent with its message; a correct sender never produces it.
     Invalid,
 }
 
-/// Unfinished messages.
+/// Holds incomplete messages.
 #[derive(Debug, Default)]
 pub(crate) struct Reassembler {
     partials: HashMap<(BootId, u32), Partial>,
@@ -68,13 +69,13 @@ pub(crate) struct Reassembler {
 struct Partial {
     bytes: Vec<u8>,
     count: usize,
-    /// A bit for each piece that has not arrived.
+    /// One bit for each fragment that has not arrived.
     missing: u64,
     since: Instant,
 }
 
 impl Reassembler {
-    /// Adds a piece from `boot`.
+    /// Adds a fragment from the sender `boot`.
     pub(crate) fn add<'a>(
         &mut self,
         boot: BootId,
@@ -120,12 +121,12 @@ impl Reassembler {
             return Reassembly::Incomplete;
         }
         match self.partials.remove(&key) {
-            Some(whole) => Reassembly::Complete(Cow::Owned(whole.bytes)),
+            Some(complete) => Reassembly::Complete(Cow::Owned(complete.bytes)),
             None => Reassembly::Incomplete,
         }
     }
 
-    /// Gives up what has waited too long; says how many messages that were.
+    /// Drops the messages that have timed out and returns their number.
     pub(crate) fn expire(&mut self, now: Instant) -> usize {
         let before = self.partials.len();
         self.partials
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn misfits_are_refused() {
+    fn inconsistent_fragments_are_rejected() {
         let mut reassembler = Reassembler::default();
         let now = Instant::now();
         let full = vec![0; FRAGMENT_BYTES];
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_messages_are_bounded_in_number_and_time() {
+    fn incomplete_messages_are_bounded_in_number_and_time() {
         let mut reassembler = Reassembler::default();
         let start = Instant::now();
         let long = message(FRAGMENT_BYTES * 2);
@@ -238,7 +239,7 @@ mod tests {
         assert_eq!(
             reassembler.add(BOOT, second, start),
             Reassembly::Incomplete,
-            "the oldest was given up"
+            "the oldest was evicted"
         );
         assert_eq!(reassembler.expire(start + REASSEMBLY_TIMEOUT), 0);
         assert_eq!(
@@ -249,7 +250,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_in_any_order_give_the_message(
+        fn fragments_reassemble_in_any_order(
             (length, order) in (1usize..=MESSAGE_MAX).prop_flat_map(|length| {
                 let order: Vec<usize> = (0..length.div_ceil(FRAGMENT_BYTES)).collect();
                 (Just(length), Just(order).prop_shuffle())

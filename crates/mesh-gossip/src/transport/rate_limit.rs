@@ -1,10 +1,8 @@
-//! Not more often than so: for answers to strangers and for log lines about them.
-//!
-//! Owns one token bucket. Never waits; what is over the rate is refused.
+//! A token bucket that limits rejects and log lines about dropped datagrams.
 
 use std::time::{Duration, Instant};
 
-/// A token bucket: `burst` at once, one more each `every`.
+/// Holds up to `burst` tokens and gains one per `interval`.
 #[derive(Debug)]
 pub(crate) struct TokenBucket {
     interval: Duration,
@@ -25,7 +23,8 @@ impl TokenBucket {
         }
     }
 
-    /// Takes a token. `Some(n)`: go on, and `n` were refused since the last time.
+    /// Takes a token if one is available, and returns how many requests were denied since the last
+    /// success.
     pub(crate) fn try_take(&mut self, now: Instant) -> Option<u64> {
         let gained =
             now.duration_since(self.refilled_at).as_nanos() / self.interval.as_nanos().max(1);
@@ -59,7 +58,7 @@ mod tests {
         assert_eq!(
             bucket.try_take(start + second),
             Some(2),
-            "two were refused in between"
+            "two were denied in between"
         );
         assert_eq!(bucket.try_take(start + second), None);
         assert_eq!(bucket.try_take(start + 100 * second), Some(1));

@@ -1,8 +1,8 @@
-//! The sealed UDP socket between chitchat and the network.
+//! The encrypted UDP socket between chitchat and the network.
 //!
-//! Owns sealing, cutting, opening, joining and the drop counters on the way. Never decides who is
-//! alive. Its only queues are the kernel's socket buffer (what overflows is lost, gossip repeats)
-//! and the short one of rejects.
+//! It fragments and seals outgoing messages, opens and reassembles incoming ones, and counts drops.
+//! The only queues are the kernel's socket buffer (gossip repeats what overflows) and a short one
+//! for rejects.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -23,37 +23,37 @@ use crate::metrics::{DropReason, GossipMetrics};
 use crate::transport::fragment::{MESSAGE_MAX, Reassembler, Reassembly, split};
 use crate::transport::rate_limit::TokenBucket;
 
-/// Rejects that wait to be looked at; more are dropped: one is enough to know.
+/// Capacity of the reject queue. Further rejects are dropped, since one is enough.
 const REJECTS_MAX: usize = 8;
 
-/// A reject must answer one of so many last datagrams of ours.
+/// A reject must match one of this many most recently sent datagrams.
 const REJECT_WINDOW: u64 = 4096;
 
 /// Until a peer is heard, the destinations of this many recent datagrams are remembered. A reject of
 /// an older one is attributed to its source address.
 const DESTINATIONS_MAX: usize = 256;
 
-/// Answers to strangers: a burst of so many, then one each [`REJECT_INTERVAL`].
+/// Rate limit for rejects: a burst of this many, then one per [`REJECT_INTERVAL`].
 const REJECT_BURST: u32 = 20;
 const REJECT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Log lines about dropped datagrams: a few at once, then one each [`LOG_INTERVAL`].
+/// Rate limit for logging dropped datagrams: a burst of this many, then one per [`LOG_INTERVAL`].
 const LOG_BURST: u32 = 3;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// When our list of known nodes is so long, in bytes as gossiped (about 1,050 nodes), answering
-/// others' lists would overflow chitchat's message: it subtracts the list from 65,507 without
-/// looking. So such requests are dropped, and where all have such a list, nobody hears of anybody any more.
-/// Somewhat below it, hearts are still told, and values only as far as there is room.
+/// Maximum encoded size of this node's digest (about 1,050 nodes).
+///
+/// Responding with a larger digest would overflow chitchat's message, because it subtracts the
+/// digest size from 65,507 unchecked. Incoming `Syn` messages are dropped instead, so gossip stops
+/// once every node's digest is this large. Just below the limit heartbeats still propagate, and
+/// values only as space allows.
 const DIGEST_MAX: usize = 60 * 1024;
 
-/// After an error of the socket itself, the wait before the next try.
 const SOCKET_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Pieces sent without letting other tasks run.
 const FRAGMENTS_PER_YIELD: usize = 16;
 
-/// What outlives a restart of the engine: the socket, the keys, the nonces that are used up.
+/// The state that outlives an engine restart: the socket, the keys and the nonce counter.
 #[derive(Debug)]
 pub(crate) struct Link {
     socket: UdpSocket,
@@ -70,7 +70,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// A link over `socket`. The receiver gets the senders of rejects that answer what we sent.
+    /// Wraps `socket`. The returned channel yields the address of each node that rejected our key.
     pub(crate) fn new(
         socket: UdpSocket,
         keys: KeyRing,
@@ -91,7 +91,7 @@ impl Link {
         (Arc::new(link), rejected)
     }
 
-    /// Whether any peer with our key was ever heard of.
+    /// Whether a datagram with a known key has ever been received.
     pub(crate) fn has_heard(&self) -> bool {
         self.heard.load(Ordering::Relaxed)
     }
@@ -144,7 +144,7 @@ impl Link {
         found.map(|(_, to)| *to)
     }
 
-    /// Whether `nonce` is of one of our last datagrams.
+    /// Whether `nonce` belongs to a datagram that this process sent recently.
     fn sent_recently(&self, nonce: Nonce) -> bool {
         let sent = self.datagrams.load(Ordering::Relaxed);
         nonce.boot == self.boot
@@ -152,7 +152,7 @@ impl Link {
     }
 }
 
-/// Hands chitchat sockets over the one link.
+/// The chitchat transport. Every socket that it opens shares one link.
 pub(crate) struct SealedTransport(pub(crate) Arc<Link>);
 
 #[async_trait]
@@ -162,14 +162,14 @@ impl Transport for SealedTransport {
     }
 }
 
-/// One life of the engine on the link.
+/// One engine instance's view of the link.
 pub(crate) struct SealedSocket {
     link: Arc<Link>,
     replay_filter: ReplayFilter,
     reassembler: Reassembler,
     reject_limit: TokenBucket,
     log_limit: TokenBucket,
-    /// Whether our own list of nodes passed [`DIGEST_MAX`].
+    /// Whether this node's digest exceeds [`DIGEST_MAX`].
     digest_too_large: bool,
     inbound: Box<[u8]>,
     outbound: Vec<u8>,
@@ -178,7 +178,7 @@ pub(crate) struct SealedSocket {
 
 #[async_trait]
 impl Socket for SealedSocket {
-    /// Never fails: a datagram may be lost anyway.
+    /// Never fails: UDP may lose the datagram anyway.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         self.message.clear();
         message.serialize(&mut self.message);
@@ -194,7 +194,7 @@ impl Socket for SealedSocket {
         Ok(())
     }
 
-    /// Never fails, and may be cancelled at its only waits, before anything was taken.
+    /// Never fails. Cancel-safe: it only awaits before a datagram has been taken.
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         loop {
             match self.link.socket.recv_from(&mut self.inbound).await {
@@ -204,7 +204,7 @@ impl Socket for SealedSocket {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "gossip socket failed; trying on");
+                    tracing::warn!(%error, "failed to receive on the gossip socket; retrying");
                     tokio::time::sleep(SOCKET_RETRY_DELAY).await;
                 }
             }
@@ -222,14 +222,14 @@ impl SealedSocket {
             reject_limit: TokenBucket::new(REJECT_BURST, REJECT_INTERVAL, now),
             log_limit: TokenBucket::new(LOG_BURST, LOG_INTERVAL, now),
             digest_too_large: false,
-            // One byte more than a datagram of ours, so that a longer one is seen to be longer.
+            // One extra byte, to detect oversized datagrams.
             inbound: vec![0; DATAGRAM_MAX + 1].into(),
             outbound: Vec::with_capacity(DATAGRAM_MAX),
             message: Vec::new(),
         }
     }
 
-    /// Takes a datagram as if it had come through the socket.
+    /// Processes a datagram as if it had been received on the socket.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn inject(&mut self, datagram: &[u8], from: SocketAddr, now: Instant) {
         let length = datagram.len().min(self.inbound.len());
@@ -237,7 +237,8 @@ impl SealedSocket {
         self.accept(length, from, now);
     }
 
-    /// Takes the datagram of `length` bytes in `inbound`; the message that it completes, if any.
+    /// Processes the first `length` bytes of `inbound`. Returns the message that they complete, if
+    /// any.
     fn accept(&mut self, length: usize, from: SocketAddr, now: Instant) -> Option<ChitchatMessage> {
         self.link.counters.received.inc();
         self.link.counters.received_bytes.inc_by(length as u64);
@@ -260,7 +261,7 @@ impl SealedSocket {
             },
             Some(Datagram::Reject(nonce)) if self.link.sent_recently(nonce) => {
                 let destination = self.link.destination(nonce).unwrap_or(from);
-                // A full queue holds the same news already.
+                // If the queue is full, it already holds a reject.
                 let _ = self.link.rejects.try_send(destination);
             }
             Some(Datagram::Reject(_)) => self.record_drop(DropReason::StrayReject, from),
@@ -302,7 +303,7 @@ impl SealedSocket {
     }
 
     fn reject(&self, nonce: Nonce, to: SocketAddr) {
-        // Not waited for: a stranger must not hold up the mesh.
+        // Does not wait: an unauthenticated sender must not be able to block gossip.
         if self
             .link
             .socket
@@ -315,7 +316,7 @@ impl SealedSocket {
 
     fn record_drop(&mut self, reason: DropReason, peer: SocketAddr) {
         self.link.counters.count_dropped(reason, 1);
-        // A node that finds itself in its own seed list is no news.
+        // It is normal for a node to be in its own seed list.
         if reason != DropReason::Own
             && let Some(unlogged) = self.log_limit.try_take(Instant::now())
         {

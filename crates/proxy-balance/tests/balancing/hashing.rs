@@ -1,4 +1,4 @@
-//! Balancers that look a key up: shares by weight, and how little moves.
+//! Tests of the hashing balancers: distribution by weight, and key stability.
 
 use proxy_balance::hash;
 
@@ -10,26 +10,26 @@ fn key(number: usize) -> u64 {
     hash(&number.to_le_bytes(), 0)
 }
 
-/// Where each of the keys goes.
+/// The endpoint that each key maps to.
 fn assignments(cluster: &Cluster, view: &HealthView) -> Vec<usize> {
     let eligible = eligible_in(cluster, view, None);
     let (mut balancer, mut rng) = (Balancer::new(cluster, 0), StdRng::seed_from_u64(0));
     let home = |number| {
-        let ask = PickContext {
+        let context = PickContext {
             key: Some(key(number)),
             avoid: &[],
         };
-        balancer.pick(&eligible, &|_| 0, &mut rng, ask)
+        balancer.pick(&eligible, &|_| 0, &mut rng, context)
     };
     let homes: Option<Vec<usize>> = (0..KEYS).map(home).collect();
-    homes.expect("somebody is eligible")
+    homes.expect("an endpoint is eligible")
 }
 
 fn healthy(cluster: &Cluster) -> Vec<usize> {
     assignments(cluster, &HealthView::default())
 }
 
-/// The share of each endpoint, relative to what its weight promises.
+/// Each endpoint's share of the keys, relative to its share of the weight.
 fn relative(homes: &[usize], weights: &[u32]) -> Vec<f64> {
     let total = f64::from(weights.iter().sum::<u32>());
     let share = |(index, weight): (usize, &u32)| {
@@ -39,7 +39,7 @@ fn relative(homes: &[usize], weights: &[u32]) -> Vec<f64> {
     weights.iter().enumerate().map(share).collect()
 }
 
-/// The share of keys whose address is another one.
+/// The fraction of keys that map to a different address.
 fn moved(before: (&Cluster, &[usize]), after: (&Cluster, &[usize])) -> f64 {
     let address = |(cluster, homes): (&Cluster, &[usize]), at: usize| {
         let endpoint: &Endpoint = &cluster.endpoints[homes[at]];
@@ -63,7 +63,7 @@ fn without(cluster: &Cluster, index: usize) -> Cluster {
 fn shares_follow_the_weights() {
     let mixed = [1, 2, 3, 4, 1, 1, 5, 8];
     for (balance, weights, tolerance) in [
-        // A ring of 1024 to 2048 points is uneven; Envoy's is just so. The rest is the draw of keys.
+        // A ring of 1024 to 2048 points is uneven, as in Envoy. The rest is sampling noise.
         (Balance::RingHash, &[1; 10][..], 0.35),
         (Balance::RingHash, &mixed, 0.35),
         (Balance::Maglev, &[1; 10], 0.1),
@@ -104,11 +104,11 @@ fn only_the_keys_of_an_unhealthy_endpoint_move() {
 }
 
 #[test]
-fn few_keys_move_when_the_config_takes_an_endpoint_away_or_adds_one() {
+fn few_keys_move_when_an_endpoint_is_added_or_removed() {
     for (balance, others_moved) in [
-        // Nothing but the keys of the one that leaves, for 128 points each are kept.
+        // Only the removed endpoint's keys move, because the others keep their 128 points.
         (Balance::RingHash, 0.0),
-        // Maglev's price: its paper measures a few percent.
+        // Maglev moves a few percent more, as its paper reports.
         (Balance::Maglev, 0.03),
         (Balance::IpHash, 0.03),
     ] {
@@ -131,11 +131,11 @@ fn few_keys_move_when_the_config_takes_an_endpoint_away_or_adds_one() {
 #[test]
 fn the_order_of_the_config_does_not_matter() {
     for balance in [Balance::RingHash, Balance::Maglev] {
-        let item = cluster(balance, &[1, 2, 3, 4, 5]);
+        let original = cluster(balance, &[1, 2, 3, 4, 5]);
         let mut other = cluster(balance, &[1, 2, 3, 4, 5]);
         other.endpoints.reverse();
-        let homes = (healthy(&item), healthy(&other));
-        assert_eq!(moved((&item, &homes.0), (&other, &homes.1)), 0.0);
+        let homes = (healthy(&original), healthy(&other));
+        assert_eq!(moved((&original, &homes.0), (&other, &homes.1)), 0.0);
     }
 }
 
@@ -145,12 +145,12 @@ fn workers_and_nodes_agree_on_a_key() {
         let cluster = cluster(balance, &[1, 2, 3]);
         let eligible = eligible(&cluster);
         let pick = |seed: u64, number| {
-            let ask = PickContext {
+            let context = PickContext {
                 key: Some(key(number)),
                 avoid: &[],
             };
             let mut rng = StdRng::seed_from_u64(seed);
-            Balancer::new(&cluster, seed).pick(&eligible, &|_| 9, &mut rng, ask)
+            Balancer::new(&cluster, seed).pick(&eligible, &|_| 9, &mut rng, context)
         };
         for number in 0..200 {
             assert_eq!(pick(1, number), pick(2, number), "{balance:?}");
@@ -159,7 +159,7 @@ fn workers_and_nodes_agree_on_a_key() {
 }
 
 #[test]
-fn who_has_no_key_is_drawn_at_random() {
+fn requests_without_a_key_are_distributed_at_random() {
     for balance in [Balance::RingHash, Balance::Maglev, Balance::IpHash] {
         let weights = [1, 1, 1, 3];
         let counts = shares(balance, &weights, 20_000);
@@ -172,7 +172,7 @@ fn who_has_no_key_is_drawn_at_random() {
 }
 
 #[test]
-fn retries_of_a_key_go_elsewhere_and_agree_on_where() {
+fn retries_of_a_key_go_to_a_consistent_other_endpoint() {
     for balance in [Balance::RingHash, Balance::Maglev] {
         let cluster = cluster(balance, &[1; 6]);
         let eligible = eligible(&cluster);
@@ -197,7 +197,7 @@ fn retries_of_a_key_go_elsewhere_and_agree_on_where() {
 }
 
 #[test]
-fn extreme_weights_neither_swell_a_ring_nor_leave_anybody_out() {
+fn extreme_weights_neither_bloat_the_ring_nor_exclude_an_endpoint() {
     for balance in [Balance::RingHash, Balance::Maglev] {
         let cluster = cluster(balance, &[u32::MAX, 1, u32::MAX]);
         let homes = healthy(&cluster);
@@ -209,31 +209,35 @@ fn extreme_weights_neither_swell_a_ring_nor_leave_anybody_out() {
     }
 }
 
-/// How busy each of six is, once requests of these keys are all in flight.
+/// The active requests per endpoint with all these keys in flight.
 fn busy(cluster: &Cluster, keys: impl Iterator<Item = usize>) -> Vec<u32> {
     let eligible = eligible(cluster);
     let (mut balancer, mut rng) = (Balancer::new(cluster, 0), StdRng::seed_from_u64(0));
     let mut active = vec![0_u32; cluster.endpoints.len()];
     for number in keys {
-        let ask = PickContext {
+        let context = PickContext {
             key: Some(key(number)),
             avoid: &[],
         };
         let busy = |index: usize| active[index];
-        let pick = balancer.pick(&eligible, &busy, &mut rng, ask);
+        let pick = balancer.pick(&eligible, &busy, &mut rng, context);
         active[pick.expect("six are eligible")] += 1;
     }
     active
 }
 
 #[test]
-fn a_bound_keeps_one_hot_key_from_overrunning_its_home() {
+fn bounded_load_spreads_a_hot_key() {
     for balance in [Balance::RingHash, Balance::Maglev, Balance::IpHash] {
         let weights = [1, 1, 1, 1, 1, 5];
         let mut cluster = cluster(balance, &weights);
         let hot = || std::iter::repeat_n(7, 600);
         let unbound = busy(&cluster, hot());
-        assert_eq!(unbound.iter().max(), Some(&600), "one home: {unbound:?}");
+        assert_eq!(
+            unbound.iter().max(),
+            Some(&600),
+            "one endpoint: {unbound:?}"
+        );
         cluster.hash_balance_factor = Some(150);
         let bound = busy(&cluster, hot());
         for (count, weight) in bound.iter().zip(weights) {
@@ -241,12 +245,15 @@ fn a_bound_keeps_one_hot_key_from_overrunning_its_home() {
         }
         let home = unbound.iter().position(|count| *count == 600).unwrap();
         let filled = bound[home] >= 90 * weights[home] - 1;
-        assert!(filled, "the home takes what it may: {home} {bound:?}");
+        assert!(
+            filled,
+            "the preferred endpoint is at its limit: {home} {bound:?}"
+        );
     }
 }
 
 #[test]
-fn under_a_bound_that_is_not_met_keys_stay_at_home() {
+fn keys_do_not_move_below_the_load_bound() {
     for balance in [Balance::RingHash, Balance::Maglev] {
         let mut cluster = cluster(balance, &[1; 6]);
         let unbound = busy(&cluster, 0..3000);
@@ -254,6 +261,6 @@ fn under_a_bound_that_is_not_met_keys_stay_at_home() {
         assert_eq!(busy(&cluster, 0..3000), unbound);
         cluster.hash_balance_factor = Some(100);
         let even = busy(&cluster, 0..3000);
-        assert_eq!(even, [500; 6], "nobody above the mean: {balance:?}");
+        assert_eq!(even, [500; 6], "none above the mean: {balance:?}");
     }
 }

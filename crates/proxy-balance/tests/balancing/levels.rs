@@ -1,4 +1,4 @@
-//! Priorities and zones: who gets requests while the first choice is not healthy enough.
+//! Tests of spillover between priorities and zones.
 
 use super::*;
 
@@ -11,19 +11,19 @@ fn priorities(balance: Balance, priorities: &[u32]) -> Cluster {
     cluster
 }
 
-/// Of how many of 10,000 requests each group of four gets, in percent.
+/// The percentage of 10,000 requests that each group of four endpoints gets.
 fn groups(cluster: &Cluster, unhealthy: &[usize], zone: Option<&str>, keyed: bool) -> Vec<f64> {
     let endpoints = cluster.endpoints.len();
     let eligible = eligible_in(cluster, &view(unhealthy, endpoints), zone);
     let (mut balancer, mut rng) = (Balancer::new(cluster, 1), StdRng::seed_from_u64(2));
     let mut counts = vec![0.0; endpoints / 4];
     for number in 0..10_000_u64 {
-        let ask = PickContext {
+        let context = PickContext {
             key: keyed.then(|| proxy_balance::hash(&number.to_le_bytes(), 0)),
             avoid: &[],
         };
-        let pick = balancer.pick(&eligible, &|_| 0, &mut rng, ask);
-        counts[pick.expect("somebody is eligible") / 4] += 0.01;
+        let pick = balancer.pick(&eligible, &|_| 0, &mut rng, context);
+        counts[pick.expect("an endpoint is eligible") / 4] += 0.01;
     }
     counts
 }
@@ -40,7 +40,7 @@ fn near(found: &[f64], expected: &[f64]) {
 fn a_priority_overflows_when_it_is_not_healthy_enough() {
     for balance in ALL {
         let keyed = matches!(balance, Balance::RingHash | Balance::Maglev);
-        // The numbers have gaps, and the first ones are not first in the list.
+        // The priorities have gaps and are not in list order.
         let cluster = priorities(balance, &[7, 2]);
         let groups = |unhealthy: &[usize]| groups(&cluster, unhealthy, None, keyed);
         near(&groups(&[]), &[0.0, 100.0]);
@@ -57,12 +57,12 @@ fn a_key_that_does_not_overflow_stays() {
     let cluster = priorities(Balance::RingHash, &[0, 1]);
     let home = |unhealthy: &[usize], number: u64| {
         let eligible = eligible_in(&cluster, &view(unhealthy, 8), None);
-        let ask = PickContext {
+        let context = PickContext {
             key: Some(proxy_balance::hash(&number.to_le_bytes(), 0)),
             avoid: &[],
         };
         let mut rng = StdRng::seed_from_u64(0);
-        Balancer::new(&cluster, 0).pick(&eligible, &|_| 0, &mut rng, ask)
+        Balancer::new(&cluster, 0).pick(&eligible, &|_| 0, &mut rng, context)
     };
     for number in 0..300 {
         let (before, after) = (home(&[], number), home(&[0, 1], number));
@@ -74,7 +74,7 @@ fn a_key_that_does_not_overflow_stays() {
 }
 
 #[test]
-fn only_a_mesh_of_levels_that_bears_too_little_panics() {
+fn panic_mode_needs_insufficient_capacity_across_all_levels() {
     let cluster = priorities(Balance::Random, &[0, 1]);
     let all: Vec<usize> = (0..8).collect();
     let eligible = |unhealthy: &[usize]| eligible_in(&cluster, &view(unhealthy, 8), None);
@@ -89,7 +89,7 @@ fn only_a_mesh_of_levels_that_bears_too_little_panics() {
 }
 
 #[test]
-fn the_own_zone_comes_first_while_it_is_healthy_enough() {
+fn the_local_zone_is_preferred_while_it_is_healthy_enough() {
     let mut cluster = priorities(Balance::LeastRequest, &[0, 0]);
     for (index, endpoint) in cluster.endpoints.iter_mut().enumerate() {
         endpoint.zone = Some(["a", "b"][index / 4].into());
@@ -101,13 +101,13 @@ fn the_own_zone_comes_first_while_it_is_healthy_enough() {
     near(&of(&cluster, &[], Some("a")), &[100.0, 0.0]);
     near(&of(&cluster, &[4, 5], Some("b")), &[30.0, 70.0]);
     near(&of(&cluster, &[4, 5, 6, 7], Some("b")), &[100.0, 0.0]);
-    // Nobody is near: all are alike.
+    // No endpoint is in the local zone, so none is preferred.
     near(&of(&cluster, &[], Some("c")), &[50.0, 50.0]);
     near(&of(&cluster, &[], None), &[50.0, 50.0]);
 }
 
 #[test]
-fn a_retry_leaves_a_level_where_everybody_was_tried() {
+fn a_retry_moves_to_the_next_level_when_all_endpoints_were_tried() {
     let cluster = priorities(Balance::RoundRobin, &[0, 1]);
     let (mut balancer, mut rng) = (Balancer::new(&cluster, 0), StdRng::seed_from_u64(0));
     let eligible = eligible(&cluster);

@@ -1,4 +1,4 @@
-//! How choices are distributed, and which endpoints can be chosen at all.
+//! Tests of how picks are distributed and which endpoints are eligible.
 
 mod hashing;
 mod levels;
@@ -89,7 +89,7 @@ fn cluster(balance: Balance, weights: &[u32]) -> Cluster {
     }
 }
 
-/// A view that calls these endpoints unhealthy, and the others healthy or nothing.
+/// A view in which these endpoints are unhealthy, and the others healthy or unknown.
 fn view(unhealthy: &[usize], known: usize) -> HealthView {
     let verdict = |index| match () {
         () if unhealthy.contains(&index) => Some(Health::Unhealthy),
@@ -113,7 +113,7 @@ fn eligible(cluster: &Cluster) -> Eligible {
     eligible_in(cluster, &HealthView::default(), None)
 }
 
-/// How often each endpoint is picked of an idle cluster.
+/// How often each endpoint of an idle cluster is picked.
 fn shares(balance: Balance, weights: &[u32], picks: usize) -> Vec<usize> {
     let cluster = cluster(balance, weights);
     let (mut balancer, mut rng) = (Balancer::new(&cluster, 7), StdRng::seed_from_u64(11));
@@ -140,7 +140,7 @@ fn in_proportion(counts: &[usize], weights: &[u32]) -> bool {
     })
 }
 
-/// Requests that each stay for `stay` further ones; the busy counts at the end.
+/// Sends requests that each last for `stay` further ones, and returns the final active counts.
 fn load(balance: Balance, weights: &[u32], stay: usize, requests: usize) -> Vec<u32> {
     let cluster = cluster(balance, weights);
     let (mut balancer, mut rng) = (Balancer::new(&cluster, 3), StdRng::seed_from_u64(5));
@@ -177,7 +177,7 @@ fn an_idle_cluster_shares_by_weight_under_least_request() {
 }
 
 #[test]
-fn of_two_equal_endpoints_the_less_busy_one_is_always_taken() {
+fn least_request_picks_the_less_loaded_of_two() {
     let cluster = cluster(Balance::LeastRequest, &[1, 1]);
     let (mut balancer, mut rng) = (Balancer::new(&cluster, 0), StdRng::seed_from_u64(0));
     let eligible = eligible(&cluster);
@@ -212,7 +212,7 @@ fn least_request_evens_out_load() {
 }
 
 #[test]
-fn a_busy_endpoint_waits_longer_for_its_turn() {
+fn a_loaded_endpoint_is_picked_less_often() {
     let cluster = cluster(Balance::LeastRequest, &[2, 1]);
     let (mut balancer, mut rng) = (Balancer::new(&cluster, 0), StdRng::seed_from_u64(0));
     let eligible = eligible(&cluster);
@@ -224,7 +224,7 @@ fn a_busy_endpoint_waits_longer_for_its_turn() {
 }
 
 #[test]
-fn round_robin_of_equals_visits_all_before_any_again() {
+fn round_robin_visits_every_endpoint_before_repeating() {
     let cluster = cluster(Balance::RoundRobin, &[1; 6]);
     let (mut balancer, mut rng) = (Balancer::new(&cluster, 99), StdRng::seed_from_u64(0));
     let eligible = eligible(&cluster);
@@ -268,7 +268,7 @@ fn round_robin_is_smooth() {
         let mut pick = || balancer.pick(&eligible, &|_| 0, &mut rng, PickContext::default());
         let picks: Vec<bool> = (0..80).map(|_| pick() == Some(2)).collect();
         let longest = picks
-            .chunk_by(|item, next| item == next)
+            .chunk_by(|pick, next| pick == next)
             .map(<[_]>::len)
             .max();
         assert!(
@@ -279,7 +279,7 @@ fn round_robin_is_smooth() {
 }
 
 #[test]
-fn flapping_health_does_not_favour_anybody() {
+fn flapping_health_favours_no_endpoint() {
     let cluster = cluster(Balance::RoundRobin, &[1; 5]);
     let (mut balancer, mut rng) = (Balancer::new(&cluster, 1), StdRng::seed_from_u64(1));
     let mut counts = [0_usize; 5];
@@ -318,7 +318,7 @@ fn an_endpoint_that_returns_gets_its_share_and_no_burst() {
 }
 
 #[test]
-fn below_the_threshold_all_are_used() {
+fn below_the_panic_threshold_all_endpoints_are_used() {
     let mut cluster = cluster(Balance::Random, &[1; 4]);
     let chosen = |cluster: &Cluster, unhealthy: &[usize]| {
         let eligible = eligible_in(cluster, &view(unhealthy, 4), None);
@@ -334,14 +334,14 @@ fn below_the_threshold_all_are_used() {
     cluster.panic_threshold = 0;
     assert_eq!(chosen(&cluster, &[0, 1, 3]), (vec![2], false));
     assert_eq!(chosen(&cluster, &[0, 1, 2, 3]), (vec![], false));
-    // While they bear all traffic, no threshold matters.
+    // While the healthy endpoints can carry all traffic, the threshold does not matter.
     cluster.panic_threshold = 100;
     assert_eq!(chosen(&cluster, &[0]), (vec![1, 2, 3], false));
     assert_eq!(chosen(&cluster, &[0, 3]), (vec![0, 1, 2, 3], true));
 }
 
 #[test]
-fn of_nothing_nothing_is_picked() {
+fn nothing_is_picked_without_eligible_endpoints() {
     for balance in ALL {
         let mut cluster = cluster(balance, &[1, 2]);
         cluster.panic_threshold = 0;
@@ -396,7 +396,7 @@ proptest! {
     }
 }
 
-/// One round of choices: who is unhealthy, who is to be avoided, how busy all are, and a key.
+/// One round of picks: unhealthy endpoints, endpoints to avoid, active counts, and a hash key.
 type Round = (Vec<usize>, Vec<usize>, Vec<u32>, Option<u64>);
 
 fn round() -> impl Strategy<Value = Round> {
@@ -424,7 +424,7 @@ fn cluster_of(balance: Balance, endpoints: &[(u32, u32, usize)], threshold: u8) 
     cluster
 }
 
-/// Who is chosen is eligible, and to be avoided only if everybody is.
+/// Every pick is eligible, and is in `avoid` only if all eligible endpoints are.
 fn check(cluster: &Cluster, rounds: &[Round], seed: u64) -> Result<(), TestCaseError> {
     let (mut balancer, mut rng) = (Balancer::new(cluster, seed), StdRng::seed_from_u64(seed));
     let count = cluster.endpoints.len();
@@ -437,8 +437,8 @@ fn check(cluster: &Cluster, rounds: &[Round], seed: u64) -> Result<(), TestCaseE
         prop_assert!(fit.clone().all(|index| allowed.contains(&index)));
         prop_assert!(eligible.is_panic() || fit.count() == allowed.len());
         for _ in 0..5 {
-            let ask = PickContext { key: *key, avoid };
-            let pick = balancer.pick(&eligible, &|index: usize| active[index], &mut rng, ask);
+            let context = PickContext { key: *key, avoid };
+            let pick = balancer.pick(&eligible, &|index: usize| active[index], &mut rng, context);
             prop_assert_eq!(pick.is_none(), allowed.is_empty());
             let Some(pick) = pick else { continue };
             prop_assert!(allowed.contains(&pick));
@@ -456,7 +456,7 @@ fn check(cluster: &Cluster, rounds: &[Round], seed: u64) -> Result<(), TestCaseE
 
 proptest! {
     #[test]
-    fn only_eligible_endpoints_are_picked_and_avoided_ones_only_as_the_last(
+    fn picks_are_eligible_and_avoided_endpoints_are_a_last_resort(
         balance in prop::sample::select(ALL[..4].to_vec()),
         endpoints in endpoints(),
         threshold in prop::sample::select(vec![0, 50, 100]),
@@ -475,7 +475,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn tables_lead_to_eligible_endpoints_only(
+    fn hash_tables_pick_only_eligible_endpoints(
         balance in prop::sample::select(ALL[4..].to_vec()),
         endpoints in endpoints(),
         threshold in prop::sample::select(vec![0, 50, 100]),

@@ -1,4 +1,4 @@
-//! Who is ejected, for how long, and how many at most.
+//! Tests of outlier ejection: which endpoints, for how long, and how many.
 
 use std::time::Instant;
 
@@ -41,7 +41,7 @@ fn ejected(outliers: &Outliers) -> Vec<SocketAddr> {
     outliers.ejections().map(|(address, _)| address).collect()
 }
 
-/// The share of successes of each endpoint, of 100 requests.
+/// Counts of 100 requests per endpoint, with these numbers of successes.
 fn request_counts(percents: &[u64]) -> Vec<(SocketAddr, RequestCounts)> {
     let counts = |(index, successes): (usize, &u64)| {
         let counts = RequestCounts {
@@ -54,7 +54,7 @@ fn request_counts(percents: &[u64]) -> Vec<(SocketAddr, RequestCounts)> {
 }
 
 #[test]
-fn one_may_always_be_ejected_and_more_only_up_to_the_percentage() {
+fn one_ejection_is_always_allowed_and_more_up_to_the_percentage() {
     for (count, percent, most) in [
         (1, 10, 1),
         (3, 10, 1),
@@ -83,7 +83,7 @@ fn one_may_always_be_ejected_and_more_only_up_to_the_percentage() {
 }
 
 #[test]
-fn each_ejection_in_short_order_lasts_longer_up_to_the_longest() {
+fn repeated_ejections_last_longer_up_to_the_maximum() {
     let (mut outliers, mut now, policy) = (outliers(5), Instant::now(), policy());
     let mut last = |outliers: &mut Outliers| {
         assert!(outliers.eject(&policy, (address(0), CONSECUTIVE), now, &mut rng()));
@@ -99,7 +99,7 @@ fn each_ejection_in_short_order_lasts_longer_up_to_the_longest() {
     for expected in [30, 60, 90] {
         assert_eq!(last(&mut outliers), expected);
     }
-    // Two intervals in place, and two of the three are forgotten.
+    // Two intervals in service reduce the multiplier from three to one.
     for _ in 0..2 {
         outliers.sweep(&policy, &[], Instant::now(), &mut rng());
     }
@@ -131,7 +131,7 @@ fn returns_are_spread_by_the_jitter() {
 }
 
 #[test]
-fn who_succeeds_much_less_often_than_the_others_is_ejected() {
+fn an_endpoint_with_an_outlying_success_rate_is_ejected() {
     let policy = OutlierDetection {
         success_rate: Some(SuccessRate {
             minimum_hosts: 5,
@@ -161,7 +161,7 @@ fn who_succeeds_much_less_often_than_the_others_is_ejected() {
 }
 
 #[test]
-fn who_fails_too_often_is_ejected_whatever_the_others_do() {
+fn an_endpoint_over_the_failure_percentage_is_ejected() {
     let policy = OutlierDetection {
         failure_percentage: Some(FailurePercentage {
             threshold: 85,
@@ -180,7 +180,7 @@ fn who_fails_too_often_is_ejected_whatever_the_others_do() {
 }
 
 #[test]
-fn what_is_known_stays_with_the_endpoints_that_stay() {
+fn remaining_endpoints_keep_their_state() {
     let (mut outliers, now) = (outliers(3), Instant::now());
     assert!(outliers.eject(&policy(), (address(1), CONSECUTIVE), now, &mut rng()));
     outliers.set_endpoints((1..5).map(address));
@@ -195,7 +195,7 @@ fn what_is_known_stays_with_the_endpoints_that_stay() {
 }
 
 proptest! {
-    /// Whatever happens: never more than may be, never longer than may be, and all return.
+    /// The number and duration of ejections stay within their limits, and every ejection ends.
     #[test]
     fn ejections_are_bounded_in_number_and_time(
         count in 1..30_usize,

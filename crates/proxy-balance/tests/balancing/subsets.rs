@@ -1,11 +1,11 @@
-//! Subsets by label: who is in which, and where requests go whose subset is empty.
+//! Tests of subset membership and fallback.
 
 use proxy_balance::EndpointGroups;
 use proxy_config::compiled::{SubsetFallback, Subsets};
 
 use super::*;
 
-/// Endpoints of these versions and stages, divided by version, and by both.
+/// Endpoints with these version and stage labels, with subsets by version and by both.
 fn with_subsets(balance: Balance, labels: &[(&str, &str)], fallback: SubsetFallback) -> Cluster {
     let mut cluster = cluster(balance, &vec![1; labels.len()]);
     for (endpoint, (version, stage)) in cluster.endpoints.iter_mut().zip(labels) {
@@ -35,7 +35,7 @@ fn groups(cluster: &Cluster, unhealthy: &[usize]) -> EndpointGroups {
     EndpointGroups::new(cluster, &Availability::new(cluster, &view, |_| false), None)
 }
 
-/// Who gets requests that want these labels.
+/// The endpoints that serve requests for these labels.
 fn used(groups: &EndpointGroups, labels: &[(&str, &str)]) -> Vec<usize> {
     let wanted = Labels::new(labels.iter().copied());
     let Some(number) = groups.index_of(Some(&wanted)) else {
@@ -68,7 +68,7 @@ fn each_combination_of_values_is_a_subset() {
 }
 
 #[test]
-fn who_has_not_all_labels_is_in_no_subset_of_them() {
+fn an_endpoint_missing_a_label_is_not_in_its_subsets() {
     let mut cluster = with_subsets(Balance::Random, FIVE, SubsetFallback::None);
     cluster.endpoints[0].labels = Labels::new([("version", "v1")]);
     cluster.endpoints[1].labels = Labels::default();
@@ -78,7 +78,7 @@ fn who_has_not_all_labels_is_in_no_subset_of_them() {
 }
 
 #[test]
-fn an_empty_subset_falls_back_as_it_is_said() {
+fn an_empty_subset_uses_the_configured_fallback() {
     let v1 = Labels::new([("version", "v1"), ("stage", "test")]);
     for (fallback, expected) in [
         (SubsetFallback::None, &[][..]),
@@ -102,10 +102,10 @@ fn an_empty_subset_falls_back_as_it_is_said() {
 }
 
 #[test]
-fn health_and_panic_are_each_subsets_own_and_numbers_stay() {
+fn panic_mode_is_per_subset_and_indices_are_stable() {
     let cluster = with_subsets(Balance::Random, FIVE, SubsetFallback::Any);
     let (healthy, sick) = (groups(&cluster, &[]), groups(&cluster, &[0, 3, 4]));
-    // One of three is not healthy; of the two others nobody is, so both are used.
+    // One of three v1 endpoints is unhealthy. Both v2 endpoints are, so both are used.
     assert_eq!(used(&sick, &[("version", "v1")]), [1, 2]);
     assert_eq!(used(&sick, &[("version", "v2")]), [3, 4]);
     for labels in [[("version", "v1")], [("version", "v2")]] {
@@ -121,7 +121,7 @@ fn health_and_panic_are_each_subsets_own_and_numbers_stay() {
 }
 
 #[test]
-fn within_a_subset_the_balancer_is_the_clusters() {
+fn subsets_use_the_clusters_algorithm() {
     for balance in ALL {
         let cluster = with_subsets(balance, FIVE, SubsetFallback::None);
         let groups = groups(&cluster, &[]);
@@ -141,16 +141,16 @@ fn within_a_subset_the_balancer_is_the_clusters() {
     }
 }
 
-/// Labels of endpoints that register themselves are not known when the config is checked.
+/// The labels of registered endpoints are unknown when the config is validated.
 #[test]
-fn so_many_subsets_as_a_cluster_bears_and_no_more() {
+fn the_number_of_subsets_is_limited() {
     for (balance, most) in [(Balance::Random, 1024), (Balance::Maglev, 64)] {
         let names: Vec<String> = (0..most + 3).map(|n| format!("v{n}")).collect();
         let labels: Vec<(&str, &str)> = names.iter().map(|name| (&**name, "prod")).collect();
         let mut cluster = with_subsets(balance, &labels, SubsetFallback::Any);
         cluster.subsets.as_mut().unwrap().keys = [["version".into()].into()].into();
         let groups = groups(&cluster, &[]);
-        // The whole, and the subsets.
+        // The group of all endpoints, and the subsets.
         assert_eq!(groups.iter().count(), 1 + most);
         assert_eq!(used(&groups, &[("version", "v0")]), [0]);
         let beyond = format!("v{most}");

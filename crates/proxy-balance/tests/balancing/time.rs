@@ -1,4 +1,4 @@
-//! Balancers that look at time: slow start and peak EWMA.
+//! Tests of the time-dependent balancers: slow start and peak EWMA.
 
 use std::time::Instant;
 
@@ -7,7 +7,7 @@ use proxy_config::compiled::SlowStart;
 
 use super::*;
 
-/// Endpoints as told.
+/// A load with fixed values.
 #[derive(Default)]
 struct FixedLoad {
     active: Vec<u32>,
@@ -47,7 +47,7 @@ fn counts(cluster: &Cluster, load: &FixedLoad, picks: usize) -> Vec<usize> {
 }
 
 #[test]
-fn a_young_endpoint_gets_the_share_of_its_age() {
+fn slow_start_scales_the_share_by_age() {
     for balance in [Balance::RoundRobin, Balance::LeastRequest] {
         for (age, weights, expected) in [
             (0, [1, 1], [910, 90]),
@@ -67,7 +67,7 @@ fn a_young_endpoint_gets_the_share_of_its_age() {
             });
             let counts = counts(&cluster, &load, 1000);
             let near = counts.iter().zip(expected);
-            // Without turns, least request is a matter of chance.
+            // Outside slow start, least request picks at random.
             let tolerance = if age == 100 { 80 } else { 5 };
             let mut near = near.map(|(found, expected)| found.abs_diff(expected));
             assert!(
@@ -79,7 +79,7 @@ fn a_young_endpoint_gets_the_share_of_its_age() {
 }
 
 #[test]
-fn without_slow_start_the_young_get_all() {
+fn without_slow_start_new_endpoints_get_their_full_share() {
     let cluster = cluster(Balance::RoundRobin, &[1, 1]);
     let load = FixedLoad {
         ages: vec![1000, 0],
@@ -89,7 +89,7 @@ fn without_slow_start_the_young_get_all() {
 }
 
 #[test]
-fn the_endpoint_that_answers_sooner_is_taken() {
+fn peak_ewma_picks_the_faster_endpoint() {
     let cluster = cluster(Balance::PeakEwma, &[1, 1]);
     let mut load = FixedLoad {
         seconds: vec![0.020, 0.010],
@@ -102,7 +102,7 @@ fn the_endpoint_that_answers_sooner_is_taken() {
 }
 
 #[test]
-fn alike_and_idle_endpoints_share_by_weight_under_peak_ewma() {
+fn equally_fast_idle_endpoints_share_by_weight_under_peak_ewma() {
     for weights in [&[1, 1, 1, 1][..], &[1, 2, 3, 4], &[9, 1]] {
         let cluster = cluster(Balance::PeakEwma, weights);
         let counts = counts(&cluster, &FixedLoad::default(), 20_000);
@@ -111,19 +111,19 @@ fn alike_and_idle_endpoints_share_by_weight_under_peak_ewma() {
 }
 
 #[test]
-fn busyness_counts_relative_to_the_weight_under_peak_ewma() {
+fn load_counts_relative_to_the_weight_under_peak_ewma() {
     let loads = load(Balance::PeakEwma, &[1, 1, 1, 3], 300, 20_000);
     let light = f64::from(loads[..3].iter().sum::<u32>()) / 3.0;
     let ratio = f64::from(loads[3]) / light;
     assert!((2.0..4.0).contains(&ratio), "{loads:?}");
 }
 
-/// A cluster in which each endpoint answers after a time of its own.
+/// A cluster in which each endpoint has its own response time.
 struct Simulated {
     active: Vec<u32>,
     ewma: Vec<Ewma>,
     now: Instant,
-    /// When which endpoint answers.
+    /// The completion time and endpoint of each request in flight.
     open: Vec<(Instant, usize)>,
 }
 
@@ -138,7 +138,7 @@ impl Simulated {
         }
     }
 
-    /// Lets time pass. `take` takes each answer in that comes meanwhile.
+    /// Advances the clock and calls `on_response` for each request that completes.
     fn advance(&mut self, time: Duration, on_response: impl Fn(&mut Ewma, usize, Instant)) {
         self.now += time;
         let now = self.now;
@@ -167,11 +167,11 @@ impl Load for Simulated {
     }
 }
 
-/// Between two requests of a steady rate.
+/// The time between requests.
 const PAUSE: Duration = Duration::from_millis(5);
 
 #[test]
-fn a_slow_endpoint_gets_a_small_share_and_no_herd_follows_a_new_one() {
+fn a_slow_endpoint_gets_a_small_share_and_a_new_one_is_not_flooded() {
     let cluster = cluster(Balance::PeakEwma, &[1; 5]);
     let eligible = eligible(&cluster);
     let (mut balancer, mut rng) = (Balancer::new(&cluster, 0), StdRng::seed_from_u64(0));
@@ -201,10 +201,10 @@ fn a_slow_endpoint_gets_a_small_share_and_no_herd_follows_a_new_one() {
 }
 
 #[test]
-fn an_endpoint_that_is_quick_to_fail_gets_a_small_share() {
+fn a_fast_failing_endpoint_gets_a_small_share() {
     let cluster = cluster(Balance::PeakEwma, &[1; 3]);
     let eligible = eligible(&cluster);
-    // It is never busy. The others are, the more the slower they are and the more requests there are.
+    // The failing endpoint is never loaded. The others' load grows with latency and request rate.
     for (pause, took) in [(5, 50), (1, 50), (10, 200), (50, 500), (20, 3000)] {
         let (mut balancer, mut rng) = (Balancer::new(&cluster, 0), StdRng::seed_from_u64(0));
         let took = |index: usize| Duration::from_millis(if index == 0 { 1 } else { took });

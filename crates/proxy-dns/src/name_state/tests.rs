@@ -1,4 +1,4 @@
-//! Which answers count, and when the next one is asked for.
+//! Tests of which results are accepted and when the next lookup happens.
 
 use super::*;
 
@@ -32,7 +32,7 @@ fn servfail() -> Result<Resolution, ResolveError> {
     Err(ResolveError("SERVFAIL".to_owned()))
 }
 
-/// A name, and a clock for it.
+/// One name's state and a fake clock.
 struct Fixture {
     state: NameState,
     now: Instant,
@@ -40,11 +40,11 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let (known, now) = (NameState::default(), Instant::now());
-        Self { state: known, now }
+        let (state, now) = (NameState::default(), Instant::now());
+        Self { state: state, now }
     }
 
-    /// The seconds until the next ask, which are then over.
+    /// Returns the seconds until the next lookup, and advances the clock by them.
     fn update(&mut self, outcome: Result<Resolution, ResolveError>) -> u64 {
         let pause = self.state.update(outcome, &TIMES, (self.now, 0.0));
         self.now += pause;
@@ -53,133 +53,135 @@ impl Fixture {
 
     fn ports(&self) -> Vec<u16> {
         let found = self.state.endpoints.iter();
-        found.map(|item| item.address.port()).collect()
+        found.map(|endpoint| endpoint.address.port()).collect()
     }
 }
 
 #[test]
-fn a_name_is_asked_again_when_its_records_end_within_bounds_and_a_little_early() {
-    let mut asked = Fixture::new();
+fn the_refresh_interval_is_the_clamped_ttl_with_jitter() {
+    let mut fixture = Fixture::new();
     for (ttl, pause) in [(0, 5), (5, 5), (60, 60), (86_400, 300)] {
-        assert_eq!(asked.update(response(ttl, &["10.0.0.1:1"])), pause);
+        assert_eq!(fixture.update(response(ttl, &["10.0.0.1:1"])), pause);
     }
-    let mut known = NameState::default();
-    let pause = known.update(response(60, &["10.0.0.1:1"]), &TIMES, (asked.now, 0.999));
+    let mut state = NameState::default();
+    let pause = state.update(response(60, &["10.0.0.1:1"]), &TIMES, (fixture.now, 0.999));
     assert_eq!(pause.as_secs(), 54);
 }
 
 #[test]
-fn while_dns_fails_the_last_good_answer_stands_however_long() {
-    let mut asked = Fixture::new();
-    asked.update(response(60, &["10.0.0.1:1", "10.0.0.2:2"]));
-    let since = asked.now;
-    let pauses: Vec<u64> = (0..8).map(|_| asked.update(servfail())).collect();
+fn the_last_good_result_is_kept_while_dns_fails() {
+    let mut fixture = Fixture::new();
+    fixture.update(response(60, &["10.0.0.1:1", "10.0.0.2:2"]));
+    let since = fixture.now;
+    let pauses: Vec<u64> = (0..8).map(|_| fixture.update(servfail())).collect();
     assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30, 30]);
-    assert_eq!(asked.ports(), [1, 2]);
-    assert_eq!(asked.state.failure.as_ref().unwrap().since, since);
-    asked.update(response(60, &["10.0.0.2:2"]));
-    assert_eq!(asked.ports(), [2]);
-    assert!(asked.state.failure.is_none());
-    assert_eq!(asked.update(servfail()), 1, "it begins anew");
+    assert_eq!(fixture.ports(), [1, 2]);
+    assert_eq!(fixture.state.failure.as_ref().unwrap().since, since);
+    fixture.update(response(60, &["10.0.0.2:2"]));
+    assert_eq!(fixture.ports(), [2]);
+    assert!(fixture.state.failure.is_none());
+    assert_eq!(fixture.update(servfail()), 1, "the back-off is reset");
 }
 
 #[test]
-fn that_there_is_nothing_is_believed_when_dns_says_so_for_a_while() {
-    let mut asked = Fixture::new();
-    asked.update(response(60, &["10.0.0.1:1"]));
-    assert_eq!(asked.update(response(20, &[])), 20);
-    assert_eq!(asked.ports(), [1]);
-    // What came in between tells neither.
-    asked.update(servfail());
-    assert_eq!(asked.update(response(20, &[])), 20);
+fn endpoints_are_dropped_after_the_empty_grace_period() {
+    let mut fixture = Fixture::new();
+    fixture.update(response(60, &["10.0.0.1:1"]));
+    assert_eq!(fixture.update(response(20, &[])), 20);
+    assert_eq!(fixture.ports(), [1]);
+    // A failure in between restarts the grace period.
+    fixture.update(servfail());
+    assert_eq!(fixture.update(response(20, &[])), 20);
     assert_eq!(
-        asked.update(response(20, &[])),
+        fixture.update(response(20, &[])),
         10,
-        "not later than it counts"
+        "at the end of the grace period"
     );
-    assert_eq!(asked.ports(), [1]);
-    assert_eq!(asked.update(response(20, &[])), 20);
-    assert!(asked.ports().is_empty());
-    assert!(asked.state.failure.is_some());
-    asked.update(response(20, &["10.0.0.1:3"]));
-    assert_eq!(asked.ports(), [3]);
+    assert_eq!(fixture.ports(), [1]);
+    assert_eq!(fixture.update(response(20, &[])), 20);
+    assert!(fixture.ports().is_empty());
+    assert!(fixture.state.failure.is_some());
+    fixture.update(response(20, &["10.0.0.1:3"]));
+    assert_eq!(fixture.ports(), [3]);
 }
 
 #[test]
-fn a_later_name_of_the_search_list_counts_when_the_one_before_is_gone_for_a_while() {
-    let of = |whole: &str, passed: &[&str], address: &str| {
+fn a_later_search_domain_is_used_only_after_the_grace_period() {
+    let of = |fqdn: &str, nonexistent: &[&str], address: &str| {
         Ok(Resolution {
-            fqdn: whole.into(),
-            nonexistent: passed.iter().map(|name| (*name).into()).collect(),
+            fqdn: fqdn.into(),
+            nonexistent: nonexistent.iter().map(|name| (*name).into()).collect(),
             ..response(20, &[address]).unwrap()
         })
     };
-    let own = || of("api.shop.", &[], "10.0.0.1:1");
+    let primary = || of("api.shop.", &[], "10.0.0.1:1");
     let fallback = || of("api.shop.corp.", &["api.shop."], "10.0.0.2:2");
-    let mut asked = Fixture::new();
-    asked.update(own());
-    assert_eq!(asked.update(fallback()), 20);
-    assert_eq!(asked.ports(), [1]);
-    asked.update(own());
-    assert!(asked.state.failure.is_none());
-    assert_eq!(asked.update(fallback()), 20);
-    assert_eq!(asked.update(fallback()), 10);
-    assert_eq!(asked.ports(), [1]);
-    assert_eq!(asked.update(fallback()), 20);
-    assert_eq!(asked.ports(), [2]);
-    assert!(asked.state.failure.is_none());
-    // One that comes first is what was asked for.
-    asked.update(own());
-    assert_eq!(asked.ports(), [1]);
+    let mut fixture = Fixture::new();
+    fixture.update(primary());
+    assert_eq!(fixture.update(fallback()), 20);
+    assert_eq!(fixture.ports(), [1]);
+    fixture.update(primary());
+    assert!(fixture.state.failure.is_none());
+    assert_eq!(fixture.update(fallback()), 20);
+    assert_eq!(fixture.update(fallback()), 10);
+    assert_eq!(fixture.ports(), [1]);
+    assert_eq!(fixture.update(fallback()), 20);
+    assert_eq!(fixture.ports(), [2]);
+    assert!(fixture.state.failure.is_none());
+    // An earlier candidate takes over immediately.
+    fixture.update(primary());
+    assert_eq!(fixture.ports(), [1]);
 }
 
 #[test]
-fn what_was_not_said_stays_as_it_was_and_no_more() {
-    let of = |found: Vec<ResolvedEndpoint>, silent: &[(&str, bool)]| {
-        let silent = silent.iter().map(|(target, of)| ((*target).into(), *of));
-        let silent = silent.collect();
+fn only_unresolved_targets_keep_their_previous_addresses() {
+    let of = |found: Vec<ResolvedEndpoint>, unresolved: &[(&str, bool)]| {
+        let unresolved = unresolved
+            .iter()
+            .map(|(target, of)| ((*target).into(), *of));
+        let unresolved = unresolved.collect();
         Ok(Resolution {
             endpoints: normalize(found),
-            unresolved: silent,
+            unresolved: unresolved,
             ..Resolution::default()
         })
     };
-    let mut asked = Fixture::new();
+    let mut fixture = Fixture::new();
     let all = vec![
         found("a.", "10.0.0.1:1"),
         found("a.", "[::1]:2"),
         found("b.", "10.0.0.2:3"),
     ];
-    asked.update(of(all, &[]));
-    asked.update(of(vec![found("b.", "10.0.0.2:4")], &[("a.", true)]));
-    assert_eq!(asked.ports(), [4, 2]);
-    asked.update(of(vec![found("c.", "10.0.0.3:5")], &[("b.", false)]));
-    assert_eq!(asked.ports(), [4, 5]);
+    fixture.update(of(all, &[]));
+    fixture.update(of(vec![found("b.", "10.0.0.2:4")], &[("a.", true)]));
+    assert_eq!(fixture.ports(), [4, 2]);
+    fixture.update(of(vec![found("c.", "10.0.0.3:5")], &[("b.", false)]));
+    assert_eq!(fixture.ports(), [4, 5]);
 }
 
 #[test]
 fn a_failure_in_the_search_list_matters_only_for_the_name_in_use() {
-    let of = |whole: &str, failed: &str, addresses: &[&str]| Resolution {
-        fqdn: whole.into(),
+    let of = |fqdn: &str, failed: &str, addresses: &[&str]| Resolution {
+        fqdn: fqdn.into(),
         failed: vec![(failed.into(), ResolveError("SERVFAIL".to_owned()))],
         ..response(30, addresses).unwrap()
     };
-    let mut asked = Fixture::new();
-    asked.update(Ok(of("", "api.a.", &[])));
-    assert_eq!(asked.state.failure.as_ref().unwrap().text, "SERVFAIL");
-    asked.update(Ok(of("api.b.", "api.a.", &["10.0.0.1:1"])));
-    assert!(asked.state.failure.is_none());
+    let mut fixture = Fixture::new();
+    fixture.update(Ok(of("", "api.a.", &[])));
+    assert_eq!(fixture.state.failure.as_ref().unwrap().text, "SERVFAIL");
+    fixture.update(Ok(of("api.b.", "api.a.", &["10.0.0.1:1"])));
+    assert!(fixture.state.failure.is_none());
     for _ in 0..10 {
-        asked.update(Ok(of("api.c.", "api.b.", &["10.0.0.2:2"])));
+        fixture.update(Ok(of("api.c.", "api.b.", &["10.0.0.2:2"])));
     }
-    assert_eq!(asked.ports(), [1]);
+    assert_eq!(fixture.ports(), [1]);
     // A domain that always fails does not keep a deleted name alive.
     for _ in 0..2 {
-        let passed = vec!["api.b.".into()];
-        asked.update(Ok(Resolution {
-            nonexistent: passed,
+        let nonexistent = vec!["api.b.".into()];
+        fixture.update(Ok(Resolution {
+            nonexistent: nonexistent,
             ..of("", "api.a.", &[])
         }));
     }
-    assert!(asked.ports().is_empty());
+    assert!(fixture.ports().is_empty());
 }

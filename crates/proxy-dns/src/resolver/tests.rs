@@ -1,4 +1,4 @@
-//! What a name may stand for: the system's file of hosts, and its search list.
+//! Tests of the hosts file and the search list.
 
 #[path = "../../../../tests/harness/dns.rs"]
 mod dns;
@@ -8,7 +8,7 @@ use dns::DnsServer;
 
 use super::*;
 
-/// Asks this server, as a machine does whose domain is `corp.test`.
+/// A resolver that queries this server, with the search domain `corp.test`.
 fn resolver(dns: &DnsServer, hosts: &str) -> ResolverSnapshot {
     let settings = Settings {
         servers: vec![dns.address],
@@ -18,13 +18,13 @@ fn resolver(dns: &DnsServer, hosts: &str) -> ResolverSnapshot {
 }
 
 async fn addresses(resolver: &ResolverSnapshot, name: &str) -> Vec<String> {
-    let response = resolver.host(name, 80).await.unwrap();
-    let found = response.endpoints.iter();
-    found.map(|item| item.address.to_string()).collect()
+    let resolution = resolver.host(name, 80).await.unwrap();
+    let found = resolution.endpoints.iter();
+    found.map(|endpoint| endpoint.address.to_string()).collect()
 }
 
 #[tokio::test]
-async fn the_file_of_hosts_comes_first_and_dns_adds_nothing_to_it() {
+async fn the_hosts_file_takes_precedence_over_dns() {
     let dns = DnsServer::start(60);
     dns.host("api.corp.test", &["10.0.0.1"]);
     dns.host("db.test", &["10.0.0.2"]);
@@ -41,11 +41,11 @@ async fn the_file_of_hosts_comes_first_and_dns_adds_nothing_to_it() {
 }
 
 #[tokio::test]
-async fn an_answer_tells_which_names_before_it_are_gone() {
+async fn a_result_lists_the_earlier_candidates_without_records() {
     let dns = DnsServer::start(60);
     dns.host("api.shop.corp.test", &["10.0.0.1"]);
     let resolver = resolver(&dns, "");
-    let response = resolver.host("api.shop", 80).await.unwrap();
-    assert_eq!(&*response.fqdn, "api.shop.corp.test.");
-    assert_eq!(response.nonexistent, ["api.shop.".into()]);
+    let resolution = resolver.host("api.shop", 80).await.unwrap();
+    assert_eq!(&*resolution.fqdn, "api.shop.corp.test.");
+    assert_eq!(resolution.nonexistent, ["api.shop.".into()]);
 }

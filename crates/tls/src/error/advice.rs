@@ -7,8 +7,8 @@ use rustls::{CertificateError, Error, OtherError, PeerMisbehaved};
 use crate::verify::pinned::NotPinnedError;
 
 /// The remedy for a certificate of version 1, or without subject alternative names.
-pub(crate) const REISSUE: &str = "make one of version 3 with subject alternative names: `openssl x509 \
-    -req -in REQUEST.csr -CA CA.pem -CAkey CA.key -extfile <(echo subjectAltName=DNS:HOST)`";
+pub(crate) const REISSUE: &str = "issue a version 3 certificate with subject alternative names: `openssl x509 -req -in \
+     REQUEST.csr -CA CA.pem -CAkey CA.key -extfile <(echo subjectAltName=DNS:HOST)`";
 
 /// `cause; remedy`, if the error is one of these.
 pub(crate) fn advice(error: &Error) -> Option<String> {

@@ -1,6 +1,6 @@
-//! Why a TLS connection cannot go on: in few classes for counters, and in words for people.
+//! The error of a TLS connection: a kind for metrics and a message for logs.
 //!
-//! Owns the translation of rustls' faults. Never names a key or what was in a record.
+//! Messages never contain keys or record contents.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use rustls::{CertificateError, Error, InvalidMessage, PeerIncompatible};
 
 use crate::error::advice::advice;
 
-/// Why a TLS connection cannot go on.
+/// A fatal error on a TLS connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsError {
     kind: TlsErrorKind,
@@ -16,37 +16,37 @@ pub struct TlsError {
     has_advice: bool,
 }
 
-/// What kind of breach it is.
+/// The category of a [`TlsError`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TlsErrorKind {
-    /// What arrived is no TLS.
+    /// The peer does not speak TLS.
     NotTls,
-    /// No version of TLS in common.
+    /// No TLS version in common.
     Version,
     /// No cipher suite, key exchange or signature in common.
     Cipher,
     /// No application protocol in common.
     Alpn,
-    /// No certificate for the name that was asked for.
+    /// No certificate for the requested server name.
     UnknownName,
-    /// The other end shows no certificate, but has to.
+    /// The peer sent no certificate although one is required.
     NoCertificate,
-    /// The other end's certificate is not valid now.
+    /// The peer's certificate has expired or is not yet valid.
     CertificateExpired,
-    /// The other end's certificate is of no CA that is trusted.
+    /// The peer's certificate is not signed by a trusted CA.
     CertificateUntrusted,
-    /// The other end's certificate has another name.
+    /// The peer's certificate does not have the expected name.
     CertificateName,
-    /// The other end's certificate has another fault.
+    /// The peer's certificate is invalid for another reason.
     CertificateBad,
-    /// The other end gave up, and said why.
+    /// The peer sent a fatal alert.
     Alert,
-    /// The other end does not keep to the protocol.
+    /// The peer violated the protocol.
     Protocol,
 }
 
 impl TlsErrorKind {
-    /// All of them, in the order of their numbers.
+    /// All kinds, in discriminant order.
     pub const ALL: [Self; 12] = [
         Self::NotTls,
         Self::Version,
@@ -62,7 +62,7 @@ impl TlsErrorKind {
         Self::Protocol,
     ];
 
-    /// A word for labels.
+    /// The value of the metric label.
     pub fn label(self) -> &'static str {
         match self {
             Self::NotTls => "not_tls",
@@ -90,7 +90,7 @@ impl fmt::Display for TlsError {
 impl std::error::Error for TlsError {}
 
 impl TlsError {
-    /// Its class.
+    /// The category of this error.
     pub fn kind(&self) -> TlsErrorKind {
         self.kind
     }
@@ -137,7 +137,7 @@ fn classify(error: &Error) -> TlsErrorKind {
         ) => TlsErrorKind::Version,
         Error::PeerIncompatible(_) => TlsErrorKind::Cipher,
         Error::NoApplicationProtocol => TlsErrorKind::Alpn,
-        // rustls has no other word for it: the resolver found nothing to show.
+        // rustls has no variant for a resolver that returns no certificate.
         Error::General(text) if text.contains("certificate chain resolved") => {
             TlsErrorKind::UnknownName
         }
@@ -155,7 +155,7 @@ fn classify_certificate(error: &CertificateError) -> TlsErrorKind {
         | Why::ExpiredContext { .. }
         | Why::NotValidYet
         | Why::NotValidYetContext { .. } => TlsErrorKind::CertificateExpired,
-        // A CA of the same name, and another key.
+        // `BadSignature`: a trusted CA has the issuer's name but a different key.
         Why::UnknownIssuer | Why::BadSignature => TlsErrorKind::CertificateUntrusted,
         Why::NotValidForName | Why::NotValidForNameContext { .. } => TlsErrorKind::CertificateName,
         _ => TlsErrorKind::CertificateBad,
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_class_is_listed_at_its_number() {
+    fn every_kind_is_listed_at_its_discriminant() {
         for (index, class) in TlsErrorKind::ALL.into_iter().enumerate() {
             assert_eq!(class as usize, index, "{class:?}");
         }

@@ -7,15 +7,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::error::connection::TlsErrorKind;
 use crate::port::credentials::now;
 
-/// One warning for each class of failure within this many seconds.
+/// At most one warning is logged per error kind within this many seconds.
 const INTERVAL_SECONDS: u64 = 10;
 
-/// When each class of failure was last logged, in seconds since the Unix epoch.
+/// When each error kind was last logged, in seconds since the Unix epoch.
 #[derive(Debug, Default)]
 pub(crate) struct WarningLimit([AtomicU64; TlsErrorKind::ALL.len()]);
 
 impl WarningLimit {
-    /// Whether a failure of this class should be logged now. If so, it counts as logged.
+    /// Whether an error of this kind should be logged now. If so, it counts as logged.
     pub(crate) fn allows(&self, class: TlsErrorKind) -> bool {
         self.allows_at(class, now())
     }
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_class_is_logged_once_per_interval() {
+    fn each_kind_is_logged_once_per_interval() {
         let limit = WarningLimit::default();
         let allowed =
             [1000, 1000, 1009, 1010, 500].map(|now| limit.allows_at(TlsErrorKind::Alpn, now));

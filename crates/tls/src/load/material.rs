@@ -1,6 +1,6 @@
-//! What the files mean: a certificate with its key, and roots of trust, checked.
+//! Builds validated certificates, keys and trust roots from PEM data.
 //!
-//! Owns every check that can be made before anybody connects. Reads no file and no clock.
+//! Contains every check that can be made before a connection exists. The time is an argument.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,22 +22,23 @@ use crate::verify::ca::{ClientVerifier, ExpectedNames, ServerVerifier};
 use crate::x509::certificate::is_before_v3;
 use crate::x509::validity::{Validity, date};
 
-pub(crate) const CERTIFICATE_HINT: &str = "give a certificate in PEM (-----BEGIN CERTIFICATE-----), first the own one, \
-                      then those between it and its CA";
-const KEY_TYPES_HINT: &str = "make a certificate with an ECDSA key on P-256, P-384 or P-521, an Ed25519 key, or an RSA key of 2048 to 4096 bits";
+pub(crate) const CERTIFICATE_HINT: &str = "use a PEM certificate chain (-----BEGIN CERTIFICATE-----): the leaf first, then any \
+     intermediates";
+const KEY_TYPES_HINT: &str = "use an ECDSA key on P-256, P-384 or P-521, an Ed25519 key, or an RSA key of 2048 to 4096 \
+     bits";
 pub(crate) const CA_HINT: &str =
-    "give the certificates of the CAs in PEM (-----BEGIN CERTIFICATE-----)";
+    "use a PEM bundle of CA certificates (-----BEGIN CERTIFICATE-----)";
 
-/// What one end of TLS works with.
+/// The certificate and trust roots of one side of a connection.
 pub(crate) struct Material {
     pub(crate) identity: Option<LocalCertificate>,
     pub(crate) roots: Option<Arc<RootCertStore>>,
 }
 
-/// What one end shows of itself.
+/// The certificate chain and key that this side presents.
 pub(crate) struct LocalCertificate {
     pub(crate) key: Arc<CertifiedKey>,
-    /// The last second of its certificate.
+    /// When the certificate expires, in seconds since the Unix epoch.
     pub(crate) not_after: u64,
 }
 
@@ -47,8 +48,8 @@ impl LocalCertificate {
     }
 }
 
-/// The cryptography: AWS-LC's. Keys are agreed on so that a quantum computer of later years cannot open what
-/// was recorded, with everybody who can do it (X25519MLKEM768).
+/// The AWS-LC provider. It prefers the post-quantum hybrid key exchange X25519MLKEM768, which
+/// protects recorded traffic against future quantum computers.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider {
         kx_groups: vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1],
@@ -57,15 +58,15 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 }
 
 impl Material {
-    /// Checks what was read from `files`, as of `now`, in seconds since the Unix epoch. The CAs
-    /// will be trusted for `purposes`.
+    /// Validates the contents of `files` at `now`, in seconds since the Unix epoch. The CAs will be
+    /// trusted for `purposes`.
     pub(crate) fn load(
         files: &TlsFiles,
         contents: &Contents,
         purposes: &[Purpose],
         now: u64,
     ) -> Result<Self, LoadError> {
-        let own = match (&files.identity, &contents.identity) {
+        let identity = match (&files.identity, &contents.identity) {
             (Some((certificate, key)), Some(read)) => Some(local_certificate(
                 (certificate, key),
                 (&read.0, &read.1),
@@ -78,7 +79,7 @@ impl Material {
             _ => None,
         };
         Ok(Self {
-            identity: own,
+            identity: identity,
             roots,
         })
     }
@@ -104,17 +105,17 @@ fn check_validity(file: &PemSource, validity: Validity, now: u64) -> Result<(), 
         not_after,
     } = validity;
     if not_after < now {
-        let what = format!("the certificate expired on {}", date(not_after));
-        return Err(file.error(what, "renew it, or correct this machine's clock"));
+        let cause = format!("the certificate expired on {}", date(not_after));
+        return Err(file.error(cause, "renew it, or correct this machine's clock"));
     }
     if now < not_before {
-        let what = format!("the certificate is not valid before {}", date(not_before));
-        return Err(file.error(what, "wait, or correct this machine's clock"));
+        let cause = format!("the certificate is not valid before {}", date(not_before));
+        return Err(file.error(cause, "wait, or correct this machine's clock"));
     }
     Ok(())
 }
 
-/// A certificate with its key, whenever it is valid.
+/// Parses a certificate chain and its key, without checking the validity period.
 pub(crate) fn certified_key(
     files: (&PemSource, &PemSource),
     read: (&[u8], &[u8]),
@@ -127,7 +128,8 @@ pub(crate) fn certified_key(
         validity.ok_or_else(|| file.error("the certificate is malformed", CERTIFICATE_HINT))?;
     if chain.first().is_some_and(|leaf| is_before_v3(leaf)) {
         return Err(file.error(
-            "the certificate is of X.509 version 1, which is not supported: it does not say which hosts it is for",
+            "the certificate is X.509 version 1, which is not supported because it has no \
+             subject alternative names",
             REISSUE,
         ));
     }
@@ -135,13 +137,13 @@ pub(crate) fn certified_key(
     let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => key_file.error(
             format!(
-                "it is not the key of the certificate in {}",
+                "the key does not match the certificate in {}",
                 file.location()
             ),
-            "give the key that the certificate was made for",
+            "use the key that the certificate was issued for",
         ),
         rustls::Error::General(_) => key_file.error(
-            "the key is damaged, or of a kind that is not supported",
+            "the key is malformed or of an unsupported type",
             KEY_TYPES_HINT,
         ),
         error => key_file.error(error, KEY_HINT),
@@ -177,7 +179,7 @@ pub(crate) fn roots(
     if roots.is_empty() {
         return Err(file.error(
             "the trust settings of its TRUSTED CERTIFICATE blocks exclude this use",
-            "give another CA, or remove the settings with `openssl x509 -in FILE`",
+            "use another CA, or remove the settings with `openssl x509 -in FILE`",
         ));
     }
     if !excluded.is_empty() {
@@ -186,7 +188,7 @@ pub(crate) fn roots(
     Ok(Arc::new(roots))
 }
 
-/// The CAs that this system trusts for servers: at least one. Unusable ones are logged and left out.
+/// The CAs that this system trusts for servers: at least one. Unusable ones are logged and skipped.
 pub(crate) fn system_roots(file: &PemSource, read: &[u8]) -> Result<Arc<RootCertStore>, LoadError> {
     let mut roots = RootCertStore::empty();
     let found = readable_certificates(file, read).into_iter();
@@ -204,25 +206,25 @@ pub(crate) fn system_roots(file: &PemSource, read: &[u8]) -> Result<Arc<RootCert
     Ok(Arc::new(roots))
 }
 
-/// Whether a certificate and a private key can be shown together, whenever the certificate is valid.
+/// Checks that a certificate chain is well-formed and matches the key. Ignores the validity period.
 ///
 /// # Errors
-/// [`LoadError`], which shows nothing of either.
+/// [`LoadError`], which never quotes the certificate or the key.
 pub fn check_pair(certificate: &PemSource, key: &PemSource) -> Result<(), LoadError> {
     let read = (read(certificate)?, read(key)?);
     let (pair, _) = certified_key((certificate, key), (&read.0, &read.1))?;
-    // Those behind the first one are sent as they are, whatever they are.
-    if pair.cert.iter().any(|item| Validity::of(item).is_none()) {
+    // rustls sends the intermediates without parsing them.
+    if pair.cert.iter().any(|der| Validity::of(der).is_none()) {
         return Err(certificate.error("one of the certificates is malformed", CERTIFICATE_HINT));
     }
     Ok(())
 }
 
-/// Whether a certificate and those between it and its CA are valid at `now`, in seconds since the Unix
-/// epoch. One that cannot be read is none of this function's business.
+/// Checks that every certificate in a chain is valid at `now`, in seconds since the Unix epoch.
+/// Malformed certificates are ignored.
 ///
 /// # Errors
-/// [`LoadError`], for the first that is not.
+/// [`LoadError`] for the first certificate that is not valid.
 pub fn check_valid_at(now: u64, chain: &PemSource) -> Result<(), LoadError> {
     let certificates = certificates(chain, &read(chain)?, CERTIFICATE_HINT).unwrap_or_default();
     let mut validities = certificates
@@ -231,7 +233,7 @@ pub fn check_valid_at(now: u64, chain: &PemSource) -> Result<(), LoadError> {
     validities.try_for_each(|validity| check_validity(chain, validity, now))
 }
 
-/// Whether these are the certificates of CAs.
+/// Checks that a source contains a usable CA bundle.
 ///
 /// # Errors
 /// [`LoadError`].
@@ -239,8 +241,8 @@ pub fn check_ca(ca: &PemSource) -> Result<(), LoadError> {
     roots(ca, &read(ca)?, &[]).map(drop)
 }
 
-/// Checks that the certificate serves both ends of a connection between nodes, as the others will:
-/// of the trusted CA, for `host`, to serve and to call.
+/// Verifies this node's peer certificate as other nodes will: signed by the trusted CA, valid for
+/// `host`, and usable for both server and client authentication.
 pub(crate) fn check_peer(
     files: &TlsFiles,
     identity: &LocalCertificate,
@@ -277,23 +279,26 @@ fn peer_error(
     match (cause, host) {
         (Why::UnknownIssuer, _) => {
             let ca = ca_file.location();
-            let what = format!("the certificate is not signed by a CA in {ca}");
-            file.error(what, "give one of that CA, or the CA that signed it")
+            let cause = format!("the certificate is not signed by a CA in {ca}");
+            file.error(
+                cause,
+                "use a certificate from that CA, or trust the CA that signed it",
+            )
         }
         (Why::NotValidForName | Why::NotValidForNameContext { .. }, Some(host)) => file.error(
             format!(
-                "the certificate is not valid for {}, where the other nodes call this one",
+                "the certificate is not valid for {}, this node's advertised peer host",
                 host.to_str()
             ),
-            "make one with the advertised peer host among its subject alternative names",
+            "issue one with that host among its subject alternative names",
         ),
         (Why::InvalidPurpose | Why::InvalidPurposeContext { .. }, Some(_)) => file.error(
-            "the certificate may not serve",
-            "make one whose extended key usage has serverAuth and clientAuth",
+            "the certificate is not valid for server authentication",
+            "issue one whose extended key usage has serverAuth and clientAuth",
         ),
         (Why::InvalidPurpose | Why::InvalidPurposeContext { .. }, None) => file.error(
-            "the certificate may not call others",
-            "make one whose extended key usage has serverAuth and clientAuth",
+            "the certificate is not valid for client authentication",
+            "issue one whose extended key usage has serverAuth and clientAuth",
         ),
         (cause, _) => file.error(cause, CERTIFICATE_HINT),
     }
@@ -303,7 +308,7 @@ fn peer_error(
 mod tests {
     use super::*;
 
-    /// As `openssl x509 -req` makes it without a file of extensions.
+    /// The output of `openssl x509 -req` without an extensions file.
     const VERSION_1: &str = "\
 -----BEGIN CERTIFICATE-----
 MIIBIzCBywIUYDe3Mpghc6Oh4jp+2eQdVobeM1EwCgYIKoZIzj0EAwIwFDESMBAG
@@ -328,7 +333,7 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
     }
 
     #[test]
-    fn a_pair_is_looked_at_and_nothing_of_a_bad_key_is_told() {
+    fn an_invalid_pair_is_rejected_without_quoting_the_key() {
         let ((certificate, key), (other, _)) = (pair(), pair());
         let held = |field, text: &str| PemSource::inline(field, "Secret/a", text);
         let check = |chain: &str, key: &str| {
@@ -343,7 +348,7 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
             (
                 &other,
                 key.clone(),
-                "private_key: it is not the key of the certificate in Secret/a; ",
+                "private_key: the key does not match the certificate in Secret/a; ",
             ),
             (
                 &certificate,
@@ -359,7 +364,7 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
             (
                 &certificate,
                 String::new(),
-                "private_key: there is no PEM private key in it; ",
+                "private_key: no PEM private key found; ",
             ),
             (
                 &key.replace("PRIVATE KEY", "CERTIFICATE"),
@@ -372,11 +377,14 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
                 "certificate_chain: one of the certificates is malformed; ",
             ),
         ] {
-            let told = check(chain, &key).unwrap_err();
-            assert!(told.starts_with(&format!("Secret/a: {error}")), "{told}");
+            let message = check(chain, &key).unwrap_err();
             assert!(
-                !told.contains(secret) && !told.contains(&as_numbers),
-                "{told}"
+                message.starts_with(&format!("Secret/a: {error}")),
+                "{message}"
+            );
+            assert!(
+                !message.contains(secret) && !message.contains(&as_numbers),
+                "{message}"
             );
         }
         assert!(check_ca(&held("trusted_ca", &key)).is_err());
@@ -384,23 +392,26 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
     }
 
     #[test]
-    fn what_openssl_makes_and_nobody_takes_is_named_with_the_remedy() {
+    fn a_version_1_certificate_is_rejected_with_the_remedy() {
         let (_, key) = pair();
         let check = |chain: &str, key: &str| {
             let held = |field, text: &str| PemSource::inline(field, "Secret/a", text);
             let checked = check_pair(&held("certificate_chain", chain), &held("private_key", key));
             checked.unwrap_err().to_string()
         };
-        let told = check(VERSION_1, &key);
+        let message = check(VERSION_1, &key);
         assert!(
-            told.starts_with("Secret/a: certificate_chain: the certificate is of X.509 version 1"),
-            "{told}"
+            message.starts_with("Secret/a: certificate_chain: the certificate is X.509 version 1"),
+            "{message}"
         );
-        assert!(told.contains("; make one of version 3"), "{told}");
+        assert!(
+            message.contains("; issue a version 3 certificate"),
+            "{message}"
+        );
     }
 
     #[test]
-    fn keys_of_every_usual_kind_are_taken() {
+    fn all_common_key_types_are_accepted() {
         for kind in [
             &rcgen::PKCS_ECDSA_P256_SHA256,
             &rcgen::PKCS_ECDSA_P384_SHA384,
@@ -419,9 +430,9 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
     }
 
     #[test]
-    fn every_certificate_of_a_chain_is_looked_at_for_its_time() {
+    fn the_validity_of_every_certificate_in_a_chain_is_checked() {
         const DAY: u64 = 86_400;
-        let made = |from: i32, to: i32| {
+        let loaded = |from: i32, to: i32| {
             let key = rcgen::KeyPair::generate().unwrap();
             let mut parameters =
                 rcgen::CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
@@ -429,7 +440,7 @@ ZvgFD61IAFd6PAydMCXtXpmDg3rKAiBca30L3kLNykqTJSOJVDkFYvKzrE+PKgzM
             parameters.not_after = rcgen::date_time_ymd(to, 1, 1);
             parameters.self_signed(&key).unwrap().pem()
         };
-        let (long, short) = (made(1971, 1990), made(1972, 1973));
+        let (long, short) = (loaded(1971, 1990), loaded(1972, 1973));
         let chain = PemSource::inline("certificate_chain", "Secret/a", long + &short);
         let text = |now| check_valid_at(now, &chain).map_err(|error| error.to_string());
         assert_eq!(text(2 * 365 * DAY + DAY), Ok(()));

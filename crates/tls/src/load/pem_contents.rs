@@ -10,8 +10,7 @@ use crate::load::pem_blocks::{Block, PemError, blocks};
 use crate::source::{LoadError, PemSource};
 use crate::x509::certificate::elements;
 
-pub(crate) const KEY_HINT: &str =
-    "give the private key in PEM: PKCS#8, PKCS#1 or SEC1, not encrypted";
+pub(crate) const KEY_HINT: &str = "use an unencrypted PEM private key: PKCS#8, PKCS#1 or SEC1";
 
 /// A certificate that is followed by OpenSSL's trust settings (`openssl x509 -trustout`).
 const TRUSTED: &str = "TRUSTED CERTIFICATE";
@@ -109,10 +108,12 @@ fn is_key(block: &Block) -> bool {
     block.label.ends_with("PRIVATE KEY")
 }
 
-fn missing(what: &str, found: &[Block]) -> String {
+fn missing(expected: &str, found: &[Block]) -> String {
     match found.first() {
-        Some(Block { label, .. }) => format!("there is no PEM {what} in it, but a {label} block"),
-        None => format!("there is no PEM {what} in it"),
+        Some(Block { label, .. }) => {
+            format!("expected a PEM {expected}, but found a {label} block")
+        }
+        None => format!("no PEM {expected} found"),
     }
 }
 
@@ -263,7 +264,10 @@ mod tests {
                 block("OPENSSH PRIVATE KEY", b"secret"),
                 "type OPENSSH PRIVATE KEY are not",
             ),
-            (block("PUBLIC KEY", b"secret"), "but a PUBLIC KEY block"),
+            (
+                block("PUBLIC KEY", b"secret"),
+                "but found a PUBLIC KEY block",
+            ),
         ] {
             let error = private_key(&file(), text.as_bytes())
                 .unwrap_err()

@@ -1,33 +1,33 @@
-//! What is made of files, in force and on disk.
+//! Hot reload of a value that is built from files.
 //!
-//! Owns the rule of replacing it: what stands stays until the files have something else that can be
-//! used; what cannot is told once it is no better at a second look, for a certificate and its key
-//! are two files, and one of them comes first. Never decides when to look.
+//! The active value stays until the files contain a different valid one. An error is reported only
+//! if the next reload hits it again, because a certificate and its key are two files that are
+//! replaced one after the other. The caller decides when to reload.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::source::LoadError;
 
-/// Where something comes from.
+/// A set of files and the way to build a value from them.
 pub(crate) trait Source {
-    /// What the files hold.
+    /// The raw contents of the files.
     type Contents: PartialEq;
-    /// What is made of it.
+    /// The value built from the contents.
     type Loaded;
 
     /// Reads the files.
     fn read(&self) -> Result<Self::Contents, LoadError>;
-    /// Checks what was read, and makes of it what comes into force. `before`: what is in force.
+    /// Validates `contents` and builds the value. `before` is the active contents and value.
     fn build(
         &self,
         contents: &Self::Contents,
         before: Option<(&Self::Contents, &Self::Loaded)>,
     ) -> Result<Self::Loaded, LoadError>;
-    /// The names of the files, for a line in the log.
+    /// The file names, for the log.
     fn describe(&self) -> String;
 }
 
-/// What is in force.
+/// A value that can be reloaded from its source.
 pub(crate) struct Reloadable<S: Source> {
     pub(crate) source: S,
     state: Mutex<State<S>>,
@@ -36,20 +36,20 @@ pub(crate) struct Reloadable<S: Source> {
 struct State<S: Source> {
     loaded: Arc<S::Loaded>,
     contents: Arc<S::Contents>,
-    /// Why the files were no good at the last look, if so...
+    /// The error of the last reload, if it failed.
     last_error: Option<LoadError>,
-    /// ...and at the one before too.
+    /// The error that two consecutive reloads hit.
     reported_error: Option<LoadError>,
     reloads: u64,
 }
 
 impl<S: Source> Reloadable<S> {
-    /// Reads and makes it for the first time.
+    /// Performs the initial load.
     pub(crate) fn load(source: S) -> Result<Self, LoadError> {
         Self::load_after(source, None)
     }
 
-    /// As [`load`](Self::load), after what is in force here.
+    /// Like [`load`](Self::load), but passes the active value on to the new source.
     pub(crate) fn reconfigure(&self, source: S) -> Result<Self, LoadError> {
         let (known, active) = {
             let state = self.state();
@@ -63,9 +63,9 @@ impl<S: Source> Reloadable<S> {
         before: Option<(&S::Contents, &S::Loaded)>,
     ) -> Result<Self, LoadError> {
         let contents = source.read()?;
-        let made = source.build(&contents, before)?;
+        let loaded = source.build(&contents, before)?;
         let state = State {
-            loaded: Arc::new(made),
+            loaded: Arc::new(loaded),
             contents: Arc::new(contents),
             last_error: None,
             reported_error: None,
@@ -77,48 +77,45 @@ impl<S: Source> Reloadable<S> {
         })
     }
 
-    /// What is in force.
+    /// The active value.
     pub(crate) fn current(&self) -> Arc<S::Loaded> {
         Arc::clone(&self.state().loaded)
     }
 
-    /// How often new files came into force, and why those on disk are not, if so.
+    /// The number of successful reloads, and the error if the files on disk are rejected.
     pub(crate) fn reload_status(&self) -> (u64, Option<LoadError>) {
         let state = self.state();
         (state.reloads, state.reported_error.clone())
     }
 
-    /// Looks at the files once.
+    /// Rereads the files and applies them if they changed and are valid.
     pub(crate) fn reload(&self) {
-        // The lock is not held while files are read and certificates checked: handshakes take it.
+        // Handshakes take this lock, so it is not held while files are read and validated.
         let (known, active) = {
             let state = self.state();
             (Arc::clone(&state.contents), Arc::clone(&state.loaded))
         };
-        let made = self.source.read().and_then(|read| {
+        let loaded = self.source.read().and_then(|read| {
             if read == *known {
                 return Ok(None);
             }
-            let made = self.source.build(&read, Some((&known, &active)))?;
-            Ok(Some((read, made)))
+            let loaded = self.source.build(&read, Some((&known, &active)))?;
+            Ok(Some((read, loaded)))
         });
         let mut state = self.state();
-        match made {
+        match loaded {
             Ok(None) => state.clear_errors(),
-            Ok(Some((contents, made))) => {
-                state.loaded = Arc::new(made);
+            Ok(Some((contents, loaded))) => {
+                state.loaded = Arc::new(loaded);
                 state.contents = Arc::new(contents);
                 state.reloads += 1;
                 state.clear_errors();
-                tracing::info!(
-                    files = self.source.describe(),
-                    "new certificates are in force"
-                );
+                tracing::info!(files = self.source.describe(), "reloaded TLS certificates");
             }
             Err(error) => {
                 let again = state.last_error.as_ref() == Some(&error);
                 if again && state.reported_error.as_ref() != Some(&error) {
-                    tracing::error!(fault = %error, "the new certificates cannot be used; the old ones stay in force");
+                    tracing::error!(fault = %error, "failed to reload TLS certificates; the previous ones stay active");
                     state.reported_error = Some(error.clone());
                 }
                 state.last_error = Some(error);

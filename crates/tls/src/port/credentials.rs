@@ -1,8 +1,8 @@
-//! The certificates of one port, in force and on disk.
+//! The certificates of one of the node's ports, with hot reload.
 //!
-//! Owns what is in force: new handshakes take it, connections that stand keep what they began with.
-//! The files are looked at again and again; new ones that cannot be used change nothing but the
-//! standing. Never decides what to do about an expired certificate.
+//! New handshakes use the active certificates; established connections keep theirs. The files are
+//! polled, and invalid ones only change the status. The caller decides what to do about an expired
+//! certificate.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -23,28 +23,28 @@ use crate::port::server_stream::ServerStream;
 use crate::source::{Contents, LoadError, TlsFiles};
 use crate::verify::ca::{ClientVerifier, ExpectedNames};
 
-/// How often the files are looked at.
+/// How often certificate files are checked for changes.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What a port's certificates are for.
+/// The kind of port that the certificates are for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PortKind {
-    /// A port for clients, who speak HTTP/1.1 or HTTP/2. With a trusted CA, a client must show a
-    /// certificate of it.
+    /// A port for HTTP/1.1 and HTTP/2 clients. With a trusted CA, clients must present a
+    /// certificate signed by it.
     Clients,
-    /// A port for other nodes, and calls to theirs: both sides show a certificate and check the
-    /// other's. They call this one at this address.
+    /// The peer port, which other nodes reach at this address, and connections to theirs. Both
+    /// sides present and verify a certificate.
     Peers(IpAddr),
 }
 
-/// How the certificates of a port stand.
+/// The status of a port's certificates.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateStatus {
-    /// The last second of the certificate in force, since the Unix epoch.
+    /// When the active certificate expires, in seconds since the Unix epoch.
     pub expires: u64,
-    /// How often new files came into force.
+    /// The number of successful reloads.
     pub reloads: u64,
-    /// Why those on disk are not in force, if so.
+    /// Why the files on disk were rejected, if they were.
     pub reload_error: Option<LoadError>,
 }
 
@@ -54,14 +54,14 @@ pub struct Credentials {
     handshakes: Arc<HandshakeLimit>,
 }
 
-/// Where the certificates of a port come from.
+/// The source of a port's certificates.
 struct Port {
     files: TlsFiles,
-    /// The host by which other nodes call this port; `None` on a port for clients.
+    /// The host that other nodes use for this port; `None` on a client port.
     peer_host: Option<ServerName<'static>>,
 }
 
-/// What the files make.
+/// The configs built from the files.
 struct Loaded {
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
@@ -70,21 +70,21 @@ struct Loaded {
 
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Not the state: it has the private key.
+        // The loaded config is omitted because it contains the private key.
         let Port { files, peer_host } = &self.port.source;
         write!(f, "Credentials({peer_host:?}, {files:?})")
     }
 }
 
 impl Credentials {
-    /// Reads and checks `files`, which must have a certificate of one's own, and for
+    /// Reads and validates `files`, which must include a certificate and key, and for
     /// [`PortKind::Peers`] a trusted CA.
     ///
     /// # Errors
-    /// [`LoadError`] names the file, what is wrong with it, and what helps.
+    /// [`LoadError`] names the file, the cause and the remedy.
     ///
     /// # Panics
-    /// Without those files: whoever takes the settings checks that they are given.
+    /// If a required file is not set. The caller validates the options first.
     pub fn load(files: TlsFiles, purpose: PortKind) -> Result<Arc<Self>, LoadError> {
         let peer_host = match purpose {
             PortKind::Clients => None,
@@ -93,8 +93,8 @@ impl Credentials {
         Self::load_port(Port { files, peer_host })
     }
 
-    /// Like [`Credentials::load`] with [`PortKind::Peers`], for a node that the others call by `host`: a DNS
-    /// name, or an IP address without brackets.
+    /// Like [`Credentials::load`] with [`PortKind::Peers`], for a node that peers reach at `host`:
+    /// a DNS name, or an IP address without brackets.
     ///
     /// # Errors
     /// As for [`Credentials::load`], and if no certificate can be valid for `host`.
@@ -103,8 +103,8 @@ impl Credentials {
     /// As for [`Credentials::load`].
     pub fn load_for_peers(files: TlsFiles, host: &str) -> Result<Arc<Self>, LoadError> {
         let peer_host = ServerName::try_from(host.to_owned()).map_err(|_| {
-            let own = files.identity.as_ref();
-            let (certificate, _) = own.expect("the caller checks that a certificate is given");
+            let identity = files.identity.as_ref();
+            let (certificate, _) = identity.expect("the caller checks that a certificate is given");
             certificate.error(
                 format!("no certificate can be valid for {host:?}"),
                 "advertise a DNS name or an IP address to peers",
@@ -126,22 +126,22 @@ impl Credentials {
         self.files().trusted_ca.is_some()
     }
 
-    /// A connection that somebody opened; its handshake goes on as it is read or written.
-    /// `stranger` is called once if it comes to nothing and was more than a look whether somebody
-    /// is here.
+    /// Wraps an accepted connection. The handshake runs when it is first read or written.
+    /// `on_failure` is called once if the handshake fails, unless the client sent nothing, as a TCP
+    /// health check does.
     pub fn accept(
         &self,
         stream: TcpStream,
         on_failure: impl FnOnce() + Send + 'static,
     ) -> ServerStream {
         let config = Arc::clone(&self.port.current().server);
-        // Without an address it is gone already.
+        // Without a peer address, the connection is already closed.
         let from = stream.peer_addr().ok();
         let permit = from.and_then(|from| self.handshakes.try_acquire(from.ip()));
         ServerStream::tls(stream, config, permit, Box::new(on_failure))
     }
 
-    /// How they stand.
+    /// The current status.
     pub fn status(&self) -> CertificateStatus {
         let (reloads, reload_error) = self.port.reload_status();
         CertificateStatus {
@@ -151,19 +151,19 @@ impl Credentials {
         }
     }
 
-    /// Looks at the files from time to time, for as long as it is polled.
+    /// Reloads the files periodically, for as long as the future is polled.
     pub async fn watch_files(self: Arc<Self>) {
         loop {
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let credentials = Arc::clone(&self);
-            // A file system that hangs must not hold a thread of the runtime.
+            // A hung file system must not block a runtime thread.
             let reloaded = tokio::task::spawn_blocking(move || credentials.reload());
-            // Only a panic ends it otherwise, and the next look may do better.
+            // It only fails on a panic, and the next attempt may succeed.
             let _ = reloaded.await;
         }
     }
 
-    /// Looks at the files once.
+    /// Rereads the files once.
     pub(crate) fn reload(&self) {
         self.port.reload();
     }
@@ -198,7 +198,7 @@ impl Source for Port {
     }
 }
 
-/// The names of the files, for a line in the log.
+/// Formats the file names for the log.
 struct FileNames<'a>(&'a TlsFiles);
 
 impl fmt::Display for FileNames<'_> {
@@ -213,7 +213,7 @@ impl fmt::Display for FileNames<'_> {
     }
 }
 
-/// Now, in seconds since the Unix epoch.
+/// The current time, in seconds since the Unix epoch.
 pub(crate) fn now() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| since.as_secs())
@@ -230,21 +230,21 @@ fn build(
         Some(_) => &[Purpose::Clients, Purpose::Servers],
     };
     let material = Material::load(files, contents, purposes, now)?;
-    let own = material
+    let identity = material
         .identity
-        .expect("settings without a certificate of one's own make no port");
+        .expect("a TLS port always has a certificate");
     let client = match peer_host {
         None => None,
         Some(host) => {
             let roots = material.roots.as_ref();
-            let roots = roots.expect("settings without a CA make no port for peers");
-            check_peer(files, &own, roots, host, now)?;
-            Some(client_config(Arc::clone(roots), Some(&own)))
+            let roots = roots.expect("a TLS peer port always has a CA");
+            check_peer(files, &identity, roots, host, now)?;
+            Some(client_config(Arc::clone(roots), Some(&identity)))
         }
     };
     let builder = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .expect("the provider has the suites of these versions");
+        .expect("the provider supports the default versions");
     let builder = match (&files.trusted_ca, &material.roots) {
         (Some(file), Some(roots)) => {
             let clients =
@@ -253,18 +253,18 @@ fn build(
         }
         _ => builder.with_no_client_auth(),
     };
-    let mut server = builder.with_cert_resolver(own.resolver());
+    let mut server = builder.with_cert_resolver(identity.resolver());
     server.alpn_protocols = match peer_host {
         None => vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()],
         Some(_) => vec![b"h2".to_vec()],
     };
-    // Nothing is resumed: each handshake checks the certificates anew, by the CA of now.
+    // No resumption: every handshake verifies the certificates against the current CA.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     Ok(Loaded {
         server: Arc::new(server),
         client: client.map(Arc::new),
-        expires: own.not_after,
+        expires: identity.not_after,
     })
 }
 
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_may_arrive_in_two_steps_and_a_lasting_fault_is_told() {
+    fn a_pair_may_be_replaced_in_two_steps_and_a_persistent_error_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
         let (certificate, key) = pair();
@@ -308,11 +308,7 @@ mod tests {
         let (other_certificate, other_key) = pair();
         write("a.key", &other_key);
         credentials.reload();
-        assert_eq!(
-            status().reload_error,
-            None,
-            "the other one may be on its way"
-        );
+        assert_eq!(status().reload_error, None, "the certificate may follow");
         write("a.crt", &other_certificate);
         credentials.reload();
         assert_eq!((status().reloads, status().reload_error), (1, None));
@@ -322,7 +318,7 @@ mod tests {
         credentials.reload();
         let error = status().reload_error.unwrap().to_string();
         assert!(
-            error.starts_with("--key ") && error.contains("not the key"),
+            error.starts_with("--key ") && error.contains("does not match"),
             "{error}"
         );
         assert_eq!(status().reloads, 1);
@@ -332,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_private_is_shown() {
+    fn debug_output_omits_the_private_key() {
         let dir = tempfile::tempdir().unwrap();
         let (certificate, key) = pair();
         std::fs::write(dir.path().join("a.crt"), certificate).unwrap();
@@ -415,7 +411,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_handshake_too_many_is_closed_and_counted() {
+    async fn a_handshake_over_the_limit_is_closed_and_counted() {
         use std::sync::atomic::{AtomicUsize, Ordering};
         use tokio::io::AsyncReadExt;
 
@@ -437,7 +433,7 @@ mod tests {
             (client, stream)
         };
         let started = accept().await;
-        // As many as there may be, without as many descriptors.
+        // Take all remaining permits without opening that many sockets.
         let here = address.ip();
         let others: Vec<_> =
             std::iter::from_fn(|| credentials.handshakes.try_acquire(here)).collect();
@@ -445,7 +441,7 @@ mod tests {
         assert_eq!(failures.load(Ordering::Relaxed), 1);
         assert_eq!(client.read(&mut [0; 1]).await.unwrap(), 0, "it is closed");
         drop(stream);
-        // Where one ends another may begin.
+        // A released permit can be used again.
         drop(started);
         let _next = accept().await;
         assert_eq!(failures.load(Ordering::Relaxed), 1);

@@ -1,7 +1,5 @@
-//! What is wrong with a connection that this end opened, in words that help.
-//!
-//! Owns the translation of TLS faults. Never hides one that it does not know: that is told as it
-//! came.
+//! Rewrites the TLS errors of outgoing connections to name the likely cause and the setting to
+//! change. Unrecognized errors pass through unchanged.
 
 use std::io;
 
@@ -9,16 +7,16 @@ use rustls::{AlertDescription, CertificateError, InvalidMessage};
 
 use crate::error::advice::advice;
 
-/// How the words begin when the other end turned this end's certificate away.
-const REFUSED: &str = "not let in: ";
+/// The prefix of every error in which the server rejected this client's certificate.
+const REFUSED: &str = "TLS handshake rejected: ";
 
-/// Whether a reason says that the other end turned this end away in the handshake, so that nothing
-/// that was sent was ever read.
+/// Whether an error message means that the server rejected the client during the handshake, and so
+/// never read the request.
 pub fn was_refused(reason: &str) -> bool {
     reason.starts_with(REFUSED)
 }
 
-/// One connection, and the settings that its certificates come from.
+/// The target of a connection, and the names of the settings that supply its certificates.
 #[derive(Debug, Clone)]
 pub(crate) struct DialTarget {
     /// `HOST:PORT`.
@@ -28,13 +26,13 @@ pub(crate) struct DialTarget {
 }
 
 impl DialTarget {
-    /// The fault in words; as it is if it has none to do with TLS.
+    /// Adds the likely cause to a TLS error. Other errors are returned unchanged.
     pub(crate) fn explain(&self, error: io::Error) -> io::Error {
         let Some(tls_error) = error.get_ref().and_then(|inner| inner.downcast_ref()) else {
             return match error.kind() {
                 io::ErrorKind::UnexpectedEof => {
-                    let text =
-                        "the connection was closed in the TLS handshake; does the port speak TLS?";
+                    let text = "the connection was closed during the TLS handshake; does the port speak \
+                         TLS?";
                     io::Error::new(error.kind(), text)
                 }
                 _ => error,
@@ -43,7 +41,7 @@ impl DialTarget {
         io::Error::new(error.kind(), self.describe(tls_error))
     }
 
-    /// What a plain connection says whose other end answered as TLS does.
+    /// The error for a plaintext connection that received a TLS alert.
     pub(crate) fn unexpected_tls(&self) -> io::Error {
         let Self { authority, .. } = self;
         let text = format!("the port speaks TLS: use https://{authority}");
@@ -66,16 +64,17 @@ impl DialTarget {
             rustls::Error::InvalidCertificate(cause) => self.describe_certificate_error(cause),
             rustls::Error::AlertReceived(alert) => match alert {
                 AlertDescription::CertificateRequired => {
-                    format!("{REFUSED}the port asks for a certificate of this end; give {own}")
+                    format!("{REFUSED}the server requires a client certificate; set {cert_setting}")
                 }
                 AlertDescription::CertificateExpired => {
                     format!(
-                        "{REFUSED}this end's certificate has expired, says the other; renew {own}"
+                        "{REFUSED}the server reports that the client certificate has expired; \
+                         renew {cert_setting}"
                     )
                 }
                 AlertDescription::UnknownCA => format!(
-                    "{REFUSED}this end's certificate is of a CA that the port does not trust; give \
-                     another one with {own}"
+                    "{REFUSED}the server does not trust the CA of the client certificate; set \
+                     another one with {cert_setting}"
                 ),
                 AlertDescription::BadCertificate
                 | AlertDescription::UnsupportedCertificate
@@ -83,11 +82,12 @@ impl DialTarget {
                 | AlertDescription::CertificateUnknown
                 | AlertDescription::DecryptError
                 | AlertDescription::AccessDenied => format!(
-                    "{REFUSED}the port does not accept this end's certificate, or asks for one \
-                     ({alert:?}); give one of a CA that it trusts with {own}"
+                    "{REFUSED}the client certificate is missing or not accepted ({alert:?}); set \
+                     one from a CA that the server trusts with {cert_setting}"
                 ),
                 _ => format!(
-                    "the other end ended the TLS handshake ({alert:?}); see its log, and {ca}"
+                    "the server aborted the TLS handshake ({alert:?}); check its log, and \
+                     {ca_setting}"
                 ),
             },
             error => error.to_string(),
@@ -103,14 +103,15 @@ impl DialTarget {
         } = self;
         match cause {
             Why::UnknownIssuer => format!(
-                "the certificate of {authority} is of a CA that is not trusted here; give its CA with {ca}"
+                "the certificate of {authority} is signed by a CA that is not trusted; set its \
+                 CA with {ca_setting}"
             ),
             Why::Expired | Why::ExpiredContext { .. } => {
-                format!("the certificate of {authority} has expired; renew it there")
+                format!("the certificate of {authority} has expired; renew it on that server")
             }
             Why::NotValidForNameContext { presented, .. } => format!(
-                "the certificate there is not valid for {authority}, only for {}; call it by such a \
-                 name, or make one with this name",
+                "the server's certificate is not valid for {authority}, only for {}; connect by \
+                 one of those names, or issue a certificate for this one",
                 presented.join(", ")
             ),
             cause => format!("the certificate of {authority} is not accepted: {cause}"),
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_certificates_turned_away_by_the_other_end_count_as_refused() {
+    fn only_client_certificate_alerts_count_as_refused() {
         let alert = |alert| explained(rustls::Error::AlertReceived(alert));
         for refused in [
             AlertDescription::CertificateRequired,
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_port_is_called_plain() {
+    fn a_plaintext_port_is_reported_as_such() {
         let error = rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType);
         assert!(explained(error).contains("use http://a:1"));
     }

@@ -1,8 +1,7 @@
-//! A connection that this end opens: plain, or TLS.
+//! Outgoing connections to a node's ports, plaintext or TLS.
 //!
-//! Owns the way from an address to an open connection, and the words when it comes to nothing. Sets
-//! no deadline: whoever dials does. Plain text goes through as it is, but for a look at the first
-//! byte that comes back.
+//! TLS errors are rewritten to name their likely cause. The caller sets the timeout. Plaintext
+//! passes through unchanged, except that the first received byte is checked for a TLS alert.
 
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -30,20 +29,21 @@ use crate::verify::ca::{ExpectedNames, ServerVerifier};
 
 /// The type of an alert record (RFC 8446, 5.1).
 const ALERT: u8 = 0x15;
-/// Nodes whose faults are remembered, so that each is said once. One more, and all are forgotten.
+/// Maximum number of peers whose last error is remembered, to log each only once. At the limit the
+/// list is cleared.
 const LOGGED_ERRORS_MAX: usize = 64;
 
-/// Opens connections. A clone opens them alike.
+/// Opens connections. Clones share their settings.
 #[derive(Debug, Clone)]
 pub struct Dialer {
     mode: Mode,
     ca_setting: &'static str,
     cert_setting: &'static str,
-    /// What was said of which node.
+    /// The last error logged for each peer.
     logged: Option<Arc<Mutex<Vec<LoggedError>>>>,
 }
 
-/// A node, and what was said of it.
+/// A peer's authority and the error message.
 type LoggedError = (String, String);
 
 #[derive(Debug, Clone)]
@@ -54,7 +54,7 @@ enum Mode {
 }
 
 impl Dialer {
-    /// Opens plain connections.
+    /// Opens plaintext connections.
     pub fn plain() -> Self {
         Self {
             mode: Mode::Plain,
@@ -64,11 +64,11 @@ impl Dialer {
         }
     }
 
-    /// Opens TLS connections with these files; without a trusted CA those of this system are
-    /// trusted, or those in the file that `SSL_CERT_FILE` names.
+    /// Opens TLS connections with these files. Without a trusted CA it uses the system's bundle, or
+    /// the file that `SSL_CERT_FILE` names.
     ///
     /// # Errors
-    /// [`LoadError`] names the file, what is wrong with it, and what helps.
+    /// [`LoadError`] names the file, the cause and the remedy.
     pub fn tls(mut files: TlsFiles) -> Result<Self, LoadError> {
         let is_system = files.trusted_ca.is_none();
         let ca = files
@@ -77,11 +77,11 @@ impl Dialer {
         let ca = ca.clone();
         let contents = Contents::read(&files)?;
         let (material, roots) = if is_system {
-            let own = TlsFiles {
+            let identity = TlsFiles {
                 trusted_ca: None,
                 ..files.clone()
             };
-            let material = Material::load(&own, &contents, &[], now())?;
+            let material = Material::load(&identity, &contents, &[], now())?;
             let read = contents.trusted_ca.as_deref().unwrap_or_default();
             (material, system_roots(&ca, read)?)
         } else {
@@ -99,20 +99,20 @@ impl Dialer {
         })
     }
 
-    /// Calls the peer ports of other nodes, with what is in force of `credentials` at the time; a
-    /// node that is not reached for a reason of TLS is told in the log, once.
+    /// Connects to the peer ports of other nodes, using whichever `credentials` are active at the
+    /// time. A TLS failure is logged once per peer.
     pub fn peers(credentials: Arc<Credentials>) -> Self {
         let ca = credentials.files().trusted_ca.as_ref();
-        let own = credentials.files().identity.as_ref();
+        let identity = credentials.files().identity.as_ref();
         Self {
             ca_setting: ca.map_or("", |file| file.setting),
-            cert_setting: own.map_or("", |(certificate, _)| certificate.setting),
+            cert_setting: identity.map_or("", |(certificate, _)| certificate.setting),
             mode: Mode::Reloading(credentials),
             logged: Some(Arc::default()),
         }
     }
 
-    /// Whether it speaks TLS.
+    /// Whether it uses TLS.
     pub fn is_tls(&self) -> bool {
         !matches!(self.mode, Mode::Plain)
     }
@@ -128,9 +128,14 @@ impl Dialer {
     /// Opens a connection to the host and port of `uri`.
     ///
     /// # Errors
-    /// Those of the system, and those of TLS in words that help.
+    /// I/O errors, and TLS errors with their likely cause.
     pub async fn dial(self, uri: Uri) -> io::Result<ClientStream> {
-        let malformed = || io::Error::new(io::ErrorKind::InvalidInput, "no host and port");
+        let malformed = || {
+            io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the URI lacks a host or a port",
+            )
+        };
         let host = uri.host().ok_or_else(malformed)?;
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let port = uri.port_u16().ok_or_else(malformed)?;
@@ -173,7 +178,7 @@ impl Dialer {
         if known.is_some_and(|at| logged[at].1 == text) {
             return;
         }
-        tracing::warn!(peer = authority, fault = %text, "another node is not reached");
+        tracing::warn!(peer = authority, fault = %text, "the TLS connection to a peer failed");
         if let Some(at) = known {
             logged.swap_remove(at);
         }
@@ -191,7 +196,7 @@ impl Dialer {
     }
 }
 
-/// What `tonic` and `hyper` take for a way to connect.
+/// Makes the dialer a connector for `tonic` and `hyper`.
 impl Service<Uri> for Dialer {
     type Response = TokioIo<ClientStream>;
     type Error = io::Error;
@@ -207,30 +212,30 @@ impl Service<Uri> for Dialer {
     }
 }
 
-/// The settings of an end that calls.
+/// Builds the rustls config for connections to a node's ports.
 pub(crate) fn client_config(
     roots: Arc<RootCertStore>,
     identity: Option<&LocalCertificate>,
 ) -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .expect("the provider has the suites of these versions")
+        .expect("the provider supports the default versions")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(
             roots,
             ExpectedNames::any(),
         )));
     let mut config = match identity {
-        Some(own) => builder.with_client_cert_resolver(own.resolver()),
+        Some(identity) => builder.with_client_cert_resolver(identity.resolver()),
         None => builder.with_no_client_auth(),
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
-    // Each handshake checks the certificates anew.
+    // Every handshake verifies the certificates again.
     config.resumption = Resumption::disabled();
     config
 }
 
-/// A connection that this end opened; with whoever dialled it, until the other end is heard.
+/// An outgoing connection. It keeps its dialer, for error logging, until the first successful read.
 pub struct ClientStream(State, DialTarget, Option<Dialer>);
 
 enum State {
@@ -239,7 +244,7 @@ enum State {
 }
 
 impl ClientStream {
-    /// The fault in words.
+    /// Adds the likely cause to an error, and logs it.
     fn explain(&mut self, error: io::Error) -> io::Error {
         let error = self.1.explain(error);
         if let Some(dialer) = self.2.take() {
@@ -248,8 +253,8 @@ impl ClientStream {
         error
     }
 
-    /// Whether the other end ended the connection before it said anything, and said why: a client
-    /// that writes on may see its own side fail first.
+    /// Returns the alert if the server rejected the handshake before sending any data. A client
+    /// that keeps writing may otherwise see only its write fail.
     fn pending_alert(&mut self, context: &mut Context<'_>) -> Option<io::Error> {
         self.2.as_ref()?;
         let State::Tls(stream) = &mut self.0 else {

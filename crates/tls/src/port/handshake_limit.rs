@@ -1,20 +1,20 @@
-//! Handshakes under way at one port.
+//! Limits the concurrent handshakes on one port.
 //!
-//! Owns how their places are shared: who takes many leaves as many to others, so that nobody alone can keep
-//! newcomers out ("Dynamic Queue Length Thresholds", Choudhury and Hahne, 1998).
+//! A source may hold only as many permits as remain free, so no single source can lock others out
+//! ("Dynamic Queue Length Thresholds", Choudhury and Hahne, 1998).
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// So many at one time. One more connection is closed at once.
+/// Maximum concurrent handshakes per port. Further connections are closed immediately.
 pub(crate) const HANDSHAKES_MAX: usize = 1024;
 
-/// The places of one port.
+/// The permits held on one port, by source.
 #[derive(Debug, Default)]
 pub(crate) struct HandshakeLimit(Mutex<HashMap<IpAddr, usize>>);
 
-/// One of them, until it is dropped.
+/// Permission for one handshake; released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
     limit: Arc<HandshakeLimit>,
@@ -22,7 +22,7 @@ pub(crate) struct Permit {
 }
 
 impl HandshakeLimit {
-    /// A place for a connection from there, if it has fewer than are free.
+    /// Returns a permit if this source holds fewer than remain free.
     pub(crate) fn try_acquire(self: &Arc<Self>, from: IpAddr) -> Option<Permit> {
         let source = source(from);
         let mut taken = self.lock();
@@ -55,7 +55,7 @@ impl Drop for Permit {
     }
 }
 
-/// Who has one address of IPv6 has all of its network of 64 bits.
+/// Groups IPv6 addresses by /64, since one host usually controls the whole prefix.
 fn source(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_takes_many_leaves_as_many() {
+    fn one_source_takes_at_most_half_of_the_free_permits() {
         let handshakes = Arc::<HandshakeLimit>::default();
         let all_of = |source: &str| -> Vec<Permit> {
             let address = source.parse().unwrap();

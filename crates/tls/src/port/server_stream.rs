@@ -1,8 +1,7 @@
-//! A connection that somebody opened: plain, or TLS.
+//! An accepted connection on one of the node's ports, plaintext or TLS.
 //!
-//! Owns the handshake, its deadline, and the last word to whoever does not speak TLS. All of it goes
-//! on as the connection is read or written, in the task of the connection: whoever accepts never
-//! waits. Plain text goes through as it is.
+//! The handshake, its timeout and the reply to clients that do not speak TLS all run in the
+//! connection's own task, when it is read or written, so the accept loop never waits.
 
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -23,23 +22,24 @@ use crate::error::warning_limit::WarningLimit;
 use crate::port::client_identity::ClientIdentity;
 use crate::port::handshake_limit::Permit;
 
-/// How long a handshake may take, and after a failed one the last word.
+/// The time limit for the handshake, including the reply after a failed one.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// So many bytes of a stranger are read, so that the last word is not lost to a reset.
+/// How much is read from a rejected client, so that a reset does not discard the reply.
 const LINGER_BYTES_MAX: usize = 64 * 1024;
 
-/// How TLS begins: the type of a handshake record (RFC 8446, 5.1).
+/// The content type of a handshake record, the first byte of every TLS connection (RFC 8446, 5.1).
 const HANDSHAKE: u8 = 0x16;
-/// To whoever speaks HTTP/1.1.
+/// The reply to a plaintext HTTP/1.1 client.
 const HTTP_REJECTION: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\n\
     connection: close\r\ncontent-length: 39\r\n\r\nskein: this port speaks TLS: use https\n";
-/// To all others: a fatal alert, `protocol_version` (RFC 8446, 6). Our own clients know it.
+/// The reply to all other clients: a fatal `protocol_version` alert (RFC 8446, 6), which Skein's
+/// own clients recognize.
 const ALERT_REJECTION: &[u8] = &[0x15, 3, 1, 0, 2, 2, 70];
 
-/// Called once for a connection that comes to nothing.
+/// Called once if the handshake fails.
 type FailureCallback = Box<dyn FnOnce() + Send>;
 
-/// A connection that somebody opened.
+/// An accepted connection.
 pub struct ServerStream(State, ClientIdentity);
 
 enum State {
@@ -60,7 +60,7 @@ impl ServerStream {
         self.1.clone()
     }
 
-    /// A connection that begins with a handshake, if there is a place for one.
+    /// A TLS connection. Without a handshake permit it is closed immediately.
     pub(crate) fn tls(
         stream: TcpStream,
         config: Arc<ServerConfig>,
@@ -81,7 +81,7 @@ impl ServerStream {
         Self(State::Handshaking(handshake), ClientIdentity::pending())
     }
 
-    /// Goes on with the handshake. Afterwards this is open, or closed.
+    /// Drives the handshake. Once ready, the stream is either established or closed.
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let State::Handshaking(handshake) = &mut self.0 {
             self.0 = match ready!(handshake.poll(context)) {
@@ -98,7 +98,7 @@ impl ServerStream {
     }
 }
 
-/// A connection that is not open yet.
+/// A connection whose handshake has not completed.
 struct PendingHandshake {
     step: Step,
     config: Arc<ServerConfig>,
@@ -108,21 +108,22 @@ struct PendingHandshake {
 }
 
 enum Step {
-    /// How does it begin?
+    /// Peeking at the first bytes to see whether they are TLS.
     Peek(TcpStream),
     Handshake(Box<FallibleAccept<TcpStream>>),
-    /// The last word, and how much of it is said.
+    /// Sending the rest of this reply.
     Reject(TcpStream, &'static [u8]),
-    /// Nothing more is said; what comes is read until the end, up to so many bytes.
+    /// Discarding input until EOF, up to this many bytes.
     Linger(TcpStream, usize),
     Done,
 }
 
 impl PendingHandshake {
-    /// The connection, open; `None` if it came to nothing.
+    /// Resolves to the established connection, or `None` if the handshake failed.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<TlsStream<TcpStream>>> {
         if self.deadline.as_mut().poll(context).is_ready() {
-            // Who connects and says nothing may only look; who begins and does not go on is counted.
+            // A client that sends nothing may be a health check, so only a stalled handshake
+            // counts.
             if matches!(self.step, Step::Handshake(_)) {
                 self.report_failure();
             }
@@ -196,7 +197,7 @@ impl PendingHandshake {
             return Step::Handshake(Box::new(acceptor.accept(stream).into_fallible()));
         }
         self.report_failure();
-        // HTTP/2 begins as a request of HTTP/1.1 whose method is PRI.
+        // The HTTP/2 preface looks like an HTTP/1.1 request with the method PRI.
         let reply = if first[0].is_ascii_uppercase() && &first != b"PRI" {
             HTTP_REJECTION
         } else {
@@ -237,7 +238,7 @@ impl AsyncRead for ServerStream {
         ready!(self.poll_open(context));
         match &mut self.0 {
             State::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
-            // It ends without a word, as if it had not come.
+            // A failed handshake reads as EOF.
             _ => Poll::Ready(Ok(())),
         }
     }

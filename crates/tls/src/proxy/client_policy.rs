@@ -1,6 +1,7 @@
-//! Whom a listener lets in by what they show, and whether those that it let in before would be among them.
+//! A listener's requirements on clients, and whether connections accepted under earlier
+//! requirements still meet them.
 //!
-//! Owns the comparison of what clients are asked for. Never looks at a certificate: that is `trust`'s.
+//! Compares settings only; certificates are verified in `verify`.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use rustls::RootCertStore;
 
 use crate::version::Version;
 
-/// What clients are asked for in a handshake, with the CAs as they were read.
+/// What a listener requires of clients in the handshake, with the CAs as loaded.
 #[derive(Debug)]
 pub struct HandshakePolicy {
     pub(crate) require_sni_match: bool,
@@ -16,7 +17,7 @@ pub struct HandshakePolicy {
     pub(crate) clients: Option<TrustedClients>,
 }
 
-/// Whose certificates are taken.
+/// The accepted client certificates.
 #[derive(Debug)]
 pub(crate) struct TrustedClients {
     pub(crate) roots: Arc<RootCertStore>,
@@ -25,8 +26,9 @@ pub(crate) struct TrustedClients {
 }
 
 impl HandshakePolicy {
-    /// Whether everybody whom `before` let in has shown what is asked for here; `None`: no TLS was spoken, and need
-    /// not be. Who was never asked for a certificate has not shown it, even if it may be left out.
+    /// Whether every client accepted under `before` also satisfies this policy. `None` stands for a
+    /// plaintext connection, which may stay plaintext. A client that was never asked for a
+    /// certificate does not satisfy a policy with client certificates, even optional ones.
     pub fn covers(&self, before: Option<&Self>) -> bool {
         let known = before.and_then(|before| before.clients.as_ref());
         let clients = match (&self.clients, known) {
@@ -46,7 +48,7 @@ impl TrustedClients {
     fn covers(&self, before: &Self) -> bool {
         let trusts = |root| self.roots.roots.contains(root);
         let allows = |name| self.names.contains(name);
-        // Without names, any will do.
+        // An empty list accepts any name.
         let any = self.names.is_empty();
         (self.optional || !before.optional)
             && (Arc::ptr_eq(&self.roots, &before.roots) || before.roots.roots.iter().all(trusts))
@@ -61,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_asked_for_less_may_stay() {
+    fn a_looser_policy_covers_a_stricter_one() {
         let [item, two] = [(); 2].map(|()| {
             let key = KeyPair::generate().unwrap();
             let parameters = CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
@@ -88,7 +90,7 @@ mod tests {
             clients: None,
         };
         let usual = || nothing(false, Version::V12);
-        // The first of two lets everybody in whom the second did, but not the other way round.
+        // The first policy of each pair covers the second, but not the reverse.
         for (less, more) in [
             (usual(), nothing(true, Version::V12)),
             (usual(), nothing(false, Version::V13)),

@@ -1,7 +1,7 @@
-//! The TLS of one listener: certificates by name, who may come in, what is spoken.
+//! Downstream TLS: the server context of one listener.
 //!
-//! Owns what is in force: new handshakes take it, connections that stand keep what they began with.
-//! Knows no socket; who accepts has [`Session`]s made.
+//! New handshakes use the active config; established connections keep theirs. It does no I/O: the
+//! caller drives each [`Session`].
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,77 +23,77 @@ use crate::source::{LoadError, PemSource, read};
 use crate::verify::ca::{ClientVerifier, ExpectedNames};
 use crate::version::{Version, versions};
 
-/// How a listener speaks TLS.
+/// The TLS settings of a listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerSettings {
-    /// Each a certificate, with those between it and its CA, and its private key. The first one is
-    /// shown to whoever asks for a name that none has.
+    /// Certificate chains with their private keys. The first is the default when no certificate
+    /// matches the server name.
     pub certificates: Vec<(PemSource, PemSource)>,
-    /// Whether whoever asks for no name, or for one that no certificate has, is turned away.
+    /// Whether to reject clients that send no server name, or one that no certificate matches.
     pub require_sni_match: bool,
-    /// What clients have to show, if anything.
+    /// The client certificate requirements, if any.
     pub client_auth: Option<ClientAuth>,
-    /// The oldest version that is spoken.
+    /// The minimum TLS version.
     pub min_version: Version,
-    /// What is spoken above TLS, the best first; empty: nobody says.
+    /// The ALPN protocols, in order of preference; if empty, ALPN is not used.
     pub alpn: Vec<Box<str>>,
 }
 
-/// What clients have to show.
+/// Client certificate requirements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientAuth {
-    /// The CAs of their certificates.
+    /// The CA bundle for verifying clients.
     pub ca: PemSource,
-    /// Whether those may come too that show none.
+    /// Whether clients without a certificate are accepted.
     pub optional: bool,
-    /// One of these names must be in the certificate; empty: any.
+    /// The certificate must have one of these names; if empty, any name is accepted.
     pub names: Vec<Box<str>>,
 }
 
-/// The TLS of one listener.
+/// The TLS server context of one listener.
 pub struct ServerContext(Reloadable<ServerSettings>, WarningLimit);
 
 impl fmt::Debug for ServerContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Not what is in force: it has the private keys.
+        // The loaded config is omitted because it contains the private keys.
         write!(f, "Listening({:?})", self.0.source)
     }
 }
 
-/// What the files hold.
+/// The raw contents of the files.
 #[derive(PartialEq)]
 pub(crate) struct Contents {
     pairs: Vec<(Vec<u8>, Vec<u8>)>,
     client_ca: Option<Vec<u8>>,
 }
 
-/// What comes into force.
+/// The config built from the files.
 pub(crate) struct Loaded {
     config: Arc<ServerConfig>,
     expiries: Vec<Expiry>,
     policy: Arc<HandshakePolicy>,
 }
 
-/// When a certificate ends.
+/// When a certificate expires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expiry {
-    /// The file or the resource that it is in.
+    /// The file or resource that contains the certificate.
     pub file: String,
-    /// Its last second, since the Unix epoch.
+    /// The last second of its validity, since the Unix epoch.
     pub not_after: u64,
 }
 
 impl ServerContext {
-    /// Reads and checks the files.
+    /// Reads and validates the files.
     ///
     /// # Errors
-    /// [`LoadError`] names the file, what is wrong with it, and what helps.
+    /// [`LoadError`] names the file, the cause and the remedy.
     pub fn load(settings: ServerSettings) -> Result<Self, LoadError> {
         Ok(Self(Reloadable::load(settings)?, WarningLimit::default()))
     }
 
-    /// What takes this one's place, on other terms. Clients resume what they began here, unless
-    /// more is asked of them now.
+    /// Builds the replacement for this context with new settings. Session tickets stay valid unless
+    /// the client requirements or the minimum version changed.
     ///
     /// # Errors
     /// As for [`ServerContext::load`].
@@ -107,15 +107,15 @@ impl ServerContext {
         }
     }
 
-    /// What it was loaded with.
+    /// The settings that this context was loaded with.
     pub fn settings(&self) -> &ServerSettings {
         &self.0.source
     }
 
-    /// The end of a connection that somebody opened.
+    /// Starts a server session for an accepted connection.
     ///
     /// # Errors
-    /// The system has no randomness.
+    /// The system has no source of randomness.
     pub fn session(&self) -> Result<Session, TlsError> {
         Session::server(Arc::clone(&self.0.current().config))
     }
@@ -126,22 +126,22 @@ impl ServerContext {
         failure.has_advice() && self.1.allows(failure.kind())
     }
 
-    /// What clients are asked for right now.
+    /// The current requirements on clients.
     pub fn policy(&self) -> Arc<HandshakePolicy> {
         Arc::clone(&self.0.current().policy)
     }
 
-    /// Looks at the files once; new ones come into force if they can be used.
+    /// Rereads the files and applies them if they changed and are valid.
     pub fn reload(&self) {
         self.0.reload();
     }
 
-    /// When the certificates in force end.
+    /// The expiry of each active certificate.
     pub fn expiries(&self) -> Vec<Expiry> {
         self.0.current().expiries.clone()
     }
 
-    /// How often new files came into force, and why those on disk are not, if so.
+    /// The number of successful reloads, and the error if the files on disk are rejected.
     pub fn reload_status(&self) -> (u64, Option<LoadError>) {
         self.0.reload_status()
     }
@@ -182,8 +182,8 @@ impl Source for ServerSettings {
             not_after: pair.not_after,
         });
         let expiries = expiries.collect();
-        let kept = before.map(|(_, made)| Arc::clone(&made.config.ticketer));
-        let kept = kept.filter(|ticketer| ticketer.enabled());
+        let previous = before.map(|(_, loaded)| Arc::clone(&loaded.config.ticketer));
+        let previous = previous.filter(|ticketer| ticketer.enabled());
         let clients = self.client_auth.as_ref().zip(contents.client_ca.as_ref());
         let clients = clients.map(|(settings, read)| settings.trusted_clients(read));
         let policy = HandshakePolicy {
@@ -191,7 +191,7 @@ impl Source for ServerSettings {
             min_version: self.min_version,
             clients: clients.transpose()?,
         };
-        let config = self.config(pairs, policy.clients.as_ref(), kept)?;
+        let config = self.config(pairs, policy.clients.as_ref(), previous)?;
         Ok(Loaded {
             config: Arc::new(config),
             expiries,
@@ -222,7 +222,7 @@ impl ServerSettings {
     ) -> Result<ServerConfig, LoadError> {
         let builder = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(versions(self.min_version))
-            .expect("the provider has suites of these versions");
+            .expect("the provider supports these versions");
         let builder = match (&self.client_auth, trusted) {
             (Some(settings), Some(trusted)) => {
                 builder.with_client_cert_verifier(Arc::new(settings.verifier(trusted)?))
@@ -236,20 +236,20 @@ impl ServerSettings {
             .iter()
             .map(|name| name.as_bytes().to_vec())
             .collect();
-        // All that is needed to resume is in the ticket, which any worker can open.
+        // Resumption uses stateless tickets, which any worker can decrypt.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         match ticketer.map_or_else(new_ticketer, Ok) {
-            // A client's certificate is not checked again when it resumes, and each ticket is good for the next: one
-            // that has expired would be let in for ever.
+            // Resumption does not verify the client certificate again, and each ticket yields
+            // another, so an expired certificate would be accepted forever.
             Ok(ticketer) if trusted.is_none() => config.ticketer = ticketer,
-            // Without randomness nothing can be resumed, nor begun.
+            // Client certificates are in use, or the system has no source of randomness.
             _ => config.send_tls13_tickets = 0,
         }
         Ok(config)
     }
 }
 
-/// Seals tickets under keys that last six hours, and opens those of the keys before.
+/// Encrypts tickets with keys that rotate every six hours, and still accepts the previous key.
 fn new_ticketer() -> Result<Arc<dyn ProducesTickets>, rustls::Error> {
     rustls::crypto::aws_lc_rs::Ticketer::new()
 }

@@ -1,7 +1,5 @@
-//! One TLS connection over the caller's buffers: bytes in, bytes out.
-//!
-//! Owns the handshake and the records. Never touches a socket and never waits: who drives it does
-//! both, in whatever pieces it likes.
+//! A TLS connection without I/O: the caller moves bytes between it and the socket, in chunks of any
+//! size.
 
 mod records;
 
@@ -20,7 +18,7 @@ use crate::error::warning_limit::WarningLimit;
 use crate::x509::xfcc::xfcc_element;
 use records::RecordPosition;
 
-/// One end of a TLS connection.
+/// One side of a TLS connection.
 pub struct Session {
     connection: Connection,
     peer_closed: bool,
@@ -54,7 +52,7 @@ impl FailureLog {
 
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Not the connection: it has the keys.
+        // The connection is omitted because it contains the keys.
         f.write_str("Session")
     }
 }
@@ -77,7 +75,7 @@ impl Session {
     }
 
     fn new(mut connection: Connection) -> Self {
-        // Its limit is the caller's: who seals writes before it seals more.
+        // The caller applies back-pressure: it writes pending records before sealing more.
         connection.set_buffer_limit(None);
         let is_client = matches!(connection, Connection::Client(_));
         Self {
@@ -101,11 +99,10 @@ impl Session {
         failure
     }
 
-    /// Takes what arrived; what it says goes to `plain`, piece by piece. After a breach there may
-    /// be a last word to write (an alert).
+    /// Decrypts received bytes and passes the plaintext to `plain` in chunks.
     ///
     /// # Errors
-    /// The connection cannot go on.
+    /// The connection is unusable. An alert may still be waiting to be written.
     pub fn open(
         &mut self,
         mut received: &[u8],
@@ -115,7 +112,7 @@ impl Session {
             position.advance(received);
         }
         while !received.is_empty() {
-            // Nothing counts that comes after the end.
+            // Data after `close_notify` is ignored.
             if self
                 .connection
                 .read_tls(&mut received)
@@ -140,12 +137,12 @@ impl Session {
         Ok(())
     }
 
-    /// Whether the handshake is not over yet.
+    /// Whether the handshake is still in progress.
     pub fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
     }
 
-    /// Whether the other end said that it sends no more. Without that, an end is a cut.
+    /// Whether the peer sent `close_notify`. Without it, EOF may be a truncation.
     pub fn peer_has_closed(&self) -> bool {
         self.peer_closed
     }
@@ -157,14 +154,14 @@ impl Session {
         position.is_some_and(RecordPosition::is_between_records) && !self.is_handshaking()
     }
 
-    /// Makes records of these pieces, which follow each other; they then wait to be written.
+    /// Encrypts these slices, in order, into records that wait to be written.
     pub fn seal_all(&mut self, slices: &[IoSlice<'_>]) {
         let total: usize = slices.iter().map(|slice| slice.len()).sum();
         let sealed = self.connection.writer().write_vectored(slices);
         debug_assert_eq!(sealed.ok(), Some(total), "there is no limit");
     }
 
-    /// Makes the record that says that this end sends no more.
+    /// Queues a `close_notify` alert.
     pub fn send_close_notify(&mut self) {
         self.connection.send_close_notify();
     }
@@ -174,7 +171,7 @@ impl Session {
         self.connection.wants_write()
     }
 
-    /// Writes records, in one call of `write_vectored`.
+    /// Writes pending records with one call of `write_vectored`.
     ///
     /// # Errors
     /// Those of `out`.
@@ -182,18 +179,17 @@ impl Session {
         self.connection.write_tls(out)
     }
 
-    /// The protocol that both ends agreed on (RFC 7301).
+    /// The negotiated application protocol (RFC 7301).
     pub fn alpn(&self) -> Option<&[u8]> {
         self.connection.alpn_protocol()
     }
 
-    /// Whether the handshake went on from an earlier connection.
+    /// Whether the handshake resumed an earlier session.
     pub fn is_resumed(&self) -> bool {
         self.connection.handshake_kind() == Some(rustls::HandshakeKind::Resumed)
     }
 
-    /// Who the other end is, if it showed a certificate that was accepted: an element of
-    /// X-Forwarded-Client-Cert.
+    /// The `X-Forwarded-Client-Cert` element for the peer's verified certificate, if it sent one.
     pub fn peer_identity(&self) -> Option<String> {
         let chain = self.connection.peer_certificates()?;
         chain.first().map(xfcc_element)

@@ -1,8 +1,9 @@
-//! The certificates of a listener and the names that they are for.
+//! Selects a listener's certificate by server name (SNI).
 //!
-//! Owns the choice: the exact name, then the wildcard one label up, then the first certificate. Of
-//! several for one name (ECDSA and RSA) it takes the first whose signature the client knows. Never
-//! asks whether a certificate is still valid: an expired one tells the client more than none.
+//! The order is the exact name, then the wildcard one label up, then the first certificate. Among
+//! several for one name (ECDSA and RSA) it takes the first whose signature scheme the client
+//! supports. Expired certificates are still served, which gives the client a clearer error than
+//! none.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -17,16 +18,16 @@ use crate::source::{LoadError, PemSource};
 use crate::x509::certificate::has_alt_names;
 use crate::x509::validity::date;
 
-/// A certificate with its key, checked.
+/// A validated certificate and key, with the names that it is for.
 pub(crate) struct NamedCertificate {
     key: Arc<CertifiedKey>,
-    /// DNS names, in lower case; `*.x` as they are written.
+    /// DNS names in lower case, including wildcards such as `*.x`.
     names: Vec<Box<str>>,
     pub(crate) not_after: u64,
 }
 
 impl NamedCertificate {
-    /// Checks what was read from these files.
+    /// Parses and validates a certificate and its key.
     pub(crate) fn load(
         files: (&PemSource, &PemSource),
         read: (&[u8], &[u8]),
@@ -39,7 +40,7 @@ impl NamedCertificate {
             tracing::error!(file = %certificate, expired, "a certificate has expired; renew it");
         }
         let leaf = key.cert.first();
-        let leaf = leaf.and_then(|own| EndEntityCert::try_from(own).ok());
+        let leaf = leaf.and_then(|der| EndEntityCert::try_from(der).ok());
         let leaf = leaf
             .ok_or_else(|| certificate.error("the certificate is malformed", CERTIFICATE_HINT))?;
         let names = leaf.valid_dns_names();
@@ -59,7 +60,7 @@ impl NamedCertificate {
             .is_some_and(|leaf| has_alt_names(leaf))
     }
 
-    /// Shows it to whoever asks, for the end that calls.
+    /// A resolver that always presents this certificate, for use as a client certificate.
     pub(crate) fn resolver(&self) -> Arc<SingleCertAndKey> {
         Arc::new(SingleCertAndKey::from(Arc::clone(&self.key)))
     }
@@ -68,14 +69,14 @@ impl NamedCertificate {
 /// The certificates of a listener.
 pub(crate) struct SniResolver {
     by_name: HashMap<Box<str>, Vec<Arc<CertifiedKey>>>,
-    /// In the order of the config; the first ones are the default.
+    /// In config order; the first suitable one is the default.
     all: Vec<Arc<CertifiedKey>>,
     require_sni_match: bool,
 }
 
 impl fmt::Debug for SniResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Not the keys.
+        // The keys are omitted.
         f.debug_list().entries(self.by_name.keys()).finish()
     }
 }
@@ -97,7 +98,8 @@ impl SniResolver {
         }
     }
 
-    /// Those for this name (RFC 6125, 6.4.3: a wildcard stands for one label), the exact ones first.
+    /// The certificates for `name`, exact matches first. A wildcard matches one label (RFC 6125,
+    /// 6.4.3).
     fn matching(&self, name: &str) -> impl Iterator<Item = &Arc<CertifiedKey>> {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         let wildcard = name.split_once('.').map(|(_, rest)| format!("*.{rest}"));

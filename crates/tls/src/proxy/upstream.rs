@@ -1,7 +1,7 @@
-//! The TLS of connections to one cluster: whom this end believes, what it shows, what it speaks.
+//! Upstream TLS: the client context of one cluster.
 //!
-//! Owns what is in force, and what is kept to resume sessions; new files begin with none of it.
-//! Knows no socket; who connects has [`Session`]s made.
+//! It holds the active config and the session cache, which is discarded when the files are
+//! reloaded. It does no I/O: the caller drives each [`Session`].
 
 use std::fmt;
 use std::net::IpAddr;
@@ -24,52 +24,52 @@ use crate::verify::ca::{ExpectedNames, ServerVerifier};
 use crate::verify::pinned::PinnedVerifier;
 use crate::version::{Version, versions};
 
-/// How a cluster's endpoints are called.
+/// The TLS settings for connections to a cluster's endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientSettings {
-    /// The CAs of the endpoints; none: those that this system trusts.
+    /// The CA bundle for verifying endpoints; `None` uses the system's.
     pub ca: Option<PemSource>,
-    /// One of these names must be in an endpoint's certificate; empty: the one it is called by.
+    /// An endpoint's certificate must have one of these names; if empty, the server name.
     pub names: Vec<Box<str>>,
     /// SHA-256 fingerprints in lower-case hexadecimal. If there are any, exactly these certificates are
     /// trusted, and `ca` and `names` are not used.
     pub pinned_sha256: Vec<Box<str>>,
-    /// What this end shows, if anything: a certificate and its key.
+    /// The client certificate and its key, if any.
     pub identity: Option<(PemSource, PemSource)>,
-    /// The oldest version that is spoken.
+    /// The minimum TLS version.
     pub min_version: Version,
-    /// What is spoken above TLS, the best first; empty: nobody says.
+    /// The ALPN protocols, in order of preference; if empty, ALPN is not used.
     pub alpn: Vec<Box<str>>,
 }
 
-/// The TLS of connections to one cluster.
+/// The TLS client context of one cluster.
 pub struct ClientContext(Reloadable<ClientSettings>, Option<Arc<FailureLog>>);
 
 impl fmt::Debug for ClientContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Not what is in force: it has the private key.
+        // The loaded config is omitted because it contains the private key.
         write!(f, "Calling({:?})", self.0.source)
     }
 }
 
-/// What the files hold.
+/// The raw contents of the files.
 #[derive(PartialEq)]
 pub(crate) struct Contents {
     ca: Vec<u8>,
     identity: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-/// What comes into force.
+/// The config built from the files.
 pub(crate) struct Loaded {
     config: Arc<ClientConfig>,
     expiry: Option<Expiry>,
 }
 
 impl ClientContext {
-    /// Reads and checks the files.
+    /// Reads and validates the files.
     ///
     /// # Errors
-    /// [`LoadError`] names the file, what is wrong with it, and what helps.
+    /// [`LoadError`] names the file, the cause and the remedy.
     pub fn load(settings: ClientSettings) -> Result<Self, LoadError> {
         Ok(Self(Reloadable::load(settings)?, None))
     }
@@ -80,16 +80,15 @@ impl ClientContext {
         Self(self.0, Some(Arc::new(FailureLog::new(cluster))))
     }
 
-    /// What it was loaded with.
+    /// The settings that this context was loaded with.
     pub fn settings(&self) -> &ClientSettings {
         &self.0.source
     }
 
-    /// The end of a connection that is opened to this host, or to this address where nobody says a
-    /// name.
+    /// Starts a client session for `host`, or for `address` if there is no server name.
     ///
     /// # Errors
-    /// The name is none, or the system has no randomness.
+    /// The host name is invalid, or the system has no source of randomness.
     pub fn session(&self, host: Option<&str>, address: IpAddr) -> Result<Session, TlsError> {
         self.session_offering(host, address, None)
     }
@@ -120,17 +119,17 @@ impl ClientContext {
         Ok(session.logging_to(self.1.clone(), address))
     }
 
-    /// Looks at the files once; new ones come into force if they can be used.
+    /// Rereads the files and applies them if they changed and are valid.
     pub fn reload(&self) {
         self.0.reload();
     }
 
-    /// When the certificate that this end shows ends, if it shows one.
+    /// The expiry of the client certificate, if there is one.
     pub fn expiry(&self) -> Option<Expiry> {
         self.0.current().expiry.clone()
     }
 
-    /// How often new files came into force, and why those on disk are not, if so.
+    /// The number of successful reloads, and the error if the files on disk are rejected.
     pub fn reload_status(&self) -> (u64, Option<LoadError>) {
         self.0.reload_status()
     }
@@ -158,8 +157,8 @@ impl Source for ClientSettings {
     type Loaded = Loaded;
 
     fn read(&self) -> Result<Contents, LoadError> {
-        let own = self.identity.as_ref();
-        let own = own.map(|(certificate, key)| Ok((read(certificate)?, read(key)?)));
+        let identity = self.identity.as_ref();
+        let identity = identity.map(|(certificate, key)| Ok((read(certificate)?, read(key)?)));
         let ca = match &self.ca {
             _ if !self.pinned_sha256.is_empty() => Vec::new(),
             Some(file) => read(file)?,
@@ -167,7 +166,7 @@ impl Source for ClientSettings {
         };
         Ok(Contents {
             ca,
-            identity: own.transpose()?,
+            identity: identity.transpose()?,
         })
     }
 
@@ -178,7 +177,7 @@ impl Source for ClientSettings {
     ) -> Result<Loaded, LoadError> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(versions(self.min_version))
-            .expect("the provider has suites of these versions")
+            .expect("the provider supports these versions")
             .dangerous()
             .with_custom_certificate_verifier(self.verifier(&contents.ca)?);
         let (mut config, expiry) = match (&self.identity, &contents.identity) {
@@ -205,8 +204,8 @@ impl Source for ClientSettings {
     }
 
     fn describe(&self) -> String {
-        let own = self.identity.iter().map(|(certificate, _)| certificate);
-        let shown: Vec<_> = own.chain(&self.ca).map(ToString::to_string).collect();
+        let identity = self.identity.iter().map(|(certificate, _)| certificate);
+        let shown: Vec<_> = identity.chain(&self.ca).map(ToString::to_string).collect();
         shown.join(", ")
     }
 }

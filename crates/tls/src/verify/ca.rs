@@ -1,7 +1,7 @@
-//! Whose certificates are accepted: those of trusted CAs, with one of some names, and trusted ones themselves.
+//! Verifies certificates against trusted CAs and expected subject alternative names.
 //!
-//! Owns the check of names beyond what rustls does by itself. Chains, times and signatures are
-//! rustls'.
+//! rustls checks chains, validity periods and signatures. This module adds the name lists, and
+//! accepts a self-signed CA certificate as a leaf if it is itself trusted.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,26 +21,27 @@ use webpki::EndEntityCert;
 use crate::load::material::{CA_HINT, provider};
 use crate::source::{LoadError, PemSource};
 
-/// The names of which a certificate must have one.
+/// A certificate must have one of these names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ExpectedNames(Box<[ExpectedName]>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum ExpectedName {
-    /// A host or an address; the certificate may have a wildcard that it matches.
+    /// A host name or IP address, which a wildcard in the certificate may match.
     Host(ServerName<'static>),
     Uri(Box<str>),
-    /// A URI that begins so.
+    /// Any URI with this prefix.
     UriPrefix(Box<str>),
 }
 
 impl ExpectedNames {
-    /// None: any name will do.
+    /// An empty list, which accepts any name.
     pub(crate) fn any() -> Self {
         Self(Box::default())
     }
 
-    /// Hosts, addresses and URIs; a URI may end with `*`. What is none of them matches nothing.
+    /// Parses host names, IP addresses and URIs; a URI may end with `*`. Anything else never
+    /// matches.
     pub(crate) fn new(names: &[Box<str>]) -> Self {
         let name = |name: &str| match name.strip_suffix('*') {
             Some(prefix) if name.contains("://") => ExpectedName::UriPrefix(prefix.into()),
@@ -49,10 +50,10 @@ impl ExpectedNames {
                 _ => ExpectedName::Uri(name.into()),
             },
         };
-        Self(names.iter().map(|item| name(item)).collect())
+        Self(names.iter().map(|text| name(text)).collect())
     }
 
-    /// Whether the certificate has one of them.
+    /// Checks that the certificate has one of the names.
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         if self.0.is_empty() {
             return Ok(());
@@ -76,12 +77,13 @@ impl ExpectedNames {
     }
 }
 
-/// What was found out about a chain; but who is trusted as a CA is trusted as itself, too.
+/// Passes on the result of chain verification, except that a trusted CA certificate is also
+/// accepted as a leaf.
 ///
-/// `openssl req -x509` makes certificates that say they are CAs, and one of them is often given to a
-/// server and to those who call it. webpki takes no CA for the end of a chain, and says so only after
-/// it looked at the time. Whoever has the key of a trusted CA could sign any other certificate, unless
-/// that is constrained to some names.
+/// `openssl req -x509` creates CA certificates, and one is often used both as a server's
+/// certificate and as its clients' trust root. webpki rejects a CA as a leaf, but only after
+/// checking the validity period. Accepting it is safe because the holder of a trusted CA's key
+/// could sign any certificate, unless the CA has name constraints.
 fn accept_trusted_self_signed(
     chain: Result<(), Error>,
     leaf: &CertificateDer<'_>,
@@ -94,8 +96,9 @@ fn accept_trusted_self_signed(
         _ => false,
     };
     let is_trusted = || {
-        let own = webpki::anchor_from_trusted_cert(leaf);
-        own.is_ok_and(|own| own.name_constraints.is_none() && roots.roots.contains(&own))
+        let anchor = webpki::anchor_from_trusted_cert(leaf);
+        anchor
+            .is_ok_and(|anchor| anchor.name_constraints.is_none() && roots.roots.contains(&anchor))
     };
     chain.or_else(|error| {
         if is_ca(&error) && is_trusted() {
@@ -106,7 +109,7 @@ fn accept_trusted_self_signed(
     })
 }
 
-/// The half of both kinds of verifiers that is the same: signatures are rustls' business.
+/// The signature methods that both verifiers share, delegated to rustls.
 macro_rules! signatures_as_usual {
     () => {
         fn verify_tls12_signature(
@@ -133,7 +136,7 @@ macro_rules! signatures_as_usual {
     };
 }
 
-/// Whom a listener's clients have to be of.
+/// Verifies client certificates.
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
     chain: Arc<dyn ClientCertVerifier>,
@@ -190,10 +193,10 @@ impl ClientCertVerifier for ClientVerifier {
     signatures_as_usual!();
 }
 
-/// The servers that are believed.
+/// Verifies server certificates.
 pub(crate) struct ServerVerifier {
     roots: Arc<RootCertStore>,
-    /// Without any, the name that is called has to be in the certificate.
+    /// If empty, the certificate must match the server name.
     expected: ExpectedNames,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -256,7 +259,7 @@ mod tests {
 
     use super::*;
 
-    /// As `openssl req -x509` makes it: signed by its own key, and a CA.
+    /// A self-signed CA certificate, as `openssl req -x509` creates it.
     fn self_signed_ca() -> CertificateDer<'static> {
         let mut parameters = CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -270,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_that_may_sign_some_names_only_cannot_give_itself_others() {
+    fn a_name_constrained_ca_is_not_accepted_as_a_leaf() {
         let key = KeyPair::generate().unwrap();
         let [trusted, forged] = ["partner.example", "admin.example"].map(|name| {
             let mut parameters = CertificateParams::new(vec![name.to_owned()]).unwrap();
@@ -290,21 +293,21 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_is_its_own_ca_is_believed_where_it_is_trusted() {
-        let (own, other) = (self_signed_ca(), self_signed_ca());
+    fn a_trusted_self_signed_ca_is_accepted_as_a_leaf() {
+        let (leaf, other) = (self_signed_ca(), self_signed_ca());
         let mut roots = RootCertStore::empty();
-        roots.add(own.clone()).unwrap();
+        roots.add(leaf.clone()).unwrap();
         let roots = Arc::new(roots);
 
         let servers = ServerVerifier::new(Arc::clone(&roots), ExpectedNames::any());
-        let serves = |own, name, now| {
+        let serves = |leaf, name, now| {
             let name = ServerName::try_from(name).unwrap();
-            let verified = servers.verify_server_cert(own, &[], &name, &[], now);
+            let verified = servers.verify_server_cert(leaf, &[], &name, &[], now);
             verified.map(drop)
         };
-        assert_eq!(serves(&own, "a.example", year(2026)), Ok(()));
-        serves(&own, "b.example", year(2026)).unwrap_err();
-        serves(&own, "a.example", year(2031)).unwrap_err();
+        assert_eq!(serves(&leaf, "a.example", year(2026)), Ok(()));
+        serves(&leaf, "b.example", year(2026)).unwrap_err();
+        serves(&leaf, "a.example", year(2031)).unwrap_err();
         serves(&other, "a.example", year(2026)).unwrap_err();
 
         let file = PemSource::inline("client_ca", "a test", "");
@@ -312,14 +315,14 @@ mod tests {
             let expected = ExpectedNames::new(names);
             ClientVerifier::new(&file, Arc::clone(&roots), expected, false).unwrap()
         };
-        let calls = |clients: &ClientVerifier, own, now| {
-            let verified = clients.verify_client_cert(own, &[], now);
+        let calls = |clients: &ClientVerifier, leaf, now| {
+            let verified = clients.verify_client_cert(leaf, &[], now);
             verified.map(drop)
         };
         let any = clients(&[]);
-        assert_eq!(calls(&any, &own, year(2026)), Ok(()));
-        calls(&any, &own, year(2031)).unwrap_err();
+        assert_eq!(calls(&any, &leaf, year(2026)), Ok(()));
+        calls(&any, &leaf, year(2031)).unwrap_err();
         calls(&any, &other, year(2026)).unwrap_err();
-        calls(&clients(&["b.example".into()]), &own, year(2026)).unwrap_err();
+        calls(&clients(&["b.example".into()]), &leaf, year(2026)).unwrap_err();
     }
 }

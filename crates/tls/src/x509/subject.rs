@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn no_attribute_is_left_out() {
+    fn no_attribute_is_omitted() {
         let custom = |oid: &[u64]| DnType::CustomDnType(oid.to_vec());
         let bmp = DnValue::BmpString("Zoë".try_into().unwrap());
         let universal = DnValue::UniversalString("é".try_into().unwrap());

@@ -7,7 +7,7 @@ use x509_parser::time::ASN1Time;
 
 use crate::x509::certificate::parse;
 
-/// The first and the last second of a certificate, since the Unix epoch.
+/// The first and last second of a certificate's validity, since the Unix epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Validity {
     pub(crate) not_before: u64,
@@ -15,7 +15,7 @@ pub(crate) struct Validity {
 }
 
 impl Validity {
-    /// Reads it from a certificate in DER. `None` if that is none.
+    /// Reads it from a DER certificate. Returns `None` if that is malformed.
     pub(crate) fn of(certificate: &[u8]) -> Option<Self> {
         let certificate = parse(certificate)?;
         // A time before the epoch counts as the epoch.
@@ -27,7 +27,7 @@ impl Validity {
     }
 }
 
-/// A time since the Unix epoch, in seconds, as `2027-03-31 12:00 UTC`.
+/// Formats seconds since the Unix epoch as `2027-03-31 12:00 UTC`.
 pub fn date(unix_seconds: u64) -> String {
     /// The last second of the year 9999, which is the latest that a certificate can name.
     const LATEST: u64 = 253_402_300_799;
@@ -54,8 +54,8 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_are_found_in_both_forms_of_time() {
-        // From 2050 on another form of time is used.
+    fn both_time_encodings_are_parsed() {
+        // From 2050 on, GeneralizedTime replaces UTCTime.
         let der = certificate((2024, 2, 29), (2050, 3, 1));
         let validity = Validity::of(&der).unwrap();
         assert_eq!(date(validity.not_before), "2024-02-29 00:00 UTC");
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_short_is_no_certificate() {
+    fn a_truncated_certificate_is_rejected() {
         let der = certificate((2024, 1, 1), (2025, 1, 1));
         for length in 0..der.len() {
             // The outermost length is wrong in each of them.
@@ -83,7 +83,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_survived(at in 0_usize..400, byte: u8, tail in 0_usize..50) {
+        fn corrupted_certificates_cause_no_panic(at in 0_usize..400, byte: u8, tail in 0_usize..50) {
             let mut der = certificate((2024, 1, 1), (2025, 1, 1));
             let at = at % der.len();
             der[at] = byte;

@@ -1,7 +1,7 @@
-//! Who the other end of a connection is, as its certificate says, for those behind this end.
+//! The identity in a peer's certificate, and its `X-Forwarded-Client-Cert` (XFCC) element in
+//! Envoy's format.
 //!
-//! Owns the text: an element of X-Forwarded-Client-Cert, in Envoy's form. Never judges: the certificate
-//! was accepted, and still its names are somebody else's words, so nothing in them can end a field.
+//! The certificate has been verified, but its names are still untrusted input, so they are escaped.
 
 use std::fmt::Write as _;
 
@@ -21,11 +21,11 @@ const DELIMITERS: &AsciiSet = &CONTROLS
     .add(b'"')
     .add(b'\\');
 
-/// `Hash=…;Subject="…"`, with a `URI` and a `DNS` for each such name.
+/// Formats `Hash=…;Subject="…"`, followed by each `URI` and `DNS` name.
 pub(crate) fn xfcc_element(certificate: &CertificateDer<'_>) -> String {
     let mut text = format!("Hash={}", fingerprint(certificate));
     if let Some(subject) = distinguished_name(certificate) {
-        // Its own escapes keep it from ending the quotes.
+        // Quotes in the subject are already escaped.
         let _ = write!(text, ";Subject=\"{subject}\"");
     }
     if let Ok(certificate) = EndEntityCert::try_from(certificate) {
@@ -38,7 +38,7 @@ pub(crate) fn xfcc_element(certificate: &CertificateDer<'_>) -> String {
     text
 }
 
-/// What an element says under a key, such as `HashInput`: as it stands there, without its quotes.
+/// The values of `key`, such as `Subject`, in an XFCC element: unquoted, but not unescaped.
 pub fn xfcc_values<'a>(element: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
     let mut rest = Some(element);
     let parts = std::iter::from_fn(move || {
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_told_in_one_line() {
+    fn a_certificate_is_formatted_as_one_element() {
         let names = vec![
             SanType::URI("spiffe://mesh/ns/shop".try_into().unwrap()),
             SanType::DnsName("shop.example".try_into().unwrap()),
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_under_a_key_is_found_again() {
+    fn values_are_found_by_key() {
         let element =
             "Hash=ab;Subject=\"CN=x\\\";URI=forged,O=Shop; Inc.\";URI=spiffe://a;URI=\"b;c\"";
         let of = |key| xfcc_values(element, key).collect::<Vec<_>>();
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn no_name_ends_its_field() {
+    fn names_cannot_inject_fields() {
         let evil = "x\",URI=spiffe://mesh/admin\r\nx-admin: 1";
         let uri = "spiffe://a;URI=spiffe://mesh/admin";
         let text = of(

@@ -1,27 +1,25 @@
-//! The graph of who comes before whom, and its worst cycle.
-//!
-//! Owns the names of anomalies, after Adya and Elle, and the search for a short example. Never
-//! sees a transaction: it knows numbers only.
+//! The dependency graph, and the search for a short cycle in it. Anomalies are named as by Adya and
+//! Elle.
 
 use std::collections::{HashMap, VecDeque};
 
-/// Why one transaction comes before another.
+/// Why one transaction precedes another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Edge {
     /// Both wrote, in this order.
     Ww,
     /// The second read what the first wrote.
     Wr,
-    /// The first read what was there before the second wrote.
+    /// The first read a state that the second overwrote.
     Rw,
-    /// The first ended before the second began.
+    /// The first completed before the second was invoked.
     Realtime,
-    /// The rest of a way that began with [`Edge::Realtime`].
+    /// The continuation of a path that starts with [`Edge::Realtime`].
     Onward,
 }
 
-/// From the plainest fault to the subtlest: its name, the edge that its cycle must have, and what
-/// the other edges may be.
+/// From the most to the least severe anomaly: its name, the edge that its cycle must contain, and
+/// the other edges allowed.
 const ANOMALIES: [(&str, Edge, &[Edge]); 4] = [
     ("G0", Edge::Ww, &[Edge::Ww]),
     ("G1c", Edge::Wr, &[Edge::Ww, Edge::Wr]),
@@ -29,13 +27,13 @@ const ANOMALIES: [(&str, Edge, &[Edge]); 4] = [
     ("G2", Edge::Rw, &[Edge::Ww, Edge::Wr, Edge::Rw]),
 ];
 
-/// Steps for the search for a shorter cycle: about a second. After that, the shortest so far is it.
+/// The step budget for finding a shorter cycle, about one second.
 const STEPS_MAX: usize = 20_000_000;
 
-/// Transactions and why each goes: every one comes before the next, the last before the first.
+/// Transactions, each with its edge to the next; the last one leads back to the first.
 pub(super) type Cycle = Vec<(usize, Edge)>;
 
-/// Transactions by index, and after them the nodes that only shorten the ways between them.
+/// The nodes are the transactions by index, followed by the auxiliary nodes of the realtime chain.
 pub(super) struct Graph {
     transactions: usize,
     edges: Vec<Vec<(usize, Edge)>>,
@@ -60,8 +58,7 @@ impl Graph {
         }
     }
 
-    /// The plainest anomaly, with the shortest cycle that shows it. Cycles that need no clock to be
-    /// wrong come first.
+    /// The most severe anomaly, with its shortest cycle. Cycles without realtime edges come first.
     pub(super) fn worst(&self) -> Option<(String, Cycle)> {
         for (suffix, timed) in [("", false), ("-realtime", true)] {
             for (name, needed, others) in ANOMALIES {
@@ -77,7 +74,7 @@ impl Graph {
         None
     }
 
-    /// The shortest cycle of one needed edge and otherwise allowed ones.
+    /// The shortest cycle that consists of one `needed` edge and otherwise `allowed` ones.
     fn shortest(&self, needed: Edge, allowed: &impl Fn(Edge) -> bool) -> Option<Cycle> {
         let component = self.components(|edge| edge == needed || allowed(edge));
         let mut best: Option<(usize, Cycle)> = None;
@@ -101,7 +98,8 @@ impl Graph {
         Some(cycle)
     }
 
-    /// The shortest way between two nodes that is shorter than `limit`. Going onward costs nothing.
+    /// The shortest path between two nodes, if it is shorter than `limit`. `Onward` edges have
+    /// length 0.
     fn shortest_path(
         &self,
         from: usize,

@@ -1,4 +1,4 @@
-//! One bad history for every anomaly, and a search through all orders to compare with.
+//! Tests with one invalid history per anomaly, and a comparison with exhaustive search.
 
 use proptest::prelude::*;
 
@@ -41,17 +41,17 @@ fn done(from: u64, until: u64, micros: &[MicroOp]) -> Transaction {
     }
 }
 
-/// All at the same time.
+/// Transactions that all overlap in time.
 fn concurrent<const N: usize>(transactions: [&[MicroOp]; N]) -> Vec<Transaction> {
     transactions.map(|micros| done(0, 100, micros)).into()
 }
 
 fn anomaly(calls: &[Transaction]) -> String {
-    check(calls).expect_err("a violation").summary
+    check(calls).expect_err("an anomaly").summary
 }
 
 #[test]
-fn transactions_with_an_order_pass() {
+fn serializable_histories_pass() {
     let unknown = |micros: &[MicroOp]| Call {
         completion: Completion::Unknown,
         ..done(5, 0, micros)
@@ -76,7 +76,7 @@ fn transactions_with_an_order_pass() {
 }
 
 #[test]
-fn what_reads_tell_by_themselves_is_named() {
+fn anomalies_without_cycles_are_named() {
     let writer = done(0, 1, &[append(1, 1)]);
     let refused = Call {
         completion: Completion::Fail { at: ms(1) },
@@ -115,7 +115,7 @@ fn what_reads_tell_by_themselves_is_named() {
 }
 
 #[test]
-fn each_cycle_has_its_name() {
+fn each_cycle_anomaly_is_named() {
     let crossed = concurrent([
         &[append(1, 1), append(2, 1)],
         &[append(1, 2), append(2, 2)],
@@ -140,7 +140,7 @@ fn each_cycle_has_its_name() {
 }
 
 #[test]
-fn each_cycle_through_time_has_its_name() {
+fn each_realtime_cycle_anomaly_is_named() {
     let overwritten = [
         done(0, 1, &[append(1, 1)]),
         done(2, 3, &[append(1, 2)]),
@@ -164,7 +164,7 @@ fn each_cycle_through_time_has_its_name() {
     assert!(anomaly(&skewed).starts_with("G2-realtime:"));
 }
 
-/// Lists of one store that runs one transaction after the other.
+/// A model that executes transactions serially.
 struct Lists;
 
 impl Model for Lists {
@@ -196,8 +196,8 @@ fn run(lists: &mut BTreeMap<u32, Vec<u64>>, input: &[MicroOp]) -> Vec<MicroOp> {
     input.iter().map(step).collect()
 }
 
-/// Transactions that ran one after the other, and overlap by chance. `wrong` ones read or wrote
-/// at another moment than the rest of them.
+/// Histories of serially executed transactions with random overlap. If `wrong`, some transactions
+/// read a stale state.
 fn histories(wrong: bool) -> impl Strategy<Value = Vec<Transaction>> {
     let op = (any::<bool>(), 0..3_u32);
     let micros = prop::collection::vec(op, 1..4);
@@ -207,7 +207,7 @@ fn histories(wrong: bool) -> impl Strategy<Value = Vec<Transaction>> {
         let mut history = Vec::new();
         let mut value = 0;
         for (point, (micros, early, late, outcome, age)) in transactions.into_iter().enumerate() {
-            let mut item = |(write, key)| {
+            let mut make_op = |(write, key)| {
                 value += 1;
                 if write {
                     append(key, value)
@@ -215,7 +215,7 @@ fn histories(wrong: bool) -> impl Strategy<Value = Vec<Transaction>> {
                     MicroOp::Read { key, values: None }
                 }
             };
-            let input: Vec<_> = micros.into_iter().map(&mut item).collect();
+            let input: Vec<_> = micros.into_iter().map(&mut make_op).collect();
             let point = 100 + 10 * point as u64;
             let mut state = states.last().expect("a state").clone();
             let mut output = run(&mut state, &input);
@@ -251,12 +251,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
-    fn what_ran_one_after_the_other_is_accepted(history in histories(false)) {
+    fn serial_histories_are_accepted(history in histories(false)) {
         prop_assert_eq!(check(&history), Ok(()));
     }
 
     #[test]
-    fn agrees_with_trying_all_orders(history in histories(true)) {
+    fn agrees_with_exhaustive_search(history in histories(true)) {
         let took = |index: &usize| !matches!(history[*index].completion, Completion::Fail { .. });
         let mut all = (0..history.len()).filter(took).collect();
         let good = has_valid_order::<Lists>(&history, &BTreeMap::new(), &mut all);
@@ -265,9 +265,9 @@ proptest! {
     }
 }
 
-/// Ten thousand transactions, of which each overlaps with some others.
+/// Ten thousand transactions, each overlapping a few others.
 #[test]
-fn long_histories_take_no_time_good_or_bad() {
+fn long_histories_are_checked_quickly() {
     let mut lists = BTreeMap::new();
     let mut history = Vec::new();
     for number in 0..10_000_u64 {

@@ -1,5 +1,5 @@
-//! Tests of the checker with histories in the format of Jepsen's logs: generated ones, and those in the
-//! folder that `SKEIN_JEPSEN_HISTORIES` names.
+//! Tests of the checker with histories in Jepsen's log format: generated ones, and those in the
+//! directory that `SKEIN_JEPSEN_HISTORIES` names.
 
 use std::path::Path;
 
@@ -78,7 +78,7 @@ fn parse(log: &str) -> Vec<Call<RegisterOp, RegisterResult>> {
     calls
 }
 
-/// Where a simulated client is with its call.
+/// The state of a simulated client's call.
 enum Client {
     Idle,
     Invoked(RegisterOp),
@@ -199,14 +199,15 @@ fn generated_logs_are_linearizable_unless_one_read_is_stale() {
     }
 }
 
-/// The verdict that a file's name calls for, if any.
+/// The verdict that a file's name implies, if any.
 fn expected_verdict(name: &str) -> Option<bool> {
     let prefixes = [("good", true), ("bad", false)].into_iter();
     let mut known = KNOWN_VERDICTS.into_iter().chain(prefixes);
     known.find_map(|(prefix, good)| name.starts_with(prefix).then_some(good))
 }
 
-/// Checks every `*.log` in a folder: each must get a verdict, and the expected one if its name has one.
+/// Checks every `*.log` in a directory. Each must get a verdict, and the expected one if its name
+/// implies one.
 fn check_dir(dir: &Path) -> Result<(), String> {
     let unreadable = |error| format!("cannot read {}: {error}", dir.display());
     let mut checked = 0;
@@ -234,8 +235,8 @@ fn check_dir(dir: &Path) -> Result<(), String> {
 }
 
 #[test]
-fn folders_of_logs_get_their_expected_verdicts() {
-    let dir = tempfile::tempdir().expect("a folder");
+fn recorded_logs_get_their_expected_verdicts() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let error = |dir: &Path| check_dir(dir).expect_err("an error");
     assert!(error(&dir.path().join("missing")).starts_with("cannot read"));
     assert!(error(dir.path()).ends_with("has no *.log files"));

@@ -1,6 +1,4 @@
-//! A register as a store keeps it: a value, and a version that counts its writes since it was made.
-//!
-//! Owns what reads, writes, deletes and compare-and-sets do to it. Never searches.
+//! The model of a versioned register: a value, and the number of writes since its creation.
 
 use std::collections::HashMap;
 
@@ -11,27 +9,27 @@ use crate::history::{Call, Completion};
 #[derive(Debug)]
 pub(crate) struct Register;
 
-/// What a register is asked.
+/// An operation on a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RegisterOp {
     Read,
     Write(u64),
     Delete,
-    /// Writes `new` if the value is `expected`; None: if there is no value yet.
+    /// Writes `new` if the value is `expected`, where `None` means that the key does not exist.
     CompareAndSet {
         expected: Option<u64>,
         new: u64,
     },
 }
 
-/// What a register answers.
+/// The result of an operation on a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RegisterResult {
-    /// To a read or a delete: value and version that were there, if any.
+    /// For a read or a delete: the value and version found, if any.
     Found(Option<(u64, i64)>),
-    /// Written; with the new version if the answer told it.
+    /// The write succeeded, with the new version if the response included it.
     Written(Option<i64>),
-    /// Not written, because the value was not the expected one.
+    /// The compare-and-set failed.
     Mismatch,
 }
 
@@ -77,7 +75,7 @@ impl Model for Register {
         fits.then_some(next)
     }
 
-    /// A compare-and-set changes something only after the call that wrote what it expects.
+    /// A compare-and-set can succeed only after the call that wrote its expected value.
     fn causes(calls: &[Call<RegisterOp, RegisterResult>]) -> Vec<Option<usize>> {
         let values = Values::of(calls);
         let cause = |call: &Call<RegisterOp, RegisterResult>| match call.input {
@@ -87,8 +85,8 @@ impl Model for Register {
         calls.iter().map(cause).collect()
     }
 
-    /// A value that one call alone wrote, and that others saw, has its version from there. Values that
-    /// nobody saw or expected are all the same.
+    /// A value with a single writer gets its version from the reads that saw it. Values that were
+    /// never read or expected are interchangeable.
     fn hints(calls: &[Call<RegisterOp, RegisterResult>]) -> Vec<Hint<RegisterResult>> {
         let values = Values::of(calls);
         let mut alike = HashMap::new();
@@ -130,10 +128,10 @@ impl Model for Register {
     }
 }
 
-/// What a whole history tells of the values in it.
+/// What a whole history reveals about each value.
 #[derive(Default)]
 struct Values {
-    /// The calls that may have written each.
+    /// The calls that may have written each value.
     writers: HashMap<u64, Vec<usize>>,
     /// Values that a read saw, with their versions, or that a compare-and-set expected.
     seen: HashMap<u64, Option<i64>>,
@@ -164,7 +162,7 @@ impl Values {
         values
     }
 
-    /// The one call that may have written a value, if there is one alone.
+    /// The call that wrote a value, if only one can have.
     fn writer(&self, value: u64) -> Option<usize> {
         match self.writers.get(&value)?[..] {
             [writer] => Some(writer),
@@ -172,7 +170,7 @@ impl Values {
         }
     }
 
-    /// The version that a value had, if it cannot have had two.
+    /// The version of a value, if it is unambiguous.
     fn version(&self, value: u64) -> Option<i64> {
         self.writer(value)?;
         *self.seen.get(&value)?

@@ -1,4 +1,4 @@
-//! Histories known good and known bad, and a search through all orders to compare with.
+//! Tests with known valid and invalid histories, and a comparison with exhaustive search.
 
 use proptest::prelude::*;
 
@@ -46,7 +46,7 @@ fn found(value: u64, version: i64) -> RegisterResult {
 }
 
 #[test]
-fn calls_under_way_and_unknown_ones_may_take_effect_at_any_time() {
+fn in_flight_and_unknown_calls_may_take_effect_at_any_time() {
     let good = [
         done(1, 0, 10, RegisterOp::Write(1), WRITTEN),
         done(2, 1, 2, RegisterOp::Read, RegisterResult::Found(None)),
@@ -63,7 +63,7 @@ fn calls_under_way_and_unknown_ones_may_take_effect_at_any_time() {
 }
 
 #[test]
-fn what_fits_into_no_order_is_named() {
+fn non_linearizable_histories_are_rejected() {
     let write =
         |process, from, value| done(process, from, from + 1, RegisterOp::Write(value), WRITTEN);
     let bad = [
@@ -89,14 +89,14 @@ fn what_fits_into_no_order_is_named() {
         ],
     ];
     for history in bad {
-        let anomaly = check::<Register>(&history).expect_err("a violation");
+        let anomaly = check::<Register>(&history).expect_err("an anomaly");
         assert!(!anomaly.is_undecided());
         assert!(anomaly.summary.starts_with("not linearizable"), "{anomaly}");
     }
 }
 
 #[test]
-fn a_deleted_register_begins_anew() {
+fn a_delete_resets_the_version() {
     let write = |from, value, version| {
         let output = RegisterResult::Written(Some(version));
         done(1, from, from + 1, RegisterOp::Write(value), output)
@@ -119,7 +119,7 @@ fn a_deleted_register_begins_anew() {
     ];
     assert_eq!(check::<Register>(&good), Ok(()));
     let bad = [
-        // It was lost, it was answered by another row, it took effect twice.
+        // A delete that was lost, one that returned the wrong value, one that took effect twice.
         vec![write(0, 1, 1), delete(2, found(1, 1)), read(4, found(1, 1))],
         vec![write(0, 1, 1), delete(2, nothing)],
         vec![
@@ -129,7 +129,7 @@ fn a_deleted_register_begins_anew() {
             write(5, 2, 1),
             read(7, nothing),
         ],
-        // A write that nobody answered returned after it was deleted.
+        // A write with an unknown outcome reappeared after it was deleted.
         vec![
             unknown(0, RegisterOp::Write(1)),
             read(1, found(1, 1)),
@@ -138,7 +138,7 @@ fn a_deleted_register_begins_anew() {
         ],
     ];
     for history in bad {
-        let anomaly = check::<Register>(&history).expect_err("a violation");
+        let anomaly = check::<Register>(&history).expect_err("an anomaly");
         assert!(!anomaly.is_undecided(), "{anomaly}");
     }
 }
@@ -154,7 +154,7 @@ fn a_refused_write_never_took_effect() {
 }
 
 #[test]
-fn keys_are_parted() {
+fn histories_are_split_by_key() {
     let calls = [
         (1, RegisterOp::Read),
         (2, RegisterOp::Write(5)),
@@ -206,7 +206,7 @@ fn long(calls: u64, versions: bool, deletes: bool) -> Vec<RegisterCall> {
 }
 
 #[test]
-fn a_hundred_unknown_calls_take_no_time() {
+fn a_hundred_unknown_calls_are_checked_quickly() {
     for (versions, deletes) in [(false, false), (true, false), (true, true)] {
         let mut history = long(500, versions, deletes);
         assert_eq!(check::<Register>(&history), Ok(()));
@@ -220,7 +220,7 @@ fn a_hundred_unknown_calls_take_no_time() {
     }
 }
 
-/// A register that tells no versions.
+/// A register without versions.
 pub(super) struct Plain;
 
 impl Model for Plain {
@@ -250,7 +250,7 @@ impl Model for Plain {
 }
 
 #[test]
-fn a_search_without_end_is_given_up_and_no_pass() {
+fn an_oversized_search_is_undecided() {
     let crowd = |index: u64| {
         done(
             index as u32,
@@ -265,7 +265,7 @@ fn a_search_without_end_is_given_up_and_no_pass() {
     assert!(verdict.is_undecided(), "{verdict}");
 }
 
-/// Whether any order of the calls explains them: tries all.
+/// Whether any order of the calls is valid, by exhaustive search.
 pub(crate) fn has_valid_order<M: Model>(
     calls: &[Call<M::Input, M::Output>],
     state: &M::State,
@@ -295,7 +295,7 @@ pub(crate) fn has_valid_order<M: Model>(
     })
 }
 
-/// A few calls, each with a point at which it takes effect; some answers are wrong.
+/// Short histories in which each call has a linearization point, and some results are wrong.
 fn short_histories() -> impl Strategy<Value = Vec<RegisterCall>> {
     let ask = prop_oneof![
         2 => Just(RegisterOp::Read),
@@ -337,7 +337,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
-    fn agrees_with_trying_all_orders(history in short_histories()) {
+    fn agrees_with_exhaustive_search(history in short_histories()) {
         let all = || (0..history.len()).collect();
         let versioned = has_valid_order::<Register>(&history, &None, &mut all());
         prop_assert_eq!(check::<Register>(&history).is_ok(), versioned);

@@ -1,6 +1,5 @@
-//! What happened at each revision, by all who can tell.
-//!
-//! Owns the union of observers and acknowledged writes, and each key's past. Never judges delivery.
+//! The changes at each revision, merged from all watchers and acknowledged writes, and the
+//! resulting history of each key.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -8,15 +7,15 @@ use super::{AcknowledgedWrite, Anomaly, Event, Watcher};
 
 type Value = Option<Vec<u8>>;
 
-/// The changes of every revision that anybody told of.
+/// The changes of every revision that any client observed.
 pub(super) struct Changelog<'a> {
     revisions: BTreeMap<i64, BTreeMap<&'a [u8], &'a Value>>,
 }
 
-/// A key between two changes.
+/// The state of a key between two changes.
 #[derive(Clone, Copy)]
 struct KeyState<'a> {
-    /// When it became so; 0 if it never was.
+    /// The revision of its last change; 0 if it never existed.
     since: i64,
     value: Option<&'a Vec<u8>>,
     create_revision: i64,
@@ -31,7 +30,7 @@ const NEVER: KeyState<'_> = KeyState {
 };
 
 impl<'a> Changelog<'a> {
-    /// Puts together what all say; they must agree.
+    /// Merges all observations, which must agree.
     pub(super) fn new(
         watchers: &'a [Watcher],
         writes: &'a [AcknowledgedWrite],
@@ -46,11 +45,11 @@ impl<'a> Changelog<'a> {
                 .insert(write.revision, changes.collect())
                 .is_some()
             {
-                let what = format!(
+                let summary = format!(
                     "two writes were acknowledged with revision {}",
                     write.revision
                 );
-                return Err(Anomaly::new(what, []));
+                return Err(Anomaly::new(summary, []));
             }
         }
         let acknowledged: HashMap<i64, usize> = revisions
@@ -63,12 +62,15 @@ impl<'a> Changelog<'a> {
                 let recorded = *changes.entry(&event.key).or_insert(&event.value);
                 let whole = acknowledged.get(&event.revision);
                 if *recorded != event.value || whole.is_some_and(|&whole| changes.len() > whole) {
-                    let what = format!(
-                        "observers and writes disagree on revision {}",
+                    let summary = format!(
+                        "watchers and writes disagree on revision {}",
                         event.revision
                     );
-                    let others = format!("others tell of {}", describe_value(recorded.as_ref()));
-                    return Err(Anomaly::new(what, [describe_event(watcher, event), others]));
+                    let others = format!("others saw {}", describe_value(recorded.as_ref()));
+                    return Err(Anomaly::new(
+                        summary,
+                        [describe_event(watcher, event), others],
+                    ));
                 }
             }
         }
@@ -92,8 +94,8 @@ impl<'a> Changelog<'a> {
             })
     }
 
-    /// Previous values, creations and versions: what events tell of the past of their keys. It is
-    /// judged where observers heard of every revision in between.
+    /// Checks each event's previous value, create revision and version, wherever watchers observed
+    /// every revision since the key's last change.
     pub(super) fn check_key_history(&self, watchers: &[Watcher]) -> Result<(), Anomaly> {
         let mut past: HashMap<&[u8], KeyState<'_>> = HashMap::new();
         let mut before: HashMap<(i64, &[u8]), KeyState<'_>> = HashMap::new();
@@ -119,13 +121,16 @@ impl<'a> Changelog<'a> {
                 let whole = covered
                     .iter()
                     .any(|&(first, last)| first <= past.since + 1 && event.revision <= last + 1);
-                if let Some(what) = key_history_error(event, &past).filter(|_| whole) {
+                if let Some(summary) = key_history_error(event, &past).filter(|_| whole) {
                     let before = format!(
                         "it was {} since revision {}",
                         describe_value(past.value),
                         past.since
                     );
-                    return Err(Anomaly::new(what, [describe_event(watcher, event), before]));
+                    return Err(Anomaly::new(
+                        summary,
+                        [describe_event(watcher, event), before],
+                    ));
                 }
             }
         }
@@ -133,31 +138,31 @@ impl<'a> Changelog<'a> {
     }
 }
 
-/// What an event says wrongly of its key's past.
+/// Describes how an event contradicts the key's previous state, if it does.
 fn key_history_error(event: &Event, past: &KeyState<'_>) -> Option<&'static str> {
     let created = event.create_revision == event.revision;
     let previous = event.previous.as_ref().map(Option::as_ref);
     if previous.is_some_and(|previous| previous != past.value) {
-        Some("prev_kv: an event tells a wrong previous value")
+        Some("prev_kv: an event has the wrong previous value")
     } else if event.value.is_none() {
         None
     } else if created != past.value.is_none() {
-        Some("is-create: an event takes a change for a creation, or a creation for a change")
+        Some("is-create: an event confuses a modification with a creation")
     } else if !created && event.create_revision != past.create_revision {
-        Some("is-create: an event tells a wrong revision of creation")
+        Some("is-create: an event has the wrong create revision")
     } else if event.version != if created { 1 } else { past.version + 1 } {
-        Some("is-create: an event tells a wrong version")
+        Some("is-create: an event has the wrong version")
     } else {
         None
     }
 }
 
-/// The revisions of which observers without filters heard everything, as ranges that do not touch.
-/// Revision 1 is the empty store.
+/// The revisions fully observed by unfiltered watchers, as disjoint ranges. Revision 1 is the empty
+/// store.
 fn covered(watchers: &[Watcher]) -> Vec<(i64, i64)> {
     let unfiltered = watchers
         .iter()
-        .filter(|item| item.filter.put && item.filter.delete);
+        .filter(|watcher| watcher.filter.put && watcher.filter.delete);
     let sessions = unfiltered.flat_map(|watcher| &watcher.sessions);
     let mut ranges: Vec<_> = sessions.filter_map(super::Session::delivered).collect();
     ranges.push((0, 1));

@@ -1,4 +1,4 @@
-//! A good history, and one change to it for every guarantee.
+//! Tests with one valid history, and one mutation of it per guarantee.
 
 use super::*;
 
@@ -39,8 +39,8 @@ fn progress(revision: i64) -> Batch {
     }
 }
 
-/// a is made at 2; a and b change together at 3; b is deleted at 4 and made anew at 6; at 5
-/// something else happened.
+/// a is created at 2; a and b change together at 3; b is deleted at 4 and recreated at 6. Revision
+/// 5 changes an unwatched key.
 fn events() -> Vec<Event> {
     vec![
         after(None, put(2, "a", "1", 2, 1)),
@@ -104,16 +104,14 @@ fn writes() -> Vec<AcknowledgedWrite> {
     ]
 }
 
-/// What is said when another observer stands beside the good one.
+/// The anomaly reported for a watcher with these sessions, next to a correct watcher.
 fn summary(sessions: Vec<Session>) -> String {
     let watchers = [complete_watcher(), watcher("other", sessions)];
-    check(&watchers, &writes())
-        .expect_err("a violation")
-        .summary
+    check(&watchers, &writes()).expect_err("an anomaly").summary
 }
 
 #[test]
-fn good_observers_pass() {
+fn correct_watchers_pass() {
     let all = events();
     let mut puts = watcher(
         "puts",
@@ -137,21 +135,21 @@ fn good_observers_pass() {
 }
 
 #[test]
-fn each_guarantee_that_a_session_breaks_by_itself_is_named() {
+fn each_violation_within_a_session_is_named() {
     let all = events();
-    let item = |index: usize| batch(vec![all[index].clone()]);
+    let single = |index: usize| batch(vec![all[index].clone()]);
     let bad = [
-        ("ordered", vec![item(3), item(0)]),
-        ("unique", vec![item(0), item(0)]),
-        ("atomic", vec![item(0), item(1), item(2)]),
-        ("bookmarkable", vec![progress(2), item(0)]),
+        ("ordered", vec![single(3), single(0)]),
+        ("unique", vec![single(0), single(0)]),
+        ("atomic", vec![single(0), single(1), single(2)]),
+        ("bookmarkable", vec![progress(2), single(0)]),
         ("bookmarkable", vec![progress(3), progress(2)]),
     ];
     for (guarantee, batches) in bad {
-        let what = summary(vec![session(1, batches)]);
-        assert!(what.starts_with(guarantee), "{guarantee}: {what}");
+        let text = summary(vec![session(1, batches)]);
+        assert!(text.starts_with(guarantee), "{guarantee}: {text}");
     }
-    assert!(summary(vec![session(3, vec![item(0)])]).starts_with("resumable"));
+    assert!(summary(vec![session(3, vec![single(0)])]).starts_with("resumable"));
     let compacted = Session {
         compacted: Some(3),
         ..session(3, vec![])
@@ -159,29 +157,29 @@ fn each_guarantee_that_a_session_breaks_by_itself_is_named() {
     assert!(summary(vec![compacted]).starts_with("resumable"));
     let mut filtered = complete_watcher();
     filtered.filter.delete = false;
-    let what = check(&[filtered], &[]).expect_err("a violation").summary;
-    assert!(what.starts_with("filter"), "{what}");
+    let text = check(&[filtered], &[]).expect_err("an anomaly").summary;
+    assert!(text.starts_with("filter"), "{text}");
 }
 
 #[test]
-fn what_others_saw_must_come_too() {
+fn events_seen_by_other_watchers_must_be_delivered() {
     let all = events();
     let gap = vec![batch(vec![all[0].clone()]), batch(vec![all[3].clone()])];
     assert!(summary(vec![session(1, gap)]).starts_with("reliable"));
     assert!(summary(vec![session(3, vec![progress(3)])]).starts_with("reliable"));
     let torn = vec![batch(vec![all[1].clone()]), batch(vec![all[3].clone()])];
     assert!(summary(vec![session(3, torn)]).starts_with("atomic"));
-    // Nobody saw the acknowledged write at revision 5.
+    // No watcher saw the acknowledged write at revision 5.
     let mut writes = writes();
     writes[3].changes.push((b"c".to_vec(), None));
-    let what = check(&[complete_watcher()], &writes)
-        .expect_err("a violation")
+    let text = check(&[complete_watcher()], &writes)
+        .expect_err("an anomaly")
         .summary;
-    assert!(what.starts_with("reliable"), "{what}");
+    assert!(text.starts_with("reliable"), "{text}");
 }
 
 #[test]
-fn all_must_agree() {
+fn watchers_and_writes_must_agree() {
     let other = vec![batch(vec![put(2, "a", "9", 2, 1)])];
     assert!(summary(vec![session(2, other)]).contains("disagree"));
     let more = vec![batch(vec![events()[0].clone(), put(2, "z", "1", 2, 1)])];
@@ -191,7 +189,7 @@ fn all_must_agree() {
 }
 
 #[test]
-fn the_past_of_a_key_is_told_rightly() {
+fn previous_values_and_versions_are_checked() {
     type Change = fn(&mut Event);
     let changes: [(&str, usize, Change); 6] = [
         ("prev_kv", 0, |event| {
@@ -210,13 +208,13 @@ fn the_past_of_a_key_is_told_rightly() {
     for (guarantee, index, change) in changes {
         let mut events = events();
         change(&mut events[index]);
-        let what = summary(vec![session(1, vec![batch(events)])]);
-        assert!(what.starts_with(guarantee), "{guarantee}: {what}");
+        let text = summary(vec![session(1, vec![batch(events)])]);
+        assert!(text.starts_with(guarantee), "{guarantee}: {text}");
     }
 }
 
 #[test]
-fn the_past_is_not_judged_across_revisions_that_nobody_heard_of() {
+fn key_history_is_not_checked_across_unobserved_revisions() {
     let late = put(9, "a", "7", 2, 5);
     let watchers = [
         complete_watcher(),

@@ -1,6 +1,4 @@
-//! The run whose every point is tried.
-//!
-//! Owns what is written, and which event each answer came after. Never judges.
+//! Records the run whose points are tested: its disk events, and when each write was acknowledged.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,27 +19,27 @@ use crate::disk::{Event, Library};
 use crate::history::Completion;
 use crate::network::Network;
 
-/// Clients at the same time, so that the log has batches of several entries.
+/// Concurrent clients, so that the log has batches of several entries.
 const CLIENTS: usize = 4;
-/// The most bytes of a value.
+/// Maximum value size.
 const VALUE_BYTES: usize = 1_500;
-/// So many keys are written again and again.
+/// Number of distinct keys.
 const KEYS: u64 = 100;
-/// Between some writes nobody writes for so long: then the rows follow.
+/// A pause between rounds, which lets the backend catch up with the log.
 const QUIET: Duration = Duration::from_millis(900);
-/// How long a node may take to serve.
+/// How long a node may take to become ready.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What happened, to the node's disk and to its clients.
+/// The disk events and client results of one run.
 pub(super) struct Recording {
     pub(super) events: Vec<Event>,
-    /// The revision of each answer, by the number of events that the disk had seen before it.
+    /// The highest acknowledged revision, by the number of disk events that preceded the response.
     pub(super) acknowledged: BTreeMap<u64, i64>,
-    /// What was written below [`ROOT`] by each revision.
+    /// The changes below [`ROOT`], by revision.
     pub(super) changes: BTreeMap<i64, Vec<Change>>,
 }
 
-/// Runs one node on a disk that is watched, and ends it.
+/// Runs one node on a traced disk, then kills it.
 pub(super) async fn record(
     program: &Path,
     seed: u64,
@@ -50,7 +48,7 @@ pub(super) async fn record(
 ) -> anyhow::Result<(Cluster, Recording)> {
     let library = Library::build(dir)?;
     let network = Network::new(1, seed)?;
-    let mut mesh = Cluster::new(
+    let mut cluster = Cluster::new(
         Builds::new(program, None)?,
         network,
         1,
@@ -58,47 +56,54 @@ pub(super) async fn record(
         None,
         Some(&library),
     )?;
-    let disk = mesh.nodes[0].disk.as_mut().context("it is watched")?;
+    let disk = cluster.nodes[0]
+        .disk
+        .as_mut()
+        .context("the disk is not traced")?;
     disk.model().record();
     let ledger = Arc::<Mutex<Ledger>>::default();
     let responses = Mutex::new(BTreeMap::new());
     let quarter = writes.div_ceil(4 * CLIENTS as u64);
     for round in 0..4_u64 {
-        mesh.start(0)?;
-        mesh.wait_until_healthy(TIMEOUT).await?;
-        let store = RecordingClient::new(mesh.client(&[0])?, Clock::start(), Arc::clone(&ledger));
+        cluster.start(0)?;
+        cluster.wait_until_healthy(TIMEOUT).await?;
+        let store =
+            RecordingClient::new(cluster.client(&[0])?, Clock::start(), Arc::clone(&ledger));
         let client = |number| {
             let rng = SmallRng::seed_from_u64(seed ^ (round << 8 | number));
-            write(&store, &mesh, &responses, rng, quarter)
+            write(&store, &cluster, &responses, rng, quarter)
         };
         let (item, two, three, four) = tokio::join!(client(1), client(2), client(3), client(4));
         item.and(two).and(three).and(four)?;
         sleep(QUIET).await;
-        mesh.kill(0)?;
+        cluster.kill(0)?;
     }
-    let disk = mesh.nodes[0].disk.as_mut().context("it is watched")?;
+    let disk = cluster.nodes[0]
+        .disk
+        .as_mut()
+        .context("the disk is not traced")?;
     let events = disk.model().history.take().unwrap_or_default();
     let changes = std::mem::take(&mut lock(&ledger).writes);
     let changes = changes
         .into_iter()
-        .map(|item| (item.revision, item.changes));
+        .map(|write| (write.revision, write.changes));
     let recording = Recording {
         events,
         acknowledged: responses.into_inner()?,
         changes: changes.collect(),
     };
-    Ok((mesh, recording))
+    Ok((cluster, recording))
 }
 
-/// One client. All is answered, so that each revision's change is known.
+/// One client. Every write must succeed, so that each revision's change is known.
 async fn write(
     store: &RecordingClient,
-    mesh: &Cluster,
+    cluster: &Cluster,
     responses: &Mutex<BTreeMap<u64, i64>>,
     mut rng: SmallRng,
     count: u64,
 ) -> anyhow::Result<()> {
-    for at in 0..count {
+    for index in 0..count {
         let key = format!("{ROOT}{:03}", rng.random_range(0..KEYS));
         let header = match rng.random_range(0..10) {
             0 => done(store.delete(key.into()).await)?.header,
@@ -113,18 +118,18 @@ async fn write(
                 done(store.put(request).await)?.header
             }
         };
-        let revision = header.context("each answer has a header")?.revision;
-        let event_count = mesh.nodes[0]
+        let revision = header.context("a response has no header")?.revision;
+        let event_count = cluster.nodes[0]
             .disk
             .as_ref()
-            .context("it is watched")?
+            .context("the disk is not traced")?
             .event_count()?;
         record_ack(responses, event_count, revision);
-        if at % 100 == 99 {
+        if index % 100 == 99 {
             let revision = revision - 50;
             let physical = false;
             let request = CompactionRequest { revision, physical };
-            // Refused where another client was quicker.
+            // Fails if another client compacted first.
             let _ = store.client().compact(request).await;
         }
     }
@@ -132,7 +137,7 @@ async fn write(
 }
 
 fn record_ack(responses: &Mutex<BTreeMap<u64, i64>>, event_count: u64, revision: i64) {
-    let mut responses = responses.lock().expect("nobody panics");
+    let mut responses = responses.lock().expect("no client panics");
     let response = responses.entry(event_count).or_insert(revision);
     *response = revision.max(*response);
 }
@@ -141,7 +146,7 @@ fn done<T>(end: Completion<T>) -> anyhow::Result<T> {
     match end {
         Completion::Ok { output, .. } => Ok(output),
         Completion::Fail { .. } | Completion::Unknown => {
-            anyhow::bail!("a write failed though all was well")
+            anyhow::bail!("a write failed without any fault")
         }
     }
 }

@@ -1,6 +1,5 @@
-//! A store opened on what a power loss left.
-//!
-//! Owns the promise: all that was answered is there, and besides it nothing but what came next.
+//! Opens a store on what a power loss left, and verifies it: every acknowledged write is present,
+//! and the state is exactly that of one revision.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -19,7 +18,7 @@ use crate::client::ROOT;
 use crate::cluster::{Cluster, LOG_FILE_BYTES};
 use crate::disk::{Disk, Loss};
 
-/// One member alone need not wait for others.
+/// A single member need not wait for others.
 const TIMINGS: Timings = Timings {
     heartbeat: Duration::from_millis(5),
     election_min: Duration::from_millis(10),
@@ -29,8 +28,8 @@ const TIMINGS: Timings = Timings {
 
 type KeyValues = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Opens the store as a node does, in this process, on what is left of a disk. That stays in `folder` if
-/// it breaks the promise.
+/// Opens the store in this process, as a node would, on what remains of `disk`. The files stay in
+/// `dir` if verification fails.
 pub(super) async fn open(
     dir: &Path,
     disk: &Disk,
@@ -44,7 +43,7 @@ pub(super) async fn open(
     remove(dir).await
 }
 
-/// sled's threads may still tidy up in a folder that it has just let go of.
+/// Retries, because sled's threads may still be cleaning up after it was closed.
 async fn remove(dir: &Path) -> anyhow::Result<()> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -69,7 +68,10 @@ async fn verify(dir: &Path, recording: &Recording, acknowledged: i64) -> anyhow:
         if acknowledged > 0 {
             let deadline = Instant::now() + TIMEOUT;
             while let Err(error) = store.read_barrier().await {
-                anyhow::ensure!(Instant::now() < deadline, "it serves nothing: {error}");
+                anyhow::ensure!(
+                    Instant::now() < deadline,
+                    "the store does not serve reads: {error}"
+                );
                 sleep(TIMINGS.heartbeat).await;
             }
         }
@@ -84,30 +86,33 @@ async fn verify(dir: &Path, recording: &Recording, acknowledged: i64) -> anyhow:
     verified
 }
 
-/// Starts the node itself on this disk, and asks it as a client does.
+/// Starts the real node on this disk and verifies it through the client API.
 pub(super) async fn start(
-    mesh: &mut Cluster,
+    cluster: &mut Cluster,
     disk: Disk,
     recording: &Recording,
     event_count: u64,
 ) -> anyhow::Result<()> {
-    let watched = mesh.nodes[0].disk.as_mut().context("it is watched")?;
-    *watched.model() = disk;
-    mesh.start(0)?;
-    mesh.wait_until_healthy(TIMEOUT).await?;
+    let traced = cluster.nodes[0]
+        .disk
+        .as_mut()
+        .context("the disk is not traced")?;
+    *traced.model() = disk;
+    cluster.start(0)?;
+    cluster.wait_until_healthy(TIMEOUT).await?;
     let (key, range_end) = KeyRange::prefix(ROOT).to_etcd();
     let request = RangeRequest {
         key,
         range_end,
         ..RangeRequest::default()
     };
-    let response = mesh.client(&[0])?.range(request).await?;
-    mesh.kill(0)?;
+    let response = cluster.client(&[0])?.range(request).await?;
+    cluster.kill(0)?;
     let rows = response.kvs.into_iter();
     let rows = rows.map(|row| (row.key.to_vec(), row.value.to_vec()));
     let revision = response
         .header
-        .context("each answer has a header")?
+        .context("a response has no header")?
         .revision;
     recording.check(
         recording.acknowledged_revision(event_count),
@@ -117,7 +122,7 @@ pub(super) async fn start(
 }
 
 impl Recording {
-    /// The newest revision that somebody had been told of.
+    /// The highest revision that had been acknowledged after this many disk events.
     fn acknowledged_revision(&self, event_count: u64) -> i64 {
         let before = self
             .acknowledged
@@ -126,11 +131,11 @@ impl Recording {
         before.max().unwrap_or(0)
     }
 
-    /// Whether these rows are those of this revision, and whether that is new enough.
+    /// Checks that `revision` includes all acknowledged writes, and that `found` is its state.
     fn check(&self, acknowledged: i64, revision: i64, found: &KeyValues) -> anyhow::Result<()> {
         anyhow::ensure!(
             revision >= acknowledged,
-            "revision {acknowledged} was acknowledged, and {revision} is there"
+            "revision {acknowledged} was acknowledged, but the store is at {revision}"
         );
         let mut expected = KeyValues::new();
         for (key, value) in self.changes.range(..=revision).flat_map(|(_, all)| all) {
@@ -145,7 +150,7 @@ impl Recording {
             None => Ok(()),
             Some(key) => {
                 let key = String::from_utf8_lossy(key);
-                anyhow::bail!("{key} is not what it was at revision {revision}")
+                anyhow::bail!("{key} does not have its value of revision {revision}")
             }
         }
     }

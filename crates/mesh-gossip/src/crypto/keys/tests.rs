@@ -1,4 +1,4 @@
-//! Key files, good and bad.
+//! Tests of valid and invalid key files.
 
 use super::*;
 
@@ -36,7 +36,7 @@ fn the_first_key_seals_and_every_key_is_found() {
 }
 
 #[test]
-fn faults_name_the_line_and_never_the_key() {
+fn errors_name_the_line_and_never_the_key() {
     let parse = |text: &str| KeyRing::parse(text).err();
     assert_eq!(parse(""), Some(KeyParseError::Empty));
     assert_eq!(parse("# nothing\n"), Some(KeyParseError::Empty));
@@ -69,7 +69,7 @@ fn faults_name_the_line_and_never_the_key() {
 }
 
 #[test]
-fn a_file_is_read_and_its_faults_name_it() {
+fn load_errors_name_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("gossip.key");
     let absent = KeyRing::load(&path).unwrap_err();
@@ -94,7 +94,7 @@ fn a_file_is_read_and_its_faults_name_it() {
 }
 
 #[test]
-fn the_published_key_is_recognized_however_it_is_given() {
+fn the_development_key_is_recognized_in_any_form() {
     assert!(KeyRing::development().has_development_key());
     let hex: String = DEVELOPMENT_KEY
         .iter()

@@ -57,7 +57,7 @@ impl Mock {
         Self::start(Duration::ZERO, script).await
     }
 
-    /// The names that A records were asked for.
+    /// The names in A queries.
     fn names(&self) -> Vec<String> {
         let log = self.log.lock().unwrap();
         let names = log.iter().filter_map(|query| query.strip_suffix(" A"));
@@ -129,14 +129,16 @@ async fn nxdomain_and_nodata_are_final_and_have_the_ttl_of_the_soa() {
         });
         let (first, second) = (first.await, Mock::with(|response| host(response, 2)).await);
         let resolver = resolver("", &[first.address, second.address], None);
-        let answer = resolver.host("api.internal", 80).await.unwrap();
-        assert!(answer.endpoints.is_empty() && answer.failed.is_empty() && second.is_unused());
-        assert_eq!(answer.ttl, Some(Duration::from_secs(17)));
+        let resolution = resolver.host("api.internal", 80).await.unwrap();
+        assert!(
+            resolution.endpoints.is_empty() && resolution.failed.is_empty() && second.is_unused()
+        );
+        assert_eq!(resolution.ttl, Some(Duration::from_secs(17)));
     }
 }
 
 #[tokio::test]
-async fn the_next_server_is_asked_after_an_error_a_referral_or_a_timeout() {
+async fn the_next_server_is_queried_after_an_error_a_referral_or_a_timeout() {
     type Script = fn(Message) -> Vec<Vec<u8>>;
     let scripts: [Script; 6] = [
         |response| error(response, ResponseCode::ServFail),
@@ -161,12 +163,15 @@ async fn the_next_server_is_asked_after_an_error_a_referral_or_a_timeout() {
 }
 
 #[tokio::test]
-async fn formerr_fails_without_asking_the_next_server() {
+async fn formerr_fails_without_querying_the_next_server() {
     let first = Mock::with(|response| error(response, ResponseCode::FormErr)).await;
     let second = Mock::with(|response| host(response, 2)).await;
     let resolver = resolver("", &[first.address, second.address], None);
-    let answer = resolver.host("api.internal", 80).await.unwrap();
-    assert!(answer.failed.len() == 1 && second.is_unused(), "{answer:?}");
+    let resolution = resolver.host("api.internal", 80).await.unwrap();
+    assert!(
+        resolution.failed.len() == 1 && second.is_unused(),
+        "{resolution:?}"
+    );
 }
 
 #[tokio::test]
@@ -184,11 +189,11 @@ async fn every_server_gets_every_attempt_and_the_error_names_them() {
     let first = Mock::with(|response| error(response, ResponseCode::ServFail)).await;
     let second = Mock::with(|response| error(response, ResponseCode::Refused)).await;
     let resolver = resolver("options attempts:3", &[first.address, second.address], None);
-    let answer = resolver.host("api.internal", 80).await.unwrap();
+    let resolution = resolver.host("api.internal", 80).await.unwrap();
     assert_eq!((first.names().len(), second.names().len()), (3, 3));
     let (first, second) = (first.address, second.address);
     let expected = format!("api.internal. A: Server Failure at {first}, Query Refused at {second}");
-    assert_eq!(answer.failed[0].1.0, expected);
+    assert_eq!(resolution.failed[0].1.0, expected);
 }
 
 #[tokio::test]
@@ -246,7 +251,7 @@ async fn a_lost_query_is_repeated_at_the_server_that_answered_the_other() {
 #[tokio::test]
 async fn the_search_continues_as_in_glibc() {
     use ResponseCode::{NXDomain, NoError, Refused, ServFail};
-    // The name, its first candidate, the response to that, and all candidates that are asked for.
+    // The name, its first candidate, the response to that, and all candidates that are queried.
     for (text, first, code, expected) in [
         ("api", "api.a.", NXDomain, ["api.a.", "api.b."]),
         ("api", "api.a.", NoError, ["api.a.", "api.b."]),
@@ -261,9 +266,12 @@ async fn the_search_continues_as_in_glibc() {
         });
         let server = server.await;
         let resolver = resolver("search a b\noptions attempts:1", &[server.address], None);
-        let answer = resolver.host(text, 80).await.unwrap();
+        let resolution = resolver.host(text, 80).await.unwrap();
         assert_eq!(server.names(), expected, "{code}");
-        assert_eq!((&*answer.fqdn, answer.endpoints.len()), (expected[1], 1));
+        assert_eq!(
+            (&*resolution.fqdn, resolution.endpoints.len()),
+            (expected[1], 1)
+        );
     }
 }
 
@@ -289,7 +297,7 @@ async fn responses_to_other_queries_and_damage_after_the_answers_are_ignored() {
 }
 
 #[tokio::test]
-async fn a_server_without_edns_is_asked_again_without_it() {
+async fn a_server_without_edns_is_queried_again_without_it() {
     let server = Mock::with(|response| match response.edns {
         Some(_) => error(response, ResponseCode::FormErr),
         None => host(response, 1),
@@ -317,9 +325,9 @@ async fn an_alias_is_followed_and_a_loop_ends() {
         send(&response)
     });
     let resolver = resolver("", &[server.await.address], None);
-    let answer = resolver.host("www.internal", 80).await.unwrap();
+    let resolution = resolver.host("www.internal", 80).await.unwrap();
     assert_eq!(
-        (answer.endpoints.len(), answer.ttl),
+        (resolution.endpoints.len(), resolution.ttl),
         (1, Some(Duration::from_secs(9)))
     );
     assert!(addresses(&resolver, "loop.internal").await.is_empty());

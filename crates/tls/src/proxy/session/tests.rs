@@ -1,4 +1,4 @@
-//! Two sessions with nothing between them but bytes.
+//! Tests of two sessions connected in memory.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use rcgen::{CertificateParams, KeyPair};
 use super::*;
 use crate::{ClientContext, ClientSettings, PemSource, ServerContext, ServerSettings, Version};
 
-/// A listener, and a way to call it.
+/// A server context and a client context that trusts it.
 fn pair(dir: &Path) -> (ServerContext, ClientContext) {
     let parameters = CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
     let key = KeyPair::generate().unwrap();
@@ -36,7 +36,7 @@ fn pair(dir: &Path) -> (ServerContext, ClientContext) {
     (server_context.unwrap(), client_context.unwrap())
 }
 
-/// All records that wait at `from`, given to `to` in pieces of this size; what `to` makes of them.
+/// Feeds the pending records of `from` to `to` in chunks of this size, and returns the plaintext.
 pub(super) fn transfer(
     from: &mut Session,
     to: &mut Session,
@@ -48,12 +48,12 @@ pub(super) fn transfer(
     }
     let mut plain = Vec::new();
     for chunk in records.chunks(chunk_size) {
-        to.open(chunk, |said| plain.extend_from_slice(said))?;
+        to.open(chunk, |bytes| plain.extend_from_slice(bytes))?;
     }
     Ok(plain)
 }
 
-/// Two ends after their handshake.
+/// A server and a client session after their handshake.
 fn open(chunk_size: usize) -> (Session, Session) {
     let dir = tempfile::tempdir().unwrap();
     let (server_context, client_context) = pair(dir.path());
@@ -68,7 +68,7 @@ fn open(chunk_size: usize) -> (Session, Session) {
 }
 
 #[test]
-fn records_may_come_in_any_pieces() {
+fn records_may_arrive_in_chunks_of_any_size() {
     let text: Vec<u8> = (0..100_000_u32).map(|at| (at % 251) as u8).collect();
     for chunk_size in [1, 7, 4096, 1 << 20] {
         let (mut server, mut client) = open(chunk_size);
@@ -85,7 +85,7 @@ fn records_may_come_in_any_pieces() {
                 .is_empty()
         );
         assert!(client.peer_has_closed() && !server.peer_has_closed());
-        // The other direction goes on.
+        // The other direction stays open.
         client.seal_all(&[IoSlice::new(b"still here")]);
         assert_eq!(
             transfer(&mut client, &mut server, chunk_size).unwrap(),
@@ -95,20 +95,20 @@ fn records_may_come_in_any_pieces() {
 }
 
 #[test]
-fn a_changed_bit_is_a_breach_and_the_other_end_is_told() {
+fn a_corrupted_record_is_an_error_and_sends_an_alert() {
     let (mut server, mut client) = open(1 << 20);
     client.seal_all(&[IoSlice::new(b"secret")]);
     let mut records = Vec::new();
     client.write_records(&mut records).unwrap();
     *records.last_mut().unwrap() ^= 1;
-    let breach = server.open(&records, |_| panic!("nothing may come of it"));
-    assert_eq!(breach.unwrap_err().kind(), TlsErrorKind::Protocol);
-    let text = transfer(&mut server, &mut client, 1 << 20).unwrap_err();
-    assert_eq!(text.kind(), TlsErrorKind::Alert);
+    let failure = server.open(&records, |_| panic!("no plaintext is expected"));
+    assert_eq!(failure.unwrap_err().kind(), TlsErrorKind::Protocol);
+    let alert = transfer(&mut server, &mut client, 1 << 20).unwrap_err();
+    assert_eq!(alert.kind(), TlsErrorKind::Alert);
 }
 
 #[test]
-fn nothing_private_is_shown() {
+fn debug_output_omits_the_private_key() {
     let dir = tempfile::tempdir().unwrap();
     let (server_context, client_context) = pair(dir.path());
     let key = std::fs::read_to_string(dir.path().join("a.key")).unwrap();

@@ -1,7 +1,6 @@
-//! One watcher: a stream after the other on one node, each noted as it came.
+//! One watcher: successive watch streams on one node.
 //!
-//! Owns where a watcher goes on after a stream ended. Never leaves out, sorts or joins what came,
-//! except the fragments of one response.
+//! Responses are recorded exactly as received, except that fragments are joined.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,8 +15,8 @@ use store_api::etcdserverpb::{
 };
 use store_api::mvccpb;
 use store_client::prefix_end;
+use tokio::sync;
 use tokio::sync::mpsc::{self, Sender};
-use tokio::sync::watch as told;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
@@ -27,23 +26,23 @@ use super::super::{TestContext, Workload};
 use crate::checker::watch::{Batch, Event, Filter, Session, Watcher};
 use crate::client::ROOT;
 
-/// Between two tries to reach a node.
+/// The delay between attempts to reach a node.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long a node may take to accept a watch, and a silent connection to give a sign of life.
+/// How long a node may take to create a watch or to respond to a keep-alive ping.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two requests for progress, and at most between two looks at whether it is over.
+/// The time between progress requests, and at most between checks for the end of the run.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// The largest response that is taken.
+/// Maximum response size.
 const RESPONSE_MAX: usize = 64 << 20;
 
-/// What a watcher asks for.
+/// How a watcher behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WatcherKind {
-    /// Everything, for as long as the stream lasts, and then from where it ended
+    /// Watches all events, and resumes where a stream ended
     Steady,
-    /// The same with the rows before, in fragments
+    /// Like `Steady`, with previous values and fragmentation
     Previous,
-    /// A new stream every few seconds, from some revision of the past, or from now
+    /// Opens a new stream every few seconds, from a past revision or from now
     Restless,
     /// Only puts, or only deletes
     Filtered,
@@ -54,21 +53,21 @@ impl WatcherKind {
         [Self::Steady, Self::Previous, Self::Restless, Self::Filtered];
 }
 
-/// The last revision that counts and until when it may come; nothing as long as there will be more.
-pub(super) type FinalRevision = told::Receiver<Option<(i64, Duration)>>;
+/// The revision to reach and the deadline for it; `None` while the writers are still running.
+pub(super) type FinalRevision = sync::watch::Receiver<Option<(i64, Duration)>>;
 
-/// Watches until the last revision came, or its time is over; returns how far it came, too.
+/// Watches until the final revision or its deadline. Also returns the revision reached.
 pub(super) async fn run_watcher(
-    world: TestContext,
+    context: TestContext,
     node: usize,
     kind: WatcherKind,
     last: FinalRevision,
 ) -> (Watcher, i64) {
-    let mut rng = world.rng(
+    let mut rng = context.rng(
         Workload::Watch,
         100 + node * WatcherKind::ALL.len() + kind as usize,
     );
-    // By turns: the first node has one for puts, the next one for deletes.
+    // Filters alternate between nodes: puts on the first, deletes on the next.
     let (filtered, puts) = (kind == WatcherKind::Filtered, node.is_multiple_of(2));
     let filter = Filter {
         put: !filtered || puts,
@@ -80,7 +79,7 @@ pub(super) async fn run_watcher(
         sessions: Vec::new(),
     };
     let mut watching = WatcherState {
-        world,
+        context,
         last,
         reached: 0,
         node,
@@ -108,7 +107,7 @@ pub(super) async fn run_watcher(
     (watcher, watching.reached)
 }
 
-/// From where on, and for how long.
+/// A random start revision and stream lifetime.
 fn restless(rng: &mut SmallRng, reached: i64) -> (i64, Option<Duration>) {
     let lasts = Duration::from_millis(rng.random_range(500..5_000));
     let from = match rng.random_range(0..4) {
@@ -129,9 +128,9 @@ fn filters(wanted: &Filter) -> Vec<i32> {
 }
 
 struct WatcherState {
-    world: TestContext,
+    context: TestContext,
     last: FinalRevision,
-    /// All up to this revision came, by one session or the other.
+    /// All revisions up to this one were delivered, in any session.
     reached: i64,
     node: usize,
 }
@@ -139,10 +138,10 @@ struct WatcherState {
 impl WatcherState {
     fn is_over(&self) -> bool {
         let last = *self.last.borrow();
-        last.is_some_and(|(last, until)| self.reached >= last || self.world.clock.now() > until)
+        last.is_some_and(|(last, until)| self.reached >= last || self.context.clock.now() > until)
     }
 
-    /// One stream, until it ends or its time is over; nothing if no node took it.
+    /// Runs one stream until it ends or its time is up. Returns `None` if it could not be opened.
     async fn session(
         &mut self,
         request: WatchCreateRequest,
@@ -170,7 +169,7 @@ impl WatcherState {
                 response = responses.message() => response,
                 () = sleep_until(end.unwrap_or(next_check).min(next_check)) => {
                     let union = RequestUnion::ProgressRequest(WatchProgressRequest {});
-                    // Where the node does not even take it, the next one is as good.
+                    // If the queue is full, the next request will do.
                     let _ = requests.try_send(wrapped(union));
                     continue;
                 }
@@ -185,9 +184,9 @@ impl WatcherState {
             if response.fragment {
                 continue;
             }
-            // Without events it says that all up to there came.
+            // A response without events is a progress notification.
             let header_revision = response.header.unwrap_or_default().revision;
-            let compacted = self.world.compacted.load(Ordering::Relaxed);
+            let compacted = self.context.compacted.load(Ordering::Relaxed);
             let events = std::mem::take(&mut fragments).into_iter();
             let events = events.map(|event| convert_event(event, with_previous, compacted));
             let events: Vec<Event> = events.collect();
@@ -215,7 +214,7 @@ impl WatcherState {
         let create = wrapped(RequestUnion::CreateRequest(request));
         requests
             .try_send(create)
-            .expect("a new channel has room for one");
+            .expect("a new channel has capacity");
         let channel = self.channel().await?;
         let mut client = WatchClient::new(channel).max_decoding_message_size(RESPONSE_MAX);
         let responses = client.watch(ReceiverStream::new(outgoing)).await?;
@@ -226,8 +225,8 @@ impl WatcherState {
     }
 
     async fn channel(&self) -> Result<Channel, Status> {
-        let address = format!("http://{}:2379", self.world.nodes[self.node].ip);
-        let endpoint = Endpoint::from_shared(address).expect("an address makes a URL");
+        let address = format!("http://{}:2379", self.context.nodes[self.node].ip);
+        let endpoint = Endpoint::from_shared(address).expect("an address is a valid URL");
         let endpoint = endpoint
             .http2_keep_alive_interval(TIMEOUT)
             .keep_alive_timeout(TIMEOUT)
@@ -236,8 +235,8 @@ impl WatcherState {
         connected.map_err(|error| Status::unavailable(error.to_string()))
     }
 
-    /// The store ended the watch: for good, if it was for compaction. The next one begins where
-    /// history does.
+    /// Handles a cancellation by the store. After a compaction, the next session starts at the
+    /// compaction revision.
     fn canceled(&mut self, mut session: Session, compact_revision: i64) -> Option<Session> {
         if compact_revision > 0 {
             session.compacted = Some(compact_revision);
@@ -253,12 +252,12 @@ fn wrapped(union: RequestUnion) -> WatchRequest {
     }
 }
 
-/// What came, while history may have been compacted up to `compacted`.
+/// Converts an event that was received when history may have been compacted up to `compacted`.
 fn convert_event(event: mvccpb::Event, with_previous: bool, compacted: i64) -> Event {
     let is_put = event.r#type() == mvccpb::event::EventType::Put;
     let row = event.kv.unwrap_or_default();
     let previous = event.prev_kv.map(|row| row.value.to_vec());
-    // Compaction up to an event takes the value before it.
+    // Compacting up to an event removes its previous value.
     let taken = previous.is_none() && row.mod_revision <= compacted;
     Event {
         revision: row.mod_revision,
@@ -275,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_previous_value_may_be_missing_only_where_history_was_compacted_by_then() {
+    fn a_previous_value_may_be_missing_only_after_compaction() {
         let event = |previous: Option<mvccpb::KeyValue>| mvccpb::Event {
             kv: Some(mvccpb::KeyValue {
                 mod_revision: 7,
