@@ -80,7 +80,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<Value> {
         upstreams,
     };
     for resource in scenario.base_resources(port) {
-        write(&stores[0], resource_entry(&resource)).await?;
+        write(&stores[0], put_resource(&resource)).await?;
     }
     write(&stores[0], scenario.change(0)).await?;
     let mut nodes = Vec::new();
@@ -183,18 +183,18 @@ impl Scenario {
         all
     }
 
-    /// The key and value of the change with this number.
-    fn change(&self, number: usize) -> (String, String) {
+    /// The write for the change with this number.
+    fn change(&self, number: usize) -> PutRequest {
         let (letter, address) = (
             LETTERS[number % LETTERS.len()],
             self.upstreams[number % LETTERS.len()],
         );
         match self.what {
-            ChangeKind::Route => resource_entry(&route_to(&letter.to_string())),
-            ChangeKind::Endpoint => resource_entry(
+            ChangeKind::Route => put_resource(&route_to(&letter.to_string())),
+            ChangeKind::Endpoint => put_resource(
                 &json!({ "schema": 1, "kind": "Cluster", "name": "up", "endpoints": [address] }),
             ),
-            ChangeKind::Registration => (
+            ChangeKind::Registration => put_request(
                 "/skein/endpoints/default/up/one".to_owned(),
                 address.to_string(),
             ),
@@ -209,18 +209,21 @@ fn route_to(cluster: &str) -> Value {
     })
 }
 
-fn resource_entry(resource: &Value) -> (String, String) {
+fn put_resource(resource: &Value) -> PutRequest {
     let text = |field: &str| resource[field].as_str().unwrap_or_default();
     let key = format!("/skein/config/default/{}/{}", text("kind"), text("name"));
-    (key, resource.to_string())
+    put_request(key, resource.to_string())
 }
 
-async fn write(store: &Channel, (key, value): (String, String)) -> anyhow::Result<()> {
-    let request = PutRequest {
+fn put_request(key: String, value: String) -> PutRequest {
+    PutRequest {
         key: Bytes::from(key),
         value: Bytes::from(value),
         ..PutRequest::default()
-    };
+    }
+}
+
+async fn write(store: &Channel, request: PutRequest) -> anyhow::Result<()> {
     KvClient::new(store.clone()).put(request).await?;
     Ok(())
 }

@@ -10,7 +10,7 @@ use anyhow::Context;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::report::print_line;
+use crate::console::print_line;
 
 /// Number of hash digits shown in the summary.
 const HASH_DIGITS: usize = 12;

@@ -51,20 +51,6 @@ impl Ledger {
     }
 }
 
-impl<O> Completion<O> {
-    /// Maps the output of a successful call.
-    pub(crate) fn map<T>(self, change: impl FnOnce(O) -> T) -> Completion<T> {
-        match self {
-            Self::Ok { at, output } => Completion::Ok {
-                at,
-                output: change(output),
-            },
-            Self::Fail { at } => Completion::Fail { at },
-            Self::Unknown => Completion::Unknown,
-        }
-    }
-}
-
 impl RecordingClient {
     pub(crate) fn new(client: Client, clock: Clock, ledger: Arc<Mutex<Ledger>>) -> Self {
         Self {

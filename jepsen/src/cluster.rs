@@ -22,10 +22,10 @@ use tokio::time::{Instant, sleep};
 pub(crate) use self::corruption::{Corruption, undetected};
 use crate::builds::Builds;
 use crate::cluster::tmpfs::Tmpfs;
+use crate::console::print_line;
 use crate::disk::{Disk, DiskFault, Library, Loss, TracedDisk};
 use crate::http;
 use crate::network::{Link, Network};
-use crate::report::print_line;
 
 /// The size of each log file. Four times this triggers a snapshot and a purge.
 pub(crate) const LOG_FILE_BYTES: u64 = 4 * 1024;

@@ -41,3 +41,17 @@ pub(crate) enum Completion<O> {
     /// It may take effect at any time after its invocation, or never.
     Unknown,
 }
+
+impl<O> Completion<O> {
+    /// Maps the output of a successful call.
+    pub(crate) fn map<T>(self, change: impl FnOnce(O) -> T) -> Completion<T> {
+        match self {
+            Self::Ok { at, output } => Completion::Ok {
+                at,
+                output: change(output),
+            },
+            Self::Fail { at } => Completion::Fail { at },
+            Self::Unknown => Completion::Unknown,
+        }
+    }
+}

@@ -102,7 +102,7 @@ pub(crate) async fn run(
             let skipped = matches!(recovery, Recovery::Skipped);
             let record = FaultRecord {
                 kind,
-                description: description,
+                description,
                 // After `end` no client is left to observe the fault.
                 injected: !skipped && from < end,
                 from,
@@ -160,36 +160,19 @@ async fn inject(
             network::degrade(packet_faults, cluster),
             Recovery::HealNetwork,
         ),
-        Fault::Resize if !is_only_fault => {
-            // The targets of the other fault must still exist when it is healed.
-            let description = "resize skipped: another fault is active";
-            (description.into(), Recovery::Skipped)
-        }
         Fault::Replace(_)
         | Fault::Promote(_)
         | Fault::Remove(_)
         | Fault::Resize
         | Fault::Damage { .. }
         | Fault::MoveLeader { .. } => {
-            // Lose only one disk at a time, so that a majority always keeps its data.
-            let timeout = if is_only_fault {
-                HEALTHY_TIMEOUT
-            } else {
-                Duration::ZERO
-            };
-            match cluster.wait_until_healthy(timeout).await {
-                Ok(()) => membership::change(fault, &targets, cluster).await?,
-                Err(error) => {
-                    let description = format!("membership unchanged: {error:#}");
-                    (description, Recovery::Skipped)
-                }
-            }
+            change_membership(fault, &targets, cluster, is_only_fault).await?
         }
         Fault::Upgrade { first } => upgrade::roll(first, cluster).await?,
         Fault::Compact => {
-            let everybody: Vec<usize> = (0..cluster.nodes.len()).collect();
+            let all_nodes: Vec<usize> = (0..cluster.nodes.len()).collect();
             let compacted = Arc::clone(&cluster.compacted);
-            let compacting = tokio::spawn(compact(cluster.client(&everybody)?, compacted));
+            let compacting = tokio::spawn(compact(cluster.client(&all_nodes)?, compacted));
             ("compact".into(), Recovery::Stop(compacting))
         }
         Fault::Comeback => start_comeback(targets[0], cluster).await?,
@@ -206,6 +189,33 @@ async fn inject(
             disk::inject(fault, targets, cluster).await?
         }
     })
+}
+
+/// Injects a membership fault, unless another fault or an unhealthy cluster makes that unsafe.
+async fn change_membership(
+    fault: Fault,
+    targets: &[usize],
+    cluster: &mut Cluster,
+    is_only_fault: bool,
+) -> anyhow::Result<(String, Recovery)> {
+    if fault == Fault::Resize && !is_only_fault {
+        // The targets of the other fault must still exist when it is healed.
+        let description = "resize skipped: another fault is active";
+        return Ok((description.into(), Recovery::Skipped));
+    }
+    // Lose only one disk at a time, so that a majority always keeps its data.
+    let timeout = if is_only_fault {
+        HEALTHY_TIMEOUT
+    } else {
+        Duration::ZERO
+    };
+    match cluster.wait_until_healthy(timeout).await {
+        Ok(()) => membership::change(fault, targets, cluster).await,
+        Err(error) => {
+            let description = format!("membership unchanged: {error:#}");
+            Ok((description, Recovery::Skipped))
+        }
+    }
 }
 
 fn heal(recovery: Recovery, cluster: &mut Cluster) -> anyhow::Result<()> {

@@ -8,22 +8,14 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use clap::builder::{PossibleValuesParser, TypedValueParser};
 use planted::{Bug, VARIABLE};
 use serde_json::Value;
 
-use crate::Arguments;
-use crate::report::print_line;
+use crate::cli::Arguments;
+use crate::console::print_line;
 
 /// The length of one attempt. Each attempt uses a new seed.
 const ATTEMPT_SECONDS: u64 = 40;
-
-/// The parser for bug names.
-pub(crate) fn bugs() -> impl TypedValueParser<Value = Bug> {
-    let named = |name: String| Bug::ALL.into_iter().find(|bug| bug.name() == name);
-    PossibleValuesParser::new(Bug::ALL.map(Bug::name))
-        .map(move |name| named(name).expect("the parser accepts only bug names"))
-}
 
 /// The faults that trigger a bug, and the workloads that should detect it.
 const fn scenario(bug: Bug) -> (&'static str, &'static str) {

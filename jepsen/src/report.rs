@@ -1,32 +1,18 @@
 //! The results of a run: a table on stdout, `result.json`, and the timeline.
 
-use std::io::Write;
 use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::Arguments;
 use crate::builds::{Build, Builds};
+use crate::cli::Arguments;
+use crate::console::print_line;
 use crate::nemesis::FaultRecord;
 use crate::timeline::{self, Band, Outcome, Timeline};
 use crate::verdict::Verdict;
 
 /// Maximum operations on the timeline. Beyond it, successful ones are sampled.
 const BARS_MAX: usize = 50_000;
-
-/// Prints a line, ignoring a closed stdout.
-pub(crate) fn print_line(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{line}");
-}
-
-/// Prints a sweep's progress after every 5 percent.
-pub(crate) fn print_progress(done: usize, all: usize, broken: usize) {
-    if done < all && done.is_multiple_of(all.div_ceil(20)) {
-        print_line(&format!(
-            "{done} of {all} tested, {broken} violated a guarantee"
-        ));
-    }
-}
 
 /// Prints the verdicts and writes the result files into `dir`.
 pub(crate) fn write(

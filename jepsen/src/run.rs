@@ -12,12 +12,13 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use crate::Arguments;
 use crate::builds::Builds;
 use crate::checker::{Anomaly, revisions};
+use crate::cli::Arguments;
 use crate::client::{Ledger, lock};
 use crate::clock::Clock;
 use crate::cluster::{self, Cluster, Corruption, Node, undetected};
+use crate::console;
 use crate::disk::Library;
 use crate::elections;
 use crate::nemesis::schedule::{FaultKind, generate};
@@ -182,7 +183,7 @@ fn kinds(arguments: &Arguments) -> anyhow::Result<Vec<FaultKind>> {
     for (kind, is_there, missing) in needs {
         if !is_there && kinds.contains(&kind) {
             anyhow::ensure!(arguments.faults.is_all, missing);
-            report::print_line(&format!("skipped: {missing}"));
+            console::print_line(&format!("skipped: {missing}"));
             kinds.retain(|other| *other != kind);
         }
     }
@@ -214,7 +215,7 @@ fn missing_faults_verdict(
     }
     let message = format!("these faults were never injected: {}", missing.join(", "));
     if arguments.faults.is_all {
-        report::print_line(&message);
+        console::print_line(&message);
         return None;
     }
     Some(Verdict {
@@ -348,8 +349,8 @@ mod tests {
         finished[0].write(dir.path()).expect("a history");
         assert!(dir.path().join("register.edn").exists());
         assert!(undone[0].starts_with("Set: ") && undone[0].contains("of ours"));
-        let unsound = harness_verdict(undone).and_then(|verdict| verdict.anomaly);
-        assert!(unsound.is_some_and(|it| it.is_undecided()));
+        let harness = harness_verdict(undone).and_then(|verdict| verdict.anomaly);
+        assert!(harness.is_some_and(|it| it.is_undecided()));
     }
 
     #[test]
@@ -379,15 +380,18 @@ mod tests {
     fn a_panic_counts_unless_the_backend_was_rebuilt_after_it() {
         let refused =
             "thread '<unnamed>' (7) panicked at /registry/sled-0.34.7/src/segment.rs:367:13:";
-        let remade = "WARN recovered from corruption on disk fault=\"the backend is corrupt (a panic: \
+        let rebuilt = "WARN recovered from corruption on disk fault=\"the backend is corrupt (a panic: \
              left == right)\"";
-        let ours = "thread 'control' (8) panicked at crates/node/src/run.rs:1:1:";
+        let granted_ids = "thread 'control' (8) panicked at crates/node/src/run.rs:1:1:";
         let log = |lines: &[&str]| lines.join("\n");
-        assert!(alarms(&log(&[refused, remade])).is_empty());
+        assert!(alarms(&log(&[refused, rebuilt])).is_empty());
         assert_eq!(
-            alarms(&log(&[refused, refused, remade])),
+            alarms(&log(&[refused, refused, rebuilt])),
             [refused, refused]
         );
-        assert_eq!(alarms(&log(&[refused, ours, remade])), [ours]);
+        assert_eq!(
+            alarms(&log(&[refused, granted_ids, rebuilt])),
+            [granted_ids]
+        );
     }
 }

@@ -77,8 +77,8 @@ async fn count_false_alarms(node: Arc<Gossip>, dying: Arc<AtomicU64>, alarms: Ar
             .collect();
         let seen: Vec<u64> = seen.into_iter().filter(is_down).collect();
         let fresh = seen.iter().filter(|id| !down.contains(id));
-        let blamed = fresh.filter(|id| **id != dying.load(Ordering::Relaxed));
-        alarms.fetch_add(blamed.count() as u64, Ordering::Relaxed);
+        let false_positives = fresh.filter(|id| **id != dying.load(Ordering::Relaxed));
+        alarms.fetch_add(false_positives.count() as u64, Ordering::Relaxed);
         down = seen;
     }
 }

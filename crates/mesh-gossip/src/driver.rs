@@ -3,10 +3,12 @@
 //! It writes this node's state, contacts seeds and pushes updates outside chitchat's own rounds,
 //! suspends failure detection after this process stalls, and restarts a failed engine.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
+use model::MeshId;
 use rand::seq::IndexedRandom;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
@@ -14,7 +16,6 @@ use tokio::time::MissedTickBehavior;
 use crate::discovery::known_peers::KnownPeers;
 use crate::discovery::seeds::Seeds;
 use crate::engine::{Engine, Event, LocalNode};
-use crate::handle::{LocalState, WrongKeyError};
 use crate::health_reports::{Outbox, Published};
 use crate::membership::{LEFT_KEY, Membership, UpdateContext};
 use crate::metrics::GossipMetrics;
@@ -50,6 +51,24 @@ const REJECT_INTERVALS: u32 = 3;
 
 /// Number of pushes that announce a graceful leave.
 const LEAVE_ROUNDS: u32 = 3;
+
+/// A seed rejected this node's key before any peer accepted it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{seed} does not know the gossip key of this node; use the same --gossip-key-file on every \
+     node"
+)]
+pub struct WrongKeyError {
+    /// The seed as it was given.
+    pub seed: String,
+}
+
+/// The state that this node wants to publish.
+#[derive(Debug, Clone)]
+pub(crate) struct LocalState {
+    pub(crate) values: Arc<BTreeMap<String, String>>,
+    pub(crate) mesh_id: Option<MeshId>,
+}
 
 /// The driver's ends of the channels to [`Gossip`](crate::Gossip).
 pub(crate) struct Channels {

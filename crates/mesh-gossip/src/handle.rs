@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::crypto::keys::KeyRing;
 use crate::discovery::addresses::{Addresses, SeedError};
 use crate::discovery::seeds::{self, Seeds};
-use crate::driver::{Channels, Driver};
+use crate::driver::{Channels, Driver, LocalState, WrongKeyError};
 use crate::engine::LocalNode;
 use crate::health_reports::Published;
 use crate::metadata::{NodeMetadata, PublishError};
@@ -92,24 +92,6 @@ pub enum StartError {
     /// The initial metadata cannot be published.
     #[error(transparent)]
     Metadata(#[from] PublishError),
-}
-
-/// A seed rejected this node's key before any peer accepted it.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{seed} does not know the gossip key of this node; use the same --gossip-key-file on every \
-     node"
-)]
-pub struct WrongKeyError {
-    /// The seed as it was given.
-    pub seed: String,
-}
-
-/// The state that this node wants to publish.
-#[derive(Debug, Clone)]
-pub(crate) struct LocalState {
-    pub(crate) values: Arc<BTreeMap<String, String>>,
-    pub(crate) mesh_id: Option<MeshId>,
 }
 
 /// A running gossip instance. Dropping it looks like a crash to peers; [`Gossip::leave`] stops it

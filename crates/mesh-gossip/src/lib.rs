@@ -19,8 +19,8 @@ mod transport;
 
 pub use crypto::keys::{KEYS_MAX, KeyError, KeyParseError, KeyRing};
 pub use discovery::addresses::SeedError;
-pub use driver::{HEARD_WITHIN_INTERVALS, SEED_CALLS_MAX};
-pub use handle::{GOSSIP_INTERVAL, Gossip, GossipConfig, StartError, WrongKeyError};
+pub use driver::{HEARD_WITHIN_INTERVALS, SEED_CALLS_MAX, WrongKeyError};
+pub use handle::{GOSSIP_INTERVAL, Gossip, GossipConfig, StartError};
 pub use metadata::{
     BootstrapMember, Identity, LISTENERS_MAX, ListenerInfo, METADATA_BYTES_MAX, NamedAddrs,
     NodeMetadata, NodeState, PublishError, REFUSED_MAX, RefusedResource, Warning,

@@ -9,7 +9,7 @@ use mesh_health::PeerReports;
 use model::NodeId;
 use prometheus_client::encoding::EncodeLabelValue;
 
-use crate::NodeMetadata;
+use crate::metadata::NodeMetadata;
 
 /// A peer's state according to the failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]

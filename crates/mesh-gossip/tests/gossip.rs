@@ -428,7 +428,7 @@ async fn rejects_are_small_and_rate_limited() {
         assert_eq!(buffer[2..26], datagram[6..30], "the nonce is echoed");
         responses += 1;
     }
-    assert!((1..100).contains(&responses), "{responses} answers");
+    assert!((1..100).contains(&responses), "{responses} rejects");
 }
 
 #[tokio::test]

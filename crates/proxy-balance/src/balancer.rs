@@ -5,10 +5,9 @@ use std::time::Duration;
 use proxy_config::compiled::{Balance, Cluster, SlowStart};
 use rand::{Rng, RngExt};
 
-use crate::Eligible;
 use crate::consistent_hash::HashTable;
 use crate::edf::{EdfScheduler, ONE_STEP};
-use crate::eligible::Level;
+use crate::eligible::{Eligible, Level};
 use crate::hosts::{Host, Hosts};
 use crate::slow_start::{FULL_WEIGHT, factor};
 
@@ -100,14 +99,14 @@ impl Balancer {
         context: PickContext<'_>,
     ) -> Option<usize> {
         let key = context.key.filter(|_| self.balance.is_hashing());
-        let (number, level) = eligible.level(key, context.avoid, rng)?;
+        let (level_index, level) = eligible.level(key, context.avoid, rng)?;
         let uses_scheduler = match self.balance {
             Balance::RoundRobin => true,
             Balance::LeastRequest => !level.hosts.is_uniform() || self.is_ramping(load),
             _ => false,
         };
         if uses_scheduler {
-            return self.pick_scheduled((number, level), load, context.avoid);
+            return self.pick_scheduled(level_index, level, load, context.avoid);
         }
         if let Some(table) = &level.table {
             let key = key.unwrap_or_else(|| rng.random());
@@ -119,7 +118,7 @@ impl Balancer {
                     .as_ref()
                     .is_some_and(|bound| bound.is_reached(index, load))
             };
-            return look_up(table, &level.hosts, (key, context.avoid), is_full);
+            return look_up(table, &level.hosts, key, context.avoid, is_full);
         }
         let rest;
         let hosts = if context.avoid.is_empty() {
@@ -145,7 +144,8 @@ impl Balancer {
 
     fn pick_scheduled(
         &mut self,
-        (number, level): (usize, &Level),
+        level_index: usize,
+        level: &Level,
         load: &impl Load,
         avoid: &[usize],
     ) -> Option<usize> {
@@ -162,10 +162,10 @@ impl Balancer {
                 None => steps,
             }
         };
-        while self.schedules.len() <= number {
+        while self.schedules.len() <= level_index {
             self.schedules.push(EdfScheduler::new(self.seed));
         }
-        self.schedules[number].next(level.hosts.list(), wait, avoid)
+        self.schedules[level_index].next(level.hosts.list(), wait, avoid)
     }
 }
 
@@ -219,7 +219,8 @@ impl<'a> LoadBound<'a> {
 fn look_up(
     table: &HashTable,
     hosts: &Hosts,
-    (key, avoid): (u64, &[usize]),
+    key: u64,
+    avoid: &[usize],
     is_full: impl Fn(usize) -> bool,
 ) -> Option<usize> {
     let ignores_avoid = avoid.is_empty() || !hosts.has_other_than(avoid);

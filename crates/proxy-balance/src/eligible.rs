@@ -96,7 +96,7 @@ impl Eligible {
         let levels = levels.iter().zip(shared).map(|(members, share)| {
             cumulative_percent += share.percent;
             let chosen = |index: usize| share.panic || availability.is_available(index);
-            Level::new(cluster, members, chosen, (cumulative_percent, share.panic))
+            Level::new(cluster, members, chosen, cumulative_percent, share.panic)
         });
         Self {
             levels: levels.collect(),
@@ -164,7 +164,8 @@ impl Level {
         cluster: &Cluster,
         members: &[usize],
         chosen: impl Fn(usize) -> bool,
-        (upto, panic): (u32, bool),
+        cumulative_percent: u32,
+        panic: bool,
     ) -> Self {
         let weight = |index: usize| cluster.endpoints[index].weight.max(1);
         let hosts = members.iter().filter(|index| chosen(**index));
@@ -190,7 +191,7 @@ impl Level {
         Self {
             hosts,
             table,
-            cumulative_percent: upto,
+            cumulative_percent,
             panic,
         }
     }

@@ -101,10 +101,11 @@ impl Outliers {
 
     /// Ejects an endpoint. Returns false if it is unknown or already ejected, or if
     /// `max_ejection_percent` is reached.
-    pub fn eject(
+    pub fn try_eject(
         &mut self,
         policy: &OutlierDetection,
-        (address, kind): (SocketAddr, OutlierKind),
+        address: SocketAddr,
+        kind: OutlierKind,
         now: Instant,
         rng: &mut (impl Rng + ?Sized),
     ) -> bool {
@@ -126,6 +127,17 @@ impl Outliers {
         self.active += 1;
         self.enforced[kind.index()] += 1;
         true
+    }
+
+    /// Like [`Outliers::try_eject`].
+    pub fn eject(
+        &mut self,
+        policy: &OutlierDetection,
+        found: (SocketAddr, OutlierKind),
+        now: Instant,
+        rng: &mut (impl Rng + ?Sized),
+    ) -> bool {
+        self.try_eject(policy, found.0, found.1, now, rng)
     }
 
     /// Runs once per interval: ends expired ejections and ejects endpoints by this interval's
@@ -165,8 +177,8 @@ impl Outliers {
             let chosen = rates.into_iter().filter(too_low);
             chosen.map(|(address, _)| (address, OutlierKind::FailurePercentage))
         });
-        for found in slow.chain(failing) {
-            changed |= self.eject(policy, found, now, rng);
+        for (address, kind) in slow.chain(failing) {
+            changed |= self.try_eject(policy, address, kind, now, rng);
         }
         changed
     }

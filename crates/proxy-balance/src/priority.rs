@@ -70,11 +70,11 @@ mod tests {
 
     /// The percentages and panic flags for levels given as (healthy, total).
     fn of(levels: &[(usize, usize)], threshold: u8) -> (Vec<u32>, Vec<bool>) {
-        let census = levels.iter().map(|&(healthy, all)| HostCounts {
+        let level_counts = levels.iter().map(|&(healthy, all)| HostCounts {
             total: all,
             healthy,
         });
-        let shares = shares(&census.collect::<Vec<_>>(), 140, threshold);
+        let shares = shares(&level_counts.collect::<Vec<_>>(), 140, threshold);
         (
             shares.iter().map(|share| share.percent).collect(),
             shares.iter().map(|share| share.panic).collect(),

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use proxy_config::compiled::{Cluster, Labels, SubsetFallback};
 
-use crate::{Availability, Eligible};
+use crate::eligible::Eligible;
+use crate::health::Availability;
 
 /// Maximum number of subsets per cluster; `TABLES_MAX` applies if each needs a hash table. Requests
 /// for further subsets, which registered endpoints can introduce, use the fallback.

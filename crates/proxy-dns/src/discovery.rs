@@ -34,7 +34,7 @@ pub struct SavedName {
     pub found: Vec<ResolvedEndpoint>,
     /// The fully qualified name that resolved, including any search domain.
     #[serde(default)]
-    pub whole: Box<str>,
+    pub fqdn: Box<str>,
 }
 
 /// The resolution status of a name.
@@ -104,7 +104,7 @@ impl DnsDiscovery {
         let mut table = NameTable::default();
         for entry in saved {
             if let Ok(name) = entry.name.parse::<DnsName>() {
-                table.add(&name, NameState::restored(entry.found, entry.whole));
+                table.add(&name, NameState::restored(entry.found, entry.fqdn));
                 table.unclaimed.insert(name);
             }
         }
@@ -233,7 +233,7 @@ impl DnsDiscovery {
         let before = state.endpoints.clone();
         let was_failing = entry.failing_since.is_some();
         let now = Instant::now();
-        let next = now + state.update(result, &self.timings, (now, rand::random()));
+        let next = now + state.update(result, &self.timings, now, rand::random());
         // It may have been removed and added again during the lookup.
         if let Some(due) = entry.due.replace(next) {
             schedule.remove(&(due, name.clone()));
@@ -298,7 +298,7 @@ impl DnsDiscovery {
         let saved = good.map(|(name, entry)| SavedName {
             name: name.to_string(),
             found: entry.state.endpoints.clone(),
-            whole: entry.state.fqdn.clone(),
+            fqdn: entry.state.fqdn.clone(),
         });
         saved.collect()
     }

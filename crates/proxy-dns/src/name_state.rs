@@ -75,7 +75,8 @@ impl NameState {
         &mut self,
         outcome: Result<Resolution, ResolveError>,
         times: &RefreshTimings,
-        (now, draw): (Instant, f64),
+        now: Instant,
+        draw: f64,
     ) -> Duration {
         self.was_queried = true;
         let delay = match outcome.and_then(|resolution| self.check_search_failures(resolution)) {
@@ -159,8 +160,8 @@ impl NameState {
     fn store(&mut self, resolution: Resolution) {
         let Resolution {
             endpoints: found,
-            unresolved: unresolved,
-            fqdn: fqdn,
+            unresolved,
+            fqdn,
             ..
         } = resolution;
         let is_same = self.fqdn == fqdn;

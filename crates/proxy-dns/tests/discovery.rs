@@ -113,9 +113,9 @@ async fn a_host_resolves_to_all_its_addresses_and_follows_changes() {
     let endpoints = fixture.updates.lock().unwrap()[1].1.clone();
     assert!(endpoints[0].hostname.as_deref().unwrap().ends_with(".test"));
     // The server rotates its records, which is not a change.
-    let (asked, changes) = (server.questions(), fixture.updates.lock().unwrap().len());
+    let (queries, changes) = (server.questions(), fixture.updates.lock().unwrap().len());
     let deadline = Instant::now() + TIMEOUT;
-    while server.questions() < asked + 12 {
+    while server.questions() < queries + 12 {
         assert!(Instant::now() < deadline, "the name was not resolved again");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

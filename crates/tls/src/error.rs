@@ -1,4 +1,4 @@
-//! TLS connection errors: their classes, advice on common misconfigurations, and log rate limits.
+//! TLS connection errors: their kinds, advice on common misconfigurations, and log rate limits.
 
 pub(crate) mod advice;
 pub(crate) mod connection;

@@ -7,7 +7,7 @@ use webpki::EndEntityCert;
 use crate::load::pem_blocks::blocks;
 use crate::x509::subject::common_name;
 use crate::x509::validity::Validity;
-use crate::x509::xfcc::{xfcc_element, xfcc_values};
+use crate::x509::xfcc::{PeerIdentity, xfcc_values};
 
 type Target = fn(&[u8]);
 
@@ -30,7 +30,7 @@ fn certificate(bytes: &[u8]) {
     pem_file(bytes);
     pem_file(&[b"-----BEGIN A-----\n", bytes, b"\n-----END A-----"].concat());
     let der = CertificateDer::from(bytes);
-    let xfcc = xfcc_element(&der);
+    let xfcc = PeerIdentity::from_certificate(&der).xfcc_element();
     assert!(
         xfcc.bytes().all(|byte| matches!(byte, b' '..=b'~')),
         "{xfcc:?}"

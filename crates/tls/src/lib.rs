@@ -4,11 +4,13 @@
 //! This is the only crate that uses rustls, whose types appear in no public signature. It does not
 //! authorize anything, and knows application protocols only by their ALPN names.
 
+mod clock;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod load;
 mod port;
+mod provider;
 mod proxy;
 mod source;
 mod verify;
@@ -29,4 +31,4 @@ pub use proxy::upstream::{ClientContext, ClientSettings};
 pub use source::{LoadError, PemSource, TlsFiles};
 pub use version::Version;
 pub use x509::validity::date;
-pub use x509::xfcc::xfcc_values;
+pub use x509::xfcc::{PeerIdentity, xfcc_values};

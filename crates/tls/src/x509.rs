@@ -1,4 +1,4 @@
-//! Parsing of X.509 certificates: subject, validity period and the XFCC header element.
+//! Parsing of X.509 certificates: subject, validity period and peer identity.
 
 pub(crate) mod certificate;
 pub(crate) mod subject;

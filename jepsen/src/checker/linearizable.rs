@@ -330,13 +330,14 @@ impl<'a, M: Model> Search<'a, M> {
     /// recursion terminates because a cause precedes its call.
     fn is_spent(&self, config: &Config<M::State>, index: usize) -> bool {
         let acts = |next| next != config.state;
-        let came = |cause: usize| {
+        let took_effect = |cause: usize| {
             self.completed[cause]
                 || config.linearized.binary_search(&cause).is_ok()
                 || config.used.binary_search(&cause).is_ok()
                 || self.is_spent(config, cause)
         };
-        self.causes[index].is_some_and(came) && !self.step(&config.state, index).is_some_and(acts)
+        self.causes[index].is_some_and(took_effect)
+            && !self.step(&config.state, index).is_some_and(acts)
     }
 
     fn step(&self, state: &M::State, index: usize) -> Option<M::State> {

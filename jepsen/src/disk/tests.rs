@@ -36,7 +36,7 @@ fn surviving_files(disk: &Disk, loss: Loss) -> BTreeMap<PathBuf, Vec<u8>> {
 
 /// Writes, syncs and renames as the store does. Returns before `b` and the last bytes of `a` are synced.
 fn write_files(root: &Path) {
-    let dir = root.join("folder");
+    let dir = root.join("dir");
     fs::create_dir(&dir).unwrap();
     File::open(root).unwrap().sync_all().unwrap();
     let temp = dir.join("a.tmp");
@@ -79,7 +79,7 @@ fn a_power_loss_keeps_synced_data_and_any_part_of_the_rest() {
     assert!(ended.unwrap().success());
     let disk = traced.model();
 
-    let (a, b) = (PathBuf::from("folder/a"), PathBuf::from("folder/b"));
+    let (a, b) = (PathBuf::from("dir/a"), PathBuf::from("dir/b"));
     let all = files(&root);
     assert_eq!(all.keys().collect::<Vec<_>>(), [&a, &b]);
     assert_eq!(

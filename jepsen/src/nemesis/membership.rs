@@ -120,8 +120,8 @@ async fn promote(client: &Client, name: &str) -> Result<(), ClientError> {
     let mut refused = None;
     loop {
         if let Ok(list) = client.member_list(MemberListRequest::default()).await {
-            let is_it = |member: &&Member| member.is_learner && member.name == name;
-            match (list.members.iter().find(is_it), refused.take()) {
+            let is_wanted = |member: &&Member| member.is_learner && member.name == name;
+            match (list.members.iter().find(is_wanted), refused.take()) {
                 (Some(&Member { id, .. }), _) => {
                     refused = Some(
                         match client.member_promote(MemberPromoteRequest { id }).await {

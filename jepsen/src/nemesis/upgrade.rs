@@ -55,12 +55,12 @@ pub(super) async fn roll(
 }
 
 async fn enable_downgrade(cluster: &Cluster) -> anyhow::Result<()> {
-    let everybody: Vec<usize> = (0..cluster.nodes.len()).collect();
+    let all_nodes: Vec<usize> = (0..cluster.nodes.len()).collect();
     let request = DowngradeRequest {
         action: DowngradeAction::Enable.into(),
         version: cluster.builds.version.clone(),
     };
-    cluster.client(&everybody)?.downgrade(request).await?;
+    cluster.client(&all_nodes)?.downgrade(request).await?;
     Ok(())
 }
 

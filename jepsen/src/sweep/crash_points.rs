@@ -14,9 +14,9 @@ use rand::rngs::SmallRng;
 use rand::seq::index;
 use rand::{RngExt, SeedableRng};
 
-use crate::SweepOptions;
+use crate::console::{print_line, print_progress};
 use crate::disk::{Disk, Event, Loss};
-use crate::report::{print_line, print_progress};
+use crate::sweep::SweepOptions;
 use record::Recording;
 
 /// Number of points that are also tested with a real process, which takes a second each.

@@ -17,12 +17,12 @@ use store_client::{Client, ClientOptions};
 use store_mvcc::KeyRange;
 use tokio::time::sleep;
 
-use crate::SweepOptions;
 use crate::builds::Builds;
 use crate::cluster::Cluster;
+use crate::console::{print_line, print_progress};
 use crate::disk::{Disk, DiskFault, Event, Library, Loss};
 use crate::network::Network;
-use crate::report::{print_line, print_progress};
+use crate::sweep::SweepOptions;
 
 const PREFIX: &[u8] = b"k/";
 /// Number of distinct keys.

@@ -65,11 +65,11 @@ pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> 
         leases.extend(result.leases);
         calls.extend(result.process.into_calls());
     }
-    let ours = calls.iter().filter_map(|call| match call.completion {
+    let granted_ids = calls.iter().filter_map(|call| match call.completion {
         Completion::Ok { output, .. } => Some(output),
         _ => None,
     });
-    let left = wait_for_expiry(&context, &ours.collect()).await;
+    let left = wait_for_expiry(&context, &granted_ids.collect()).await;
     Ok(WorkloadResult::new(
         "lease",
         calls,
@@ -95,12 +95,12 @@ pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> 
 /// Waits for this workload's leases and keys to expire, and returns those that remain.
 async fn wait_for_expiry(
     context: &TestContext,
-    ours: &HashSet<i64>,
+    granted_ids: &HashSet<i64>,
 ) -> anyhow::Result<Vec<String>> {
     let store = context.store(&context.nodes)?;
     let deadline = context.clock.now() + EXPIRY_TIMEOUT;
     loop {
-        match remaining(store.client(), ours).await {
+        match remaining(store.client(), granted_ids).await {
             Ok(left) if left.is_empty() || context.clock.now() > deadline => return Ok(left),
             Err(error) if context.clock.now() > deadline => return Err(error.into()),
             _ => sleep(Duration::from_millis(POLL_INTERVAL_MS)).await,
@@ -108,9 +108,12 @@ async fn wait_for_expiry(
     }
 }
 
-async fn remaining(client: &Client, ours: &HashSet<i64>) -> Result<Vec<String>, ClientError> {
+async fn remaining(
+    client: &Client,
+    granted_ids: &HashSet<i64>,
+) -> Result<Vec<String>, ClientError> {
     let leases = client.lease_leases().await?.leases.into_iter();
-    let leases = leases.filter(|lease| ours.contains(&lease.id));
+    let leases = leases.filter(|lease| granted_ids.contains(&lease.id));
     let leases = leases.map(|lease| format!("lease {}", lease.id));
     let prefix = format!("{ROOT}lease/");
     let request = RangeRequest {

@@ -172,7 +172,7 @@ async fn call(
     input: Input,
 ) -> Option<RegisterResult> {
     let invoked = context.clock.now();
-    let end = invoke(&process.store, input).await;
+    let end = invoke(&process.store, input.0, input.1).await;
     let response = match &end {
         Completion::Ok { output, .. } => Some(*output),
         _ => None,
@@ -181,7 +181,11 @@ async fn call(
     response
 }
 
-async fn invoke(store: &RecordingClient, (register, ask): Input) -> Completion<RegisterResult> {
+async fn invoke(
+    store: &RecordingClient,
+    register: u32,
+    op: RegisterOp,
+) -> Completion<RegisterResult> {
     let key = format!("{ROOT}register/{register}");
     let put = |value: u64| PutRequest {
         key: key.clone().into(),
@@ -189,7 +193,7 @@ async fn invoke(store: &RecordingClient, (register, ask): Input) -> Completion<R
         prev_kv: true,
         ..PutRequest::default()
     };
-    match ask {
+    match op {
         RegisterOp::Read => {
             let request = RangeRequest {
                 key: key.into(),

@@ -82,7 +82,7 @@ pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> 
                 }
             };
             Err(Anomaly {
-                summary: summary,
+                summary,
                 evidence: behind,
             })
         },

@@ -108,9 +108,9 @@ impl KeyRing {
     /// Reads a key file: one key per line, in base64 or hexadecimal. Empty lines and `#` comments
     /// are ignored. Logs a warning if the file is accessible to group or others.
     pub fn load(path: &Path) -> Result<Self, KeyError> {
-        let invalid = |fault| KeyError::Invalid {
+        let invalid = |error| KeyError::Invalid {
             path: path.to_owned(),
-            error: fault,
+            error,
         };
         let text = read_file(path).map_err(|error| match error.kind() {
             io::ErrorKind::FileTooLarge => invalid(KeyParseError::TooLong),

@@ -71,14 +71,14 @@ fn liveness(peers: &Peers, node: u64) -> Option<(Liveness, u64)> {
 
 #[test]
 fn a_peer_goes_down_and_recovers_with_correct_timestamps() {
-    let mut world = Fixture::new();
+    let mut fixture = Fixture::new();
     let mut b = fake_node(2, 1, "b");
-    world.update(0, &[&b]);
+    fixture.update(0, &[&b]);
     b.live = false;
-    let down = world.update(10, &[&b]);
+    let down = fixture.update(10, &[&b]);
     assert_eq!(liveness(&down, 2), Some((Liveness::Down, 1)));
     assert!(down.alive_ids().is_empty());
-    let later = world.update(20, &[&b]);
+    let later = fixture.update(20, &[&b]);
     assert!(later.is_same(&down), "nothing changed");
     assert_eq!(
         later.peer(NodeId(2)).unwrap().since,
@@ -86,58 +86,58 @@ fn a_peer_goes_down_and_recovers_with_correct_timestamps() {
     );
     b.live = true;
     assert_eq!(
-        liveness(&world.update(21, &[&b]), 2),
+        liveness(&fixture.update(21, &[&b]), 2),
         Some((Liveness::Alive, 1))
     );
 }
 
 #[test]
 fn an_unconfirmed_peer_is_not_immediately_down() {
-    let mut world = Fixture::new();
+    let mut fixture = Fixture::new();
     let mut b = fake_node(2, 1, "b");
     b.live = false;
-    assert_eq!(liveness(&world.update(0, &[&b]), 2), None);
+    assert_eq!(liveness(&fixture.update(0, &[&b]), 2), None);
     assert_eq!(
-        liveness(&world.update(UNCONFIRMED_INTERVALS, &[&b]), 2),
+        liveness(&fixture.update(UNCONFIRMED_INTERVALS, &[&b]), 2),
         Some((Liveness::Down, 1))
     );
 }
 
 #[test]
 fn a_leave_takes_effect_while_heartbeats_continue() {
-    let mut world = Fixture::new();
+    let mut fixture = Fixture::new();
     let mut b = fake_node(2, 1, "b");
-    world.update(0, &[&b]);
+    fixture.update(0, &[&b]);
     b.state.set(LEFT_KEY, "1");
     assert_eq!(
-        liveness(&world.update(1, &[&b]), 2),
+        liveness(&fixture.update(1, &[&b]), 2),
         Some((Liveness::Left, 1))
     );
 }
 
 #[test]
 fn the_live_or_latest_incarnation_represents_a_node() {
-    let mut world = Fixture::new();
+    let mut fixture = Fixture::new();
     let mut old = fake_node(2, 1, "b");
     let mut new = fake_node(2, 2, "b");
     new.live = false;
     assert_eq!(
-        liveness(&world.update(0, &[&old, &new]), 2),
+        liveness(&fixture.update(0, &[&old, &new]), 2),
         Some((Liveness::Alive, 1))
     );
     new.live = true;
     assert_eq!(
-        liveness(&world.update(1, &[&old, &new]), 2),
+        liveness(&fixture.update(1, &[&old, &new]), 2),
         Some((Liveness::Alive, 2))
     );
     new.live = false;
     // Even if it is a replayed incarnation or the clock went back, the live one wins.
     assert_eq!(
-        liveness(&world.update(2, &[&old, &new]), 2),
+        liveness(&fixture.update(2, &[&old, &new]), 2),
         Some((Liveness::Alive, 1))
     );
     old.live = false;
-    let both_down = world.update(3, &[&old, &new]);
+    let both_down = fixture.update(3, &[&old, &new]);
     assert_eq!(liveness(&both_down, 2), Some((Liveness::Down, 2)));
     assert_eq!(both_down.iter().count(), 1);
 }
@@ -145,7 +145,7 @@ fn the_live_or_latest_incarnation_represents_a_node() {
 #[test]
 fn after_a_restart_with_a_lower_generation_the_last_incarnation_is_shown() {
     for (first_leaves, expected) in [(true, Liveness::Down), (false, Liveness::Left)] {
-        let mut world = Fixture::new();
+        let mut fixture = Fixture::new();
         let (mut first, mut second) = (fake_node(2, 9, "b"), fake_node(2, 1, "b"));
         let end = |incarnation: &mut FakeNode, leaves: bool| {
             incarnation.live = false;
@@ -153,29 +153,32 @@ fn after_a_restart_with_a_lower_generation_the_last_incarnation_is_shown() {
                 incarnation.state.set(LEFT_KEY, "1");
             }
         };
-        world.update(0, &[&first]);
+        fixture.update(0, &[&first]);
         end(&mut first, first_leaves);
-        world.update(10, &[&first]);
-        let restarted = world.update(20, &[&second, &first]);
+        fixture.update(10, &[&first]);
+        let restarted = fixture.update(20, &[&second, &first]);
         assert_eq!(liveness(&restarted, 2), Some((Liveness::Alive, 1)));
         end(&mut second, !first_leaves);
         for order in [[&first, &second], [&second, &first]] {
-            assert_eq!(liveness(&world.update(30, &order), 2), Some((expected, 1)));
+            assert_eq!(
+                liveness(&fixture.update(30, &order), 2),
+                Some((expected, 1))
+            );
         }
     }
 }
 
 #[test]
 fn the_same_name_with_another_id_is_another_peer() {
-    let mut world = Fixture::new();
+    let mut fixture = Fixture::new();
     let mut lost = fake_node(2, 1, "b");
     lost.live = false;
     let replacement = fake_node(3, 2, "b");
-    let peers = world.update(UNCONFIRMED_INTERVALS, &[&lost, &replacement]);
+    let peers = fixture.update(UNCONFIRMED_INTERVALS, &[&lost, &replacement]);
     let peers = if peers.iter().count() == 2 {
         peers
     } else {
-        world.update(20, &[&lost, &replacement])
+        fixture.update(20, &[&lost, &replacement])
     };
     assert_eq!(liveness(&peers, 2), Some((Liveness::Down, 1)));
     assert_eq!(liveness(&peers, 3), Some((Liveness::Alive, 2)));
@@ -183,61 +186,61 @@ fn the_same_name_with_another_id_is_another_peer() {
 
 #[test]
 fn a_stalled_node_keeps_its_live_set_but_revives_no_peer() {
-    let mut world = Fixture::new();
+    let mut fixture = Fixture::new();
     let (mut b, mut c) = (fake_node(2, 1, "b"), fake_node(3, 1, "c"));
-    world.update(0, &[&b, &c]);
+    fixture.update(0, &[&b, &c]);
     c.live = false;
-    world.update(10, &[&b, &c]);
+    fixture.update(10, &[&b, &c]);
     b.live = false;
-    world.context.frozen = true;
-    let frozen = world.update(20, &[&b, &c]);
+    fixture.context.frozen = true;
+    let frozen = fixture.update(20, &[&b, &c]);
     assert_eq!(liveness(&frozen, 2), Some((Liveness::Alive, 1)));
     assert_eq!(liveness(&frozen, 3), Some((Liveness::Down, 1)));
-    world.context.frozen = false;
+    fixture.context.frozen = false;
     assert_eq!(
-        liveness(&world.update(26, &[&b, &c]), 2),
+        liveness(&fixture.update(26, &[&b, &c]), 2),
         Some((Liveness::Down, 1))
     );
 }
 
 #[test]
 fn a_peer_is_foreign_only_if_both_nodes_have_a_mesh_id() {
-    let mut world = Fixture::new();
+    let mut fixture = Fixture::new();
     let mut b = fake_node(2, 1, "b");
     let set_mesh_id = |b: &mut FakeNode, mesh| {
         let mut metadata = metadata(2, "b");
         metadata.identity.mesh_id = mesh;
         b.state.set(IDENTITY_KEY, &metadata.encode().unwrap()[0].1);
     };
-    world.context.mesh_id = Some(MeshId(1));
+    fixture.context.mesh_id = Some(MeshId(1));
     assert!(
-        !world.update(0, &[&b]).peer(NodeId(2)).unwrap().foreign,
+        !fixture.update(0, &[&b]).peer(NodeId(2)).unwrap().foreign,
         "it may join"
     );
     set_mesh_id(&mut b, Some(MeshId(2)));
-    let peers = world.update(1, &[&b]);
+    let peers = fixture.update(1, &[&b]);
     assert!(peers.peer(NodeId(2)).unwrap().foreign);
     assert!(
         peers.alive_ids().is_empty(),
         "foreign peers are listed but not counted"
     );
     set_mesh_id(&mut b, Some(MeshId(1)));
-    assert!(!world.update(2, &[&b]).peer(NodeId(2)).unwrap().foreign);
-    world.context.mesh_id = None;
+    assert!(!fixture.update(2, &[&b]).peer(NodeId(2)).unwrap().foreign);
+    fixture.context.mesh_id = None;
     set_mesh_id(&mut b, Some(MeshId(2)));
     assert!(
-        !world.update(3, &[&b]).peer(NodeId(2)).unwrap().foreign,
+        !fixture.update(3, &[&b]).peer(NodeId(2)).unwrap().foreign,
         "we may join"
     );
 }
 
 #[test]
 fn reports_carry_the_time_of_their_own_arrival() {
-    let mut world = Fixture::new();
+    let mut fixture = Fixture::new();
     let mut b = fake_node(2, 1, "b");
     b.state.set("health/default/api", "1 1 15 +10.0.0.1:80");
     b.state.set("health/default/web", "not a report");
-    let first = world.update(0, &[&b]);
+    let first = fixture.update(0, &[&b]);
     let ages = |peers: &Peers, at: Instant| -> Vec<(String, Duration)> {
         let reports = &peers.reports()[&NodeId(2)].clusters;
         reports
@@ -246,52 +249,52 @@ fn reports_carry_the_time_of_their_own_arrival() {
             .collect()
     };
     assert_eq!(
-        ages(&first, world.context.now),
+        ages(&first, fixture.context.now),
         [("default/api".to_owned(), Duration::ZERO)]
     );
     // An update to another key does not refresh this report.
     b.state.set("health/default/web", "1 1 15");
-    let second = world.update(4, &[&b]);
-    assert_eq!(ages(&second, world.context.now)[0].1, INTERVAL * 4);
-    assert_eq!(ages(&second, world.context.now).len(), 2);
+    let second = fixture.update(4, &[&b]);
+    assert_eq!(ages(&second, fixture.context.now)[0].1, INTERVAL * 4);
+    assert_eq!(ages(&second, fixture.context.now).len(), 2);
     b.state.set("health/default/api", "1 2 15 +10.0.0.1:80");
     b.state.delete("health/default/web");
-    let third = world.update(6, &[&b]);
+    let third = fixture.update(6, &[&b]);
     assert_eq!(
-        ages(&third, world.context.now),
+        ages(&third, fixture.context.now),
         [("default/api".to_owned(), Duration::ZERO)]
     );
     b.live = false;
     assert!(
-        world.update(9, &[&b]).reports().is_empty(),
+        fixture.update(9, &[&b]).reports().is_empty(),
         "reports of dead peers are ignored"
     );
 }
 
 #[test]
 fn metadata_with_another_nodes_id_is_ignored() {
-    let mut world = Fixture::new();
+    let mut fixture = Fixture::new();
     let mut b = fake_node(2, 1, "b");
     b.state
         .set(IDENTITY_KEY, &metadata(3, "c").encode().unwrap()[0].1);
-    assert_eq!(world.update(0, &[&b]).iter().count(), 0);
+    assert_eq!(fixture.update(0, &[&b]).iter().count(), 0);
 }
 
 #[test]
 fn a_duplicate_id_is_reported_if_it_persists() {
-    let mut world = Fixture::new();
+    let mut fixture = Fixture::new();
     let duplicate = fake_node(1, 9, "a");
-    assert_eq!(world.update(0, &[&duplicate]).duplicate_id, None);
-    let peers = world.update(DUPLICATE_ID_INTERVALS, &[&duplicate]);
+    assert_eq!(fixture.update(0, &[&duplicate]).duplicate_id, None);
+    let peers = fixture.update(DUPLICATE_ID_INTERVALS, &[&duplicate]);
     assert_eq!(peers.duplicate_id, Some(duplicate.id.gossip_advertise_addr));
     assert_eq!(peers.iter().count(), 0, "not a peer of itself");
 }
 
 #[test]
 fn nodes_that_chitchat_forgets_are_removed() {
-    let mut world = Fixture::new();
+    let mut fixture = Fixture::new();
     let b = fake_node(2, 1, "b");
-    world.update(0, &[&b]);
-    assert_eq!(world.update(1, &[]).iter().count(), 0);
-    assert!(world.membership.incarnations.is_empty());
+    fixture.update(0, &[&b]);
+    assert_eq!(fixture.update(1, &[]).iter().count(), 0);
+    assert!(fixture.membership.incarnations.is_empty());
 }

@@ -251,11 +251,12 @@ mod tests {
     proptest! {
         #[test]
         fn fragments_reassemble_in_any_order(
-            (length, order) in (1usize..=MESSAGE_MAX).prop_flat_map(|length| {
+            case in (1usize..=MESSAGE_MAX).prop_flat_map(|length| {
                 let order: Vec<usize> = (0..length.div_ceil(FRAGMENT_BYTES)).collect();
                 (Just(length), Just(order).prop_shuffle())
             }),
         ) {
+            let (length, order) = case;
             let long = message(length);
             let fragments = fragments(7, &long);
             let mut reassembler = Reassembler::default();

@@ -14,15 +14,15 @@ fn key(number: usize) -> u64 {
 fn assignments(cluster: &Cluster, view: &HealthView) -> Vec<usize> {
     let eligible = eligible_in(cluster, view, None);
     let (mut balancer, mut rng) = (Balancer::new(cluster, 0), StdRng::seed_from_u64(0));
-    let home = |number| {
+    let target = |number| {
         let context = PickContext {
             key: Some(key(number)),
             avoid: &[],
         };
         balancer.pick(&eligible, &|_| 0, &mut rng, context)
     };
-    let homes: Option<Vec<usize>> = (0..KEYS).map(home).collect();
-    homes.expect("an endpoint is eligible")
+    let indices: Option<Vec<usize>> = (0..KEYS).map(target).collect();
+    indices.expect("an endpoint is eligible")
 }
 
 fn healthy(cluster: &Cluster) -> Vec<usize> {
@@ -30,22 +30,24 @@ fn healthy(cluster: &Cluster) -> Vec<usize> {
 }
 
 /// Each endpoint's share of the keys, relative to its share of the weight.
-fn relative(homes: &[usize], weights: &[u32]) -> Vec<f64> {
+fn relative(indices: &[usize], weights: &[u32]) -> Vec<f64> {
     let total = f64::from(weights.iter().sum::<u32>());
     let share = |(index, weight): (usize, &u32)| {
-        let got = homes.iter().filter(|home| **home == index).count() as f64;
-        got / homes.len() as f64 * total / f64::from(*weight)
+        let got = indices.iter().filter(|target| **target == index).count() as f64;
+        got / indices.len() as f64 * total / f64::from(*weight)
     };
     weights.iter().enumerate().map(share).collect()
 }
 
+/// The address that each key maps to.
+fn addresses(cluster: &Cluster, assignments: &[usize]) -> Vec<SocketAddr> {
+    let address = |index: &usize| cluster.endpoints[*index].address;
+    assignments.iter().map(address).collect()
+}
+
 /// The fraction of keys that map to a different address.
-fn moved(before: (&Cluster, &[usize]), after: (&Cluster, &[usize])) -> f64 {
-    let address = |(cluster, homes): (&Cluster, &[usize]), at: usize| {
-        let endpoint: &Endpoint = &cluster.endpoints[homes[at]];
-        endpoint.address
-    };
-    let moved = (0..KEYS).filter(|at| address(before, *at) != address(after, *at));
+fn moved(before: &[SocketAddr], after: &[SocketAddr]) -> f64 {
+    let moved = (0..KEYS).filter(|key| before[*key] != after[*key]);
     moved.count() as f64 / KEYS as f64
 }
 
@@ -116,13 +118,13 @@ fn few_keys_move_when_an_endpoint_is_added_or_removed() {
         let all = healthy(&large);
         for gone in 0..10 {
             let small = without(&large, gone);
-            let homes = healthy(&small);
-            let its_own = all.iter().filter(|home| **home == gone).count() as f64 / KEYS as f64;
-            let moved = moved((&large, &all), (&small, &homes));
-            assert!(moved >= its_own);
+            let indices = healthy(&small);
+            let owned = all.iter().filter(|target| **target == gone).count() as f64 / KEYS as f64;
+            let moved = moved(&addresses(&large, &all), &addresses(&small, &indices));
+            assert!(moved >= owned);
             assert!(
-                moved <= its_own + others_moved,
-                "{balance:?}: {moved} moved, {its_own} had to"
+                moved <= owned + others_moved,
+                "{balance:?}: {moved} moved, {owned} had to"
             );
         }
     }
@@ -134,8 +136,14 @@ fn the_order_of_the_config_does_not_matter() {
         let original = cluster(balance, &[1, 2, 3, 4, 5]);
         let mut other = cluster(balance, &[1, 2, 3, 4, 5]);
         other.endpoints.reverse();
-        let homes = (healthy(&original), healthy(&other));
-        assert_eq!(moved((&original, &homes.0), (&other, &homes.1)), 0.0);
+        let indices = (healthy(&original), healthy(&other));
+        assert_eq!(
+            moved(
+                &addresses(&original, &indices.0),
+                &addresses(&other, &indices.1)
+            ),
+            0.0
+        );
     }
 }
 
@@ -200,9 +208,9 @@ fn retries_of_a_key_go_to_a_consistent_other_endpoint() {
 fn extreme_weights_neither_bloat_the_ring_nor_exclude_an_endpoint() {
     for balance in [Balance::RingHash, Balance::Maglev] {
         let cluster = cluster(balance, &[u32::MAX, 1, u32::MAX]);
-        let homes = healthy(&cluster);
+        let indices = healthy(&cluster);
         let shares: Vec<usize> = (0..3)
-            .map(|index| homes.iter().filter(|home| **home == index).count())
+            .map(|index| indices.iter().filter(|target| **target == index).count())
             .collect();
         assert!(shares[1] < KEYS / 100, "{shares:?}");
         assert!(shares[0].min(shares[2]) > KEYS * 9 / 20, "{shares:?}");
@@ -243,11 +251,11 @@ fn bounded_load_spreads_a_hot_key() {
         for (count, weight) in bound.iter().zip(weights) {
             assert!(*count <= 90 * weight + 1, "{balance:?} {bound:?}");
         }
-        let home = unbound.iter().position(|count| *count == 600).unwrap();
-        let filled = bound[home] >= 90 * weights[home] - 1;
+        let target = unbound.iter().position(|count| *count == 600).unwrap();
+        let filled = bound[target] >= 90 * weights[target] - 1;
         assert!(
             filled,
-            "the preferred endpoint is at its limit: {home} {bound:?}"
+            "the preferred endpoint is at its limit: {target} {bound:?}"
         );
     }
 }

@@ -70,9 +70,8 @@ fn one_ejection_is_always_allowed_and_more_up_to_the_percentage() {
             ..policy()
         };
         for index in 0..count {
-            let found = (address(index), CONSECUTIVE);
             assert_eq!(
-                outliers.eject(&policy, found, now, &mut rng()),
+                outliers.try_eject(&policy, address(index), CONSECUTIVE, now, &mut rng()),
                 index < most
             );
         }
@@ -86,7 +85,7 @@ fn one_ejection_is_always_allowed_and_more_up_to_the_percentage() {
 fn repeated_ejections_last_longer_up_to_the_maximum() {
     let (mut outliers, mut now, policy) = (outliers(5), Instant::now(), policy());
     let mut last = |outliers: &mut Outliers| {
-        assert!(outliers.eject(&policy, (address(0), CONSECUTIVE), now, &mut rng()));
+        assert!(outliers.try_eject(&policy, address(0), CONSECUTIVE, now, &mut rng()));
         let until = outliers.ejection(address(0)).unwrap().until;
         let lasts = until - now;
         let short_before = until.checked_sub(SECOND).unwrap();
@@ -119,7 +118,7 @@ fn returns_are_spread_by_the_jitter() {
     };
     let (mut outliers, now, mut rng) = (outliers(50), Instant::now(), rng());
     for index in 0..50 {
-        assert!(outliers.eject(&policy, (address(index), CONSECUTIVE), now, &mut rng));
+        assert!(outliers.try_eject(&policy, address(index), CONSECUTIVE, now, &mut rng));
     }
     let lasts: Vec<Duration> = outliers.ejections().map(|(_, e)| e.until - now).collect();
     let (least, most) = (lasts.iter().min().unwrap(), lasts.iter().max().unwrap());
@@ -182,16 +181,16 @@ fn an_endpoint_over_the_failure_percentage_is_ejected() {
 #[test]
 fn remaining_endpoints_keep_their_state() {
     let (mut outliers, now) = (outliers(3), Instant::now());
-    assert!(outliers.eject(&policy(), (address(1), CONSECUTIVE), now, &mut rng()));
+    assert!(outliers.try_eject(&policy(), address(1), CONSECUTIVE, now, &mut rng()));
     outliers.set_endpoints((1..5).map(address));
     assert_eq!(ejected(&outliers), [address(1)]);
     outliers.set_endpoints((2..5).map(address));
     assert_eq!(ejected(&outliers), []);
     assert!(
-        !outliers.eject(&policy(), (address(0), CONSECUTIVE), now, &mut rng()),
+        !outliers.try_eject(&policy(), address(0), CONSECUTIVE, now, &mut rng()),
         "not there"
     );
-    assert!(outliers.eject(&policy(), (address(2), CONSECUTIVE), now, &mut rng()));
+    assert!(outliers.try_eject(&policy(), address(2), CONSECUTIVE, now, &mut rng()));
 }
 
 proptest! {
@@ -213,7 +212,7 @@ proptest! {
             let before = outliers.ejection(address);
             if sweeps {
                 outliers.sweep(&policy, &[], now, &mut rng);
-            } else if outliers.eject(&policy, (address, OutlierKind::ALL[kind]), now, &mut rng) {
+            } else if outliers.try_eject(&policy, address, OutlierKind::ALL[kind], now, &mut rng) {
                 prop_assert_eq!(before, None);
                 let lasts = outliers.ejection(address).unwrap().until - now;
                 prop_assert!(lasts >= policy.base_ejection_time);

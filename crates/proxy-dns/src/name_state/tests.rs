@@ -41,12 +41,12 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let (state, now) = (NameState::default(), Instant::now());
-        Self { state: state, now }
+        Self { state, now }
     }
 
     /// Returns the seconds until the next lookup, and advances the clock by them.
     fn update(&mut self, outcome: Result<Resolution, ResolveError>) -> u64 {
-        let pause = self.state.update(outcome, &TIMES, (self.now, 0.0));
+        let pause = self.state.update(outcome, &TIMES, self.now, 0.0);
         self.now += pause;
         pause.as_secs()
     }
@@ -64,7 +64,7 @@ fn the_refresh_interval_is_the_clamped_ttl_with_jitter() {
         assert_eq!(fixture.update(response(ttl, &["10.0.0.1:1"])), pause);
     }
     let mut state = NameState::default();
-    let pause = state.update(response(60, &["10.0.0.1:1"]), &TIMES, (fixture.now, 0.999));
+    let pause = state.update(response(60, &["10.0.0.1:1"]), &TIMES, fixture.now, 0.999);
     assert_eq!(pause.as_secs(), 54);
 }
 
@@ -142,7 +142,7 @@ fn only_unresolved_targets_keep_their_previous_addresses() {
         let unresolved = unresolved.collect();
         Ok(Resolution {
             endpoints: normalize(found),
-            unresolved: unresolved,
+            unresolved,
             ..Resolution::default()
         })
     };
@@ -179,7 +179,7 @@ fn a_failure_in_the_search_list_matters_only_for_the_name_in_use() {
     for _ in 0..2 {
         let nonexistent = vec!["api.b.".into()];
         fixture.update(Ok(Resolution {
-            nonexistent: nonexistent,
+            nonexistent,
             ..of("", "api.a.", &[])
         }));
     }

@@ -4,8 +4,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::clock::now;
 use crate::error::connection::TlsErrorKind;
-use crate::port::credentials::now;
 
 /// At most one warning is logged per error kind within this many seconds.
 const INTERVAL_SECONDS: u64 = 10;

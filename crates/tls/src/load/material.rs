@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519, X25519MLKEM768};
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -17,8 +15,9 @@ use crate::error::advice::REISSUE;
 use crate::load::pem_contents::{
     Entry, KEY_HINT, Purpose, certificates, private_key, readable_certificates,
 };
+use crate::provider::provider;
 use crate::source::{Contents, LoadError, PemSource, TlsFiles, read};
-use crate::verify::ca::{ClientVerifier, ExpectedNames, ServerVerifier};
+use crate::verify::ca::{CA_HINT, ClientVerifier, ExpectedNames, ServerVerifier};
 use crate::x509::certificate::is_before_v3;
 use crate::x509::validity::{Validity, date};
 
@@ -26,8 +25,6 @@ pub(crate) const CERTIFICATE_HINT: &str = "use a PEM certificate chain (-----BEG
      intermediates";
 const KEY_TYPES_HINT: &str = "use an ECDSA key on P-256, P-384 or P-521, an Ed25519 key, or an RSA key of 2048 to 4096 \
      bits";
-pub(crate) const CA_HINT: &str =
-    "use a PEM bundle of CA certificates (-----BEGIN CERTIFICATE-----)";
 
 /// The certificate and trust roots of one side of a connection.
 pub(crate) struct Material {
@@ -42,19 +39,19 @@ pub(crate) struct LocalCertificate {
     pub(crate) not_after: u64,
 }
 
+/// A certificate chain and its private key as PEM data, with their sources for error messages.
+#[derive(Clone, Copy)]
+pub(crate) struct CertificatePem<'a> {
+    pub(crate) chain_source: &'a PemSource,
+    pub(crate) key_source: &'a PemSource,
+    pub(crate) chain: &'a [u8],
+    pub(crate) key: &'a [u8],
+}
+
 impl LocalCertificate {
     pub(crate) fn resolver(&self) -> Arc<SingleCertAndKey> {
         Arc::new(SingleCertAndKey::from(Arc::clone(&self.key)))
     }
-}
-
-/// The AWS-LC provider. It prefers the post-quantum hybrid key exchange X25519MLKEM768, which
-/// protects recorded traffic against future quantum computers.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(CryptoProvider {
-        kx_groups: vec![X25519MLKEM768, X25519, SECP256R1, SECP384R1],
-        ..aws_lc_rs::default_provider()
-    })
 }
 
 impl Material {
@@ -67,32 +64,28 @@ impl Material {
         now: u64,
     ) -> Result<Self, LoadError> {
         let identity = match (&files.identity, &contents.identity) {
-            (Some((certificate, key)), Some(read)) => Some(local_certificate(
-                (certificate, key),
-                (&read.0, &read.1),
-                now,
-            )?),
+            (Some((chain_source, key_source)), Some((chain, key))) => {
+                let pem = CertificatePem {
+                    chain_source,
+                    key_source,
+                    chain,
+                    key,
+                };
+                Some(local_certificate(pem, now)?)
+            }
             _ => None,
         };
         let roots = match (&files.trusted_ca, &contents.trusted_ca) {
             (Some(file), Some(read)) => Some(roots(file, read, purposes)?),
             _ => None,
         };
-        Ok(Self {
-            identity: identity,
-            roots,
-        })
+        Ok(Self { identity, roots })
     }
 }
 
-fn local_certificate(
-    files: (&PemSource, &PemSource),
-    read: (&[u8], &[u8]),
-    now: u64,
-) -> Result<LocalCertificate, LoadError> {
-    let file = files.0;
-    let (key, validity) = certified_key(files, read)?;
-    check_validity(file, validity, now)?;
+fn local_certificate(pem: CertificatePem<'_>, now: u64) -> Result<LocalCertificate, LoadError> {
+    let (key, validity) = certified_key(pem)?;
+    check_validity(pem.chain_source, validity, now)?;
     Ok(LocalCertificate {
         key: Arc::new(key),
         not_after: validity.not_after,
@@ -117,11 +110,10 @@ fn check_validity(file: &PemSource, validity: Validity, now: u64) -> Result<(), 
 
 /// Parses a certificate chain and its key, without checking the validity period.
 pub(crate) fn certified_key(
-    files: (&PemSource, &PemSource),
-    read: (&[u8], &[u8]),
+    pem: CertificatePem<'_>,
 ) -> Result<(CertifiedKey, Validity), LoadError> {
-    let (file, key_file) = files;
-    let chain = certificates(file, read.0, CERTIFICATE_HINT)?;
+    let (file, key_file) = (pem.chain_source, pem.key_source);
+    let chain = certificates(file, pem.chain, CERTIFICATE_HINT)?;
     let chain: Vec<_> = chain.into_iter().map(|entry| entry.der).collect();
     let validity = chain.first().and_then(|first| Validity::of(first));
     let validity =
@@ -133,7 +125,7 @@ pub(crate) fn certified_key(
             REISSUE,
         ));
     }
-    let key = private_key(key_file, read.1)?;
+    let key = private_key(key_file, pem.key)?;
     let key = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => key_file.error(
             format!(
@@ -211,8 +203,12 @@ pub(crate) fn system_roots(file: &PemSource, read: &[u8]) -> Result<Arc<RootCert
 /// # Errors
 /// [`LoadError`], which never quotes the certificate or the key.
 pub fn check_pair(certificate: &PemSource, key: &PemSource) -> Result<(), LoadError> {
-    let read = (read(certificate)?, read(key)?);
-    let (pair, _) = certified_key((certificate, key), (&read.0, &read.1))?;
+    let (pair, _) = certified_key(CertificatePem {
+        chain_source: certificate,
+        key_source: key,
+        chain: &read(certificate)?,
+        key: &read(key)?,
+    })?;
     // rustls sends the intermediates without parsing them.
     if pair.cert.iter().any(|der| Validity::of(der).is_none()) {
         return Err(certificate.error("one of the certificates is malformed", CERTIFICATE_HINT));

@@ -7,21 +7,23 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
+use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::server::NoServerSessionStorage;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::net::TcpStream;
 
-use crate::load::material::{Material, check_peer, provider};
+use crate::clock::now;
+use crate::load::material::{LocalCertificate, Material, check_peer};
 use crate::load::pem_contents::Purpose;
 use crate::load::reload::{Reloadable, Source};
-use crate::port::dialer::client_config;
 use crate::port::handshake_limit::HandshakeLimit;
 use crate::port::server_stream::ServerStream;
+use crate::provider::provider;
 use crate::source::{Contents, LoadError, TlsFiles};
-use crate::verify::ca::{ClientVerifier, ExpectedNames};
+use crate::verify::ca::{ClientVerifier, ExpectedNames, ServerVerifier};
 
 /// How often certificate files are checked for changes.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -213,12 +215,6 @@ impl fmt::Display for FileNames<'_> {
     }
 }
 
-/// The current time, in seconds since the Unix epoch.
-pub(crate) fn now() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_secs())
-}
-
 fn build(
     files: &TlsFiles,
     contents: &Contents,
@@ -266,6 +262,29 @@ fn build(
         client: client.map(Arc::new),
         expires: identity.not_after,
     })
+}
+
+/// Builds the rustls config for connections to a node's ports.
+pub(crate) fn client_config(
+    roots: Arc<RootCertStore>,
+    identity: Option<&LocalCertificate>,
+) -> ClientConfig {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports the default versions")
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(
+            roots,
+            ExpectedNames::any(),
+        )));
+    let mut config = match identity {
+        Some(identity) => builder.with_client_cert_resolver(identity.resolver()),
+        None => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    // Every handshake verifies the certificates again.
+    config.resumption = Resumption::disabled();
+    config
 }
 
 #[cfg(test)]

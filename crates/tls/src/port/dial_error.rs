@@ -51,8 +51,8 @@ impl DialTarget {
     fn describe(&self, error: &rustls::Error) -> String {
         let Self {
             authority,
-            ca_setting: ca,
-            cert_setting: own,
+            ca_setting,
+            cert_setting,
         } = self;
         if let Some(advice) = advice(error) {
             return format!("{authority}: {advice}");
@@ -98,7 +98,7 @@ impl DialTarget {
         use CertificateError as Why;
         let Self {
             authority,
-            ca_setting: ca,
+            ca_setting,
             ..
         } = self;
         match cause {

@@ -11,7 +11,6 @@ use std::task::{Context, Poll, ready};
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -20,12 +19,12 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tower_service::Service;
 
-use crate::load::material::{LocalCertificate, Material, provider, system_roots};
+use crate::clock::now;
+use crate::load::material::{Material, system_roots};
 use crate::load::pem_contents::Purpose;
-use crate::port::credentials::{Credentials, now};
+use crate::port::credentials::{Credentials, client_config};
 use crate::port::dial_error::DialTarget;
 use crate::source::{Contents, LoadError, TlsFiles, system_cas};
-use crate::verify::ca::{ExpectedNames, ServerVerifier};
 
 /// The type of an alert record (RFC 8446, 5.1).
 const ALERT: u8 = 0x15;
@@ -210,29 +209,6 @@ impl Service<Uri> for Dialer {
         let dialer = self.clone();
         Box::pin(async move { dialer.dial(uri).await.map(TokioIo::new) })
     }
-}
-
-/// Builds the rustls config for connections to a node's ports.
-pub(crate) fn client_config(
-    roots: Arc<RootCertStore>,
-    identity: Option<&LocalCertificate>,
-) -> ClientConfig {
-    let builder = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .expect("the provider supports the default versions")
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(
-            roots,
-            ExpectedNames::any(),
-        )));
-    let mut config = match identity {
-        Some(identity) => builder.with_client_cert_resolver(identity.resolver()),
-        None => builder.with_no_client_auth(),
-    };
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    // Every handshake verifies the certificates again.
-    config.resumption = Resumption::disabled();
-    config
 }
 
 /// An outgoing connection. It keeps its dialer, for error logging, until the first successful read.

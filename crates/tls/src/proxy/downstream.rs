@@ -9,13 +9,14 @@ use std::sync::Arc;
 use rustls::ServerConfig;
 use rustls::server::{NoServerSessionStorage, ProducesTickets};
 
+use crate::clock::now;
 use crate::error::advice::REISSUE;
 use crate::error::connection::TlsError;
 use crate::error::warning_limit::WarningLimit;
-use crate::load::material::{provider, roots};
+use crate::load::material::{CertificatePem, roots};
 use crate::load::pem_contents::Purpose;
 use crate::load::reload::{Reloadable, Source};
-use crate::port::credentials::now;
+use crate::provider::provider;
 use crate::proxy::client_policy::{HandshakePolicy, TrustedClients};
 use crate::proxy::session::Session;
 use crate::proxy::sni::{NamedCertificate, SniResolver};
@@ -167,8 +168,14 @@ impl Source for ServerSettings {
         before: Option<(&Contents, &Loaded)>,
     ) -> Result<Loaded, LoadError> {
         let pairs = self.certificates.iter().zip(&contents.pairs);
-        let pairs = pairs.map(|((certificate, key), read)| {
-            NamedCertificate::load((certificate, key), (&read.0, &read.1), now())
+        let pairs = pairs.map(|((chain_source, key_source), (chain, key))| {
+            let pem = CertificatePem {
+                chain_source,
+                key_source,
+                chain,
+                key,
+            };
+            NamedCertificate::load(pem, now())
         });
         let pairs = pairs.collect::<Result<Vec<_>, LoadError>>()?;
         for ((file, _), pair) in self.certificates.iter().zip(&pairs) {

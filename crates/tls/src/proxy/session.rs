@@ -15,7 +15,7 @@ use crate::error::connection::TlsError;
 #[cfg(test)]
 use crate::error::connection::TlsErrorKind;
 use crate::error::warning_limit::WarningLimit;
-use crate::x509::xfcc::xfcc_element;
+use crate::x509::xfcc::PeerIdentity;
 use records::RecordPosition;
 
 /// One side of a TLS connection.
@@ -191,8 +191,13 @@ impl Session {
 
     /// The `X-Forwarded-Client-Cert` element for the peer's verified certificate, if it sent one.
     pub fn peer_identity(&self) -> Option<String> {
+        self.peer().map(|peer| peer.xfcc_element())
+    }
+
+    /// The identity in the peer's verified certificate, if it sent one.
+    pub fn peer(&self) -> Option<PeerIdentity> {
         let chain = self.connection.peer_certificates()?;
-        chain.first().map(xfcc_element)
+        chain.first().map(PeerIdentity::from_certificate)
     }
 }
 

@@ -13,8 +13,8 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use webpki::EndEntityCert;
 
-use crate::load::material::{CERTIFICATE_HINT, certified_key};
-use crate::source::{LoadError, PemSource};
+use crate::load::material::{CERTIFICATE_HINT, CertificatePem, certified_key};
+use crate::source::LoadError;
 use crate::x509::certificate::has_alt_names;
 use crate::x509::validity::date;
 
@@ -28,13 +28,9 @@ pub(crate) struct NamedCertificate {
 
 impl NamedCertificate {
     /// Parses and validates a certificate and its key.
-    pub(crate) fn load(
-        files: (&PemSource, &PemSource),
-        read: (&[u8], &[u8]),
-        now: u64,
-    ) -> Result<Self, LoadError> {
-        let (key, validity) = certified_key(files, read)?;
-        let certificate = files.0;
+    pub(crate) fn load(pem: CertificatePem<'_>, now: u64) -> Result<Self, LoadError> {
+        let (key, validity) = certified_key(pem)?;
+        let certificate = pem.chain_source;
         if validity.not_after < now {
             let expired = date(validity.not_after);
             tracing::error!(file = %certificate, expired, "a certificate has expired; renew it");

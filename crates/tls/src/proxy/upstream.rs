@@ -11,11 +11,12 @@ use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
 
+use crate::clock::now;
 use crate::error::connection::TlsError;
-use crate::load::material::{provider, roots, system_roots};
+use crate::load::material::{CertificatePem, roots, system_roots};
 use crate::load::pem_contents::Purpose;
 use crate::load::reload::{Reloadable, Source};
-use crate::port::credentials::now;
+use crate::provider::provider;
 use crate::proxy::downstream::Expiry;
 use crate::proxy::session::{FailureLog, Session};
 use crate::proxy::sni::NamedCertificate;
@@ -181,10 +182,16 @@ impl Source for ClientSettings {
             .dangerous()
             .with_custom_certificate_verifier(self.verifier(&contents.ca)?);
         let (mut config, expiry) = match (&self.identity, &contents.identity) {
-            (Some((certificate, key)), Some(read)) => {
-                let pair = NamedCertificate::load((certificate, key), (&read.0, &read.1), now())?;
+            (Some((chain_source, key_source)), Some((chain, key))) => {
+                let pem = CertificatePem {
+                    chain_source,
+                    key_source,
+                    chain,
+                    key,
+                };
+                let pair = NamedCertificate::load(pem, now())?;
                 let expiry = Expiry {
-                    file: certificate.location(),
+                    file: chain_source.location(),
                     not_after: pair.not_after,
                 };
                 let config = builder.with_client_cert_resolver(pair.resolver());

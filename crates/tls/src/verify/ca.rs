@@ -18,8 +18,12 @@ use rustls::{
 };
 use webpki::EndEntityCert;
 
-use crate::load::material::{CA_HINT, provider};
+use crate::provider::provider;
 use crate::source::{LoadError, PemSource};
+
+/// The remedy for an unusable CA bundle.
+pub(crate) const CA_HINT: &str =
+    "use a PEM bundle of CA certificates (-----BEGIN CERTIFICATE-----)";
 
 /// A certificate must have one of these names.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,18 +3,16 @@
 //! The issuer, names and dates of a pinned certificate are never checked, and it may be of any X.509
 //! version. The server must still prove that it has the private key.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme};
-use sha2::{Digest, Sha256};
 use webpki::RawPublicKeyEntity;
 
-use crate::load::material::provider;
-use crate::x509::certificate::parse;
+use crate::provider::provider;
+use crate::x509::certificate::{fingerprint, parse};
 
 /// A certificate, by its fingerprint, is not among the pinned ones.
 #[derive(Debug, thiserror::Error)]
@@ -22,15 +20,6 @@ use crate::x509::certificate::parse;
     "the certificate has the SHA-256 fingerprint {0}, which is not pinned; if the change is expected, add it to `pinned_sha256`"
 )]
 pub(crate) struct NotPinnedError(String);
-
-/// The SHA-256 fingerprint of a certificate, in lower-case hexadecimal.
-pub(crate) fn fingerprint(certificate: &[u8]) -> String {
-    let mut text = String::with_capacity(64);
-    for byte in Sha256::digest(certificate) {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
-}
 
 /// Accepts exactly the certificates with these fingerprints.
 #[derive(Debug)]

@@ -2,6 +2,9 @@
 //!
 //! Never verifies anything: chains and signatures are checked by rustls.
 
+use std::fmt::Write as _;
+
+use sha2::{Digest, Sha256};
 use x509_parser::asn1_rs::{Any, FromDer};
 use x509_parser::certificate::{X509Certificate, X509CertificateParser};
 use x509_parser::nom::Parser;
@@ -13,6 +16,15 @@ pub(crate) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
     let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
     let (rest, certificate) = parser.parse(der).ok()?;
     rest.is_empty().then_some(certificate)
+}
+
+/// The SHA-256 fingerprint of a certificate, in lower-case hexadecimal.
+pub(crate) fn fingerprint(certificate: &[u8]) -> String {
+    let mut text = String::with_capacity(64);
+    for byte in Sha256::digest(certificate) {
+        let _ = write!(text, "{byte:02x}");
+    }
+    text
 }
 
 /// Whether a certificate predates version 3, and so cannot have extensions.

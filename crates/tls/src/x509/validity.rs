@@ -45,7 +45,10 @@ mod tests {
 
     use super::*;
 
-    fn certificate(from: (i32, u8, u8), to: (i32, u8, u8)) -> Vec<u8> {
+    /// Year, month and day.
+    type Date = (i32, u8, u8);
+
+    fn certificate(from: Date, to: Date) -> Vec<u8> {
         let mut parameters = CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
         parameters.not_before = date_time_ymd(from.0, from.1, from.2);
         parameters.not_after = date_time_ymd(to.0, to.1, to.2);

@@ -3,13 +3,14 @@
 //!
 //! The certificate has been verified, but its names are still untrusted input, so they are escaped.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
-use crate::verify::pinned::fingerprint;
+use crate::x509::certificate::fingerprint;
 use crate::x509::subject::distinguished_name;
 
 /// The characters that could end a field or the line. Header edits insert names without quotes.
@@ -21,21 +22,53 @@ const DELIMITERS: &AsciiSet = &CONTROLS
     .add(b'"')
     .add(b'\\');
 
-/// Formats `Hash=…;Subject="…"`, followed by each `URI` and `DNS` name.
-pub(crate) fn xfcc_element(certificate: &CertificateDer<'_>) -> String {
-    let mut text = format!("Hash={}", fingerprint(certificate));
-    if let Some(subject) = distinguished_name(certificate) {
-        // Quotes in the subject are already escaped.
-        let _ = write!(text, ";Subject=\"{subject}\"");
-    }
-    if let Ok(certificate) = EndEntityCert::try_from(certificate) {
-        let uris = certificate.valid_uri_names().map(|name| ("URI", name));
-        let hosts = certificate.valid_dns_names().map(|name| ("DNS", name));
-        for (key, name) in uris.chain(hosts) {
-            let _ = write!(text, ";{key}={}", utf8_percent_encode(name, DELIMITERS));
+/// The identity in a verified peer certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerIdentity {
+    /// The SHA-256 fingerprint of the certificate, in lower-case hexadecimal.
+    pub fingerprint: String,
+    /// The subject in RFC 4514 form, in printable ASCII. `None` if it is malformed.
+    pub subject: Option<String>,
+    /// The URI subject alternative names, unescaped.
+    pub uri_sans: Vec<String>,
+    /// The DNS subject alternative names, unescaped.
+    pub dns_sans: Vec<String>,
+}
+
+impl PeerIdentity {
+    pub(crate) fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
+        let (mut uri_sans, mut dns_sans) = (Vec::new(), Vec::new());
+        if let Ok(parsed) = EndEntityCert::try_from(certificate) {
+            uri_sans.extend(parsed.valid_uri_names().map(str::to_owned));
+            dns_sans.extend(parsed.valid_dns_names().map(str::to_owned));
+        }
+        Self {
+            fingerprint: fingerprint(certificate),
+            subject: distinguished_name(certificate),
+            uri_sans,
+            dns_sans,
         }
     }
-    text
+
+    /// Formats `Hash=…;Subject="…"`, followed by each `URI` and `DNS` name.
+    pub fn xfcc_element(&self) -> String {
+        let mut text = format!("Hash={}", self.fingerprint);
+        if let Some(subject) = &self.subject {
+            // Quotes in the subject are already escaped.
+            let _ = write!(text, ";Subject=\"{subject}\"");
+        }
+        let uris = self.uri_sans.iter().map(|name| ("URI", name));
+        let hosts = self.dns_sans.iter().map(|name| ("DNS", name));
+        for (key, name) in uris.chain(hosts) {
+            let _ = write!(text, ";{key}={}", Self::escape_san(name));
+        }
+        text
+    }
+
+    /// Percent-encodes the characters of a subject alternative name that could end a header field.
+    pub fn escape_san(name: &str) -> Cow<'_, str> {
+        utf8_percent_encode(name, DELIMITERS).into()
+    }
 }
 
 /// The values of `key`, such as `Subject`, in an XFCC element: unquoted, but not unescaped.
@@ -78,7 +111,7 @@ mod tests {
         parameters.subject_alt_names = names;
         let key = KeyPair::generate().unwrap();
         let certificate = parameters.self_signed(&key).unwrap();
-        let text = xfcc_element(certificate.der());
+        let text = PeerIdentity::from_certificate(certificate.der()).xfcc_element();
         let (hash, rest) = text.split_once(';').unwrap();
         assert_eq!(hash.len(), "Hash=".len() + 64, "{hash}");
         rest.to_owned()
@@ -97,6 +130,24 @@ mod tests {
         assert_eq!(
             of(&parts, names),
             "Subject=\"CN=cart,O=Shop\\, Inc.\";URI=spiffe://mesh/ns/shop;DNS=shop.example"
+        );
+    }
+
+    #[test]
+    fn the_identity_has_unescaped_names() {
+        let mut parameters = CertificateParams::new(["a.example".to_owned()]).unwrap();
+        let uri = SanType::URI("spiffe://mesh/a;b".try_into().unwrap());
+        parameters.subject_alt_names.push(uri);
+        let certificate = parameters
+            .self_signed(&KeyPair::generate().unwrap())
+            .unwrap();
+        let identity = PeerIdentity::from_certificate(certificate.der());
+        assert_eq!(identity.uri_sans, ["spiffe://mesh/a;b"]);
+        assert_eq!(identity.dns_sans, ["a.example"]);
+        let element = identity.xfcc_element();
+        assert!(
+            element.ends_with(";URI=spiffe://mesh/a%3Bb;DNS=a.example"),
+            "{element}"
         );
     }
 

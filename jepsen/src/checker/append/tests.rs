@@ -147,8 +147,8 @@ fn each_realtime_cycle_anomaly_is_named() {
         done(4, 5, &[read(1, &[2, 1])]),
     ];
     assert!(anomaly(&overwritten).starts_with("G0-realtime:"));
-    let foreseen = [done(0, 1, &[read(1, &[1])]), done(2, 3, &[append(1, 1)])];
-    assert!(anomaly(&foreseen).starts_with("G1c-realtime:"));
+    let future_read = [done(0, 1, &[read(1, &[1])]), done(2, 3, &[append(1, 1)])];
+    assert!(anomaly(&future_read).starts_with("G1c-realtime:"));
     let stale = [
         done(0, 1, &[append(1, 1)]),
         done(2, 3, &[read(1, &[])]),

@@ -7,8 +7,8 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 
 use super::*;
-use crate::load::material::provider;
-use crate::verify::pinned::fingerprint;
+use crate::provider::provider;
+use crate::x509::certificate::fingerprint;
 use crate::x509::certificate::{is_before_v3, parse};
 use crate::{ClientContext, ClientSettings, PemSource, Version};
 
