@@ -5,6 +5,7 @@
 //! fails, the previous certificates stay active.
 
 pub(crate) mod private_keys;
+pub(crate) mod settings;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,19 +13,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
-use proxy_config::compiled::{
-    CaSource, CertificateSource, ClusterTls, CompiledConfig, Listener, ListenerTls, ResourceName,
-    TlsVersion,
-};
-use tls::{
-    ClientAuth, ClientContext, ClientSettings, Expiry, LoadError, PemSource, ServerContext,
-    ServerSettings, Version,
-};
+use proxy_config::compiled::{ClusterTls, CompiledConfig, Listener, ResourceName};
+use tls::{ClientContext, Expiry, LoadError, ServerContext};
 use tokio::sync::watch;
 
 use crate::certificates::private_keys::PrivateKeys;
-use crate::cluster::ClusterShared;
-use crate::context::Snapshot;
+use crate::certificates::settings::{acceptor_settings, connector_settings};
+use crate::cluster::{ClusterShared, SharedClusters};
 
 /// Each TLS listener's acceptor, or the reason it could not be loaded, by listener name.
 pub(crate) type ListenerAcceptors = BTreeMap<ResourceName, Result<Arc<ServerContext>, LoadError>>;
@@ -88,10 +83,10 @@ impl Certificates {
     /// Starts the reload thread, which exits when this is dropped.
     pub(crate) fn start(reload_interval: Duration, keys: Arc<dyn PrivateKeys>) -> io::Result<Self> {
         let loaded = Arc::<Mutex<Loaded>>::default();
-        let (watched, thread_keys) = (Arc::downgrade(&loaded), Arc::clone(&keys));
+        let (weak, thread_keys) = (Arc::downgrade(&loaded), Arc::clone(&keys));
         thread::Builder::new()
             .name("certificates".into())
-            .spawn(move || watch_files(&watched, reload_interval, &*thread_keys))?;
+            .spawn(move || watch_files(&weak, reload_interval, &*thread_keys))?;
         Ok(Self { loaded, keys })
     }
 
@@ -103,16 +98,16 @@ impl Certificates {
         for (listener, tls) in configured {
             let name = &listener.name;
             let current = lock(&self.loaded).acceptors.get(name).cloned();
-            if let Some(known) = current
+            if let Some(current) = current
                 .as_ref()
-                .filter(|known| self.is_loaded_for(known, listener))
+                .filter(|current| self.is_loaded_for(current, listener))
             {
-                acceptors.insert(name.clone(), Ok(known.clone()));
+                acceptors.insert(name.clone(), Ok(current.clone()));
                 continue;
             }
             let acceptor = acceptor_settings(tls, &*self.keys).and_then(|settings| match current {
-                Some(known) if *known.settings() == settings => Ok(known),
-                Some(known) => known.reconfigure(settings).map(Arc::new),
+                Some(current) if *current.settings() == settings => Ok(current),
+                Some(current) => current.reconfigure(settings).map(Arc::new),
                 None => ServerContext::load(settings).map(Arc::new),
             });
             if let Ok(acceptor) = &acceptor {
@@ -145,16 +140,20 @@ impl Certificates {
 
     /// Loads the TLS settings of the clusters that changed since the config `before`, and retries
     /// the clusters that have an error.
-    pub(crate) fn update_clusters(&self, before: &CompiledConfig, now: &Snapshot) {
-        for change in now.config.clusters.changed_since(&before.clusters) {
+    pub(crate) fn update_clusters(
+        &self,
+        before: &CompiledConfig,
+        config: &CompiledConfig,
+        clusters: &SharedClusters,
+    ) {
+        for change in config.clusters.changed_since(&before.clusters) {
             if let Some(before) = change.before {
                 lock(&self.loaded).clusters.remove(&before.key);
             }
             let Some(cluster) = change.after else {
                 continue;
             };
-            let (Some(desired), Some(shared)) = (&cluster.tls, now.clusters.get(&cluster.key))
-            else {
+            let (Some(desired), Some(shared)) = (&cluster.tls, clusters.get(&cluster.key)) else {
                 continue;
             };
             let mut entry = ClusterEntry {
@@ -182,7 +181,13 @@ impl Certificates {
         let loaded = lock(&self.loaded);
         let listeners = loaded.acceptors.iter();
         let status = |(name, acceptor): (&ResourceName, &Arc<ServerContext>)| {
-            CertificateStatus::new(name, acceptor.expiries(), acceptor.reload_status())
+            let (reloads, reload_error) = acceptor.reload_status();
+            CertificateStatus {
+                name: name.to_string(),
+                expiries: acceptor.expiries(),
+                reloads,
+                is_rejected: reload_error.is_some(),
+            }
         };
         listeners.map(status).collect()
     }
@@ -193,11 +198,14 @@ impl Certificates {
         let status = |entry: &ClusterEntry| {
             let connector = entry.shared.connector();
             let expiry = connector.as_ref().and_then(|connector| connector.expiry());
-            let history = connector.map_or((0, None), |connector| connector.reload_status());
-            let mut state =
-                CertificateStatus::new(&entry.name, expiry.into_iter().collect(), history);
-            state.is_rejected |= entry.error.is_some();
-            state
+            let (reloads, reload_error) =
+                connector.map_or((0, None), |connector| connector.reload_status());
+            CertificateStatus {
+                name: entry.name.to_string(),
+                expiries: expiry.into_iter().collect(),
+                reloads,
+                is_rejected: reload_error.is_some() || entry.error.is_some(),
+            }
         };
         loaded.clusters.values().map(status).collect()
     }
@@ -216,24 +224,13 @@ pub(crate) struct CertificateStatus {
     pub(crate) is_rejected: bool,
 }
 
-impl CertificateStatus {
-    fn new(name: &ResourceName, expiries: Vec<Expiry>, history: (u64, Option<LoadError>)) -> Self {
-        Self {
-            name: name.to_string(),
-            expiries,
-            reloads: history.0,
-            is_rejected: history.1.is_some(),
-        }
-    }
-}
-
 impl ClusterEntry {
     /// Loads the desired settings, or returns `None` if they are already active. Reads files, so
     /// the caller must not hold the lock.
     fn load(&self, keys: &dyn PrivateKeys) -> Result<Option<ClientContext>, LoadError> {
         let settings = connector_settings(&self.desired, keys)?;
         let current = self.shared.connector();
-        if current.is_some_and(|known| *known.settings() == settings) {
+        if current.is_some_and(|current| *current.settings() == settings) {
             return Ok(None);
         }
         let connector = ClientContext::load(settings)?;
@@ -268,10 +265,10 @@ fn lock(loaded: &Mutex<Loaded>) -> MutexGuard<'_, Loaded> {
 }
 
 /// Polls all certificate files until the [`Certificates`] are dropped.
-fn watch_files(watched: &Weak<Mutex<Loaded>>, reload_interval: Duration, keys: &dyn PrivateKeys) {
+fn watch_files(weak: &Weak<Mutex<Loaded>>, reload_interval: Duration, keys: &dyn PrivateKeys) {
     loop {
         thread::sleep(reload_interval);
-        let Some(loaded) = watched.upgrade() else {
+        let Some(loaded) = weak.upgrade() else {
             return;
         };
         // The lock is not held while files are read.
@@ -295,106 +292,26 @@ fn watch_files(watched: &Weak<Mutex<Loaded>>, reload_interval: Duration, keys: &
 fn retry_clusters(loaded: &Mutex<Loaded>, keys: &dyn PrivateKeys) {
     let failed: Vec<_> = {
         let loaded = lock(loaded);
-        let failed = loaded.clusters.iter().filter(|(_, it)| it.error.is_some());
-        failed.map(|(key, it)| (key.clone(), it.clone())).collect()
+        let failed = loaded
+            .clusters
+            .iter()
+            .filter(|(_, entry)| entry.error.is_some());
+        failed
+            .map(|(key, entry)| (key.clone(), entry.clone()))
+            .collect()
     };
     for (key, entry) in &failed {
         let result = entry.load(keys);
         // A newer config or another retry may have won the race.
-        if let Some(now) = lock(loaded).clusters.get_mut(key)
-            && Arc::ptr_eq(&now.desired, &entry.desired)
-            && now.error.is_some()
+        if let Some(current) = lock(loaded).clusters.get_mut(key)
+            && Arc::ptr_eq(&current.desired, &entry.desired)
+            && current.error.is_some()
         {
-            now.activate(result);
+            current.activate(result);
         }
     }
     if !failed.is_empty() {
         lock(loaded).publish_errors();
-    }
-}
-
-fn acceptor_settings(
-    tls: &ListenerTls,
-    keys: &dyn PrivateKeys,
-) -> Result<ServerSettings, LoadError> {
-    let certificates = tls
-        .certificates
-        .iter()
-        .map(|source| certificate_and_key(source, keys));
-    Ok(ServerSettings {
-        certificates: certificates.collect::<Result<_, _>>()?,
-        require_sni_match: tls.strict_sni,
-        client_auth: tls.client.as_ref().map(|client| ClientAuth {
-            ca: trusted_ca(&client.trusted_ca),
-            optional: client.is_optional,
-            names: client.subject_alt_names.to_vec(),
-        }),
-        min_version: version(tls.minimum_version),
-        alpn: tls.alpn.to_vec(),
-    })
-}
-
-/// Resolves a cluster's TLS config into settings for the `tls` crate, decrypting its private key.
-pub(crate) fn connector_settings(
-    tls: &ClusterTls,
-    keys: &dyn PrivateKeys,
-) -> Result<ClientSettings, LoadError> {
-    let identity = tls
-        .certificate
-        .as_ref()
-        .map(|source| certificate_and_key(source, keys));
-    Ok(ClientSettings {
-        ca: tls.trusted_ca.as_ref().map(trusted_ca),
-        names: tls.subject_alt_names.to_vec(),
-        pinned_sha256: tls.pinned_sha256.to_vec(),
-        identity: identity.transpose()?,
-        min_version: version(tls.minimum_version),
-        alpn: tls.alpn.to_vec(),
-    })
-}
-
-fn certificate_and_key(
-    source: &CertificateSource,
-    keys: &dyn PrivateKeys,
-) -> Result<(PemSource, PemSource), LoadError> {
-    Ok(match source {
-        CertificateSource::Files {
-            certificate_chain,
-            private_key,
-        } => (
-            PemSource::new("certificate_chain", &**certificate_chain),
-            PemSource::new("private_key", &**private_key),
-        ),
-        CertificateSource::Secret {
-            name,
-            certificate_chain,
-            private_key,
-        } => {
-            let resource = format!("Secret/{name}");
-            let chain = certificate_chain.text().clone();
-            let key = keys.open(name, private_key)?;
-            (
-                PemSource::inline("certificate_chain", &resource, chain),
-                PemSource::inline("private_key", &resource, key),
-            )
-        }
-    })
-}
-
-fn trusted_ca(source: &CaSource) -> PemSource {
-    match source {
-        CaSource::File(path) => PemSource::new("trusted_ca", &**path),
-        CaSource::Secret { name, trusted_ca } => {
-            let text = trusted_ca.text().clone();
-            PemSource::inline("trusted_ca", &format!("Secret/{name}"), text)
-        }
-    }
-}
-
-fn version(minimum: TlsVersion) -> Version {
-    match minimum {
-        TlsVersion::V12 => Version::V12,
-        TlsVersion::V13 => Version::V13,
     }
 }
 
@@ -403,6 +320,8 @@ mod tests {
     use std::sync::mpsc::{SyncSender, sync_channel};
 
     use proxy_config::PrivateKey;
+    use proxy_config::compiled::CertificateSource;
+    use tls::PemSource;
 
     use super::*;
 
@@ -418,8 +337,8 @@ mod tests {
             if let Some(loaded) = self.loaded.upgrade() {
                 let _ = self.is_unlocked.try_send(loaded.try_lock().is_ok());
             }
-            let named = PemSource::inline("private_key", "Secret/shop", "");
-            Err(named.error("it has not arrived yet", "wait for it"))
+            let source = PemSource::inline("private_key", "Secret/shop", "");
+            Err(source.error("it has not arrived yet", "wait for it"))
         }
     }
 
@@ -448,11 +367,11 @@ mod tests {
             shared: Arc::new(ClusterShared::new(1)),
             error: None,
         };
-        let (tell, _) = sync_channel(1);
+        let (sender, _) = sync_channel(1);
         let loaded = Weak::new();
         entry.activate(entry.load(&LockProbe {
             loaded,
-            is_unlocked: tell,
+            is_unlocked: sender,
         }));
         assert!(entry.error.is_some());
         entry
@@ -464,14 +383,14 @@ mod tests {
         lock(&loaded)
             .clusters
             .insert("shop".into(), failed_cluster());
-        let (tell, told) = sync_channel(1);
-        let watched = Arc::downgrade(&loaded);
+        let (sender, was_unlocked) = sync_channel(1);
+        let weak = Arc::downgrade(&loaded);
         let keys = LockProbe {
-            loaded: watched.clone(),
-            is_unlocked: tell,
+            loaded: weak.clone(),
+            is_unlocked: sender,
         };
-        let watcher = thread::spawn(move || watch_files(&watched, Duration::from_millis(1), &keys));
-        assert!(told.recv().unwrap());
+        let watcher = thread::spawn(move || watch_files(&weak, Duration::from_millis(1), &keys));
+        assert!(was_unlocked.recv().unwrap());
         drop(loaded);
         watcher.join().unwrap();
     }

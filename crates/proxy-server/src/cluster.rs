@@ -1,4 +1,9 @@
 //! Upstream clusters: endpoint sets, load balancing, connection pools and outlier detection.
+//!
+//! The cluster manager ([`manager`]) runs on its own thread. It combines config, health checks,
+//! discovered endpoints and outlier ejections into each cluster's [`endpoint_set`]. Each worker has
+//! its own [`Upstream`] for a cluster, which picks endpoints and takes connections from their
+//! [`pool`]s. The circuit breakers are node-wide, in [`shared`].
 
 mod connect_backoff;
 mod endpoint_set;
@@ -13,13 +18,12 @@ pub(crate) use manager::{ClusterManager, SharedClusters, UpdateLog};
 pub(crate) use outlier::counters::AttemptOutcome;
 pub(crate) use outlier::ejections::Ejections;
 pub(crate) use pool::client_session::ClientSession;
-pub(crate) use pool::{Connection, Endpoint};
+pub(crate) use pool::http2::StreamSlot;
+#[cfg(any(test, fuzzing))]
+pub(crate) use pool::http2::settings::builder as http2_client;
+pub(crate) use pool::{Connection, ConnectionScope, Endpoint};
 pub(crate) use shared::{ClusterShared, Permit};
 pub(crate) use upstream::Upstream;
-pub(crate) use upstream::connect::{
-    ConnectDeadline, ConnectError, ConnectionScope, Reuse, connect, server_name,
-};
-#[cfg(any(test, fuzzing))]
-pub(crate) use upstream::http2::builder as http2_client;
-pub(crate) use upstream::http2::{Negotiated, StreamSlot, acquire_stream};
+pub(crate) use upstream::connect::{ConnectDeadline, ConnectError, Reuse, connect, server_name};
+pub(crate) use upstream::http2::{Negotiated, acquire_stream};
 pub(crate) use upstream::udp::{UpstreamSocket, open_udp};

@@ -1,15 +1,17 @@
 //! The per-worker state that connections and requests run against.
+//!
+//! This module holds state only. The loops that drive it are in `downstream` and `runtime`.
 
-pub(crate) mod client_policy;
+mod active_listener;
+mod client_policy;
 pub(crate) mod in_flight;
 pub(crate) mod listener;
 pub(crate) mod pacing;
-pub(crate) mod parking;
+mod parking;
 pub(crate) mod routing;
 pub(crate) mod worker;
 
-pub(crate) use listener::{ActiveListener, CloseCommand, WorkerListener};
+pub(crate) use active_listener::ActiveListener;
+pub(crate) use listener::WorkerListener;
 pub(crate) use routing::{Routing, Snapshot};
-pub(crate) use worker::{
-    Apply, COMMANDS_MAX, CONNECTIONS_MAX, Command, ConnectionPermit, Parked, Worker, WorkerStart,
-};
+pub(crate) use worker::{ConnectionPermit, Parked, Worker};

@@ -1,5 +1,10 @@
 //! Downstream connections: accepting them and serving their protocol.
+//!
+//! A TCP connection passes through [`accept`] and [`handshake`], and is then served by [`http1`],
+//! [`http2`] or [`tcp`]. [`udp`] has its own receive loop.
 
+pub(crate) mod accept;
+pub(crate) mod drain;
 pub(crate) mod handshake;
 pub(crate) mod http1;
 pub(crate) mod http2;

@@ -8,8 +8,9 @@ use http::{HeaderMap, Method, Version};
 use proxy_config::EscapedSlashes;
 use proxy_config::compiled::UrlRules;
 
+use crate::downstream::http2::fuzz::{requests, responses};
 use crate::health_check::fuzz_status;
-use crate::http::{check_client_identity, check_target_round_trip, requests, responses};
+use crate::http::{check_client_identity, check_target_round_trip};
 use crate::net::client_hello::ClientHelloParser;
 use crate::net::proxy_protocol::{ProxyHeader, parse_header};
 use crate::protocol::http1::{

@@ -39,6 +39,7 @@ pub use certificates::private_keys::{PlaintextKeys, PrivateKeys};
 pub use cluster::ClusterUpdates;
 pub use net::bind::BindError;
 pub use net::clock::timestamp;
+pub use runtime::listener_plan::ListenerOutcome;
 pub use runtime::metrics::ProxyMetrics;
 pub use runtime::options::{ProxyOptions, StartError};
-pub use runtime::server::{ListenerOutcome, ProxyServer};
+pub use runtime::server::ProxyServer;

@@ -1,7 +1,12 @@
 //! Starts the workers, applies config to them and exports their metrics.
+//!
+//! [`server`] and [`listener_plan`] run on the control plane's runtime. [`worker`] and [`listeners`]
+//! run on each worker thread. The two sides communicate through [`command`].
 
-mod listener_plan;
-pub(crate) mod listeners;
+mod command;
+pub(crate) mod listener_plan;
+mod listeners;
 pub(crate) mod metrics;
 pub(crate) mod options;
 pub(crate) mod server;
+mod worker;

@@ -3,4 +3,5 @@
 pub(crate) mod access_log;
 pub(crate) mod counters;
 pub(crate) mod flags;
+pub(crate) mod handshake;
 pub(crate) mod rejection;

@@ -75,7 +75,7 @@ impl ClusterManager {
     ) -> io::Result<Self> {
         let inbox: Arc<Mutex<Inbox>> = Arc::default();
         let thread_inbox = inbox.clone();
-        let builder = thread::Builder::new().name("upkeep".to_owned());
+        let builder = thread::Builder::new().name("cluster-manager".to_owned());
         let thread =
             builder.spawn(move || ManagerThread::new(thread_inbox, updates, build_groups).run())?;
         let thread = thread.thread().clone();
@@ -331,7 +331,7 @@ impl ManagerThread {
             };
             let changed = watch.detect(now, &mut self.rng);
             self.sweeps.set(key, Some(watch.next_sweep()));
-            watch.publish(&known.cluster, &known.shared);
+            watch.publish(&known.cluster, &known.shared.ejections);
             if changed {
                 self.queue.push(key.clone(), known.priority());
             }
@@ -380,10 +380,10 @@ impl ManagedCluster {
     fn update_detector(&mut self, waker: &Arc<ManagerWaker>) {
         let before = self.detector.take();
         let had_detector = before.is_some();
-        let workers = (self.shared.workers.len(), waker);
-        self.detector = OutlierDetector::new(&self.cluster, before, workers, Instant::now());
+        let workers = self.shared.workers.len();
+        self.detector = OutlierDetector::new(&self.cluster, before, workers, waker, Instant::now());
         match &self.detector {
-            Some(watch) => watch.publish(&self.cluster, &self.shared),
+            Some(watch) => watch.publish(&self.cluster, &self.shared.ejections),
             None if had_detector => drop(self.shared.ejections.replace(Ejections::default())),
             None => {}
         }
@@ -424,7 +424,7 @@ impl ManagedCluster {
             }
         }
         if released {
-            watch.publish(&self.cluster, &self.shared);
+            watch.publish(&self.cluster, &self.shared.ejections);
         }
     }
 

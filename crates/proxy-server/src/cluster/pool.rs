@@ -4,6 +4,7 @@
 //! module does not open connections.
 
 pub(crate) mod client_session;
+pub(crate) mod http2;
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -15,11 +16,12 @@ use proxy_balance::Ewma;
 use proxy_config::compiled::{self, Connections};
 use tokio::time::Instant;
 
+use self::client_session::Owner;
+use self::http2::Http2Pool;
 use super::connect_backoff::{ConnectBackoff, ConnectBackoffs};
-use super::pool::client_session::Owner;
 use super::shared::{ClusterShared, Permit};
-use super::upstream::http2::Http2Pool;
 use crate::net::io::{Reader, Writer, reset};
+use crate::net::proxy_protocol::AddressPair;
 use crate::stats::counters::Counter;
 
 /// A worker's limit of idle connections per endpoint.
@@ -74,6 +76,19 @@ impl Idle {
             && !connection.is_orphan()
             && connection.reader.is_quiet()
     }
+}
+
+/// Restricts which requests may share a connection. By default all may.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct ConnectionScope<'a> {
+    /// The downstream connection's addresses, for clusters that use the PROXY protocol.
+    pub(crate) addresses: Option<&'a AddressPair>,
+    /// The server name, for clusters with `auto_sni`.
+    pub(crate) host: Option<&'a str>,
+    /// The client that the connection is private to, or `None` if it is shared.
+    pub(crate) owner: Option<&'a Owner>,
+    /// Makes a new TLS connection offer only HTTP/1.1, whatever the cluster's ALPN list.
+    pub(crate) http1_only: bool,
 }
 
 /// What an idle connection must have in common with a request to carry it.

@@ -75,7 +75,8 @@ impl Upstream {
         Some(Self::from_endpoint_set(
             &endpoint_set,
             version,
-            (shared, worker),
+            shared,
+            worker,
             previous,
         ))
     }
@@ -85,7 +86,8 @@ impl Upstream {
         Self::from_endpoint_set(
             endpoint_set,
             version,
-            (self.shared.clone(), self.worker),
+            self.shared.clone(),
+            self.worker,
             Some(self),
         )
     }
@@ -93,7 +95,8 @@ impl Upstream {
     fn from_endpoint_set(
         endpoint_set: &EndpointSet,
         version: u64,
-        (shared, worker): (Arc<ClusterShared>, usize),
+        shared: Arc<ClusterShared>,
+        worker: usize,
         previous: Option<&Self>,
     ) -> Self {
         let cluster = endpoint_set.cluster.clone();
@@ -102,18 +105,22 @@ impl Upstream {
             previous.map_or_else(Rc::default, |previous| previous.drain_deadline.clone());
         // Existing connections cannot change their TLS, PROXY protocol or HTTP settings.
         let previous = previous.filter(|previous| {
-            let known = &previous.cluster;
-            known.tls == cluster.tls
-                && known.proxy_protocol == cluster.proxy_protocol
-                && known.http == cluster.http
+            let old = &previous.cluster;
+            old.tls == cluster.tls
+                && old.proxy_protocol == cluster.proxy_protocol
+                && old.http == cluster.http
         });
-        let known = previous.iter().flat_map(|previous| &previous.endpoints);
-        let known: HashMap<SocketAddr, &Rc<Endpoint>> =
-            known.map(|known| (known.address, known)).collect();
-        let measured: Vec<Ewma> = known.values().map(|known| known.ewma.get()).collect();
+        let existing = previous.iter().flat_map(|previous| &previous.endpoints);
+        let existing: HashMap<SocketAddr, &Rc<Endpoint>> = existing
+            .map(|endpoint| (endpoint.address, endpoint))
+            .collect();
+        let measured: Vec<Ewma> = existing
+            .values()
+            .map(|endpoint| endpoint.ewma.get())
+            .collect();
         let unmeasured = Ewma::new(&measured, now.into_std());
         let endpoints = cluster.endpoints.iter().map(|endpoint| {
-            let kept = known.get(&endpoint.address);
+            let kept = existing.get(&endpoint.address);
             // Its connections were verified for that host name.
             let kept = kept.filter(|kept| kept.hostname == endpoint.hostname);
             let kept = kept.map(|kept| Rc::clone(kept));
@@ -148,9 +155,9 @@ impl Upstream {
     /// Retires the endpoints of `before` that this upstream no longer has.
     pub(crate) fn take_over_from(&self, before: &Self) {
         let kept: HashSet<_> = self.endpoints.iter().map(Rc::as_ptr).collect();
-        let gone = |endpoint: &&Rc<Endpoint>| !kept.contains(&Rc::as_ptr(endpoint));
-        let gone = before.endpoints.iter().filter(gone);
-        gone.for_each(|endpoint| endpoint.retire());
+        let removed = |endpoint: &&Rc<Endpoint>| !kept.contains(&Rc::as_ptr(endpoint));
+        let removed = before.endpoints.iter().filter(removed);
+        removed.for_each(|endpoint| endpoint.retire());
     }
 
     /// Retires all endpoints, because the cluster has been removed.

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use proxy_config::compiled::{Listener, ProxyProtocol, ProxyProtocolPolicy};
 use tls::HandshakePolicy;
 
-use crate::context::listener::ActiveListener;
+use crate::context::active_listener::ActiveListener;
 
 /// What a client must pass before the listener's protocol starts: TLS and the PROXY protocol.
 #[derive(Debug)]
 pub(crate) struct ClientPolicy {
     config: Arc<Listener>,
     /// The TLS requirements, if the listener has TLS. They change when the CA files are reloaded.
-    admission: Option<Arc<HandshakePolicy>>,
+    handshake: Option<Arc<HandshakePolicy>>,
 }
 
 impl ClientPolicy {
@@ -23,22 +23,22 @@ impl ClientPolicy {
     pub(crate) fn of(active: &ActiveListener) -> Self {
         Self {
             config: active.config.clone(),
-            admission: active.acceptor.as_ref().map(|tls| tls.policy()),
+            handshake: active.acceptor.as_ref().map(|tls| tls.policy()),
         }
     }
 
     /// Whether the CA files were reloaded since `before`. Nothing else can change without a new
     /// config.
     pub(crate) fn is_reloaded_since(&self, before: &Self) -> bool {
-        let identity = |policy: &Self| policy.admission.as_ref().map(Arc::as_ptr);
+        let identity = |policy: &Self| policy.handshake.as_ref().map(Arc::as_ptr);
         identity(self) != identity(before)
     }
 
     /// Whether every client admitted under `before` also satisfies this policy.
     pub(crate) fn admits_clients_of(&self, before: &Self) -> bool {
-        let admission = self.admission.as_ref();
+        let handshake = self.handshake.as_ref();
         (self.accepts_plaintext() || !before.accepts_plaintext())
-            && admission.is_none_or(|now| now.covers(before.admission.as_deref()))
+            && handshake.is_none_or(|now| now.covers(before.handshake.as_deref()))
             && match (&self.config.proxy_protocol, &before.config.proxy_protocol) {
                 (Some(now), before) => proxy_protocol_admits(now, before.as_ref()),
                 (None, before) => before.is_none(),

@@ -2,64 +2,21 @@
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
-use std::io;
-use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use proxy_config::compiled::{
-    ClientSettings, ClientTimeouts, ConnectionKeepalive, Defaults, Listener, Protocol,
+    ClientSettings, ClientTimeouts, ConnectionKeepalive, Defaults, Protocol,
 };
-use tls::ServerContext;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, oneshot};
-use tokio::task::{JoinError, JoinSet};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
 
+use crate::context::active_listener::ActiveListener;
 use crate::context::client_policy::ClientPolicy;
 use crate::context::parking::ParkedConnections;
 use crate::context::routing::Routing;
-use crate::context::worker::{ConnectionPermit, Worker};
-use crate::downstream::handshake::prepare;
-use crate::downstream::tcp;
-use crate::http;
-use crate::http::OverloadPermit;
-use crate::net::bind::ListenSocket;
-use crate::net::io::Stream;
 use crate::net::timer::earlier;
-use crate::stats::counters::ListenerCounters;
-use crate::stats::flags::ResponseFlag;
-
-/// The initial back-off after `accept` fails for lack of file descriptors or memory. It doubles
-/// after each failure.
-const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(10);
-/// The maximum back-off after `accept` fails.
-const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long connections get after the drain deadline to respond, log and close by themselves.
-pub(crate) const DRAIN_GRACE: Duration = Duration::from_millis(100);
-
-/// The listener that is served at an address. The same for all workers.
-#[derive(Debug, Clone)]
-pub(crate) struct ActiveListener {
-    pub(crate) config: Arc<Listener>,
-    /// The bound address.
-    pub(crate) address: SocketAddr,
-    /// The listener's name.
-    pub(crate) label: Arc<str>,
-    /// One set per worker. They persist across config changes.
-    pub(crate) counters: Arc<[ListenerCounters]>,
-    /// Present if the listener terminates TLS and its certificates are loaded.
-    pub(crate) acceptor: Option<Arc<ServerContext>>,
-}
-
-impl ActiveListener {
-    /// The counters of the worker with this index.
-    pub(crate) fn counters(&self, worker: usize) -> &ListenerCounters {
-        &self.counters[worker]
-    }
-}
 
 /// A listener's state on one worker.
 #[derive(Debug)]
@@ -140,10 +97,10 @@ impl WorkerListener {
         self.drain_deadline.get()
     }
 
-    /// Starts a drain that gives in-flight work `limit` to finish.
-    pub(crate) fn start_drain(&self, limit: Duration) {
+    /// Starts a drain that gives in-flight work `timeout` to finish.
+    pub(crate) fn start_drain(&self, timeout: Duration) {
         self.drain_started.set(Some(Instant::now()));
-        self.shorten_drain(limit);
+        self.shorten_drain(timeout);
         self.parked.evict_all();
     }
 
@@ -162,11 +119,11 @@ impl WorkerListener {
         is_cancelled
     }
 
-    /// Moves the drain deadline to at most `limit` from now.
-    pub(crate) fn shorten_drain(&self, limit: Duration) {
+    /// Moves the drain deadline to at most `timeout` from now.
+    pub(crate) fn shorten_drain(&self, timeout: Duration) {
         self.drain_deadline.set(earlier(
             self.drain_deadline.get(),
-            Instant::now().checked_add(limit),
+            Instant::now().checked_add(timeout),
         ));
         self.notify_drain_changed();
     }
@@ -215,8 +172,8 @@ impl WorkerListener {
 
     /// Evicts the parked connections whose idle timeout has expired.
     pub(crate) fn expire_parked(&self, now: Instant, defaults: &Defaults) {
-        if let Some(limit) = now.checked_sub(self.timeouts(defaults).idle) {
-            self.parked.evict_until(limit);
+        if let Some(cutoff) = now.checked_sub(self.timeouts(defaults).idle) {
+            self.parked.evict_until(cutoff);
         }
     }
 
@@ -247,209 +204,5 @@ impl WorkerListener {
     /// Whether the listener is draining.
     pub(crate) fn is_draining(&self) -> bool {
         self.drain_started.get().is_some()
-    }
-}
-
-/// Tells a listener's task to stop accepting and to drain.
-#[derive(Debug)]
-pub(crate) struct CloseCommand {
-    /// How long in-flight work may take.
-    pub(crate) drain_timeout: Duration,
-    /// Whether to return the socket instead of closing it, so that a successor can accept from it.
-    pub(crate) keep_socket: bool,
-    /// Signalled when accepting has stopped, with the socket if it is kept. Connections may still
-    /// be draining.
-    pub(crate) closed: oneshot::Sender<Option<ListenSocket>>,
-}
-
-/// Accepts and serves connections until it receives a [`CloseCommand`], then drains.
-pub(crate) async fn run(
-    worker: Rc<Worker>,
-    listener: Rc<WorkerListener>,
-    socket: TcpListener,
-    close: oneshot::Receiver<CloseCommand>,
-) {
-    let mut connections = JoinSet::new();
-    let close = accept(&worker, &listener, &socket, &mut connections, close).await;
-    let kept_socket = if close.keep_socket {
-        // Connections in the accept queue are admitted under the successor's policy.
-        socket.into_std().ok().map(ListenSocket::Tcp)
-    } else {
-        accept_backlog(&worker, &listener, socket, &mut connections);
-        None
-    };
-    listener.start_drain(close.drain_timeout);
-    let _ = close.closed.send(kept_socket);
-    if listener.wait_drained(join_all(&mut connections)).await {
-        return;
-    }
-    // Let the remaining connections send a local reply and write their access log lines.
-    if timeout(DRAIN_GRACE, join_all(&mut connections))
-        .await
-        .is_err()
-    {
-        tracing::info!(
-            listener = &*listener.active().label,
-            connections = connections.len(),
-            "drain timeout expired; closing the remaining connections"
-        );
-        let counters = &listener.active().counters[listener.worker];
-        counters.flags[ResponseFlag::DrainTimeout.index()].add(connections.len() as u64);
-        connections.shutdown().await;
-    }
-}
-
-pub(crate) async fn join_all(connections: &mut JoinSet<()>) {
-    while let Some(ended) = connections.join_next().await {
-        log_panic(ended);
-    }
-}
-
-/// Accepts connections until a [`CloseCommand`] arrives. Keeps accepting if its sender is dropped.
-async fn accept(
-    worker: &Rc<Worker>,
-    listener: &Rc<WorkerListener>,
-    socket: &TcpListener,
-    connections: &mut JoinSet<()>,
-    mut close: oneshot::Receiver<CloseCommand>,
-) -> CloseCommand {
-    let mut pause = ACCEPT_PAUSE_MIN;
-    let mut orphaned = false;
-    loop {
-        tokio::select! {
-            biased;
-            command = &mut close, if !orphaned => match command {
-                Ok(command) => return command,
-                Err(_) => orphaned = true,
-            },
-            Some(ended) = connections.join_next(), if !connections.is_empty() => log_panic(ended),
-            accepted = socket.accept() => match accepted {
-                Ok((stream, peer)) => {
-                    pause = ACCEPT_PAUSE_MIN;
-                    if worker.make_capacity() {
-                        serve(worker, listener, stream, peer, connections);
-                    } else {
-                        reject_overloaded(worker, listener, stream, peer, connections);
-                    }
-                }
-                Err(error) if is_connection_error(&error) => {}
-                Err(error) => {
-                    tracing::warn!(%error, listener = &*listener.active().label, "cannot accept connections; raise the open file limit (ulimit -n) if it \
-                         has been reached");
-                    sleep(pause).await;
-                    pause = (pause * 2).min(ACCEPT_PAUSE_MAX);
-                }
-            },
-        }
-    }
-}
-
-/// Whether the error concerns only the connection being accepted, not the listening socket.
-fn is_connection_error(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::ConnectionAborted
-            | io::ErrorKind::ConnectionReset
-            | io::ErrorKind::ConnectionRefused
-            | io::ErrorKind::Interrupted
-    )
-}
-
-/// Serves the connections in the kernel's accept queue, whose clients are already connected, and
-/// closes the socket.
-fn accept_backlog(
-    worker: &Rc<Worker>,
-    listener: &Rc<WorkerListener>,
-    socket: TcpListener,
-    connections: &mut JoinSet<()>,
-) {
-    // Tokio's socket accepts only after a readiness event. The standard one also sees connections
-    // that arrived since the last event.
-    let Ok(socket) = socket.into_std() else {
-        return;
-    };
-    while let Ok((stream, peer)) = socket.accept() {
-        let stream = stream
-            .set_nonblocking(true)
-            .and_then(|()| TcpStream::from_std(stream));
-        if let Ok(stream) = stream {
-            serve(worker, listener, stream, peer, connections);
-        }
-    }
-}
-
-fn serve(
-    worker: &Rc<Worker>,
-    listener: &Rc<WorkerListener>,
-    stream: TcpStream,
-    peer: SocketAddr,
-    connections: &mut JoinSet<()>,
-) {
-    // Small writes must not wait for acknowledgements. If this fails the connection is dead, which
-    // the first read reports.
-    let _ = stream.set_nodelay(true);
-    let (room, listener) = (worker.connection_permit(), listener.clone());
-    let active = listener.active();
-    if active.config.tls.is_some() || active.config.proxy_protocol.is_some() {
-        connections.spawn_local(serve_prepared(room, listener, stream, peer));
-        return;
-    }
-    let stream = Stream::from(stream);
-    let is_http = matches!(active.config.protocol, Protocol::Http(_));
-    if is_http {
-        // Tasks are aligned to 128 bytes, which costs the allocator up to that much padding. A
-        // boxed future avoids this.
-        connections.spawn_local(Box::pin(http::serve(room, listener, stream, peer)));
-    } else {
-        connections.spawn_local(tcp::serve(room, listener, stream, peer));
-    }
-}
-
-/// Rejects a client because the worker is at its connection limit. A limited number of HTTP clients
-/// get a local reply; all others are just closed.
-fn reject_overloaded(
-    worker: &Rc<Worker>,
-    listener: &Rc<WorkerListener>,
-    stream: TcpStream,
-    peer: SocketAddr,
-    connections: &mut JoinSet<()>,
-) {
-    let active = listener.active();
-    active.counters(listener.worker).flags[ResponseFlag::Overload.index()].increment();
-    if matches!(active.config.protocol, Protocol::Http(_))
-        && let Some(rejection) = OverloadPermit::new(worker)
-    {
-        connections.spawn_local(rejection.reject(listener.clone(), stream, peer));
-    }
-}
-
-/// Serves a connection that starts with a PROXY header or a TLS handshake.
-async fn serve_prepared(
-    room: ConnectionPermit,
-    listener: Rc<WorkerListener>,
-    stream: TcpStream,
-    peer: SocketAddr,
-) {
-    // Boxed, so that an idle connection's task does not hold the handshake's state.
-    let prepared = Box::pin(prepare(&room, &listener, stream, peer)).await;
-    let Some((stream, peer)) = prepared else {
-        return;
-    };
-    match listener.active().config.protocol {
-        Protocol::Http(_) => http::serve(room, listener, stream, peer).await,
-        // This is a TCP socket; the listener has changed its protocol since it was accepted.
-        Protocol::Udp(_) => {}
-        Protocol::Tcp(_) | Protocol::TlsPassthrough(_) => {
-            Box::pin(tcp::serve(room, listener, stream, peer)).await;
-        }
-    }
-}
-
-/// Logs a panic in a connection's task. It is a bug, but affects only that connection.
-pub(crate) fn log_panic(ended: Result<(), JoinError>) {
-    if let Err(error) = ended
-        && error.is_panic()
-    {
-        tracing::error!(%error, "a connection task panicked; its connection was closed");
     }
 }

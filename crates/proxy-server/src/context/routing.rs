@@ -13,7 +13,7 @@ use proxy_config::compiled::{Cluster, CompiledConfig};
 use tokio::time::Instant;
 
 use crate::cluster::{SharedClusters, Upstream};
-use crate::context::listener::ActiveListener;
+use crate::context::active_listener::ActiveListener;
 use crate::net::bind::BindAddress;
 
 /// The applied config, as sent to all workers.

@@ -4,82 +4,40 @@
 //! `runtime::worker`.
 
 use std::cell::{Cell, RefCell, RefMut};
-use std::io;
 use std::ops::Deref;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::thread;
-use std::time::Duration;
 
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
-use tokio::runtime::{Builder, LocalOptions, RuntimeMetrics};
-use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::task::spawn_local;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
-use crate::cluster::ClusterUpdates;
 use crate::context::in_flight::InFlightRequests;
 use crate::context::listener::WorkerListener;
-use crate::context::pacing::{ADMIT_INTERVAL, RequestPacer};
+use crate::context::pacing::RequestPacer;
 use crate::context::parking::ParkingTicket;
-use crate::context::routing::{Routing, Snapshot};
-use crate::net::bind::{BindAddress, ListenSocket};
+use crate::context::routing::Routing;
 use crate::net::clock::WallClock;
-use crate::runtime::listeners::Listeners;
 use crate::stats::access_log::{AccessLog, LogQueue};
 
-/// The capacity of a worker's command channel.
-pub(crate) const COMMANDS_MAX: usize = 16;
-/// A node's limit of concurrent downstream connections, as Envoy recommends for edge proxies.
-pub(crate) const CONNECTIONS_MAX: usize = 50_000;
 /// Above this many unparked connections on a worker, idle ones are parked immediately to free their
 /// buffers.
 const UNPARKED_MAX: usize = 128;
-/// How often a worker closes expired idle connections and flushes its access log.
-const TICK: Duration = Duration::from_millis(500);
-
-/// A command to a worker.
-#[derive(Debug)]
-pub(crate) enum Command {
-    /// Apply a config.
-    Apply(Apply),
-    /// Close all listeners, give in-flight work the timeout to finish, and stop.
-    Drain {
-        drain_timeout: Duration,
-        done: oneshot::Sender<()>,
-    },
-}
-
-/// A config and the listener changes that go with it.
-#[derive(Debug)]
-pub(crate) struct Apply {
-    pub(crate) snapshot: Arc<Snapshot>,
-    /// This worker's newly bound sockets.
-    pub(crate) open: Vec<(BindAddress, ListenSocket)>,
-    /// The addresses to stop listening on.
-    pub(crate) close: Vec<BindAddress>,
-    /// The addresses that new listeners are waiting for. UDP sessions still draining there are
-    /// aborted.
-    pub(crate) awaited: Vec<BindAddress>,
-    /// Signalled when this worker has applied the config.
-    pub(crate) done: oneshot::Sender<()>,
-}
 
 /// The state that a worker's tasks share.
 #[derive(Debug)]
 pub(crate) struct Worker {
     pub(crate) index: usize,
     pub(crate) log: AccessLog,
-    pub(crate) routing: RefCell<Rc<Routing>>,
+    routing: RefCell<Rc<Routing>>,
     rng: RefCell<SmallRng>,
     clock: RefCell<WallClock>,
     connections: Cell<usize>,
     /// How many of the connections are parked.
     parked: Cell<usize>,
     /// The open listeners, which hold the parked connections.
-    pub(crate) listeners: RefCell<Vec<Rc<WorkerListener>>>,
+    listeners: RefCell<Vec<Rc<WorkerListener>>>,
     /// Wakes long-lived connections on the tick after a config change.
     pub(crate) config_changed: Notify,
     pub(crate) in_flight: InFlightRequests,
@@ -131,9 +89,34 @@ impl Drop for Parked<'_> {
 }
 
 impl Worker {
+    /// A worker without listeners that serves at most `connections_max` downstream connections.
+    pub(crate) fn new(index: usize, connections_max: usize, log: LogQueue) -> Self {
+        Self {
+            index,
+            log: AccessLog::new(log),
+            routing: RefCell::default(),
+            rng: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
+            clock: RefCell::default(),
+            config_changed: Notify::new(),
+            in_flight: InFlightRequests::default(),
+            pacer: RequestPacer::default(),
+            connections: Cell::new(0),
+            parked: Cell::new(0),
+            listeners: RefCell::default(),
+            mirrors: Cell::new(0),
+            overload_replies: Cell::new(0),
+            connections_max,
+        }
+    }
+
     /// The active routing state.
     pub(crate) fn routing(&self) -> Rc<Routing> {
         self.routing.borrow().clone()
+    }
+
+    /// Activates the routing state of a new config.
+    pub(crate) fn set_routing(&self, routing: Routing) {
+        *self.routing.borrow_mut() = Rc::new(routing);
     }
 
     /// The routing state for a listener's requests. A draining listener may use an older one.
@@ -161,8 +144,8 @@ impl Worker {
         // An evicted connection counts until its task has closed it.
         let can_evict = connections - self.parked.get() < self.connections_max;
         if can_evict {
-            let slots = self.listeners.borrow();
-            let oldest = slots
+            let listeners = self.listeners.borrow();
+            let oldest = listeners
                 .iter()
                 .filter_map(|listener| Some((listener.parked.oldest()?, listener)));
             if let Some((_, listener)) = oldest.min_by_key(|(since, _)| *since) {
@@ -173,7 +156,7 @@ impl Worker {
     }
 
     /// Evicts the parked connections whose idle timeout has expired.
-    fn expire_parked(&self, now: Instant) {
+    pub(crate) fn expire_parked(&self, now: Instant) {
         let routing = self.routing();
         for listener in &*self.listeners.borrow() {
             listener.expire_parked(now, &routing.config.defaults);
@@ -195,110 +178,20 @@ impl Worker {
         }
     }
 
+    /// Registers a listener that has opened.
+    pub(crate) fn add_listener(&self, listener: Rc<WorkerListener>) {
+        self.listeners.borrow_mut().push(listener);
+    }
+
     /// Unregisters a listener that has closed.
     pub(crate) fn remove_listener(&self, listener: &Rc<WorkerListener>) {
-        let mut slots = self.listeners.borrow_mut();
-        slots.retain(|other| !Rc::ptr_eq(other, listener));
+        let mut listeners = self.listeners.borrow_mut();
+        listeners.retain(|other| !Rc::ptr_eq(other, listener));
     }
 
     /// Counts a downstream connection until the permit is dropped.
     pub(crate) fn connection_permit(self: &Rc<Self>) -> ConnectionPermit {
         self.connections.set(self.connections.get() + 1);
         ConnectionPermit(self.clone())
-    }
-}
-
-/// The parameters of a worker thread.
-#[derive(Debug)]
-pub(crate) struct WorkerStart {
-    pub(crate) index: usize,
-    /// This worker's share of the downstream connection limit.
-    pub(crate) connections_max: usize,
-    pub(crate) log: LogQueue,
-    pub(crate) commands: mpsc::Receiver<Command>,
-    /// Announces new endpoint sets.
-    pub(crate) cluster_updates: ClusterUpdates,
-}
-
-impl WorkerStart {
-    /// Starts the thread, which runs until it receives [`Command::Drain`]. The returned metrics can
-    /// be read without waking it.
-    pub(crate) fn spawn(self) -> io::Result<RuntimeMetrics> {
-        let (started_sender, started) = std::sync::mpsc::channel();
-        let thread = thread::Builder::new().name(format!("worker-{}", self.index));
-        thread.spawn(move || {
-            let mut builder = Builder::new_current_thread();
-            match builder.enable_all().build_local(LocalOptions::default()) {
-                Ok(runtime) => {
-                    let _ = started_sender.send(Ok(runtime.metrics()));
-                    // Run the loop as a task, so that it is scheduled fairly and its panic is
-                    // caught.
-                    let running = runtime.spawn_local(self.run());
-                    // A panic has already been reported by the panic hook.
-                    let _ = runtime.block_on(running);
-                }
-                Err(error) => drop(started_sender.send(Err(error))),
-            }
-        })?;
-        started.recv().map_err(io::Error::other)?
-    }
-
-    async fn run(self) {
-        let Self {
-            index,
-            connections_max,
-            log,
-            mut commands,
-            mut cluster_updates,
-        } = self;
-        let worker = Rc::new(Worker {
-            index,
-            log: AccessLog::new(log),
-            routing: RefCell::default(),
-            rng: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
-            clock: RefCell::default(),
-            config_changed: Notify::new(),
-            in_flight: InFlightRequests::default(),
-            pacer: RequestPacer::default(),
-            connections: Cell::new(0),
-            parked: Cell::new(0),
-            listeners: RefCell::default(),
-            mirrors: Cell::new(0),
-            overload_replies: Cell::new(0),
-            connections_max,
-        });
-        let paced = worker.clone();
-        spawn_local(async move { paced.pacer.run(ADMIT_INTERVAL).await });
-        let mut listeners = Listeners::new(worker.clone());
-        let mut tick = interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            tokio::select! {
-                // A closed channel disables its branch, and the worker keeps serving.
-                Some(command) = commands.recv() => match command {
-                    Command::Apply(apply) => listeners.apply(apply).await,
-                    Command::Drain { drain_timeout: limit, done } => {
-                        listeners.drain(limit).await;
-                        worker.log.flush();
-                        let _ = done.send(());
-                        return;
-                    }
-                },
-                true = cluster_updates.changed() => worker.routing().refresh(cluster_updates.take().as_deref()),
-                _ = tick.tick() => {
-                    let now = Instant::now();
-                    worker.routing().sweep(now);
-                    worker.expire_parked(now);
-                    listeners.check_client_cas().await;
-                    // Once per tick rather than per change, because there may be many tasks to
-                    // wake.
-                    if std::mem::take(&mut listeners.has_unannounced_change) {
-                        worker.config_changed.notify_waiters();
-                        worker.in_flight.wake_all();
-                    }
-                    worker.log.flush();
-                }
-            }
-        }
     }
 }

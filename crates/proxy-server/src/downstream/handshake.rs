@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use proxy_config::compiled::ProxyProtocol;
-use tls::{ServerContext, TlsErrorKind};
+use tls::ServerContext;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -17,39 +17,12 @@ use crate::context::{Worker, WorkerListener};
 use crate::net::io::{HandshakeError, Stream};
 use crate::net::proxy_protocol::{ProxyHeader, parse_header};
 use crate::stats::counters::ListenerCounters;
+use crate::stats::handshake::HandshakeFailure;
 
 /// The content type of a TLS handshake record (RFC 8446, 5.1). No HTTP request starts with it.
 const CONTENT_HANDSHAKE: u8 = 22;
 /// The buffer size for a connection's first bytes. Most requests and handshakes fit.
 const INITIAL_BUFFER_BYTES: usize = 2 * 1024;
-
-/// Why a downstream TLS handshake failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HandshakeFailure {
-    Tls(TlsErrorKind),
-    Closed,
-    TimedOut,
-}
-
-impl HandshakeFailure {
-    /// The number of distinct values.
-    pub(crate) const COUNT: usize = TlsErrorKind::ALL.len() + 2;
-
-    /// The index of its counter.
-    pub(crate) fn index(self) -> usize {
-        match self {
-            Self::Tls(class) => class as usize,
-            Self::Closed => Self::COUNT - 2,
-            Self::TimedOut => Self::COUNT - 1,
-        }
-    }
-
-    /// The metric label values, in index order.
-    pub(crate) fn labels() -> impl Iterator<Item = &'static str> {
-        let classes = TlsErrorKind::ALL.into_iter().map(TlsErrorKind::label);
-        classes.chain(["closed", "timeout"])
-    }
-}
 
 /// Reads the PROXY header and completes the TLS handshake, if the listener has them.
 ///
@@ -88,14 +61,22 @@ pub(crate) async fn prepare(
     }
     match (&active.acceptor, &active.config.tls) {
         (Some(acceptor), Some(tls)) => {
-            let limit = tls.handshake_timeout;
+            let handshake_timeout = tls.handshake_timeout;
             if tls.is_optional
-                && !starts_with_tls(&mut stream, &mut read_ahead, limit, counters).await?
+                && !starts_with_tls(&mut stream, &mut read_ahead, handshake_timeout, counters)
+                    .await?
             {
                 return Some((Stream::with_read_ahead(stream, read_ahead), peer));
             }
-            let terms = (acceptor, tls.handshake_timeout);
-            let tls_stream = accept_tls(stream, &read_ahead, peer, terms, counters).await?;
+            let tls_stream = accept_tls(
+                stream,
+                &read_ahead,
+                peer,
+                acceptor,
+                handshake_timeout,
+                counters,
+            )
+            .await?;
             Some((tls_stream, peer))
         }
         (_, None) => Some((Stream::with_read_ahead(stream, read_ahead), peer)),
@@ -143,12 +124,12 @@ async fn read_proxy_header(
 async fn starts_with_tls(
     stream: &mut TcpStream,
     read_ahead: &mut BytesMut,
-    limit: Duration,
+    handshake_timeout: Duration,
     counters: &ListenerCounters,
 ) -> Option<bool> {
     if read_ahead.is_empty() {
         read_ahead.reserve(INITIAL_BUFFER_BYTES);
-        match timeout(limit, stream.read_buf(read_ahead)).await {
+        match timeout(handshake_timeout, stream.read_buf(read_ahead)).await {
             Ok(Ok(1..)) => {}
             Ok(_) => return None,
             Err(_) => {
@@ -163,13 +144,14 @@ async fn starts_with_tls(
 /// Runs the server side of the TLS handshake. A failure is logged and counted.
 async fn accept_tls(
     stream: TcpStream,
-    records: &[u8],
+    read_ahead: &[u8],
     peer: SocketAddr,
-    (acceptor, limit): (&Arc<ServerContext>, Duration),
+    acceptor: &Arc<ServerContext>,
+    handshake_timeout: Duration,
     counters: &ListenerCounters,
 ) -> Option<Stream> {
-    let handshake = async { Stream::handshake(stream, records, acceptor.session()?).await };
-    let failure = match timeout(limit, handshake).await {
+    let handshake = async { Stream::handshake(stream, read_ahead, acceptor.session()?).await };
+    let failure = match timeout(handshake_timeout, handshake).await {
         Ok(Ok(stream)) => {
             counters.handshakes.increment();
             if stream.session().is_some_and(|session| session.is_resumed()) {
@@ -198,18 +180,4 @@ async fn accept_tls(
     };
     counters.handshake_failures[failure.index()].increment();
     None
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_handshake_failure_has_an_index_and_a_label() {
-        let all = TlsErrorKind::ALL.into_iter().map(HandshakeFailure::Tls);
-        let all = all.chain([HandshakeFailure::Closed, HandshakeFailure::TimedOut]);
-        let indices: Vec<_> = all.map(HandshakeFailure::index).collect();
-        assert_eq!(indices, (0..HandshakeFailure::COUNT).collect::<Vec<_>>());
-        assert_eq!(HandshakeFailure::labels().count(), HandshakeFailure::COUNT);
-    }
 }

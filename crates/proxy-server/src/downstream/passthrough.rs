@@ -10,64 +10,10 @@ use crate::net::io::{ReadSize, Reader};
 use crate::net::timer::Timer;
 use crate::stats::counters::ListenerCounters;
 use crate::stats::flags::ResponseFlag;
+use crate::stats::handshake::InspectionResult;
 
 /// A TLS record with the fatal alert `unrecognized_name` (RFC 6066, 3).
 pub(crate) const UNRECOGNIZED_NAME: &[u8] = &[21, 3, 1, 0, 2, 2, 112];
-
-/// The result of inspecting a connection's ClientHello.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum InspectionResult {
-    SniFound,
-    SniNotFound,
-    NotTls,
-    TooLarge,
-    Malformed,
-    TimedOut,
-    Closed,
-}
-
-impl InspectionResult {
-    /// All values, in the order of [`Self::index`].
-    pub(crate) const ALL: [Self; 7] = [
-        Self::SniFound,
-        Self::SniNotFound,
-        Self::NotTls,
-        Self::TooLarge,
-        Self::Malformed,
-        Self::TimedOut,
-        Self::Closed,
-    ];
-
-    /// The position in [`Self::ALL`].
-    pub(crate) fn index(self) -> usize {
-        self as usize
-    }
-
-    /// The metric label value. Envoy's name is used where it has one.
-    pub(crate) fn label(self) -> &'static str {
-        match self {
-            Self::SniFound => "sni_found",
-            Self::SniNotFound => "sni_not_found",
-            Self::NotTls => "tls_not_found",
-            Self::TooLarge => "client_hello_too_large",
-            Self::Malformed => "client_hello_malformed",
-            Self::TimedOut => "timeout",
-            Self::Closed => "closed",
-        }
-    }
-
-    /// The response flag of a connection that is not routed after this result.
-    fn flag(self) -> Option<ResponseFlag> {
-        match self {
-            Self::SniFound | Self::SniNotFound => Some(ResponseFlag::NoRoute),
-            Self::NotTls | Self::TooLarge | Self::Malformed => {
-                Some(ResponseFlag::DownstreamProtocolError)
-            }
-            Self::TimedOut => Some(ResponseFlag::RequestTimeout),
-            Self::Closed => Some(ResponseFlag::DownstreamTermination),
-        }
-    }
-}
 
 /// Why a connection cannot be routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,10 +28,11 @@ pub(crate) struct Unroutable {
 pub(crate) async fn route<'a>(
     listener: &'a TlsPassthrough,
     reader: &mut Reader,
-    (timer, limit): (&mut Timer, Instant),
+    timer: &mut Timer,
+    deadline: Instant,
     counters: &ListenerCounters,
 ) -> (Result<&'a Split, Unroutable>, Option<Box<str>>) {
-    let parsed = read_client_hello(reader, timer, limit).await;
+    let parsed = read_client_hello(reader, timer, deadline).await;
     let result = match &parsed {
         Ok(hello) if hello.server_name.is_some() => InspectionResult::SniFound,
         Ok(_) => InspectionResult::SniNotFound,
@@ -100,7 +47,7 @@ pub(crate) async fn route<'a>(
         let flag = None;
         return (Err(Unroutable { flag, ..unroutable }), None);
     }
-    counters.result[result.index()].increment();
+    counters.inspections[result.index()].increment();
     let Ok(hello) = parsed else {
         return (Err(unroutable), None);
     };
@@ -109,7 +56,7 @@ pub(crate) async fn route<'a>(
         offers: &|protocol| hello.offers(protocol),
     });
     let to = match found {
-        Some(at) => Some(&listener.routes.routes()[at].to),
+        Some(index) => Some(&listener.routes.routes()[index].to),
         None => listener.to.as_ref(),
     };
     (to.ok_or(unroutable), hello.server_name)
@@ -136,18 +83,6 @@ async fn read_client_hello(
             Ok(Ok(1..)) => {}
             Ok(Ok(0) | Err(_)) => return Err(InspectionResult::Closed),
             Err(_) => return Err(InspectionResult::TimedOut),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_inspection_result_is_listed_at_its_index() {
-        for (index, result) in InspectionResult::ALL.iter().enumerate() {
-            assert_eq!(result.index(), index);
         }
     }
 }

@@ -4,16 +4,14 @@
 //! stays open.
 
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use proxy_balance::PickContext;
-use proxy_config::compiled::{AccessLog, Labels, Listener, Protocol, Split};
+use proxy_config::compiled::{AccessLog, Labels, Protocol, Split};
 use rand::RngExt as _;
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -23,6 +21,7 @@ use crate::cluster::{
     connect,
 };
 use crate::context::{ActiveListener, ConnectionPermit, Worker, WorkerListener};
+use crate::downstream::drain::track_drain_deadline;
 use crate::downstream::passthrough::{UNRECOGNIZED_NAME, route};
 use crate::http::address_key;
 use crate::net::clock::timestamp;
@@ -42,12 +41,12 @@ const LARGE_READ_BYTES: usize = 4 * 1024;
 
 /// Serves a connection until it closes.
 pub(crate) async fn serve(
-    room: ConnectionPermit,
+    permit: ConnectionPermit,
     listener: Rc<WorkerListener>,
     stream: Stream,
     peer: SocketAddr,
 ) {
-    let worker = &*room;
+    let worker = &*permit;
     let active = listener.active();
     let counters = active.counters(listener.worker);
     counters.connections.increment();
@@ -62,33 +61,31 @@ pub(crate) async fn serve(
         Protocol::Tcp(tcp) => Ok((&tcp.to, tcp.idle_timeout)),
         Protocol::TlsPassthrough(tls) => {
             let deadline = started + worker.routing().config.defaults.head_timeout;
-            let until = (&mut timer, deadline);
-            let (split, name) = route(tls, &mut reader, until, counters).await;
+            let (split, name) = route(tls, &mut reader, &mut timer, deadline, counters).await;
             record.server_name.replace(name);
             split.map(|to| (to, tls.idle_timeout))
         }
     };
-    let ends = AddressPair {
+    let addresses = AddressPair {
         client: peer,
         local: match worker.routing().sends_proxy_protocol() {
             true => reader.local_address(active.address),
             false => active.address,
         },
     };
-    let client = (reader, writer);
     let flag = match target {
-        Ok(target) => {
-            proxy(
-                (worker, &listener),
-                (target, &ends),
-                client,
-                &mut timer,
-                &record,
-            )
-            .await
+        Ok((to, idle_timeout)) => {
+            let proxy = TcpProxy {
+                worker,
+                listener: &listener,
+                addresses: &addresses,
+                idle_timeout,
+                record: &record,
+            };
+            proxy.run(to, reader, writer, &mut timer).await
         }
         Err(unroutable) => {
-            reject(client, &mut timer, unroutable.is_tls).await;
+            reject(reader, writer, &mut timer, unroutable.is_tls).await;
             unroutable.flag
         }
     };
@@ -107,7 +104,7 @@ pub(crate) async fn serve(
 }
 
 /// Closes a connection that cannot be routed. A TLS client gets an alert; any other gets a reset.
-async fn reject((reader, mut writer): (Reader, Writer), timer: &mut Timer, is_tls: bool) {
+async fn reject(reader: Reader, mut writer: Writer, timer: &mut Timer, is_tls: bool) {
     let is_alerted = is_tls && {
         let deadline = Instant::now() + ALERT_TIMEOUT;
         let alert = async {
@@ -165,225 +162,218 @@ impl ConnectionRecord {
     }
 }
 
-/// Connects to an endpoint and relays bytes. Returns a response flag unless both sides closed
-/// cleanly.
-async fn proxy(
-    (worker, listener): (&Worker, &WorkerListener),
-    ((to, idle_timeout), ends): ((&Split, Option<Duration>), &AddressPair),
-    (mut reader, mut writer): (Reader, Writer),
-    timer: &mut Timer,
-    record: &ConnectionRecord,
-) -> Option<ResponseFlag> {
-    let routing = worker.routing_of(listener);
-    let draw = worker.rng().random_range(0..to.total.max(1));
-    let target = to.choose(draw);
-    let Some(upstream) = &routing.upstream(&target.cluster) else {
-        return Some(ResponseFlag::NoCluster);
-    };
-    record.upstream.replace(Some(upstream.clone()));
-    let counters = upstream.counters();
-    let _active = GaugeGuard::new(&counters.requests_active);
-    let (mut connection, endpoint) = match connect_with_retries(
-        worker,
-        (upstream, target.subset.as_ref()),
-        ends,
-        timer,
-        record,
-    )
-    .await
-    {
-        Ok(opened) => opened,
-        Err(flag) => {
-            // Unlike a close, a reset signals the failure to the client.
-            reset(reader, writer);
-            return Some(flag);
-        }
-    };
-    let _in_use = upstream.endpoints[endpoint].enter();
-    counters.requests.increment();
+/// Proxies one downstream connection.
+struct TcpProxy<'a> {
+    worker: &'a Worker,
+    listener: &'a WorkerListener,
+    addresses: &'a AddressPair,
+    idle_timeout: Option<Duration>,
+    record: &'a ConnectionRecord,
+}
 
-    let progress = Progress::new(Instant::now());
-    let (drained, sent_all, write_error) = (Cell::new(None), Cell::new(false), Cell::new(None));
-    let ended = {
-        let (client, endpoint) = (
-            ResponseFlag::DownstreamTermination,
-            ResponseFlag::UpstreamTermination,
-        );
-        let up = async {
-            let to = (&mut connection.writer, endpoint);
-            match copy((&mut reader, client), to, &progress, &record.received).await {
+/// How a relay ended.
+struct RelayOutcome {
+    /// `None` if both sides closed cleanly.
+    flag: Option<ResponseFlag>,
+    /// The client aborted before it had sent all its data.
+    is_truncated: bool,
+}
+
+impl TcpProxy<'_> {
+    /// Connects to an endpoint and relays bytes. Returns a response flag unless both sides closed
+    /// cleanly.
+    async fn run(
+        &self,
+        to: &Split,
+        mut reader: Reader,
+        mut writer: Writer,
+        timer: &mut Timer,
+    ) -> Option<ResponseFlag> {
+        let routing = self.worker.routing_of(self.listener);
+        let draw = self.worker.rng().random_range(0..to.total.max(1));
+        let target = to.choose(draw);
+        let Some(upstream) = &routing.upstream(&target.cluster) else {
+            return Some(ResponseFlag::NoCluster);
+        };
+        self.record.upstream.replace(Some(upstream.clone()));
+        let counters = upstream.counters();
+        let _active = GaugeGuard::new(&counters.requests_active);
+        let subset = target.subset.as_ref();
+        let (mut connection, endpoint) = match self.connect(upstream, subset, timer).await {
+            Ok(opened) => opened,
+            Err(flag) => {
+                // Unlike a close, a reset signals the failure to the client.
+                reset(reader, writer);
+                return Some(flag);
+            }
+        };
+        let _in_use = upstream.endpoints[endpoint].enter();
+        counters.requests.increment();
+
+        let cluster = &upstream.cluster.key;
+        let outcome = self
+            .relay(&mut reader, &mut writer, &mut connection, cluster, timer)
+            .await;
+        // Reset the upstream, so that it does not take truncated input for complete. The client is
+        // never reset, so that it receives the bytes in transit.
+        match outcome.is_truncated {
+            true => connection.reset(),
+            false => drop(connection),
+        }
+        upstream.wake_one();
+        outcome.flag
+    }
+
+    /// Connects to an endpoint, and tries another after a failure.
+    async fn connect(
+        &self,
+        upstream: &Rc<Upstream>,
+        subset: Option<&Labels>,
+        timer: &mut Timer,
+    ) -> Result<(Connection, usize), ResponseFlag> {
+        let hashes = upstream.cluster.balance.is_hashing();
+        let key = hashes.then(|| address_key(self.addresses.client.ip()));
+        let mut failed: SmallVec<[usize; CONNECT_ATTEMPTS_MAX]> = SmallVec::new();
+        loop {
+            let avoid = &failed;
+            let group = upstream.group(subset);
+            let picked = group.and_then(|group| {
+                upstream.pick(&mut self.worker.rng(), group, PickContext { key, avoid })
+            });
+            let Some(endpoint) = picked else {
+                upstream.counters().none_healthy.increment();
+                return Err(ResponseFlag::NoHealthyUpstream);
+            };
+            self.record.endpoint.set(Some(endpoint));
+            let started = Instant::now();
+            let reuse = Reuse::Never(ConnectionScope {
+                addresses: Some(self.addresses),
+                ..ConnectionScope::default()
+            });
+            match connect(upstream, endpoint, reuse, timer, ConnectDeadline(&|| None)).await {
+                Ok(connection) => {
+                    upstream.record_response(endpoint, 200, started);
+                    return Ok((connection, endpoint));
+                }
+                Err(ConnectError::Overflow) => return Err(ResponseFlag::UpstreamOverflow),
+                Err(_) => {
+                    upstream.record_failure(endpoint, AttemptOutcome::LocalFailure, || {
+                        started.elapsed()
+                    });
+                    failed.push(endpoint);
+                }
+            }
+            if failed.len() >= CONNECT_ATTEMPTS_MAX.min(upstream.endpoints.len()) {
+                return Err(ResponseFlag::UpstreamConnectFailure);
+            }
+            upstream.counters().retries.increment();
+        }
+    }
+
+    /// Copies both directions until they have ended, one fails, or a deadline passes.
+    async fn relay(
+        &self,
+        reader: &mut Reader,
+        writer: &mut Writer,
+        connection: &mut Connection,
+        cluster: &str,
+        timer: &mut Timer,
+    ) -> RelayOutcome {
+        use ResponseFlag::{DownstreamTermination, UpstreamTermination};
+
+        let progress = Progress::new(Instant::now());
+        let drain_deadline = Cell::new(None);
+        let (sent_all, write_error) = (Cell::new(false), Cell::new(None));
+        let to_upstream = async {
+            match copy(
+                reader,
+                &mut connection.writer,
+                &progress,
+                &self.record.received,
+            )
+            .await
+            {
                 Ok(()) => sent_all.set(true),
                 // The upstream has stopped reading, but may have sent an error that the client
                 // should get.
-                Err((flag, _)) if flag == endpoint => write_error.set(Some(flag)),
-                Err(failure) => return Err(failure),
+                Err(CopyError::Write(_)) => write_error.set(Some(UpstreamTermination)),
+                Err(CopyError::Read(kind)) => return Err((DownstreamTermination, kind)),
             }
             Ok(())
         };
-        let down = copy(
-            (&mut connection.reader, endpoint),
-            (&mut writer, client),
-            &progress,
-            &record.sent,
-        );
-        let both = pin!(futures_util::future::try_join(up, down));
+        let to_client = async {
+            let copied = copy(&mut connection.reader, writer, &progress, &self.record.sent).await;
+            copied.map_err(|error| match error {
+                CopyError::Read(kind) => (UpstreamTermination, kind),
+                CopyError::Write(kind) => (DownstreamTermination, kind),
+            })
+        };
+        let both = pin!(futures_util::future::try_join(to_upstream, to_client));
         let both = pin!(async {
+            let tracking =
+                track_drain_deadline(self.worker, self.listener, cluster, &drain_deadline);
             tokio::select! {
                 ended = both => ended,
-                never = track_drain_deadline(worker, listener, &upstream.cluster.key, &drained) => match never {},
+                never = tracking => match never {},
             }
         });
-        let idle = || idle_timeout.map(|idle| progress.deadline(idle));
-        timer.until(|| earlier(idle(), drained.get()), both).await
-    };
-    match ended {
-        // Reset the upstream, so that it does not take truncated input for complete. A TLS close
-        // without `close_notify` is common and counts as a normal close. The client is never reset,
-        // so that it receives the bytes in transit.
-        Ok(Err((ResponseFlag::DownstreamTermination, kind)))
-            if !sent_all.get() && kind != ErrorKind::UnexpectedEof =>
-        {
-            connection.reset();
-        }
-        _ => drop(connection),
-    }
-    upstream.wake_one();
-    match ended {
-        Ok(Ok(_)) => write_error.get(),
-        Ok(Err((flag, _))) => Some(flag),
-        Err(_) if drained.get().is_some_and(|end| end <= Instant::now()) => {
-            Some(ResponseFlag::DrainTimeout)
-        }
-        Err(_) => Some(ResponseFlag::StreamIdleTimeout),
-    }
-}
+        let idle_deadline = || self.idle_timeout.map(|idle| progress.deadline(idle));
+        let deadline = || earlier(idle_deadline(), drain_deadline.get());
+        let ended = timer.until(deadline, both).await;
 
-/// Keeps `deadline` up to date for a connection or UDP session. It is set to the end of the drain
-/// when the listener closes or no longer routes to `cluster`, and cleared if that is reverted.
-pub(crate) async fn track_drain_deadline(
-    worker: &Worker,
-    slot: &WorkerListener,
-    cluster: &str,
-    deadline: &Cell<Option<Instant>>,
-) -> Infallible {
-    let routes_to_cluster = |to: &Split| to.references_cluster(cluster);
-    let mut checked: Option<Arc<Listener>> = None;
-    loop {
-        if let Some(end) = slot.drain_deadline() {
-            deadline.set(earlier(deadline.get(), Some(end)));
-            // The drain may be cancelled.
-            checked = None;
-            slot.drain_changed.notified().await;
-            continue;
-        }
-        let listener = slot.active().config.clone();
-        // Most config changes concern other listeners, and this one may have many routes and
-        // connections.
-        if checked
-            .as_ref()
-            .is_some_and(|it| Arc::ptr_eq(it, &listener))
-        {
-            tokio::select! {
-                () = worker.config_changed.notified() => {}
-                () = slot.drain_changed.notified() => {}
+        // A TLS close without `close_notify` is common and counts as a normal close.
+        let is_aborted = matches!(
+            ended,
+            Ok(Err((DownstreamTermination, kind))) if kind != ErrorKind::UnexpectedEof
+        );
+        let flag = match ended {
+            Ok(Ok(_)) => write_error.get(),
+            Ok(Err((flag, _))) => Some(flag),
+            Err(_)
+                if drain_deadline
+                    .get()
+                    .is_some_and(|end| end <= Instant::now()) =>
+            {
+                Some(ResponseFlag::DrainTimeout)
             }
-            continue;
-        }
-        let is_routed = match &listener.protocol {
-            Protocol::Tcp(tcp) => routes_to_cluster(&tcp.to),
-            Protocol::TlsPassthrough(tls) => {
-                let routes = tls.routes.routes().iter().map(|route| &route.to);
-                routes.chain(&tls.to).any(routes_to_cluster)
-            }
-            Protocol::Udp(udp) => routes_to_cluster(&udp.to),
-            Protocol::Http(_) => false,
+            Err(_) => Some(ResponseFlag::StreamIdleTimeout),
         };
-        deadline.set(match is_routed {
-            true => None,
-            false => {
-                let drain = worker.routing().config.defaults.drain_timeout;
-                deadline.get().or_else(|| Instant::now().checked_add(drain))
-            }
-        });
-        checked = Some(listener);
+        RelayOutcome {
+            flag,
+            is_truncated: is_aborted && !sent_all.get(),
+        }
     }
 }
 
-/// Connects to an endpoint, and tries another after a failure.
-async fn connect_with_retries(
-    worker: &Worker,
-    (upstream, subset): (&Rc<Upstream>, Option<&Labels>),
-    ends: &AddressPair,
-    timer: &mut Timer,
-    record: &ConnectionRecord,
-) -> Result<(Connection, usize), ResponseFlag> {
-    let hashes = upstream.cluster.balance.is_hashing();
-    let key = hashes.then(|| address_key(ends.client.ip()));
-    let mut failed: SmallVec<[usize; CONNECT_ATTEMPTS_MAX]> = SmallVec::new();
-    loop {
-        let avoid = &failed;
-        let group = upstream.group(subset);
-        let picked = group
-            .and_then(|group| upstream.pick(&mut worker.rng(), group, PickContext { key, avoid }));
-        let Some(endpoint) = picked else {
-            upstream.counters().none_healthy.increment();
-            return Err(ResponseFlag::NoHealthyUpstream);
-        };
-        record.endpoint.set(Some(endpoint));
-        let started = Instant::now();
-        match connect(
-            upstream,
-            endpoint,
-            Reuse::Never(ConnectionScope {
-                addresses: Some(ends),
-                ..ConnectionScope::default()
-            }),
-            timer,
-            ConnectDeadline(&|| None),
-        )
-        .await
-        {
-            Ok(connection) => {
-                upstream.record_response(endpoint, 200, started);
-                return Ok((connection, endpoint));
-            }
-            Err(ConnectError::Overflow) => return Err(ResponseFlag::UpstreamOverflow),
-            Err(_) => {
-                upstream
-                    .record_failure(endpoint, AttemptOutcome::LocalFailure, || started.elapsed());
-                failed.push(endpoint);
-            }
-        }
-        if failed.len() >= CONNECT_ATTEMPTS_MAX.min(upstream.endpoints.len()) {
-            return Err(ResponseFlag::UpstreamConnectFailure);
-        }
-        upstream.counters().retries.increment();
-    }
+/// The side on which a [`copy`] failed.
+enum CopyError {
+    Read(ErrorKind),
+    Write(ErrorKind),
 }
 
-/// Copies one direction until it ends, then shuts down the writer. An error has the flag of the
-/// side that failed.
+/// Copies one direction until it ends, then shuts down the writer.
 async fn copy(
-    (from, source): (&mut Reader, ResponseFlag),
-    (to, sink): (&mut Writer, ResponseFlag),
+    from: &mut Reader,
+    to: &mut Writer,
     progress: &Progress,
     copied: &Cell<u64>,
-) -> Result<(), (ResponseFlag, ErrorKind)> {
-    let tag_error = |flag| move |error: io::Error| (flag, error.kind());
+) -> Result<(), CopyError> {
+    let read_error = |error: io::Error| CopyError::Read(error.kind());
+    let write_error = |error: io::Error| CopyError::Write(error.kind());
     // There may be many low-traffic connections, so they keep a small buffer.
     let mut size = ReadSize::Small;
     loop {
         // Data may have arrived together with the end of a handshake.
         let count = match from.buffer.len() {
-            0 => from.fill(size).await.map_err(tag_error(source))?,
+            0 => from.fill(size).await.map_err(read_error)?,
             read_ahead => read_ahead,
         };
         if count == 0 {
-            return to.shutdown().await.map_err(tag_error(sink));
+            return to.shutdown().await.map_err(write_error);
         }
         progress.mark();
-        to.send(&from.buffer).await.map_err(tag_error(sink))?;
-        to.flush().await.map_err(tag_error(sink))?;
+        to.send(&from.buffer).await.map_err(write_error)?;
+        to.flush().await.map_err(write_error)?;
         from.buffer.clear();
         progress.mark();
         copied.set(copied.get() + count as u64);

@@ -22,11 +22,10 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::cluster::open_udp;
-use crate::context::listener::{DRAIN_GRACE, join_all, log_panic};
-use crate::context::{CloseCommand, Worker, WorkerListener};
+use crate::context::{Worker, WorkerListener};
+use crate::downstream::drain::{CloseCommand, DRAIN_GRACE, join_all, log_panic};
 use crate::http::address_key;
 use crate::net::udp::Flow;
-pub(crate) use crate::net::udp::enable_packet_info;
 use crate::stats::flags::ResponseFlag;
 use session::Session;
 
@@ -74,7 +73,8 @@ impl Drop for SessionGuard {
 pub(crate) async fn run(
     worker: Rc<Worker>,
     listener: Rc<WorkerListener>,
-    (socket, all): (UdpSocket, Arc<AtomicUsize>),
+    socket: UdpSocket,
+    session_count: Arc<AtomicUsize>,
     mut close: oneshot::Receiver<CloseCommand>,
 ) {
     let udp = Rc::new(UdpListener {
@@ -82,7 +82,7 @@ pub(crate) async fn run(
         listener,
         socket,
         sessions: RefCell::default(),
-        session_count: all,
+        session_count,
     });
     let mut tasks = JoinSet::new();
     let mut orphaned = false;
@@ -132,7 +132,7 @@ impl UdpListener {
         RECEIVE_BUFFER.with_borrow_mut(|buffer| {
             for _ in 0..BATCH {
                 match crate::net::udp::receive(&self.socket, buffer) {
-                    Ok((count, path)) => self.forward(path, &buffer[..count], tasks),
+                    Ok((count, flow)) => self.forward(flow, &buffer[..count], tasks),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                     // Some systems report an ICMP error for an earlier send here. It cannot be
                     // attributed to a session.
@@ -146,12 +146,12 @@ impl UdpListener {
     }
 
     /// Forwards a client's datagram to its endpoint, opening a session if necessary.
-    fn forward(self: &Rc<Self>, path: Flow, datagram: &[u8], tasks: &mut JoinSet<()>) {
+    fn forward(self: &Rc<Self>, flow: Flow, datagram: &[u8], tasks: &mut JoinSet<()>) {
         let active = self.listener.active();
         let counters = active.counters(self.listener.worker);
         counters.udp.received.increment();
         counters.bytes_received.add(datagram.len() as u64);
-        let existing = self.sessions.borrow().get(&path).cloned();
+        let existing = self.sessions.borrow().get(&flow).cloned();
         // A session with an ineligible endpoint ends at its next datagram. So does one with a
         // removed endpoint, after the drain timeout.
         let drain = || self.worker.routing().config.defaults.drain_timeout;
@@ -163,19 +163,19 @@ impl UdpListener {
         }
         let opened = match self.listener.is_draining() {
             true => Err(ResponseFlag::DrainTimeout),
-            false => self.open(path),
+            false => self.open(flow),
         };
         match opened {
             Ok(session) => {
                 session.send(datagram);
-                let before = self.sessions.borrow_mut().insert(path, session.clone());
+                let before = self.sessions.borrow_mut().insert(flow, session.clone());
                 if let Some(before) = before {
                     before.end();
                 }
-                let room = self.worker.connection_permit();
+                let permit = self.worker.connection_permit();
                 let (udp, counted) = (self.clone(), SessionGuard::new(&self.session_count));
                 tasks.spawn_local(async move {
-                    let _guards = (room, counted);
+                    let _guards = (permit, counted);
                     session.run(&udp).await;
                 });
             }
@@ -187,7 +187,7 @@ impl UdpListener {
     }
 
     /// Picks an endpoint and opens a session to it.
-    fn open(&self, path: Flow) -> Result<Rc<Session>, ResponseFlag> {
+    fn open(&self, flow: Flow) -> Result<Rc<Session>, ResponseFlag> {
         let active = self.listener.active();
         let Protocol::Udp(listener) = &active.config.protocol else {
             return Err(ResponseFlag::NoRoute);
@@ -201,7 +201,7 @@ impl UdpListener {
         let upstream = routing.upstream(&target.cluster);
         let upstream = upstream.ok_or(ResponseFlag::NoCluster)?;
         let hashes = upstream.cluster.balance.is_hashing();
-        let key = hashes.then(|| address_key(path.client.ip()));
+        let key = hashes.then(|| address_key(flow.client.ip()));
         let context = PickContext { key, avoid: &[] };
         let group = upstream.group(target.subset.as_ref());
         let picked = group.and_then(|it| upstream.pick(&mut self.worker.rng(), it, context));
@@ -210,12 +210,12 @@ impl UdpListener {
             return Err(ResponseFlag::NoHealthyUpstream);
         };
         let socket = open_udp(&upstream, endpoint)?;
-        Ok(Session::new(path, (&upstream, endpoint), socket))
+        Ok(Session::new(flow, &upstream, endpoint, socket))
     }
 
     /// Sends a datagram to a client. Returns whether it was sent.
-    fn send_to_client(&self, path: Flow, datagram: &[u8]) -> bool {
-        let sent = crate::net::udp::send(&self.socket, datagram, path);
+    fn send_to_client(&self, flow: Flow, datagram: &[u8]) -> bool {
+        let sent = crate::net::udp::send(&self.socket, datagram, flow);
         let active = self.listener.active();
         let counters = active.counters(self.listener.worker);
         match sent.is_ok() {
@@ -231,9 +231,9 @@ impl UdpListener {
     /// Removes a session, unless a newer one has replaced it.
     fn remove(&self, session: &Rc<Session>) {
         let mut sessions = self.sessions.borrow_mut();
-        let is_same = |known: &Rc<Session>| Rc::ptr_eq(known, session);
-        if sessions.get(&session.path).is_some_and(is_same) {
-            sessions.remove(&session.path);
+        let is_same = |current: &Rc<Session>| Rc::ptr_eq(current, session);
+        if sessions.get(&session.flow).is_some_and(is_same) {
+            sessions.remove(&session.flow);
         }
     }
 }

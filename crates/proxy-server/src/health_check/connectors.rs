@@ -11,8 +11,8 @@ use tokio::sync::Mutex as Turn;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use crate::certificates::connector_settings;
 use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
+use crate::certificates::settings::connector_settings;
 
 /// The TLS connectors of the clusters that this node checks.
 #[derive(Debug)]

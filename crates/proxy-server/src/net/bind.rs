@@ -181,7 +181,7 @@ fn open(BindAddress { transport, address }: BindAddress) -> io::Result<Socket> {
         // this option would let other processes take the address.
         socket.set_reuse_address(true)?;
     } else {
-        crate::downstream::udp::enable_packet_info(&socket, address.ip())?;
+        crate::net::udp::enable_packet_info(&socket, address.ip())?;
     }
     if address.is_ipv6() {
         // `[::]` means IPv6 only. IPv4 needs a separate listener.

@@ -23,7 +23,8 @@ mod tls;
 mod unix;
 mod unsent;
 
-pub(crate) use stream::{Alpn, Stream};
+pub(crate) use self::tls::Alpn;
+pub(crate) use stream::Stream;
 pub(crate) use tls::HandshakeError;
 pub(crate) use unix::connect_unix;
 

@@ -191,10 +191,11 @@ mod tests {
     proptest! {
         #[test]
         fn parses_headers_at_any_fragmentation(
-            (source, to) in pair(),
+            addresses in pair(),
             extra in proptest::collection::vec(any::<u8>(), 0..50),
             tail in proptest::collection::vec(any::<u8>(), 0..20),
         ) {
+            let (source, to) = addresses;
             for header in [v1_header(source, to), v2_header(source, to, &extra)] {
                 for length in 0..header.len() {
                     prop_assert_eq!(parse_header(&header[..length]), ProxyHeader::Partial);

@@ -10,9 +10,38 @@ use std::sync::Arc;
 use proxy_config::compiled::{CompiledConfig, Listener, ResourceName};
 use tls::ServerContext;
 
-use super::server::{BoundListener, ListenerOutcome, NewSockets};
 use crate::certificates::ListenerAcceptors;
-use crate::net::bind::{BindAddress, BindError, Transport, bind, is_shareable};
+use crate::net::bind::{BindAddress, BindError, ListenSocket, Transport, bind, is_shareable};
+
+/// The result of applying one listener of a config.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListenerOutcome {
+    /// The listener's name.
+    pub name: ResourceName,
+    /// The configured address.
+    pub bind: SocketAddr,
+    /// The bound address, which has the actual port if port 0 was configured. After an error the
+    /// listener keeps serving at its previous address, if it had one.
+    pub result: Result<SocketAddr, BindError>,
+}
+
+/// A listener that is bound and served.
+#[derive(Debug, Clone)]
+pub(super) struct BoundListener {
+    pub(super) name: ResourceName,
+    /// The address in the config.
+    pub(super) configured: BindAddress,
+    /// The address of the sockets.
+    pub(super) bound: BindAddress,
+    pub(super) config: Arc<Listener>,
+    pub(super) acceptor: Option<Arc<ServerContext>>,
+    /// An address for which this listener closed its sockets and which it then failed to bind. The
+    /// sockets are not closed for it again.
+    pub(super) failed_move: Option<BindAddress>,
+}
+
+/// Newly bound sockets, one per worker for each address.
+pub(super) type NewSockets = Vec<(BindAddress, Vec<ListenSocket>)>;
 
 /// The listener changes for one config.
 pub(super) struct ListenerPlan {
@@ -37,7 +66,8 @@ pub(super) struct Blocked {
 impl ListenerPlan {
     pub(super) fn new(
         before: &[BoundListener],
-        (config, tls): (&CompiledConfig, ListenerAcceptors),
+        config: &CompiledConfig,
+        acceptors: ListenerAcceptors,
         workers: usize,
     ) -> Self {
         let mut plan = Self {
@@ -46,7 +76,7 @@ impl ListenerPlan {
             blocked: Vec::new(),
             failed: Vec::new(),
             configured: Vec::new(),
-            acceptors: tls,
+            acceptors,
         };
         for (name, listener) in &config.listeners {
             let address = listener.bind;
@@ -56,24 +86,23 @@ impl ListenerPlan {
             let duplicate = plan
                 .active
                 .iter()
-                .find(|a| a.configured == configured && address.port() != 0);
-            if let Some(twin) = duplicate {
-                let by = twin.name.to_string();
+                .find(|other| other.configured == configured && address.port() != 0);
+            if let Some(duplicate) = duplicate {
                 let error = BindError::Conflict {
                     address,
-                    other_listener: by,
+                    other_listener: duplicate.name.to_string(),
                 };
                 plan.failed.push((name.clone(), address, error));
                 continue;
             }
-            if let Some(Err(fault)) = plan.acceptors.get(name) {
-                let error = BindError::Tls(fault.clone());
+            if let Some(Err(error)) = plan.acceptors.get(name) {
+                let error = BindError::Tls(error.clone());
                 plan.failed.push((name.clone(), address, error));
                 plan.active.extend(old());
                 continue;
             }
-            let kept = before.iter().find(|known| {
-                known.configured == configured && (address.port() != 0 || known.name == *name)
+            let kept = before.iter().find(|old| {
+                old.configured == configured && (address.port() != 0 || old.name == *name)
             });
             if let Some(kept) = kept {
                 plan.keep(name, listener, kept.bound);
@@ -106,18 +135,15 @@ impl ListenerPlan {
             false => old,
         });
         // A UDP listener that was closed earlier may still be draining sessions on this address.
-        let conflicts = |a: &BoundListener| a.bound.overlaps(configured);
+        let conflicts = |other: &BoundListener| other.bound.overlaps(configured);
         let may_be_freed = configured.transport == Transport::Udp || before.iter().any(conflicts);
         let failed_before = old
             .as_ref()
             .is_some_and(|old| old.failed_move == Some(configured));
         match bind(configured, workers) {
-            Ok((place, sockets)) => {
-                self.opened.push((place, sockets));
-                self.active.push(BoundListener {
-                    bound: place,
-                    ..next
-                });
+            Ok((bound, sockets)) => {
+                self.opened.push((bound, sockets));
+                self.active.push(BoundListener { bound, ..next });
             }
             Err(BindError::InUse(_))
                 if may_be_freed && !failed_before && is_shareable(configured) =>
@@ -134,21 +160,21 @@ impl ListenerPlan {
         }
     }
 
-    fn keep(&mut self, name: &ResourceName, listener: &Arc<Listener>, at: BindAddress) {
-        self.active.push(self.bound_at(name, listener, at));
+    fn keep(&mut self, name: &ResourceName, listener: &Arc<Listener>, bound: BindAddress) {
+        self.active.push(self.bound_at(name, listener, bound));
     }
 
-    /// The listener with its new config, bound to `at`.
+    /// The listener with its new config, bound to `bound`.
     fn bound_at(
         &self,
         name: &ResourceName,
         listener: &Arc<Listener>,
-        at: BindAddress,
+        bound: BindAddress,
     ) -> BoundListener {
         BoundListener {
             name: name.clone(),
             configured: bind_address(listener),
-            bound: at,
+            bound,
             config: listener.clone(),
             acceptor: self.acceptor(name),
             failed_move: None,
@@ -163,15 +189,16 @@ impl ListenerPlan {
     /// The acceptors of the listeners that will be served.
     pub(super) fn active_acceptors(&self) -> BTreeMap<ResourceName, Arc<ServerContext>> {
         let active = self.active.iter();
-        let acceptors = active.filter_map(|one| Some((one.name.clone(), one.acceptor.clone()?)));
+        let acceptors =
+            active.filter_map(|active| Some((active.name.clone(), active.acceptor.clone()?)));
         acceptors.collect()
     }
 
     /// The addresses in `before` that are no longer served.
     pub(super) fn closing(&self, before: &[BoundListener]) -> Vec<BindAddress> {
-        let stays = |place| self.active.iter().any(|active| active.bound == place);
-        let addresses = before.iter().map(|known| known.bound);
-        addresses.filter(|place| !stays(*place)).collect()
+        let stays = |bound| self.active.iter().any(|active| active.bound == bound);
+        let addresses = before.iter().map(|old| old.bound);
+        addresses.filter(|bound| !stays(*bound)).collect()
     }
 
     /// The addresses that blocked listeners are waiting for. Draining sessions must release them.
@@ -185,13 +212,10 @@ impl ListenerPlan {
         let mut opened = Vec::new();
         for Blocked { next, old } in std::mem::take(&mut self.blocked) {
             match bind(next.bound, workers) {
-                Ok((place, sockets)) => {
-                    opened.push((place, sockets));
+                Ok((bound, sockets)) => {
+                    opened.push((bound, sockets));
                     self.active.retain(|active| active.name != next.name);
-                    self.active.push(BoundListener {
-                        bound: place,
-                        ..next
-                    });
+                    self.active.push(BoundListener { bound, ..next });
                 }
                 Err(error) => {
                     let name = next.name;
@@ -236,7 +260,7 @@ fn unclaimed(
     before: &[BoundListener],
     config: &CompiledConfig,
 ) -> Option<BoundListener> {
-    let old = before.iter().find(|known| known.name == *name)?;
+    let old = before.iter().find(|old| old.name == *name)?;
     let mut others = config.listeners.iter().filter(|(other, _)| *other != name);
     let is_claimed = others.any(|(_, it)| bind_address(it).overlaps(old.bound));
     (!is_claimed).then(|| old.clone())

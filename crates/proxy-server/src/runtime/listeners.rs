@@ -8,10 +8,11 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local, yield_now};
 
-use crate::context::listener;
-use crate::context::{Apply, CloseCommand, Routing, Snapshot, Worker, WorkerListener};
-use crate::downstream::udp;
+use crate::context::{Routing, Snapshot, Worker, WorkerListener};
+use crate::downstream::drain::CloseCommand;
+use crate::downstream::{accept, udp};
 use crate::net::bind::{BindAddress, ListenSocket, Transport};
+use crate::runtime::command::Apply;
 
 /// One worker's listeners.
 pub(crate) struct Listeners {
@@ -26,13 +27,13 @@ pub(crate) struct Listeners {
 }
 
 struct DrainingListener {
-    place: BindAddress,
+    address: BindAddress,
     listener: Rc<WorkerListener>,
     task: JoinHandle<()>,
 }
 
 struct OpenListener {
-    place: BindAddress,
+    address: BindAddress,
     listener: Rc<WorkerListener>,
     close: oneshot::Sender<CloseCommand>,
     task: JoinHandle<()>,
@@ -40,7 +41,7 @@ struct OpenListener {
 
 /// Whether the new listener at this address would reject some of the connected clients.
 fn becomes_stricter(snapshot: &Snapshot, open: &OpenListener) -> bool {
-    let active = snapshot.listeners.get(&open.place);
+    let active = snapshot.listeners.get(&open.address);
     active.is_some_and(|active| !open.listener.admits_existing_clients(active))
 }
 
@@ -68,14 +69,15 @@ impl Listeners {
         // Do this before the clusters change, because a listener's clusters may be removed with it.
         self.pin_routing(&previous, &close);
         let routing = Routing::new(&self.snapshot, self.worker.index, &previous);
-        *self.worker.routing.borrow_mut() = Rc::new(routing);
+        self.worker.set_routing(routing);
         self.replace().await;
-        for (place, socket) in open {
-            self.open(place, socket);
+        for (address, socket) in open {
+            self.open(address, socket);
         }
-        let limit = self.snapshot.config.defaults.drain_timeout;
-        self.close(|place| close.contains(&place), limit).await;
-        self.vacate(&awaited).await;
+        let drain_timeout = self.snapshot.config.defaults.drain_timeout;
+        self.close(|address| close.contains(&address), drain_timeout)
+            .await;
+        self.abort_blocking_udp(&awaited).await;
         self.has_unannounced_change = true;
         let _ = done.send(());
     }
@@ -83,32 +85,32 @@ impl Listeners {
     /// Pins the routing state `before` on the listeners that close or become stricter, for their
     /// drain.
     fn pin_routing(&self, before: &Routing, close: &[BindAddress]) {
-        let leaves = |known: &&OpenListener| {
-            close.contains(&known.place) || becomes_stricter(&self.snapshot, known)
+        let is_leaving = |open: &&OpenListener| {
+            close.contains(&open.address) || becomes_stricter(&self.snapshot, open)
         };
-        let mut leaving = self.open.iter().filter(leaves).peekable();
+        let mut leaving = self.open.iter().filter(is_leaving).peekable();
         if leaving.peek().is_some() {
             let kept = Rc::new(before.detached());
-            leaving.for_each(|known| known.listener.pin_routing(&kept));
+            leaving.for_each(|open| open.listener.pin_routing(&kept));
         }
     }
 
     /// Switches each open listener to the active config. If it has become stricter, its connected
     /// clients drain as if it had closed.
     async fn replace(&mut self) {
-        let is_stricter = |known: &mut OpenListener| becomes_stricter(&self.snapshot, known);
+        let is_stricter = |open: &mut OpenListener| becomes_stricter(&self.snapshot, open);
         let leaving: Vec<OpenListener> = self.open.extract_if(.., is_stricter).collect();
         // Switch them all before any `await`, so that no request sees old routes with new clusters.
-        for known in &self.open {
-            if let Some(active) = self.snapshot.listeners.get(&known.place) {
-                known.listener.replace(active);
+        for open in &self.open {
+            if let Some(active) = self.snapshot.listeners.get(&open.address) {
+                open.listener.replace(active);
             }
         }
-        let limit = self.snapshot.config.defaults.drain_timeout;
-        for known in leaving {
-            let place = known.place;
-            if let Some(socket) = self.retire(known, limit, true).await {
-                self.open(place, socket);
+        let drain_timeout = self.snapshot.config.defaults.drain_timeout;
+        for open in leaving {
+            let address = open.address;
+            if let Some(socket) = self.retire(open, drain_timeout, true).await {
+                self.open(address, socket);
             }
         }
     }
@@ -117,30 +119,32 @@ impl Listeners {
     /// change.
     pub(crate) async fn check_client_cas(&mut self) {
         // Free the pinned routing state of finished drains.
-        self.draining.retain(|one| !one.task.is_finished());
+        self.draining
+            .retain(|draining| !draining.task.is_finished());
         if self
             .open
             .iter()
-            .any(|known| known.listener.has_reloaded_client_cas())
+            .any(|open| open.listener.has_reloaded_client_cas())
         {
             self.pin_routing(&self.worker.routing(), &[]);
             self.replace().await;
         }
     }
 
-    fn open(&mut self, place: BindAddress, socket: ListenSocket) {
-        let Some(active) = self.snapshot.listeners.get(&place) else {
+    fn open(&mut self, address: BindAddress, socket: ListenSocket) {
+        let Some(active) = self.snapshot.listeners.get(&address) else {
             return;
         };
         // TCP connections still draining at this address rejoin the listener. UDP sessions have had
         // to give up their socket.
-        let drains_here =
-            |one: &&DrainingListener| one.place == place && place.transport == Transport::Tcp;
+        let drains_here = |draining: &&DrainingListener| {
+            draining.address == address && address.transport == Transport::Tcp
+        };
         let mut before = self
             .draining
             .iter()
             .filter(drains_here)
-            .map(|one| &one.listener);
+            .map(|draining| &draining.listener);
         let listener = match before.find(|listener| listener.cancel_drain(active)) {
             Some(listener) => listener.clone(),
             None => Rc::new(WorkerListener::new(self.worker.index, active.clone())),
@@ -149,62 +153,70 @@ impl Listeners {
         let (worker, task_listener) = (self.worker.clone(), listener.clone());
         let task = match socket {
             ListenSocket::Tcp(socket) => TcpListener::from_std(socket)
-                .map(|socket| spawn_local(listener::run(worker, task_listener, socket, closing))),
-            ListenSocket::Udp(socket, all) => UdpSocket::from_std(socket)
-                .map(|socket| spawn_local(udp::run(worker, task_listener, (socket, all), closing))),
+                .map(|socket| spawn_local(accept::run(worker, task_listener, socket, closing))),
+            ListenSocket::Udp(socket, session_count) => UdpSocket::from_std(socket).map(|socket| {
+                spawn_local(udp::run(
+                    worker,
+                    task_listener,
+                    socket,
+                    session_count,
+                    closing,
+                ))
+            }),
         };
         match task {
             Ok(task) => {
-                self.worker.listeners.borrow_mut().push(listener.clone());
+                self.worker.add_listener(listener.clone());
                 self.open.push(OpenListener {
-                    place,
+                    address,
                     listener,
                     close,
                     task,
                 });
             }
             Err(error) => {
-                tracing::error!(%error, %place, "failed to register a listener's socket with the worker");
+                tracing::error!(%error, place = %address, "failed to register a listener's socket with the worker");
                 listener.start_drain(self.snapshot.config.defaults.drain_timeout);
             }
         }
     }
 
     /// Aborts the draining UDP listeners that block these addresses.
-    async fn vacate(&mut self, awaited: &[BindAddress]) {
-        let is_awaited = |place: BindAddress| awaited.iter().any(|other| other.overlaps(place));
-        for one in &mut self.draining {
-            if one.place.transport == Transport::Udp && is_awaited(one.place) {
-                one.task.abort();
-                let _ = (&mut one.task).await;
+    async fn abort_blocking_udp(&mut self, awaited: &[BindAddress]) {
+        let is_awaited = |address: BindAddress| awaited.iter().any(|other| other.overlaps(address));
+        for draining in &mut self.draining {
+            if draining.address.transport == Transport::Udp && is_awaited(draining.address) {
+                draining.task.abort();
+                let _ = (&mut draining.task).await;
                 // The aborted sessions also hold the socket, and are dropped when the runtime next
                 // runs them.
                 yield_now().await;
             }
         }
-        self.draining.retain(|one| !one.task.is_finished());
+        self.draining
+            .retain(|draining| !draining.task.is_finished());
     }
 
     /// Closes the sockets at the chosen addresses. Their connections keep draining.
-    async fn close(&mut self, chosen: impl Fn(BindAddress) -> bool, limit: Duration) {
+    async fn close(&mut self, should_close: impl Fn(BindAddress) -> bool, drain_timeout: Duration) {
         let (closing, open) = self
             .open
             .drain(..)
-            .partition(|known: &OpenListener| chosen(known.place));
+            .partition(|open: &OpenListener| should_close(open.address));
         self.open = open;
-        for known in closing {
-            self.retire(known, limit, false).await;
+        for open in closing {
+            self.retire(open, drain_timeout, false).await;
         }
     }
 
     /// Starts draining a listener. Its socket is closed, or returned if `keep_socket` is set.
     async fn retire(
         &mut self,
-        known: OpenListener,
+        open: OpenListener,
         drain_timeout: Duration,
         keep_socket: bool,
     ) -> Option<ListenSocket> {
-        self.worker.remove_listener(&known.listener);
+        self.worker.remove_listener(&open.listener);
         let (closed, reply) = oneshot::channel();
         let command = CloseCommand {
             drain_timeout,
@@ -212,27 +224,27 @@ impl Listeners {
             closed,
         };
         let mut kept_socket = None;
-        if known.close.send(command).is_ok() {
+        if open.close.send(command).is_ok() {
             kept_socket = reply.await.ok().flatten();
             self.worker.in_flight.wake_all();
         }
         self.draining.push(DrainingListener {
-            place: known.place,
-            listener: known.listener,
-            task: known.task,
+            address: open.address,
+            listener: open.listener,
+            task: open.task,
         });
         kept_socket
     }
 
-    pub(crate) async fn drain(mut self, limit: Duration) {
+    pub(crate) async fn drain(mut self, drain_timeout: Duration) {
         // Listeners that closed earlier may have a later deadline.
         self.draining
             .iter()
-            .for_each(|one| one.listener.shorten_drain(limit));
+            .for_each(|draining| draining.listener.shorten_drain(drain_timeout));
         self.worker.in_flight.wake_all();
-        self.close(|_| true, limit).await;
-        for one in self.draining {
-            let _ = one.task.await;
+        self.close(|_| true, drain_timeout).await;
+        for draining in self.draining {
+            let _ = draining.task.await;
         }
     }
 }

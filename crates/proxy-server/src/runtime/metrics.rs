@@ -139,8 +139,13 @@ const LISTENER_GAUGES: &[Definition<ListenerCounters>] = &[
         |c| &c.connections_active,
     ),
     (
-        "http_downstream_cx_resting",
+        "http_downstream_cx_parked",
         "Idle HTTP/1 connections that are parked: after one second, or sooner under load",
+        |c| &c.connections_parked,
+    ),
+    (
+        "http_downstream_cx_resting",
+        "Alias of http_downstream_cx_parked",
         |c| &c.connections_parked,
     ),
     (
@@ -152,24 +157,20 @@ const LISTENER_GAUGES: &[Definition<ListenerCounters>] = &[
 
 fn encode_listeners(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let each = || sources.listeners.iter().map(|(name, c)| (&**name, &**c));
-    for (name, help, counter) in LISTENER_COUNTERS {
-        encode_each(
-            encoder,
-            (name, help, MetricType::Counter),
-            "listener",
-            each(),
-            counter,
-        )?;
-    }
-    for (name, help, counter) in LISTENER_GAUGES {
-        encode_each(
-            encoder,
-            (name, help, MetricType::Gauge),
-            "listener",
-            each(),
-            counter,
-        )?;
-    }
+    encode_each(
+        encoder,
+        LISTENER_COUNTERS,
+        MetricType::Counter,
+        "listener",
+        each(),
+    )?;
+    encode_each(
+        encoder,
+        LISTENER_GAUGES,
+        MetricType::Gauge,
+        "listener",
+        each(),
+    )?;
     let mut metric = encoder.encode_descriptor(
         "http_downstream_rq_xx",
         "Responses by status class",
@@ -239,21 +240,25 @@ fn total<T>(workers: &[T], counter: impl Fn(&T) -> &Counter) -> u64 {
     counts.fold(0, u64::wrapping_add)
 }
 
+/// Encodes each definition with one series per listener or cluster. `series` yields the value for
+/// `label` and the workers' counters.
 fn encode_each<'a, T: 'a>(
     encoder: &mut DescriptorEncoder<'_>,
-    (name, help, kind): (&str, &str, MetricType),
+    definitions: &[Definition<T>],
+    kind: MetricType,
     label: &'static str,
-    each: impl Iterator<Item = (&'a str, &'a [T])>,
-    counter: &fn(&T) -> &Counter,
+    series: impl Iterator<Item = (&'a str, &'a [T])> + Clone,
 ) -> fmt::Result {
-    let is_counter = matches!(kind, MetricType::Counter);
-    let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
-    for (value, workers) in each {
-        let labels = [(label, value)];
-        if is_counter {
-            encode_counter(&mut metric, &labels, total(workers, counter))?;
-        } else {
-            encode_gauge(&mut metric, &labels, total(workers, counter))?;
+    for (name, help, counter) in definitions {
+        let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
+        for (value, workers) in series.clone() {
+            let labels = [(label, value)];
+            match kind {
+                MetricType::Counter => {
+                    encode_counter(&mut metric, &labels, total(workers, counter))?
+                }
+                _ => encode_gauge(&mut metric, &labels, total(workers, counter))?,
+            }
         }
     }
     Ok(())

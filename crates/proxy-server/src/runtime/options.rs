@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
-use crate::context::CONNECTIONS_MAX;
+
+/// A node's limit of concurrent downstream connections, as Envoy recommends for edge proxies.
+pub(super) const CONNECTIONS_MAX: usize = 50_000;
 
 /// The options of [`ProxyServer::start`](crate::ProxyServer::start).
 pub struct ProxyOptions {

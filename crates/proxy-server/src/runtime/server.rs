@@ -4,44 +4,27 @@
 //! caller's runtime and is not on the request path. Dropping it does not stop traffic;
 //! [`ProxyServer::drain`] does.
 
+mod inspect;
+
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mesh_health::HealthView;
-use proxy_balance::{Balancer, Eligible, PickContext, slow_start_share};
-use proxy_config::HashInput;
-use proxy_config::compiled::{
-    Cluster, CompiledConfig, DiscoveryTarget, Endpoint, Labels, Listener, ResourceName,
-};
-use tls::ServerContext;
+use proxy_config::compiled::{CompiledConfig, DiscoveryTarget, Endpoint};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
 use crate::certificates::{Certificates, ClusterError, ListenerAcceptors};
 use crate::cluster::{ClusterManager, ClusterShared, ClusterUpdates, UpdateLog};
-use crate::context::{
-    ActiveListener, Apply, COMMANDS_MAX, CONNECTIONS_MAX, Command, Snapshot, WorkerStart,
-};
-use crate::http::explain_hash_key;
-use crate::net::bind::{BindAddress, BindError, ListenSocket};
-use crate::runtime::listener_plan::ListenerPlan;
+use crate::context::{ActiveListener, Snapshot};
+use crate::net::bind::BindAddress;
+use crate::runtime::command::{Apply, COMMANDS_MAX, Command};
+use crate::runtime::listener_plan::{BoundListener, ListenerOutcome, ListenerPlan, NewSockets};
 use crate::runtime::metrics::ProxyMetrics;
-use crate::runtime::options::{ProxyOptions, StartError};
+use crate::runtime::options::{CONNECTIONS_MAX, ProxyOptions, StartError};
+use crate::runtime::worker::WorkerThread;
 use crate::stats::access_log::LogQueue;
-
-/// The result of applying one listener of a config.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListenerOutcome {
-    /// The listener's name.
-    pub name: ResourceName,
-    /// The configured address.
-    pub bind: SocketAddr,
-    /// The bound address, which has the actual port if port 0 was configured. After an error the
-    /// listener keeps serving at its previous address, if it had one.
-    pub result: Result<SocketAddr, BindError>,
-}
 
 /// This node's proxy.
 #[derive(Debug)]
@@ -55,24 +38,6 @@ pub struct ProxyServer {
     bound: Mutex<Vec<BoundListener>>,
     outcomes: watch::Sender<Vec<ListenerOutcome>>,
 }
-
-/// A listener that is bound and served.
-#[derive(Debug, Clone)]
-pub(super) struct BoundListener {
-    pub(super) name: ResourceName,
-    /// The address in the config.
-    pub(super) configured: BindAddress,
-    /// The address of the sockets.
-    pub(super) bound: BindAddress,
-    pub(super) config: Arc<Listener>,
-    pub(super) acceptor: Option<Arc<ServerContext>>,
-    /// An address for which this listener closed its sockets and which it then failed to bind. The
-    /// sockets are not closed for it again.
-    pub(super) failed_move: Option<BindAddress>,
-}
-
-/// Newly bound sockets, one per worker for each address.
-pub(super) type NewSockets = Vec<(BindAddress, Vec<ListenSocket>)>;
 
 impl ProxyServer {
     /// Starts the workers. Nothing is served before the first [`ProxyServer::apply`].
@@ -88,14 +53,14 @@ impl ProxyServer {
         let mut runtime_metrics = Vec::with_capacity(count);
         for index in 0..count {
             let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
-            let start = WorkerStart {
+            let thread = WorkerThread {
                 index,
                 connections_max: options.connections.min(CONNECTIONS_MAX).div_ceil(count),
                 log: log.clone(),
                 commands: inbox,
                 cluster_updates: cluster_updates.clone(),
             };
-            runtime_metrics.push(start.spawn()?);
+            runtime_metrics.push(thread.spawn()?);
             workers.push(commands);
         }
         let certificates = Arc::new(Certificates::start(
@@ -121,7 +86,7 @@ impl ProxyServer {
     pub async fn apply(&self, config: Arc<CompiledConfig>) -> Vec<ListenerOutcome> {
         let mut bound = self.bound.lock().await;
         let tls = self.load_listener_tls(&config).await;
-        let mut plan = ListenerPlan::new(&bound, (&config, tls), self.workers.len());
+        let mut plan = ListenerPlan::new(&bound, &config, tls, self.workers.len());
         let mut opened = std::mem::take(&mut plan.opened);
         loop {
             let before = self.metrics.sources().config.clone();
@@ -132,7 +97,7 @@ impl ProxyServer {
                 .apply(&config, &snapshot.clusters)
                 .await;
             let close = plan.closing(&bound);
-            self.apply_to_workers(&snapshot, opened, (&close, &plan.awaited()))
+            self.apply_to_workers(&snapshot, opened, &close, &plan.awaited())
                 .await;
             bound.clone_from(&plan.active);
             // A listener that has just closed may have blocked a new address (`0.0.0.0` and
@@ -163,88 +128,9 @@ impl ProxyServer {
         self.cluster_manager.set_discovered(discovered);
     }
 
-    /// The cluster with this key (`namespace/name`), including its discovered endpoints.
-    pub fn cluster(&self, key: &str) -> Option<Arc<Cluster>> {
-        let shared = self.shared(key)?;
-        Some(shared.endpoint_set.newest()?.cluster.clone())
-    }
-
-    /// Whether the cluster with this key (`namespace/name`), or its subset, has so few healthy
-    /// endpoints that all of them are used.
-    pub fn is_in_panic_mode(&self, key: &str, subset: Option<&Labels>) -> bool {
-        let shared = self.shared(key);
-        let endpoint_set = shared.and_then(|shared| shared.endpoint_set.newest());
-        endpoint_set.is_some_and(|endpoint_set| {
-            let number = endpoint_set.groups.index_of(subset);
-            let group = number.and_then(|number| endpoint_set.groups.group(number));
-            group.is_some_and(Eligible::is_panic)
-        })
-    }
-
-    /// The endpoint that a request, or a connection if `request` is `None`, hashes to in the
-    /// cluster with this key (`namespace/name`). Uses the workers' table, as for a first attempt
-    /// with nothing in flight. The error explains why no endpoint can be named.
-    pub fn hashed_endpoint(
-        &self,
-        cluster: &str,
-        subset: Option<&Labels>,
-        request: Option<&HashInput<'_>>,
-    ) -> Result<String, &'static str> {
-        let shared = self.shared(cluster);
-        let endpoint_set = shared.and_then(|shared| shared.endpoint_set.newest());
-        let endpoint_set = endpoint_set.ok_or("the cluster is not active yet")?;
-        let context = PickContext {
-            key: Some(explain_hash_key(&endpoint_set.cluster, request)?),
-            avoid: &[],
-        };
-        let number = endpoint_set.groups.index_of(subset);
-        let group = number.and_then(|number| endpoint_set.groups.group(number));
-        let mut balancer = Balancer::new(&endpoint_set.cluster, 0);
-        let idle = |_: usize| 0_u32;
-        let index = group.and_then(|group| balancer.pick(group, &idle, &mut rand::rng(), context));
-        let endpoint = index.and_then(|index| endpoint_set.cluster.endpoints.get(index));
-        endpoint
-            .map(Endpoint::label)
-            .ok_or("no endpoint is available")
-    }
-
-    /// The percentage of its weight that an endpoint in slow start currently gets. Returns `None`
-    /// if it has its full weight or is not eligible.
-    pub fn slow_start_percent(&self, cluster: &str, address: SocketAddr) -> Option<u8> {
-        let shared = self.shared(cluster)?;
-        let endpoint_set = shared.endpoint_set.newest()?;
-        let slow_start = endpoint_set.cluster.slow_start?;
-        let mut endpoints = endpoint_set.cluster.endpoints.iter();
-        let index = endpoints.position(|endpoint| endpoint.address == address)?;
-        let since = endpoint_set.eligible_since.get(index).copied().flatten()?;
-        Some(slow_start_share(&slow_start, since.elapsed())).filter(|share| *share < 100)
-    }
-
     /// Subscribes to changes of the clusters' endpoint sets.
     pub fn cluster_updates(&self) -> ClusterUpdates {
         self.cluster_updates.clone()
-    }
-
-    /// The reason for an endpoint's outlier ejection and the time remaining, if it is ejected.
-    pub fn ejection(&self, cluster: &str, address: SocketAddr) -> Option<(&'static str, Duration)> {
-        let shared = self.shared(cluster)?;
-        let ejections = shared.ejections.read();
-        let mut active = ejections.active.iter();
-        let (_, ejection) = active.find(|(ejected, _)| *ejected == address)?;
-        let remaining = ejection.until.saturating_duration_since(Instant::now());
-        Some((ejection.kind.as_str(), remaining))
-    }
-
-    /// The time remaining in an endpoint's connect back-off, if any worker is avoiding it after a
-    /// failed connection attempt.
-    pub fn connect_backoff(&self, cluster: &str, address: SocketAddr) -> Option<Duration> {
-        self.shared(cluster)?
-            .connect_backoffs
-            .remaining(address, Instant::now().into())
-    }
-
-    fn shared(&self, cluster: &str) -> Option<Arc<ClusterShared>> {
-        self.metrics.sources().clusters.get(cluster).cloned()
     }
 
     /// The proxy's metrics.
@@ -270,14 +156,14 @@ impl ProxyServer {
         self.certificates.cluster_errors()
     }
 
-    /// Closes all listeners, gives in-flight work `limit` to finish, and stops the workers.
-    pub async fn drain(&self, limit: Duration) {
+    /// Closes all listeners, gives in-flight work `drain_timeout` to finish, and stops the workers.
+    pub async fn drain(&self, drain_timeout: Duration) {
         let mut waits = Vec::new();
         for worker in &self.workers {
             let (done, finished) = oneshot::channel();
             if worker
                 .send(Command::Drain {
-                    drain_timeout: limit,
+                    drain_timeout,
                     done,
                 })
                 .await
@@ -293,7 +179,11 @@ impl ProxyServer {
 
     /// Loads the listeners' certificates on the blocking thread pool.
     async fn load_listener_tls(&self, config: &Arc<CompiledConfig>) -> ListenerAcceptors {
-        if config.listeners.values().all(|one| one.tls.is_none()) {
+        if config
+            .listeners
+            .values()
+            .all(|listener| listener.tls.is_none())
+        {
             return ListenerAcceptors::new();
         }
         let (certificates, config) = (self.certificates.clone(), config.clone());
@@ -310,7 +200,9 @@ impl ProxyServer {
         }
         let (certificates, snapshot) = (self.certificates.clone(), snapshot.clone());
         // This fails only after a panic, in which case the previous settings stay active.
-        let _ = spawn_blocking(move || certificates.update_clusters(&before, &snapshot)).await;
+        let update =
+            move || certificates.update_clusters(&before, &snapshot.config, &snapshot.clusters);
+        let _ = spawn_blocking(update).await;
     }
 
     /// Builds the snapshot for the workers, and updates the metric sources to match.
@@ -324,7 +216,7 @@ impl ProxyServer {
                     let shared = Arc::new(ClusterShared::new(workers));
                     sources.clusters.insert(new.key.clone(), shared);
                 }
-                (Some(gone), None) => drop(sources.clusters.remove(&gone.key)),
+                (Some(removed), None) => drop(sources.clusters.remove(&removed.key)),
                 _ => {}
             }
         }
@@ -359,19 +251,20 @@ impl ProxyServer {
         &self,
         snapshot: &Arc<Snapshot>,
         mut opened: NewSockets,
-        (close, wanted): (&[BindAddress], &[BindAddress]),
+        close: &[BindAddress],
+        awaited: &[BindAddress],
     ) {
         let mut waits = Vec::new();
         for (index, worker) in self.workers.iter().enumerate() {
             let share = opened
                 .iter_mut()
-                .filter_map(|(place, sockets)| sockets.pop().map(|socket| (*place, socket)));
+                .filter_map(|(address, sockets)| sockets.pop().map(|socket| (*address, socket)));
             let (done, finished) = oneshot::channel();
             let apply = Apply {
                 snapshot: snapshot.clone(),
                 open: share.collect(),
                 close: close.to_vec(),
-                awaited: wanted.to_vec(),
+                awaited: awaited.to_vec(),
                 done,
             };
             if worker.send(Command::Apply(apply)).await.is_ok() {

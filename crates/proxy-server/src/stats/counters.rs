@@ -6,9 +6,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::downstream::handshake::HandshakeFailure;
-use crate::downstream::passthrough::InspectionResult;
 use crate::stats::flags::ResponseFlag;
+use crate::stats::handshake::{HandshakeFailure, InspectionResult};
 use crate::stats::rejection::RejectReason;
 
 /// A counter with one writer and any number of readers. With a single writer, an update is a plain
@@ -81,7 +80,7 @@ pub(crate) struct ListenerCounters {
     /// Connections rejected for a missing, invalid or untrusted PROXY header.
     pub(crate) proxy_protocol_rejected: Counter,
     /// ClientHello inspections on a passthrough listener, by [`InspectionResult::index`].
-    pub(crate) result: [Counter; InspectionResult::ALL.len()],
+    pub(crate) inspections: [Counter; InspectionResult::ALL.len()],
     pub(crate) udp: UdpCounters,
     /// Successful TLS handshakes.
     pub(crate) handshakes: Counter,

@@ -81,8 +81,8 @@ mod tests {
 
     #[test]
     fn every_reject_reason_is_listed_at_its_index() {
-        for (index, refusal) in RejectReason::ALL.iter().enumerate() {
-            assert_eq!(refusal.index(), index);
+        for (index, reason) in RejectReason::ALL.iter().enumerate() {
+            assert_eq!(reason.index(), index);
         }
     }
 }

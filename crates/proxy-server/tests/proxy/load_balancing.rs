@@ -64,7 +64,7 @@ async fn a_header_hashes_to_the_same_upstream_on_every_worker_and_node() {
         for user in 0..24 {
             let field = format!("x-user: {user}");
             let home = always_served_by(&node, "/", &field).await;
-            assert_eq!(self::served_by(&other_node, "/", &field).await, home);
+            assert_eq!(served_by(&other_node, "/", &field).await, home);
             upstreams.insert(home);
         }
         assert!(

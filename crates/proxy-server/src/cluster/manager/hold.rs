@@ -9,9 +9,7 @@ use std::net::SocketAddr;
 
 use mesh_health::{Health, HealthView};
 use proxy_balance::Availability;
-use proxy_config::compiled::{Cluster, Labels};
-
-use crate::ProxyServer;
+use proxy_config::compiled::Cluster;
 
 /// The endpoints of one cluster that have passed a health check, or `None` if the cluster holds
 /// none back.
@@ -35,25 +33,11 @@ impl Hold {
         }
     }
 
-    /// `fitness` with all other endpoints held back.
-    pub(crate) fn apply(&self, cluster: &Cluster, fitness: Availability) -> Availability {
+    /// Marks the endpoints that have not passed yet as held.
+    pub(crate) fn apply(&self, cluster: &Cluster, availability: Availability) -> Availability {
         match &self.0 {
-            Some(passed) => fitness.with_held(cluster, |address| !passed.contains(&address)),
-            None => fitness,
+            Some(passed) => availability.with_held(cluster, |address| !passed.contains(&address)),
+            None => availability,
         }
-    }
-}
-
-impl ProxyServer {
-    /// Whether an endpoint of `cluster` (`namespace/name`) gets none of the traffic for `subset`
-    /// because it has not passed a health check yet.
-    pub fn is_held(&self, cluster: &str, subset: Option<&Labels>, address: SocketAddr) -> bool {
-        let shared = self.metrics().sources().clusters.get(cluster).cloned();
-        let endpoint_set = shared.and_then(|shared| shared.endpoint_set.newest());
-        endpoint_set.is_some_and(|endpoint_set| {
-            let mut endpoints = endpoint_set.cluster.endpoints.iter();
-            let index = endpoints.position(|endpoint| endpoint.address == address);
-            index.is_some_and(|index| endpoint_set.groups.is_held(subset, index))
-        })
     }
 }

@@ -12,8 +12,7 @@ use proxy_config::compiled::{Cluster, OutlierDetection};
 use rand::Rng;
 
 use crate::cluster::outlier::counters::{ManagerWaker, OutlierCounters};
-use crate::cluster::outlier::ejections::Ejections;
-use crate::cluster::shared::ClusterShared;
+use crate::cluster::outlier::ejections::{Ejections, SharedEjections};
 
 /// The outlier detection state of one cluster.
 #[derive(Debug)]
@@ -26,7 +25,7 @@ pub(crate) struct OutlierDetector {
     next_sweep: Instant,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct TrackedEndpoint {
     address: SocketAddr,
     counters: Arc<OutlierCounters>,
@@ -40,7 +39,8 @@ impl OutlierDetector {
     pub(crate) fn new(
         cluster: &Cluster,
         previous: Option<Self>,
-        (workers, waker): (usize, &Arc<ManagerWaker>),
+        workers: usize,
+        waker: &Arc<ManagerWaker>,
         now: Instant,
     ) -> Option<Self> {
         let policy = cluster.outlier.clone()?;
@@ -54,26 +54,15 @@ impl OutlierDetector {
         };
         let addresses = cluster.endpoints.iter().map(|endpoint| endpoint.address);
         outliers.set_endpoints(addresses.clone());
-        previous_endpoints.sort_unstable_by_key(|known| known.address);
+        previous_endpoints.sort_unstable_by_key(|endpoint| endpoint.address);
         let endpoints = addresses.map(|address| {
-            let new = || {
-                (
-                    Arc::new(OutlierCounters::new(workers, waker.clone())),
-                    RequestCounts::default(),
-                )
-            };
-            let found = previous_endpoints.binary_search_by_key(&address, |known| known.address);
-            let found = found.map(|at| {
-                (
-                    previous_endpoints[at].counters.clone(),
-                    previous_endpoints[at].at_last_sweep,
-                )
-            });
-            let (counters, before) = found.unwrap_or_else(|_| new());
-            TrackedEndpoint {
-                address,
-                counters,
-                at_last_sweep: before,
+            match previous_endpoints.binary_search_by_key(&address, |endpoint| endpoint.address) {
+                Ok(index) => previous_endpoints[index].clone(),
+                Err(_) => TrackedEndpoint {
+                    address,
+                    counters: Arc::new(OutlierCounters::new(workers, waker.clone())),
+                    at_last_sweep: RequestCounts::default(),
+                },
             }
         });
         let endpoints: Vec<TrackedEndpoint> = endpoints.collect();
@@ -82,7 +71,7 @@ impl OutlierDetector {
             outliers,
             counters: endpoints
                 .iter()
-                .map(|watched| watched.counters.clone())
+                .map(|endpoint| endpoint.counters.clone())
                 .collect(),
             endpoints,
             next_sweep,
@@ -121,18 +110,22 @@ impl OutlierDetector {
     }
 
     fn sweep(&mut self, now: Instant, rng: &mut impl Rng) -> bool {
-        let mut tallies = Vec::with_capacity(self.endpoints.len());
+        let mut counts = Vec::with_capacity(self.endpoints.len());
         for endpoint in &mut self.endpoints {
             let total = endpoint.counters.total();
             let before = std::mem::replace(&mut endpoint.at_last_sweep, total);
-            let tally = RequestCounts {
+            let since_last_sweep = RequestCounts {
                 requests: total.requests.wrapping_sub(before.requests),
                 successes: total.successes.wrapping_sub(before.successes),
             };
-            tallies.push((endpoint.address, tally));
+            counts.push((endpoint.address, since_last_sweep));
         }
-        let ejected: Vec<SocketAddr> = self.outliers.ejections().map(|(out, _)| out).collect();
-        let changed = self.outliers.sweep(&self.policy, &tallies, now, rng);
+        let ejected: Vec<SocketAddr> = self
+            .outliers
+            .ejections()
+            .map(|(address, _)| address)
+            .collect();
+        let changed = self.outliers.sweep(&self.policy, &counts, now, rng);
         for address in ejected {
             if !self.is_ejected(address) {
                 self.reset_streaks(address);
@@ -151,23 +144,23 @@ impl OutlierDetector {
     }
 
     fn reset_streaks(&self, address: SocketAddr) {
-        let mut watched = self.endpoints.iter();
-        if let Some(watched) = watched.find(|watched| watched.address == address) {
-            watched.counters.reset_streaks();
+        let mut endpoints = self.endpoints.iter();
+        if let Some(endpoint) = endpoints.find(|endpoint| endpoint.address == address) {
+            endpoint.counters.reset_streaks();
         }
     }
 
     /// Publishes the ejections for metrics and `explain`, and logs the changes.
-    pub(crate) fn publish(&self, cluster: &Cluster, shared: &ClusterShared) {
+    pub(crate) fn publish(&self, cluster: &Cluster, shared: &SharedEjections) {
         let active: Vec<(SocketAddr, Ejection)> = self.outliers.ejections().collect();
         let current = Ejections {
             active,
             enforced: self.outliers.enforced(),
             overflows: self.outliers.overflows(),
         };
-        let before = shared.ejections.replace(current.clone());
-        let contains = |list: &[(SocketAddr, Ejection)], wanted: SocketAddr| {
-            list.iter().any(|(address, _)| *address == wanted)
+        let before = shared.replace(current.clone());
+        let contains = |list: &[(SocketAddr, Ejection)], target: SocketAddr| {
+            list.iter().any(|(address, _)| *address == target)
         };
         for (address, ejection) in &current.active {
             if !contains(&before.active, *address) {

@@ -8,7 +8,6 @@ use std::cell::{OnceCell, RefCell};
 use std::rc::{Rc, Weak};
 
 use crate::cluster::pool::Endpoint;
-use crate::cluster::upstream::Upstream;
 
 /// A session remembers this many endpoints. Beyond that the oldest is forgotten and the client has
 /// to authenticate there again; its connections stay private until they are closed.
@@ -56,16 +55,12 @@ impl ClientSession {
         is_pinned.then(|| Owner(Rc::downgrade(pins)))
     }
 
-    /// The endpoint of `group` that it is pinned to, unless that one is ineligible or in connect
-    /// back-off.
-    pub(crate) fn endpoint_in(&self, upstream: &Upstream, group: usize) -> Option<usize> {
-        let pins = self.0.get()?.0.borrow();
-        pins.iter().rev().find_map(|pin| {
-            let groups = upstream.groups.borrow();
-            let mut eligible = groups.group(group)?.indices();
-            let found = eligible.find(|at| Rc::as_ptr(&upstream.endpoints[*at]) == pin.as_ptr());
-            found.filter(|at| !upstream.endpoints[*at].backoff.should_skip())
-        })
+    /// Returns the first result of `find` over the pinned endpoints, most recent first.
+    pub(crate) fn find_pinned<T>(
+        &self,
+        find: impl FnMut(&Weak<Endpoint>) -> Option<T>,
+    ) -> Option<T> {
+        self.0.get()?.0.borrow().iter().rev().find_map(find)
     }
 
     fn pins(&self) -> &Rc<Pins> {

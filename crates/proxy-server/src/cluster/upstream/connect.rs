@@ -18,12 +18,12 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
 use super::Upstream;
-use crate::cluster::pool::client_session::Owner;
-use crate::cluster::pool::{Connection, Endpoint};
-use crate::cluster::pool::{Lifetime, OpenConnection, PoolKey};
+use crate::cluster::pool::{
+    Connection, ConnectionScope, Endpoint, Lifetime, OpenConnection, PoolKey,
+};
 use crate::cluster::shared::Permit;
 use crate::net::io::{Alpn, HandshakeError, Stream, connect_unix};
-use crate::net::proxy_protocol::{AddressPair, encode_header};
+use crate::net::proxy_protocol::encode_header;
 use crate::net::timer::{Timer, earlier};
 
 /// How often a request waiting at the connection limit checks whether another worker has freed a
@@ -64,19 +64,6 @@ impl ConnectDeadline<'_> {
     }
 }
 
-/// Restricts which requests may share a connection. By default all may.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct ConnectionScope<'a> {
-    /// The downstream connection's addresses, for clusters that use the PROXY protocol.
-    pub(crate) addresses: Option<&'a AddressPair>,
-    /// The server name, for clusters with `auto_sni`.
-    pub(crate) host: Option<&'a str>,
-    /// The client that the connection is private to, or `None` if it is shared.
-    pub(crate) owner: Option<&'a Owner>,
-    /// Makes a new TLS connection offer only HTTP/1.1, whatever the cluster's ALPN list.
-    pub(crate) http1_only: bool,
-}
-
 /// Whether a pooled connection may be used, and the connection's scope.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reuse<'a> {
@@ -101,7 +88,7 @@ impl<'a> Reuse<'a> {
         };
         let proxied = upstream.cluster.proxy_protocol.and(scope.addresses);
         let key = PoolKey {
-            proxied_client: proxied.map(|ends| ends.client),
+            proxied_client: proxied.map(|addresses| addresses.client),
             sni: scope.host,
             owner: scope.owner,
         };
@@ -130,7 +117,7 @@ impl Upstream {
     /// Clients can invent names, so the endpoint is blamed only if another endpoint has a
     /// connection for the name and this one has no connection at all.
     fn may_be_sni_mismatch(&self, endpoint: usize, sni: Option<&str>) -> bool {
-        let has_sni = |one: &Rc<Endpoint>| one.has_connection(|name| name == sni);
+        let has_sni = |endpoint: &Rc<Endpoint>| endpoint.has_connection(|name| name == sni);
         sni.is_some()
             && (self.endpoints[endpoint].has_connection(|_| true)
                 || !self.endpoints.iter().any(has_sni))
@@ -142,24 +129,23 @@ impl Upstream {
 pub(crate) async fn connect(
     upstream: &Upstream,
     endpoint: usize,
-    wanted: Reuse<'_>,
+    reuse: Reuse<'_>,
     timer: &mut Timer,
-    limit: ConnectDeadline<'_>,
+    deadline: ConnectDeadline<'_>,
 ) -> Result<Connection, ConnectError> {
-    if let Some(connection) = wanted.take_idle(upstream, endpoint) {
+    if let Some(connection) = reuse.take_idle(upstream, endpoint) {
         return Ok(connection);
     }
     // Boxed to keep the request's future small: most requests find an idle connection.
     let slow_path = Box::pin(async move {
         let permit = match upstream.shared.connection_permit(&upstream.cluster.limits) {
             Some(permit) => permit,
-            None => match wait_for_capacity(upstream, endpoint, wanted, timer, limit).await? {
+            None => match wait_for_capacity(upstream, endpoint, reuse, timer, deadline).await? {
                 Acquired::Idle(connection) => return Ok(connection),
                 Acquired::New(permit) => permit,
             },
         };
-        let target = (endpoint, wanted.scope());
-        open(upstream, target, permit, timer, limit).await
+        open(upstream, endpoint, reuse.scope(), permit, timer, deadline).await
     });
     slow_path.await
 }
@@ -175,9 +161,9 @@ enum Acquired {
 async fn wait_for_capacity(
     upstream: &Upstream,
     endpoint: usize,
-    wanted: Reuse<'_>,
+    reuse: Reuse<'_>,
     timer: &mut Timer,
-    limit: ConnectDeadline<'_>,
+    deadline: ConnectDeadline<'_>,
 ) -> Result<Acquired, ConnectError> {
     let limits = &upstream.cluster.limits;
     upstream.counters().connection_overflows.increment();
@@ -187,10 +173,10 @@ async fn wait_for_capacity(
     };
     let _waiting = Waiting::new(upstream);
     let connect_deadline = Instant::now() + upstream.cluster.connect_timeout;
-    let due = || limit.or(connect_deadline);
+    let due = || deadline.or(connect_deadline);
     let acquire = async {
         loop {
-            if let Some(connection) = wanted.take_idle(upstream, endpoint) {
+            if let Some(connection) = reuse.take_idle(upstream, endpoint) {
                 return Acquired::Idle(connection);
             }
             if let Some(permit) = upstream.shared.connection_permit(limits) {
@@ -211,7 +197,7 @@ async fn wait_for_capacity(
     };
     match timer.until(due, acquire).await {
         Ok(acquired) => Ok(acquired),
-        Err(_) if limit.is_before(connect_deadline) => Err(ConnectError::DeadlineExceeded),
+        Err(_) if deadline.is_before(connect_deadline) => Err(ConnectError::DeadlineExceeded),
         Err(_) => {
             upstream.counters().pending_overflows.increment();
             Err(ConnectError::Overflow)
@@ -251,16 +237,17 @@ impl Drop for Waiting<'_> {
 
 async fn open(
     upstream: &Upstream,
-    (endpoint, scope): (usize, ConnectionScope<'_>),
+    endpoint: usize,
+    scope: ConnectionScope<'_>,
     permit: Permit,
     timer: &mut Timer,
-    limit: ConnectDeadline<'_>,
+    deadline: ConnectDeadline<'_>,
 ) -> Result<Connection, ConnectError> {
     let counters = upstream.counters();
     counters.connections.increment();
     let started = Instant::now();
     let connect_deadline = started + upstream.cluster.connect_timeout;
-    let due = || limit.or(connect_deadline);
+    let due = || deadline.or(connect_deadline);
     let is_connected = Cell::new(false);
     let established = establish(
         upstream,
@@ -289,7 +276,7 @@ async fn open(
                 false => error,
             });
         }
-        Err(_) if limit.is_before(connect_deadline) => {
+        Err(_) if deadline.is_before(connect_deadline) => {
             return Err(match may_be_mismatch() {
                 true => ConnectError::DeadlineExceeded,
                 false => ConnectError::DeadlineWhileConnecting(started),
@@ -313,7 +300,7 @@ async fn open(
         proxied_client: upstream
             .cluster
             .proxy_protocol
-            .and_then(|_| scope.addresses.map(|ends| ends.client)),
+            .and_then(|_| scope.addresses.map(|addresses| addresses.client)),
         sni: scope.host.map(Into::into),
         owner: scope.owner.cloned(),
         reusable_until: None,
@@ -362,7 +349,7 @@ async fn establish(
     let tls_stream = handshake.await.map_err(|error| {
         tracing::debug!(endpoint = &*endpoint.label, fault = %error, "upstream TLS handshake failed");
         ConnectError::Tls(match error {
-            HandshakeError::Tls(breach) => Some(breach.kind()),
+            HandshakeError::Tls(error) => Some(error.kind()),
             HandshakeError::ClosedBeforeStart | HandshakeError::Closed(_) => None,
         })
     })?;

@@ -3,6 +3,7 @@
 //! This module supplies the load balancer with a worker's view of each endpoint: eligibility,
 //! in-flight requests, latency and age. The algorithms are in `proxy-balance`.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,12 +16,27 @@ use tokio::time::Instant;
 use super::Upstream;
 use crate::cluster::endpoint_set::EndpointSet;
 use crate::cluster::outlier::counters::AttemptOutcome;
+use crate::cluster::pool::client_session::ClientSession;
 
 /// How many endpoints in connect back-off are skipped one pick at a time.
 const SKIP_ONE_BY_ONE_MAX: usize = 8;
 /// How many more are then skipped at once. A load balancer compares every candidate with each of
 /// them.
 const AVOIDED_MAX: usize = 64;
+
+impl ClientSession {
+    /// The endpoint of `group` that this session is pinned to, unless it is ineligible or in connect
+    /// back-off.
+    pub(crate) fn endpoint_in(&self, upstream: &Upstream, group: usize) -> Option<usize> {
+        self.find_pinned(|pin| {
+            let groups = upstream.groups.borrow();
+            let mut eligible = groups.group(group)?.indices();
+            let found =
+                eligible.find(|index| Rc::as_ptr(&upstream.endpoints[*index]) == pin.as_ptr());
+            found.filter(|index| !upstream.endpoints[*index].backoff.should_skip())
+        })
+    }
+}
 
 impl Upstream {
     /// Picks up the latest endpoint set. Eligibility changes are applied in place. If the endpoints

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::{BATCH, Flow, RECEIVE_BUFFER, UdpListener};
 use crate::cluster::{AttemptOutcome, Endpoint, Upstream, UpstreamSocket};
-use crate::downstream::tcp::track_drain_deadline;
+use crate::downstream::drain::track_drain_deadline;
 use crate::net::clock::timestamp;
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::stats::access_log::Line;
@@ -32,7 +32,7 @@ const INTERESTS: Interest = Interest::READABLE.add(Interest::ERROR);
 
 #[derive(Debug)]
 pub(super) struct Session {
-    pub(super) path: Flow,
+    pub(super) flow: Flow,
     upstream_socket: UpstreamSocket,
     upstream: Rc<Upstream>,
     /// The endpoint's index in `upstream`. Indices change with the config, so the endpoint is held
@@ -52,13 +52,14 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(
-        path: Flow,
-        (upstream, endpoint_index): (&Rc<Upstream>, usize),
+        flow: Flow,
+        upstream: &Rc<Upstream>,
+        endpoint_index: usize,
         upstream_socket: UpstreamSocket,
     ) -> Rc<Self> {
         let started = Instant::now();
         Rc::new(Self {
-            path,
+            flow,
             upstream_socket,
             upstream: upstream.clone(),
             endpoint_index,
@@ -226,7 +227,7 @@ impl Session {
                             self.upstream
                                 .record_response(self.endpoint_index, 200, self.started);
                         }
-                        if udp.send_to_client(self.path, &buffer[..count]) {
+                        if udp.send_to_client(self.flow, &buffer[..count]) {
                             let (datagrams, bytes) = self.sent.get();
                             self.sent.set((datagrams + 1, bytes + count as u64));
                         }
@@ -251,7 +252,7 @@ impl Session {
         line.number("bytes_received", received_bytes);
         line.number("bytes_sent", sent_bytes);
         line.millis("duration_ms", duration);
-        line.text("peer", &self.path.client.to_string());
+        line.text("peer", &self.flow.client.to_string());
         line.text("cluster", &self.upstream.cluster.name.to_string());
         line.text("upstream", &self.endpoint.label);
         line

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use super::tls::{HandshakeError, RECORD_BYTES_SMALL, TlsStream};
+use super::tls::{Alpn, HandshakeError, RECORD_BYTES_SMALL, TlsStream};
 use super::{Reader, Writer};
 
 /// The most plaintext that one write encrypts and queues.
@@ -31,13 +31,6 @@ pub(crate) struct Stream {
 pub(super) enum Transport {
     Tcp(TcpStream),
     Tls(Box<TlsStream>),
-}
-
-/// A protocol negotiated by ALPN (RFC 7301).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Alpn {
-    Http1,
-    Http2,
 }
 
 impl From<TcpStream> for Stream {

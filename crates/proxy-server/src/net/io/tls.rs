@@ -14,8 +14,6 @@ use tls::{Session, TlsError};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use super::stream::Alpn;
-
 /// The size of the record buffer, and so of the largest read.
 const RECORD_BYTES_READ: usize = 64 * 1024;
 /// Enough for any single record or handshake flight.
@@ -25,6 +23,13 @@ thread_local! {
     /// The record buffer. Records are decrypted immediately, so all connections of a thread share
     /// it.
     static RECEIVE_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; RECORD_BYTES_READ].into());
+}
+
+/// A protocol negotiated by ALPN (RFC 7301).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Alpn {
+    Http1,
+    Http2,
 }
 
 /// Why a TLS handshake failed.

@@ -119,24 +119,20 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSource
         let clusters = sources.clusters.iter();
         clusters.map(|(key, shared)| (&**key, &*shared.workers))
     };
-    for (name, help, counter) in CLUSTER_COUNTERS {
-        encode_each(
-            encoder,
-            (name, help, MetricType::Counter),
-            "cluster",
-            each(),
-            counter,
-        )?;
-    }
-    for (name, help, counter) in CLUSTER_GAUGES {
-        encode_each(
-            encoder,
-            (name, help, MetricType::Gauge),
-            "cluster",
-            each(),
-            counter,
-        )?;
-    }
+    encode_each(
+        encoder,
+        CLUSTER_COUNTERS,
+        MetricType::Counter,
+        "cluster",
+        each(),
+    )?;
+    encode_each(
+        encoder,
+        CLUSTER_GAUGES,
+        MetricType::Gauge,
+        "cluster",
+        each(),
+    )?;
     let mut metric = encoder.encode_descriptor(
         "cluster_upstream_rq_xx",
         "Upstream responses by status class",

@@ -8,9 +8,8 @@ use prometheus_client::metrics::MetricType;
 
 use super::{Definition, Labels, MetricSources, encode_counter, encode_each, total};
 use crate::certificates::{CertificateStatus, Certificates};
-use crate::downstream::handshake::HandshakeFailure;
-use crate::downstream::passthrough::InspectionResult;
 use crate::stats::counters::ListenerCounters;
+use crate::stats::handshake::{HandshakeFailure, InspectionResult};
 
 const HANDSHAKES: &[Definition<ListenerCounters>] = &[
     (
@@ -34,10 +33,7 @@ pub(super) fn encode(
     certificates: &Certificates,
 ) -> fmt::Result {
     let each = || sources.listeners.iter().map(|(name, c)| (&**name, &**c));
-    for (name, help, counter) in HANDSHAKES {
-        let what = (*name, *help, MetricType::Counter);
-        encode_each(encoder, what, "listener", each(), counter)?;
-    }
+    encode_each(encoder, HANDSHAKES, MetricType::Counter, "listener", each())?;
     let mut metric = encoder.encode_descriptor(
         "listener_ssl_connection_error",
         "Failed TLS handshakes, by reason",
@@ -45,74 +41,86 @@ pub(super) fn encode(
         MetricType::Counter,
     )?;
     for (listener, workers) in each() {
-        for (place, label) in HandshakeFailure::labels().enumerate() {
-            let count = total(workers, |c| &c.handshake_failures[place]);
+        for (index, label) in HandshakeFailure::labels().enumerate() {
+            let count = total(workers, |c| &c.handshake_failures[index]);
             if count > 0 {
                 let labels: Labels<'_> = [("listener", listener), ("reason", label)];
                 encode_counter(&mut metric, &labels, count)?;
             }
         }
     }
-    encode_inspected(encoder, sources)?;
+    encode_inspections(encoder, sources)?;
     encode_certificates(encoder, LISTENERS, &certificates.listener_statuses())?;
     encode_certificates(encoder, CLUSTERS, &certificates.cluster_statuses())
 }
 
 /// The label and metric names for the certificates of listeners, or of clusters.
-type CertificateMetrics = (&'static str, [&'static str; 3]);
+struct CertificateMetrics {
+    label: &'static str,
+    expires_in: &'static str,
+    reloads: &'static str,
+    load_failed: &'static str,
+    /// The name that `load_failed` had in version 0.1.
+    load_failed_alias: &'static str,
+}
 
-const LISTENERS: CertificateMetrics = (
-    "listener",
-    [
-        "listener_ssl_certificate_expires_in_seconds",
-        "listener_ssl_reload",
-        "listener_ssl_refused",
-    ],
-);
-const CLUSTERS: CertificateMetrics = (
-    "cluster",
-    [
-        "cluster_ssl_certificate_expires_in_seconds",
-        "cluster_ssl_reload",
-        "cluster_ssl_refused",
-    ],
-);
+const LISTENERS: &CertificateMetrics = &CertificateMetrics {
+    label: "listener",
+    expires_in: "listener_ssl_certificate_expires_in_seconds",
+    reloads: "listener_ssl_reload",
+    load_failed: "listener_ssl_load_failed",
+    load_failed_alias: "listener_ssl_refused",
+};
+const CLUSTERS: &CertificateMetrics = &CertificateMetrics {
+    label: "cluster",
+    expires_in: "cluster_ssl_certificate_expires_in_seconds",
+    reloads: "cluster_ssl_reload",
+    load_failed: "cluster_ssl_load_failed",
+    load_failed_alias: "cluster_ssl_refused",
+};
 
 fn encode_certificates(
     encoder: &mut DescriptorEncoder<'_>,
-    (label, [lasting, reloads, refused]): CertificateMetrics,
+    names: &CertificateMetrics,
     statuses: &[CertificateStatus],
 ) -> fmt::Result {
+    let label = names.label;
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |since| since.as_secs());
     let help = "Time until a certificate that this node presents expires";
-    let mut metric = encoder.encode_descriptor(lasting, help, None, MetricType::Gauge)?;
-    for state in statuses {
-        for expiry in &state.expiries {
+    let mut metric = encoder.encode_descriptor(names.expires_in, help, None, MetricType::Gauge)?;
+    for status in statuses {
+        for expiry in &status.expiries {
             // Negative once the certificate has expired.
             let remaining = expiry.not_after.cast_signed() - now.cast_signed();
-            let labels: Labels<'_> = [(label, &state.name), ("file", &expiry.file)];
+            let labels: Labels<'_> = [(label, &status.name), ("file", &expiry.file)];
             metric.encode_family(&labels)?.encode_gauge(&remaining)?;
         }
     }
     let help = "Successful certificate reloads";
-    let mut metric = encoder.encode_descriptor(reloads, help, None, MetricType::Counter)?;
-    for state in statuses {
-        encode_counter(&mut metric, &[(label, &*state.name)], state.reloads)?;
+    let mut metric = encoder.encode_descriptor(names.reloads, help, None, MetricType::Counter)?;
+    for status in statuses {
+        encode_counter(&mut metric, &[(label, &*status.name)], status.reloads)?;
     }
     let help =
         "1 if the latest certificates could not be loaded; the previous ones, if any, stay active";
-    let mut metric = encoder.encode_descriptor(refused, help, None, MetricType::Gauge)?;
-    for state in statuses {
-        let labels = [(label, &*state.name)];
-        let refused = i64::from(state.is_rejected);
-        metric.encode_family(&labels)?.encode_gauge(&refused)?;
+    let alias_help = format!("Alias of {}", names.load_failed);
+    for (name, help) in [
+        (names.load_failed, help),
+        (names.load_failed_alias, &alias_help),
+    ] {
+        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for status in statuses {
+            let labels = [(label, &*status.name)];
+            let has_failed = i64::from(status.is_rejected);
+            metric.encode_family(&labels)?.encode_gauge(&has_failed)?;
+        }
     }
     Ok(())
 }
 
 /// Encodes the results of ClientHello inspection on passthrough listeners.
-fn encode_inspected(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
+fn encode_inspections(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let mut metric = encoder.encode_descriptor(
         "listener_tls_inspector",
         "ClientHello messages inspected on passthrough listeners, by result",
@@ -121,7 +129,7 @@ fn encode_inspected(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources
     )?;
     for (listener, workers) in &sources.listeners {
         for result in InspectionResult::ALL {
-            let count = total(workers, |c| &c.result[result.index()]);
+            let count = total(workers, |c| &c.inspections[result.index()]);
             if count > 0 {
                 let labels: Labels<'_> = [("listener", listener), ("result", result.label())];
                 encode_counter(&mut metric, &labels, count)?;

@@ -43,20 +43,12 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSource
         listeners.any(|(known, one)| one.is_udp() && known.to_string() == **name)
     };
     let listeners = || sources.listeners.iter().filter(|(name, _)| is_udp(name));
-    for (name, help, counter) in LISTENERS {
-        let each = listeners().map(|(name, counters)| (&**name, &**counters));
-        let what = (*name, *help, MetricType::Counter);
-        encode_each(encoder, what, "listener", each, counter)?;
-    }
-    let used = |workers: &[ClusterCounters]| workers.iter().any(|c| c.datagrams_dropped.read() > 0);
-    for (name, help, counter) in CLUSTERS {
-        let clusters = sources
-            .clusters
-            .iter()
-            .filter(|(_, shared)| used(&shared.workers));
-        let each = clusters.map(|(key, shared)| (&**key, &*shared.workers));
-        let what = (*name, *help, MetricType::Counter);
-        encode_each(encoder, what, "cluster", each, counter)?;
-    }
-    Ok(())
+    let series = listeners().map(|(name, counters)| (&**name, &**counters));
+    encode_each(encoder, LISTENERS, MetricType::Counter, "listener", series)?;
+    let series = sources
+        .clusters
+        .iter()
+        .map(|(key, shared)| (&**key, &*shared.workers))
+        .filter(|(_, workers)| workers.iter().any(|c| c.datagrams_dropped.read() > 0));
+    encode_each(encoder, CLUSTERS, MetricType::Counter, "cluster", series)
 }

@@ -30,22 +30,23 @@ fn cluster(fields: &str) -> Arc<Cluster> {
 }
 
 fn publish(shared: &ClusterShared, cluster: &Arc<Cluster>, view: &HealthView, zone: Option<&str>) {
-    publish_found(shared, (cluster, cluster), view, zone);
+    publish_discovered(shared, cluster, cluster, view, zone);
 }
 
 /// Publishes an endpoint set for a configured cluster and its version with discovered endpoints.
-fn publish_found(
+fn publish_discovered(
     shared: &ClusterShared,
-    (origin, cluster): (&Arc<Cluster>, &Arc<Cluster>),
+    configured: &Arc<Cluster>,
+    cluster: &Arc<Cluster>,
     view: &HealthView,
     zone: Option<&str>,
 ) {
-    let fitness = Availability::new(cluster, view, |_| false);
-    let groups = EndpointGroups::new(cluster, &fitness, zone);
+    let availability = Availability::new(cluster, view, |_| false);
+    let groups = EndpointGroups::new(cluster, &availability, zone);
     let before = shared.endpoint_set.newest();
     let now = std::time::Instant::now();
     shared.endpoint_set.publish(Arc::new(EndpointSet {
-        configured: origin.clone(),
+        configured: configured.clone(),
         cluster: cluster.clone(),
         eligible_since: eligible_since(cluster, &groups, before.as_deref(), now),
         groups,
@@ -145,7 +146,7 @@ fn an_endpoint_keeps_its_age_when_others_are_discovered() {
         ..one.endpoints[0].clone()
     };
     let with = one.with_discovered(|_| Some(std::slice::from_ref(&another)));
-    publish_found(&before.shared, (&one, &with), &HealthView::default(), None);
+    publish_discovered(&before.shared, &one, &with, &HealthView::default(), None);
     let after = before.refresh().expect("an endpoint was added");
     assert!(after.refresh().is_none(), "there is no further change");
     let counts = counts(&after);

@@ -2,9 +2,13 @@
 
 use h2::client::Builder;
 
-use super::{STREAMS_MAX, UNKNOWN_MAX_STREAMS};
 use crate::protocol::http2::{DATA_FRAME_BUDGET, ERROR_RESETS_MAX, decoder_limit};
 
+/// The limit of concurrent streams per connection. The endpoint may advertise a lower one.
+pub(crate) const STREAMS_MAX: usize = 100;
+/// The stream limit that `h2` reports until the endpoint's SETTINGS arrive. No peer can advertise
+/// this value.
+pub(crate) const UNKNOWN_MAX_STREAMS: usize = usize::MAX - 1;
 /// How far a response body may run ahead of its client.
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// The sum of all stream windows, so that a client that stops reading stalls only its own stream.

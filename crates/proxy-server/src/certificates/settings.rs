@@ -1,0 +1,92 @@
+//! Translates the TLS config of listeners and clusters into settings for the `tls` crate.
+
+use proxy_config::compiled::{CaSource, CertificateSource, ClusterTls, ListenerTls, TlsVersion};
+use tls::{ClientAuth, ClientSettings, LoadError, PemSource, ServerSettings, Version};
+
+use crate::certificates::private_keys::PrivateKeys;
+
+/// Resolves a listener's TLS config, decrypting its private keys.
+pub(super) fn acceptor_settings(
+    tls: &ListenerTls,
+    keys: &dyn PrivateKeys,
+) -> Result<ServerSettings, LoadError> {
+    let certificates = tls
+        .certificates
+        .iter()
+        .map(|source| certificate_and_key(source, keys));
+    Ok(ServerSettings {
+        certificates: certificates.collect::<Result<_, _>>()?,
+        require_sni_match: tls.strict_sni,
+        client_auth: tls.client.as_ref().map(|client| ClientAuth {
+            ca: trusted_ca(&client.trusted_ca),
+            optional: client.is_optional,
+            names: client.subject_alt_names.to_vec(),
+        }),
+        min_version: version(tls.minimum_version),
+        alpn: tls.alpn.to_vec(),
+    })
+}
+
+/// Resolves a cluster's TLS config, decrypting its private key.
+pub(crate) fn connector_settings(
+    tls: &ClusterTls,
+    keys: &dyn PrivateKeys,
+) -> Result<ClientSettings, LoadError> {
+    let identity = tls
+        .certificate
+        .as_ref()
+        .map(|source| certificate_and_key(source, keys));
+    Ok(ClientSettings {
+        ca: tls.trusted_ca.as_ref().map(trusted_ca),
+        names: tls.subject_alt_names.to_vec(),
+        pinned_sha256: tls.pinned_sha256.to_vec(),
+        identity: identity.transpose()?,
+        min_version: version(tls.minimum_version),
+        alpn: tls.alpn.to_vec(),
+    })
+}
+
+fn certificate_and_key(
+    source: &CertificateSource,
+    keys: &dyn PrivateKeys,
+) -> Result<(PemSource, PemSource), LoadError> {
+    Ok(match source {
+        CertificateSource::Files {
+            certificate_chain,
+            private_key,
+        } => (
+            PemSource::new("certificate_chain", &**certificate_chain),
+            PemSource::new("private_key", &**private_key),
+        ),
+        CertificateSource::Secret {
+            name,
+            certificate_chain,
+            private_key,
+        } => {
+            let resource = format!("Secret/{name}");
+            let chain = certificate_chain.text().clone();
+            let key = keys.open(name, private_key)?;
+            (
+                PemSource::inline("certificate_chain", &resource, chain),
+                PemSource::inline("private_key", &resource, key),
+            )
+        }
+    })
+}
+
+fn trusted_ca(source: &CaSource) -> PemSource {
+    match source {
+        CaSource::File(path) => PemSource::new("trusted_ca", &**path),
+        CaSource::Secret { name, trusted_ca } => {
+            let text = trusted_ca.text().clone();
+            PemSource::inline("trusted_ca", &format!("Secret/{name}"), text)
+        }
+    }
+}
+
+fn version(minimum: TlsVersion) -> Version {
+    match minimum {
+        TlsVersion::V12 => Version::V12,
+        TlsVersion::V13 => Version::V13,
+    }
+}

@@ -1,0 +1,311 @@
+//! One worker's pool of HTTP/2 connections to an endpoint, and the reservation of their streams.
+
+mod driver;
+pub(crate) mod settings;
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use proxy_config::compiled::Cluster;
+use tokio::sync::Notify;
+use tokio::task::spawn_local;
+use tokio::time::Instant;
+
+use self::driver::Driver;
+use self::settings::{STREAMS_MAX, UNKNOWN_MAX_STREAMS, builder};
+use crate::cluster::pool::client_session::Owner;
+use crate::cluster::pool::{Connection, ConnectionScope, Lifetime};
+use crate::net::io::reunite;
+use crate::protocol::http2::keepalive::MonitoredStream;
+use crate::protocol::http2::{Guard, Guarded, ResponseLimits, Role, StreamOpener};
+
+/// One worker's HTTP/2 connections to an endpoint.
+#[derive(Debug, Default)]
+pub(crate) struct Http2Pool {
+    open: RefCell<Vec<Rc<Http2Connection>>>,
+    pending: RefCell<Vec<Rc<PendingConnections>>>,
+    /// Notified when a stream ends, or a connection is established or fails.
+    pub(crate) changed: Rc<Notify>,
+}
+
+/// The connections being established for one SNI and owner. Other requests do not wait for them,
+/// because a client can invent a host whose handshake never completes.
+#[derive(Debug)]
+pub(crate) struct PendingConnections {
+    sni: Option<Box<str>>,
+    owner: Option<Owner>,
+    /// The number of connections being established.
+    pub(crate) opening: Cell<usize>,
+    /// The number of requests waiting for them.
+    pub(crate) waiting: Cell<usize>,
+}
+
+/// A pooled HTTP/2 connection. It closes when the last reference is dropped.
+#[derive(Debug)]
+struct Http2Connection {
+    send: RefCell<SendRequest<Bytes>>,
+    guard: Rc<Guard>,
+    limits: ResponseLimits,
+    streams: Cell<usize>,
+    served: Cell<bool>,
+    lifetime: Cell<Lifetime>,
+    idle_since: Cell<Instant>,
+    /// Its server name, if the cluster has `auto_sni`.
+    sni: Option<Box<str>>,
+    /// The client that it is private to, because it may be authenticated as that client.
+    owner: Option<Owner>,
+    changed: Rc<Notify>,
+    /// Notified when the endpoint's SETTINGS arrive or the connection ends.
+    settings_received: Rc<Notify>,
+}
+
+impl Http2Connection {
+    fn is_for(&self, scope: ConnectionScope<'_>) -> bool {
+        self.sni.as_deref() == scope.host && self.owner.as_ref() == scope.owner
+    }
+
+    fn is_usable(&self) -> bool {
+        // This fails after a close or a GOAWAY. The result is needed now, so no waker is
+        // registered.
+        let mut cx = Context::from_waker(Waker::noop());
+        !matches!(
+            self.send.borrow_mut().poll_ready(&mut cx),
+            Poll::Ready(Err(_))
+        )
+    }
+
+    /// Whether it may take new streams under the cluster's current config.
+    fn accepts_streams(&self, cluster: &Cluster) -> bool {
+        self.is_usable()
+            && !self.lifetime.get().is_expired()
+            && !self.guard.should_retire()
+            && self.limits == ResponseLimits::for_cluster(cluster)
+            && (self.streams.get() > 0 || self.idle_since.get().elapsed() < cluster.idle_timeout)
+    }
+
+    /// Only one stream is allowed until the endpoint advertises its limit. Further ones could be
+    /// stuck behind a lower limit.
+    fn has_capacity(&self) -> bool {
+        let capacity = match self.send.borrow().current_max_send_streams() {
+            UNKNOWN_MAX_STREAMS => 1,
+            advertised => advertised.min(STREAMS_MAX),
+        };
+        self.streams.get() < capacity
+    }
+
+    fn awaits_settings(&self) -> bool {
+        self.send.borrow().current_max_send_streams() == UNKNOWN_MAX_STREAMS
+    }
+}
+
+/// A reservation for one stream on a connection.
+#[derive(Debug)]
+pub(crate) struct StreamSlot {
+    connection: Rc<Http2Connection>,
+    /// Whether the connection has served a request before. If so, the endpoint may have just closed
+    /// it.
+    pub(crate) reused: bool,
+}
+
+impl StreamSlot {
+    /// Reserves a stream. Also returns whether the connection's request limit allows another.
+    fn new(connection: &Rc<Http2Connection>) -> (Self, bool) {
+        connection.streams.set(connection.streams.get() + 1);
+        let mut lifetime = connection.lifetime.get();
+        let is_reusable = lifetime.start_request();
+        connection.lifetime.set(lifetime);
+        let slot = Self {
+            reused: connection.served.replace(true),
+            connection: connection.clone(),
+        };
+        (slot, is_reusable)
+    }
+
+    /// Waits for the endpoint's SETTINGS, and returns whether it supports extended CONNECT (RFC
+    /// 8441).
+    pub(crate) async fn supports_extended_connect(&self) -> bool {
+        while self.connection.awaits_settings() && self.connection.is_usable() {
+            self.connection.settings_received.notified().await;
+        }
+        let send = self.connection.send.borrow();
+        send.is_extended_connect_protocol_enabled()
+    }
+
+    /// The handle that opens the stream.
+    pub(crate) fn opener(&self) -> StreamOpener {
+        StreamOpener {
+            send: self.connection.send.borrow().clone(),
+            guard: self.connection.guard.clone(),
+            limits: self.connection.limits,
+        }
+    }
+}
+
+impl Drop for StreamSlot {
+    fn drop(&mut self) {
+        let remaining = self.connection.streams.get() - 1;
+        self.connection.streams.set(remaining);
+        if remaining == 0 {
+            self.connection.idle_since.set(Instant::now());
+        }
+        match self.connection.sni.is_some() || self.connection.owner.is_some() {
+            // The next waiter may need another host or client.
+            true => self.connection.changed.notify_waiters(),
+            false => self.connection.changed.notify_one(),
+        }
+    }
+}
+
+impl Http2Pool {
+    /// Runs the HTTP/2 handshake, pools the connection and reserves its first stream.
+    pub(crate) async fn handshake(
+        &self,
+        cluster: &Cluster,
+        connection: Connection,
+    ) -> io::Result<StreamSlot> {
+        let Connection {
+            reader,
+            writer,
+            _permit,
+            _active,
+            lifetime,
+            sni,
+            owner,
+            ..
+        } = connection;
+        let (stream, activity) = MonitoredStream::new(reunite(reader, writer));
+        let limits = ResponseLimits::for_cluster(cluster);
+        let guard = Guard::new(Role::Client, limits.bytes);
+        let handshake = builder(limits.bytes).handshake(Guarded::new(stream, guard.clone()));
+        let (send, connection) = handshake.await.map_err(|error| {
+            let error = error.into_io();
+            error.unwrap_or_else(|| io::ErrorKind::InvalidData.into())
+        })?;
+        let settings_received = Rc::<Notify>::default();
+        let driver = Driver {
+            connection,
+            guard: guard.clone(),
+            keepalive: cluster.connections.keepalive,
+            activity,
+            changed: self.changed.clone(),
+            settings_received: settings_received.clone(),
+            _permit,
+            _active,
+        };
+        spawn_local(driver.run());
+        let open = Rc::new(Http2Connection {
+            send: RefCell::new(send),
+            guard,
+            limits,
+            streams: Cell::new(0),
+            served: Cell::new(false),
+            lifetime: Cell::new(lifetime),
+            idle_since: Cell::new(Instant::now()),
+            sni,
+            owner,
+            changed: self.changed.clone(),
+            settings_received,
+        });
+        let (slot, is_reusable) = StreamSlot::new(&open);
+        if is_reusable {
+            self.open.borrow_mut().push(open);
+        }
+        Ok(slot)
+    }
+
+    /// Reserves a stream on an existing connection with this scope.
+    pub(crate) fn acquire(
+        &self,
+        cluster: &Cluster,
+        scope: ConnectionScope<'_>,
+    ) -> Option<StreamSlot> {
+        let mut open = self.open.borrow_mut();
+        open.retain(|open| open.accepts_streams(cluster));
+        let is_available = |open: &Rc<Http2Connection>| open.is_for(scope) && open.has_capacity();
+        let index = open.iter().position(is_available)?;
+        let (slot, is_reusable) = StreamSlot::new(&open[index]);
+        if !is_reusable {
+            // The connection closes when its streams have ended.
+            open.remove(index);
+        }
+        Some(slot)
+    }
+
+    /// Whether any connection has this scope.
+    pub(crate) fn has_connection_for(&self, scope: ConnectionScope<'_>) -> bool {
+        self.open.borrow().iter().any(|open| open.is_for(scope))
+    }
+
+    /// Whether any connection's server name satisfies the predicate.
+    pub(crate) fn has_any(&self, predicate: impl Fn(Option<&str>) -> bool) -> bool {
+        let open = self.open.borrow();
+        open.iter().any(|open| predicate(open.sni.as_deref()))
+    }
+
+    /// The connections being established for this scope.
+    pub(crate) fn pending_for(&self, scope: ConnectionScope<'_>) -> Rc<PendingConnections> {
+        let mut pending = self.pending.borrow_mut();
+        pending.retain(|entry| Rc::strong_count(entry) > 1);
+        let existing = pending.iter().find(|entry| {
+            entry.sni.as_deref() == scope.host && entry.owner.as_ref() == scope.owner
+        });
+        existing.cloned().unwrap_or_else(|| {
+            let new = Rc::new(PendingConnections {
+                sni: scope.host.map(Into::into),
+                owner: scope.owner.cloned(),
+                opening: Cell::new(0),
+                waiting: Cell::new(0),
+            });
+            pending.push(new.clone());
+            new
+        })
+    }
+
+    /// Whether the connections being established, at `streams_each` further streams each, can take
+    /// one more request.
+    pub(crate) fn will_have_capacity(
+        &self,
+        pending: &PendingConnections,
+        streams_each: usize,
+    ) -> bool {
+        let open = self.open.borrow();
+        let awaits_settings = |open: &&Rc<Http2Connection>| {
+            open.sni == pending.sni && open.owner == pending.owner && open.awaits_settings()
+        };
+        let unsettled = open.iter().filter(awaits_settings).count();
+        pending.waiting.get() < (pending.opening.get() + unsettled) * streams_each
+    }
+
+    /// Removes the connections that are closed, expired, orphaned, or idle for longer than `idle_timeout`.
+    pub(crate) fn sweep(&self, now: Instant, idle_timeout: Duration) {
+        let should_keep = |open: &Rc<Http2Connection>| {
+            let is_expired = open.streams.get() == 0 && now - open.idle_since.get() >= idle_timeout;
+            let is_orphan = open.owner.as_ref().is_some_and(Owner::is_gone);
+            !is_expired && !is_orphan && open.is_usable() && !open.lifetime.get().is_expired_at(now)
+        };
+        self.open.borrow_mut().retain(should_keep);
+    }
+
+    /// Removes all connections. Their in-flight streams finish normally.
+    pub(crate) fn clear(&self) {
+        self.open.borrow_mut().clear();
+    }
+
+    /// Closes the connections that have no streams.
+    pub(crate) fn close_all_idle(&self) {
+        let mut open = self.open.borrow_mut();
+        open.retain(|open| open.streams.get() > 0);
+    }
+
+    /// Closes one connection that has no streams. Returns whether there was one.
+    pub(crate) fn close_idle(&self) -> bool {
+        let mut open = self.open.borrow_mut();
+        let idle = open.iter().position(|open| open.streams.get() == 0);
+        idle.map(|index| open.remove(index)).is_some()
+    }
+}

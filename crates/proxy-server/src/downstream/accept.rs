@@ -1,0 +1,211 @@
+//! A TCP listener's accept loop on one worker.
+//!
+//! Each accepted connection gets a task that serves the listener's protocol. When the listener
+//! closes, the loop waits for these tasks until the drain deadline.
+
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use proxy_config::compiled::Protocol;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::context::{ConnectionPermit, Worker, WorkerListener};
+use crate::downstream::drain::{CloseCommand, DRAIN_GRACE, join_all, log_panic};
+use crate::downstream::handshake::prepare;
+use crate::downstream::overload::OverloadPermit;
+use crate::downstream::{http1, tcp};
+use crate::net::bind::ListenSocket;
+use crate::net::io::Stream;
+use crate::stats::flags::ResponseFlag;
+
+/// The initial back-off after `accept` fails for lack of file descriptors or memory. It doubles
+/// after each failure.
+const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The maximum back-off after `accept` fails.
+const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Accepts and serves connections until it receives a [`CloseCommand`], then drains.
+pub(crate) async fn run(
+    worker: Rc<Worker>,
+    listener: Rc<WorkerListener>,
+    socket: TcpListener,
+    close: oneshot::Receiver<CloseCommand>,
+) {
+    let mut connections = JoinSet::new();
+    let close = accept(&worker, &listener, &socket, &mut connections, close).await;
+    let kept_socket = if close.keep_socket {
+        // Connections in the accept queue are admitted under the successor's policy.
+        socket.into_std().ok().map(ListenSocket::Tcp)
+    } else {
+        accept_backlog(&worker, &listener, socket, &mut connections);
+        None
+    };
+    listener.start_drain(close.drain_timeout);
+    let _ = close.closed.send(kept_socket);
+    if listener.wait_drained(join_all(&mut connections)).await {
+        return;
+    }
+    // Let the remaining connections send a local reply and write their access log lines.
+    if timeout(DRAIN_GRACE, join_all(&mut connections))
+        .await
+        .is_err()
+    {
+        tracing::info!(
+            listener = &*listener.active().label,
+            connections = connections.len(),
+            "drain timeout expired; closing the remaining connections"
+        );
+        let counters = &listener.active().counters[listener.worker];
+        counters.flags[ResponseFlag::DrainTimeout.index()].add(connections.len() as u64);
+        connections.shutdown().await;
+    }
+}
+
+/// Accepts connections until a [`CloseCommand`] arrives. Keeps accepting if its sender is dropped.
+async fn accept(
+    worker: &Rc<Worker>,
+    listener: &Rc<WorkerListener>,
+    socket: &TcpListener,
+    connections: &mut JoinSet<()>,
+    mut close: oneshot::Receiver<CloseCommand>,
+) -> CloseCommand {
+    let mut pause = ACCEPT_PAUSE_MIN;
+    let mut orphaned = false;
+    loop {
+        tokio::select! {
+            biased;
+            command = &mut close, if !orphaned => match command {
+                Ok(command) => return command,
+                Err(_) => orphaned = true,
+            },
+            Some(ended) = connections.join_next(), if !connections.is_empty() => log_panic(ended),
+            accepted = socket.accept() => match accepted {
+                Ok((stream, peer)) => {
+                    pause = ACCEPT_PAUSE_MIN;
+                    if worker.make_capacity() {
+                        serve(worker, listener, stream, peer, connections);
+                    } else {
+                        reject_overloaded(worker, listener, stream, peer, connections);
+                    }
+                }
+                Err(error) if is_connection_error(&error) => {}
+                Err(error) => {
+                    tracing::warn!(
+                        %error,
+                        listener = &*listener.active().label,
+                        "cannot accept connections; raise the open file limit (ulimit -n) if it \
+                         has been reached"
+                    );
+                    sleep(pause).await;
+                    pause = (pause * 2).min(ACCEPT_PAUSE_MAX);
+                }
+            },
+        }
+    }
+}
+
+/// Whether the error concerns only the connection being accepted, not the listening socket.
+fn is_connection_error(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::ConnectionAborted
+            | io::ErrorKind::ConnectionReset
+            | io::ErrorKind::ConnectionRefused
+            | io::ErrorKind::Interrupted
+    )
+}
+
+/// Serves the connections in the kernel's accept queue, whose clients are already connected, and
+/// closes the socket.
+fn accept_backlog(
+    worker: &Rc<Worker>,
+    listener: &Rc<WorkerListener>,
+    socket: TcpListener,
+    connections: &mut JoinSet<()>,
+) {
+    // Tokio's socket accepts only after a readiness event. The standard one also sees connections
+    // that arrived since the last event.
+    let Ok(socket) = socket.into_std() else {
+        return;
+    };
+    while let Ok((stream, peer)) = socket.accept() {
+        let stream = stream
+            .set_nonblocking(true)
+            .and_then(|()| TcpStream::from_std(stream));
+        if let Ok(stream) = stream {
+            serve(worker, listener, stream, peer, connections);
+        }
+    }
+}
+
+fn serve(
+    worker: &Rc<Worker>,
+    listener: &Rc<WorkerListener>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    connections: &mut JoinSet<()>,
+) {
+    // Small writes must not wait for acknowledgements. If this fails the connection is dead, which
+    // the first read reports.
+    let _ = stream.set_nodelay(true);
+    let (permit, listener) = (worker.connection_permit(), listener.clone());
+    let active = listener.active();
+    if active.config.tls.is_some() || active.config.proxy_protocol.is_some() {
+        connections.spawn_local(serve_prepared(permit, listener, stream, peer));
+        return;
+    }
+    let stream = Stream::from(stream);
+    let is_http = matches!(active.config.protocol, Protocol::Http(_));
+    if is_http {
+        // Tasks are aligned to 128 bytes, which costs the allocator up to that much padding. A
+        // boxed future avoids this.
+        connections.spawn_local(Box::pin(http1::serve(permit, listener, stream, peer)));
+    } else {
+        connections.spawn_local(tcp::serve(permit, listener, stream, peer));
+    }
+}
+
+/// Rejects a client because the worker is at its connection limit. A limited number of HTTP clients
+/// get a local reply; all others are just closed.
+fn reject_overloaded(
+    worker: &Rc<Worker>,
+    listener: &Rc<WorkerListener>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    connections: &mut JoinSet<()>,
+) {
+    let active = listener.active();
+    active.counters(listener.worker).flags[ResponseFlag::Overload.index()].increment();
+    if matches!(active.config.protocol, Protocol::Http(_))
+        && let Some(permit) = OverloadPermit::new(worker)
+    {
+        connections.spawn_local(permit.reject(listener.clone(), stream, peer));
+    }
+}
+
+/// Serves a connection that starts with a PROXY header or a TLS handshake.
+async fn serve_prepared(
+    permit: ConnectionPermit,
+    listener: Rc<WorkerListener>,
+    stream: TcpStream,
+    peer: SocketAddr,
+) {
+    // Boxed, so that an idle connection's task does not hold the handshake's state.
+    let prepared = Box::pin(prepare(&permit, &listener, stream, peer)).await;
+    let Some((stream, peer)) = prepared else {
+        return;
+    };
+    match listener.active().config.protocol {
+        Protocol::Http(_) => http1::serve(permit, listener, stream, peer).await,
+        // This is a TCP socket; the listener has changed its protocol since it was accepted.
+        Protocol::Udp(_) => {}
+        Protocol::Tcp(_) | Protocol::TlsPassthrough(_) => {
+            Box::pin(tcp::serve(permit, listener, stream, peer)).await;
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Read-only queries about the live state of clusters and endpoints, for `explain` and status
+//! reports.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use proxy_balance::{Balancer, Eligible, PickContext, slow_start_share};
+use proxy_config::HashInput;
+use proxy_config::compiled::{Cluster, Endpoint, Labels};
+
+use super::ProxyServer;
+use crate::cluster::ClusterShared;
+use crate::http::explain_hash_key;
+
+impl ProxyServer {
+    /// The cluster with this key (`namespace/name`), including its discovered endpoints.
+    pub fn cluster(&self, key: &str) -> Option<Arc<Cluster>> {
+        let shared = self.shared(key)?;
+        Some(shared.endpoint_set.newest()?.cluster.clone())
+    }
+
+    /// Whether the cluster with this key (`namespace/name`), or its subset, has so few healthy
+    /// endpoints that all of them are used.
+    pub fn is_in_panic_mode(&self, key: &str, subset: Option<&Labels>) -> bool {
+        let shared = self.shared(key);
+        let endpoint_set = shared.and_then(|shared| shared.endpoint_set.newest());
+        endpoint_set.is_some_and(|endpoint_set| {
+            let group_index = endpoint_set.groups.index_of(subset);
+            let group = group_index.and_then(|group_index| endpoint_set.groups.group(group_index));
+            group.is_some_and(Eligible::is_panic)
+        })
+    }
+
+    /// The endpoint that a request, or a connection if `request` is `None`, hashes to in the
+    /// cluster with this key (`namespace/name`). Uses the workers' table, as for a first attempt
+    /// with nothing in flight. The error explains why no endpoint can be named.
+    pub fn hashed_endpoint(
+        &self,
+        cluster: &str,
+        subset: Option<&Labels>,
+        request: Option<&HashInput<'_>>,
+    ) -> Result<String, &'static str> {
+        let shared = self.shared(cluster);
+        let endpoint_set = shared.and_then(|shared| shared.endpoint_set.newest());
+        let endpoint_set = endpoint_set.ok_or("the cluster is not active yet")?;
+        let context = PickContext {
+            key: Some(explain_hash_key(&endpoint_set.cluster, request)?),
+            avoid: &[],
+        };
+        let group_index = endpoint_set.groups.index_of(subset);
+        let group = group_index.and_then(|group_index| endpoint_set.groups.group(group_index));
+        let mut balancer = Balancer::new(&endpoint_set.cluster, 0);
+        let idle = |_: usize| 0_u32;
+        let index = group.and_then(|group| balancer.pick(group, &idle, &mut rand::rng(), context));
+        let endpoint = index.and_then(|index| endpoint_set.cluster.endpoints.get(index));
+        endpoint
+            .map(Endpoint::label)
+            .ok_or("no endpoint is available")
+    }
+
+    /// The percentage of its weight that an endpoint in slow start currently gets. Returns `None`
+    /// if it has its full weight or is not eligible.
+    pub fn slow_start_percent(&self, cluster: &str, address: SocketAddr) -> Option<u8> {
+        let shared = self.shared(cluster)?;
+        let endpoint_set = shared.endpoint_set.newest()?;
+        let slow_start = endpoint_set.cluster.slow_start?;
+        let mut endpoints = endpoint_set.cluster.endpoints.iter();
+        let index = endpoints.position(|endpoint| endpoint.address == address)?;
+        let since = endpoint_set.eligible_since.get(index).copied().flatten()?;
+        Some(slow_start_share(&slow_start, since.elapsed())).filter(|share| *share < 100)
+    }
+
+    /// The reason for an endpoint's outlier ejection and the time remaining, if it is ejected.
+    pub fn ejection(&self, cluster: &str, address: SocketAddr) -> Option<(&'static str, Duration)> {
+        let shared = self.shared(cluster)?;
+        let ejections = shared.ejections.read();
+        let mut active = ejections.active.iter();
+        let (_, ejection) = active.find(|(ejected, _)| *ejected == address)?;
+        let remaining = ejection.until.saturating_duration_since(Instant::now());
+        Some((ejection.kind.as_str(), remaining))
+    }
+
+    /// The time remaining in an endpoint's connect back-off, if any worker is avoiding it after a
+    /// failed connection attempt.
+    pub fn connect_backoff(&self, cluster: &str, address: SocketAddr) -> Option<Duration> {
+        self.shared(cluster)?
+            .connect_backoffs
+            .remaining(address, Instant::now().into())
+    }
+
+    /// Whether an endpoint of `cluster` (`namespace/name`) gets none of the traffic for `subset`
+    /// because it has not passed a health check yet.
+    pub fn is_held(&self, cluster: &str, subset: Option<&Labels>, address: SocketAddr) -> bool {
+        let shared = self.shared(cluster);
+        let endpoint_set = shared.and_then(|shared| shared.endpoint_set.newest());
+        endpoint_set.is_some_and(|endpoint_set| {
+            let mut endpoints = endpoint_set.cluster.endpoints.iter();
+            let index = endpoints.position(|endpoint| endpoint.address == address);
+            index.is_some_and(|index| endpoint_set.groups.is_held(subset, index))
+        })
+    }
+
+    fn shared(&self, cluster: &str) -> Option<Arc<ClusterShared>> {
+        self.metrics.sources().clusters.get(cluster).cloned()
+    }
+}

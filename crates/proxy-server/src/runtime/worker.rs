@@ -1,0 +1,106 @@
+//! A worker thread and its main loop.
+//!
+//! The loop applies the server's commands, picks up new endpoint sets, and runs periodic
+//! housekeeping. Connections are served by other tasks on the same thread.
+
+use std::io;
+use std::rc::Rc;
+use std::thread;
+use std::time::Duration;
+
+use tokio::runtime::{Builder, LocalOptions, RuntimeMetrics};
+use tokio::sync::mpsc;
+use tokio::task::spawn_local;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use crate::cluster::ClusterUpdates;
+use crate::context::Worker;
+use crate::context::pacing::ADMIT_INTERVAL;
+use crate::runtime::command::Command;
+use crate::runtime::listeners::Listeners;
+use crate::stats::access_log::LogQueue;
+
+/// How often a worker closes expired idle connections and flushes its access log.
+const TICK: Duration = Duration::from_millis(500);
+
+/// The parameters of a worker thread.
+#[derive(Debug)]
+pub(crate) struct WorkerThread {
+    pub(crate) index: usize,
+    /// This worker's share of the downstream connection limit.
+    pub(crate) connections_max: usize,
+    pub(crate) log: LogQueue,
+    pub(crate) commands: mpsc::Receiver<Command>,
+    /// Announces new endpoint sets.
+    pub(crate) cluster_updates: ClusterUpdates,
+}
+
+impl WorkerThread {
+    /// Starts the thread, which runs until it receives [`Command::Drain`]. The returned metrics can
+    /// be read without waking it.
+    pub(crate) fn spawn(self) -> io::Result<RuntimeMetrics> {
+        let (started_sender, started) = std::sync::mpsc::channel();
+        let thread = thread::Builder::new().name(format!("worker-{}", self.index));
+        thread.spawn(move || {
+            let mut builder = Builder::new_current_thread();
+            match builder.enable_all().build_local(LocalOptions::default()) {
+                Ok(runtime) => {
+                    let _ = started_sender.send(Ok(runtime.metrics()));
+                    // Run the loop as a task, so that it is scheduled fairly and its panic is
+                    // caught.
+                    let running = runtime.spawn_local(self.run());
+                    // A panic has already been reported by the panic hook.
+                    let _ = runtime.block_on(running);
+                }
+                Err(error) => drop(started_sender.send(Err(error))),
+            }
+        })?;
+        started.recv().map_err(io::Error::other)?
+    }
+
+    async fn run(self) {
+        let Self {
+            index,
+            connections_max,
+            log,
+            mut commands,
+            mut cluster_updates,
+        } = self;
+        let worker = Rc::new(Worker::new(index, connections_max, log));
+        let paced = worker.clone();
+        spawn_local(async move { paced.pacer.run(ADMIT_INTERVAL).await });
+        let mut listeners = Listeners::new(worker.clone());
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                // A closed channel disables its branch, and the worker keeps serving.
+                Some(command) = commands.recv() => match command {
+                    Command::Apply(apply) => listeners.apply(apply).await,
+                    Command::Drain { drain_timeout, done } => {
+                        listeners.drain(drain_timeout).await;
+                        worker.log.flush();
+                        let _ = done.send(());
+                        return;
+                    }
+                },
+                true = cluster_updates.changed() => {
+                    worker.routing().refresh(cluster_updates.take().as_deref());
+                }
+                _ = tick.tick() => {
+                    let now = Instant::now();
+                    worker.routing().sweep(now);
+                    worker.expire_parked(now);
+                    listeners.check_client_cas().await;
+                    // Once per tick rather than per change, because there may be many tasks to
+                    // wake.
+                    if std::mem::take(&mut listeners.has_unannounced_change) {
+                        worker.config_changed.notify_waiters();
+                        worker.in_flight.wake_all();
+                    }
+                    worker.log.flush();
+                }
+            }
+        }
+    }
+}
