@@ -242,7 +242,7 @@ async fn a_listener_with_invalid_files_keeps_its_previous_config() {
     let outcomes = rig.apply(&listener(&[&mixed], "", &backend)).await;
     let error = outcomes[0].result.as_ref().unwrap_err().to_string();
     assert!(
-        error.starts_with("private_key ") && error.contains("not the key of the certificate"),
+        error.starts_with("private_key ") && error.contains("does not match the certificate"),
         "{error}"
     );
     let secret = std::fs::read_to_string(&mixed.key).unwrap();
@@ -608,7 +608,7 @@ async fn replacing_a_secret_keeps_connections_and_sessions() {
     let outcomes = rig.apply(&with(&mixed)).await;
     let error = outcomes[0].result.as_ref().unwrap_err().to_string();
     assert!(
-        error.starts_with("Secret/own: private_key: it is not the key of the certificate"),
+        error.starts_with("Secret/own: private_key: the key does not match the certificate"),
         "{error}"
     );
     let client = connect(ca.client(None), edge, "a.example").await;

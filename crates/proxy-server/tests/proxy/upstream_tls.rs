@@ -330,7 +330,7 @@ async fn an_unusable_file_is_reported_while_the_previous_settings_serve() {
         ),
         (
             format!("{}, certificate: {}", trusting(&ca), mismatched.yaml()),
-            "not the key",
+            "does not match",
         ),
     ] {
         assert!(errors.borrow().is_empty());

@@ -98,8 +98,9 @@ impl OutlierDetector {
         let mut changed = false;
         for endpoint in &self.endpoints {
             for kind in endpoint.counters.take_tripped() {
-                let found = (endpoint.address, kind);
-                changed |= self.outliers.eject(&self.policy, found, now, rng);
+                changed |= self
+                    .outliers
+                    .try_eject(&self.policy, endpoint.address, kind, now, rng);
             }
         }
         if now >= self.next_sweep {
