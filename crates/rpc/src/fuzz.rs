@@ -12,7 +12,7 @@ use tonic::codegen::http::HeaderValue;
 use tonic::{Code, Status};
 
 use crate::connection::preamble::{Preamble, Protocols};
-use crate::methods::PREFIX_BYTES;
+use crate::framing::PREFIX_BYTES;
 use crate::{Call, decompressed};
 
 type Feed = fn(&[u8]);

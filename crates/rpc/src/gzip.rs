@@ -16,8 +16,8 @@ use tonic::body::Body;
 use tonic::codegen::http::HeaderValue;
 use tonic::metadata::MetadataValue;
 
+use crate::framing::{PREFIX_BYTES, check_size};
 use crate::memory::backlog::{BacklogGuard, tracked};
-use crate::methods::{PREFIX_BYTES, check_size};
 use crate::service::Call;
 
 /// Output beyond this size is decompressed off the runtime thread, so other tasks keep running.

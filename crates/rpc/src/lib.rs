@@ -4,6 +4,7 @@
 //! and the node passes in a [`Handler`].
 
 mod connection;
+mod framing;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod gzip;
@@ -15,19 +16,18 @@ mod metrics;
 mod mismatch;
 mod serve;
 mod service;
+mod timeout;
 
 pub use connection::Protocols;
 pub use gzip::decompressed;
 pub use identity::CommonName;
 pub use memory::backlog::{TrackedResponseBody, tracked};
 pub use memory::budget::Reservation;
-pub use methods::{
-    TIMEOUT_HEADER, answers_stream, asks_stream, both_stream, buffer_request, response_timeout,
-    unary,
-};
+pub use methods::{answers_stream, asks_stream, both_stream, buffer_request, unary};
 pub use metrics::{CallMetrics, MethodInfo};
 pub use serve::{Port, serve};
 pub use service::{
     Answering, Call, Handler, InProcess, MessageLimits, Service, Services, method, no_such_method,
     reject,
 };
+pub use timeout::{TIMEOUT_HEADER, response_timeout};

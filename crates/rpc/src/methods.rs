@@ -7,12 +7,11 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::Stream;
-use http_body::{Body as _, Frame};
-use http_body_util::{BodyExt, Full};
+use http_body::Frame;
+use http_body_util::Full;
 use lifecycle::block_in_place;
 use prost::Message;
 use tonic::body::Body;
@@ -22,34 +21,30 @@ use tonic::server::{ClientStreamingService, Grpc, ServerStreamingService, Stream
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
+use crate::framing::{PREFIX_BYTES, read_framed_message, read_message};
 use crate::gzip::decompressed;
 use crate::memory::backlog::{TrackedResponseBody, tracked};
 use crate::memory::budget::reserve;
 use crate::service::{Answering, Call, MessageLimits};
-
-/// The prefix of a gRPC message: a compression flag and a four-byte length.
-pub(crate) const PREFIX_BYTES: usize = 5;
+use crate::timeout::client_timeout;
 
 /// Responses of at least this size are encoded off the runtime thread, so other tasks keep running.
 const OFFLOAD_BYTES: usize = 1024 * 1024;
 
-/// The gRPC metadata key that carries the client's timeout.
-pub const TIMEOUT_HEADER: &str = "grpc-timeout";
-
-type MethodResult<A> = Result<Response<A>, Status>;
+type MethodResult<Resp> = Result<Response<Resp>, Status>;
 
 /// Serves a unary call.
-pub fn unary<Q, A, W, F>(call: Call, limits: MessageLimits, handler: W) -> Answering
+pub fn unary<Req, Resp, H, F>(call: Call, limits: MessageLimits, handler: H) -> Answering
 where
-    Q: Message + Default + 'static,
-    A: Message + 'static,
-    W: FnOnce(Request<Q>) -> F + Send + 'static,
-    F: Future<Output = MethodResult<A>> + Send + 'static,
+    Req: Message + Default + 'static,
+    Resp: Message + 'static,
+    H: FnOnce(Request<Req>) -> F + Send + 'static,
+    F: Future<Output = MethodResult<Resp>> + Send + 'static,
 {
     Box::pin(async move {
         let (mut head, body) = decompressed(call, limits.request).into_parts();
         let message = match read_message(body, limits.request).await {
-            Ok(message) => Q::decode(message).map_err(|error| {
+            Ok(message) => Req::decode(message).map_err(|error| {
                 Status::internal(format!("failed to decode Protobuf message: {error}"))
             }),
             Err(status) => Err(status),
@@ -73,15 +68,19 @@ where
 }
 
 /// Serves a server-streaming call.
-pub fn answers_stream<Q, A, S, W, F>(call: Call, limits: MessageLimits, handler: W) -> Answering
+pub fn answers_stream<Req, Resp, S, H, F>(
+    call: Call,
+    limits: MessageLimits,
+    handler: H,
+) -> Answering
 where
-    Q: Message + Default + 'static,
-    A: Message + 'static,
-    S: Stream<Item = Result<A, Status>> + Send + 'static,
-    W: FnOnce(Request<Q>) -> F + Send + 'static,
+    Req: Message + Default + 'static,
+    Resp: Message + 'static,
+    S: Stream<Item = Result<Resp, Status>> + Send + 'static,
+    H: FnOnce(Request<Req>) -> F + Send + 'static,
     F: Future<Output = MethodResult<S>> + Send + 'static,
 {
-    let mut grpc = grpc::<Q, A>(limits);
+    let mut grpc = grpc::<Req, Resp>(limits);
     let call = decompressed(call, limits.request);
     Box::pin(async move {
         let response = grpc.server_streaming(Once(Some(handler)), call).await;
@@ -90,28 +89,28 @@ where
 }
 
 /// Serves a client-streaming call.
-pub fn asks_stream<Q, A, W, F>(call: Call, limits: MessageLimits, handler: W) -> Answering
+pub fn asks_stream<Req, Resp, H, F>(call: Call, limits: MessageLimits, handler: H) -> Answering
 where
-    Q: Message + Default + 'static,
-    A: Message + 'static,
-    W: FnOnce(Request<Streaming<Q>>) -> F + Send + 'static,
-    F: Future<Output = MethodResult<A>> + Send + 'static,
+    Req: Message + Default + 'static,
+    Resp: Message + 'static,
+    H: FnOnce(Request<Streaming<Req>>) -> F + Send + 'static,
+    F: Future<Output = MethodResult<Resp>> + Send + 'static,
 {
-    let mut grpc = grpc::<Q, A>(limits);
+    let mut grpc = grpc::<Req, Resp>(limits);
     let call = decompressed(call, limits.request);
     Box::pin(async move { grpc.client_streaming(Once(Some(handler)), call).await })
 }
 
 /// Serves a bidirectional streaming call.
-pub fn both_stream<Q, A, S, W, F>(call: Call, limits: MessageLimits, handler: W) -> Answering
+pub fn both_stream<Req, Resp, S, H, F>(call: Call, limits: MessageLimits, handler: H) -> Answering
 where
-    Q: Message + Default + 'static,
-    A: Message + 'static,
-    S: Stream<Item = Result<A, Status>> + Send + 'static,
-    W: FnOnce(Request<Streaming<Q>>) -> F + Send + 'static,
+    Req: Message + Default + 'static,
+    Resp: Message + 'static,
+    S: Stream<Item = Result<Resp, Status>> + Send + 'static,
+    H: FnOnce(Request<Streaming<Req>>) -> F + Send + 'static,
     F: Future<Output = MethodResult<S>> + Send + 'static,
 {
-    let mut grpc = grpc::<Q, A>(limits);
+    let mut grpc = grpc::<Req, Resp>(limits);
     let call = decompressed(call, limits.request);
     Box::pin(async move {
         let response = grpc.streaming(Once(Some(handler)), call).await;
@@ -119,92 +118,64 @@ where
     })
 }
 
-fn grpc<Q, A>(limits: MessageLimits) -> Grpc<ProstCodec<A, Q>>
+fn grpc<Req, Resp>(limits: MessageLimits) -> Grpc<ProstCodec<Resp, Req>>
 where
-    Q: Message + Default + 'static,
-    A: Message + 'static,
+    Req: Message + Default + 'static,
+    Resp: Message + 'static,
 {
     Grpc::new(ProstCodec::default())
         .apply_max_message_size_config(Some(limits.request), Some(limits.answer))
 }
 
 /// Adapts an `FnOnce` handler to tonic's service traits.
-struct Once<W>(Option<W>);
+struct Once<H>(Option<H>);
 
-impl<W> Once<W> {
-    fn take(&mut self) -> W {
+impl<H> Once<H> {
+    fn take(&mut self) -> H {
         self.0.take().expect("tonic serves a call once")
     }
 }
 
-impl<Q, A, S, W, F> ServerStreamingService<Q> for Once<W>
+impl<Req, Resp, S, H, F> ServerStreamingService<Req> for Once<H>
 where
-    S: Stream<Item = Result<A, Status>>,
-    W: FnOnce(Request<Q>) -> F,
+    S: Stream<Item = Result<Resp, Status>>,
+    H: FnOnce(Request<Req>) -> F,
     F: Future<Output = MethodResult<S>>,
 {
-    type Response = A;
+    type Response = Resp;
     type ResponseStream = S;
     type Future = F;
 
-    fn call(&mut self, request: Request<Q>) -> F {
+    fn call(&mut self, request: Request<Req>) -> F {
         self.take()(request)
     }
 }
 
-impl<Q, A, W, F> ClientStreamingService<Q> for Once<W>
+impl<Req, Resp, H, F> ClientStreamingService<Req> for Once<H>
 where
-    W: FnOnce(Request<Streaming<Q>>) -> F,
-    F: Future<Output = MethodResult<A>>,
+    H: FnOnce(Request<Streaming<Req>>) -> F,
+    F: Future<Output = MethodResult<Resp>>,
 {
-    type Response = A;
+    type Response = Resp;
     type Future = F;
 
-    fn call(&mut self, request: Request<Streaming<Q>>) -> F {
+    fn call(&mut self, request: Request<Streaming<Req>>) -> F {
         self.take()(request)
     }
 }
 
-impl<Q, A, S, W, F> StreamingService<Q> for Once<W>
+impl<Req, Resp, S, H, F> StreamingService<Req> for Once<H>
 where
-    S: Stream<Item = Result<A, Status>>,
-    W: FnOnce(Request<Streaming<Q>>) -> F,
+    S: Stream<Item = Result<Resp, Status>>,
+    H: FnOnce(Request<Streaming<Req>>) -> F,
     F: Future<Output = MethodResult<S>>,
 {
-    type Response = A;
+    type Response = Resp;
     type ResponseStream = S;
     type Future = F;
 
-    fn call(&mut self, request: Request<Streaming<Q>>) -> F {
+    fn call(&mut self, request: Request<Streaming<Req>>) -> F {
         self.take()(request)
-    }
-}
-
-/// The time available for a response if the client set a timeout: an eighth less than that timeout,
-/// which leaves time for the response to reach the client.
-pub fn response_timeout(headers: &HeaderMap) -> Option<Duration> {
-    client_timeout(headers).map(|timeout| timeout - timeout / 8)
-}
-
-fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
-    parse_timeout(headers.get(TIMEOUT_HEADER)?.to_str().ok()?)
-}
-
-/// Parses a `grpc-timeout` value: up to eight digits and a unit.
-fn parse_timeout(text: &str) -> Option<Duration> {
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let count: u64 = digits.parse().ok()?;
-    match unit {
-        "H" => Some(Duration::from_secs(count * 3600)),
-        "M" => Some(Duration::from_secs(count * 60)),
-        "S" => Some(Duration::from_secs(count)),
-        "m" => Some(Duration::from_millis(count)),
-        "u" => Some(Duration::from_micros(count)),
-        "n" => Some(Duration::from_nanos(count)),
-        _ => None,
     }
 }
 
@@ -219,80 +190,9 @@ pub async fn buffer_request(call: Call, limit: usize) -> Result<Call, Status> {
     Ok(Call::from_parts(head, Body::new(Full::new(message))))
 }
 
-/// Reads the single message of a body, of at most `limit` bytes.
-async fn read_message(body: Body, limit: usize) -> Result<Bytes, Status> {
-    let mut bytes = read_framed_message(body, limit).await?;
-    Ok(bytes.split_off(PREFIX_BYTES))
-}
-
-/// Like [`read_message`], but keeps the message prefix.
-async fn read_framed_message(mut body: Body, limit: usize) -> Result<Bytes, Status> {
-    // The message nearly always arrives in one frame, which is then used without a copy.
-    let mut first = Bytes::new();
-    let mut all = BytesMut::new();
-    loop {
-        let received: &[u8] = if all.is_empty() { &first } else { &all };
-        let length = message_length(received, limit)?;
-        if length.is_some_and(|length| received.len() > PREFIX_BYTES + length) {
-            return Err(Status::internal(
-                "skein: received more than one message for a unary request",
-            ));
-        }
-        if body.is_end_stream() {
-            break;
-        }
-        let Some(frame) = body.frame().await else {
-            break;
-        };
-        let Ok(data) = frame?.into_data() else {
-            continue;
-        };
-        if first.is_empty() && all.is_empty() {
-            first = data;
-        } else {
-            if all.is_empty() {
-                all.reserve(length.map_or(0, |length| PREFIX_BYTES + length));
-                all.extend_from_slice(&first);
-            }
-            all.extend_from_slice(&data);
-        }
-    }
-    let bytes = if all.is_empty() { first } else { all.freeze() };
-    match message_length(&bytes, limit)? {
-        Some(length) if bytes.len() == PREFIX_BYTES + length => Ok(bytes),
-        None if bytes.is_empty() => Err(Status::internal("Missing request message.")),
-        _ => Err(Status::internal("Unexpected EOF decoding stream.")),
-    }
-}
-
-/// The length of the message at the start of `bytes`; `None` until its prefix is complete.
-fn message_length(bytes: &[u8], limit: usize) -> Result<Option<usize>, Status> {
-    let Some(&[flag, a, b, c, d]) = bytes.first_chunk::<PREFIX_BYTES>() else {
-        return Ok(None);
-    };
-    if flag != 0 {
-        return Err(Status::internal(
-            "grpc: compressed flag set with identity or empty encoding",
-        ));
-    }
-    let length = u32::from_be_bytes([a, b, c, d]) as usize;
-    check_size(length, limit)?;
-    Ok(Some(length))
-}
-
-/// Rejects a request message of `length` bytes if that exceeds `limit`.
-pub(crate) fn check_size(length: usize, limit: usize) -> Result<(), Status> {
-    if length > limit {
-        return Err(Status::resource_exhausted(format!(
-            "grpc: received message larger than max ({length} vs. {limit})"
-        )));
-    }
-    Ok(())
-}
-
 /// Encodes a unary response, once the connection's memory budget has capacity for it.
-async fn encode_response<A: Message>(
-    response: Response<A>,
+async fn encode_response<Resp: Message>(
+    response: Response<Resp>,
     limit: usize,
 ) -> Result<http::Response<Body>, Status> {
     let (metadata, message, mut extensions) = response.into_parts();

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use tonic::body::Body;
 
+use crate::framing::MessageScanner;
 use crate::memory::budget::{CONNECTION, ConnectionBudget};
-use crate::methods::PREFIX_BYTES;
 
 /// The cost of a call before its first message: 5 KiB, plus up to 30 KiB for its headers.
 const CALL_OVERHEAD_BYTES: usize = 16 << 10;
@@ -120,7 +120,7 @@ impl<B: http_body::Body<Data = Bytes> + Unpin> http_body::Body for TrackedReques
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let this = &mut *self;
         let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(context) else {
-            let cost = CALL_OVERHEAD_BYTES + this.message.received;
+            let cost = CALL_OVERHEAD_BYTES + this.message.received();
             let is_counted = this.guard.as_ref().is_some_and(|it| it.bytes >= cost);
             if !is_counted && !this.message.is_complete() {
                 // The new guard is created before the old one is dropped. Otherwise the backlog
@@ -149,59 +149,6 @@ impl<B: http_body::Body<Data = Bytes> + Unpin> http_body::Body for TrackedReques
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
-    }
-}
-
-/// Tracks gRPC message boundaries in a byte stream. JSON looks like the start of a huge message, so
-/// a JSON request counts as incomplete until its body ends.
-#[derive(Debug, Default)]
-pub(crate) struct MessageScanner {
-    prefix: [u8; PREFIX_BYTES],
-    /// Bytes received of the current message, including its prefix.
-    received: usize,
-}
-
-/// The messages that a chunk of data completed.
-#[derive(Debug, Default)]
-pub(crate) struct Completed {
-    pub(crate) messages: u64,
-    /// Excludes the prefixes.
-    pub(crate) bytes: u64,
-}
-
-impl MessageScanner {
-    pub(crate) fn feed(&mut self, mut data: &[u8]) -> Completed {
-        let mut completed = Completed::default();
-        while !data.is_empty() {
-            if self.is_complete() {
-                self.received = 0;
-            }
-            let taken = match self.prefix.get_mut(self.received..) {
-                Some(head) if !head.is_empty() => {
-                    let taken = head.len().min(data.len());
-                    head[..taken].copy_from_slice(&data[..taken]);
-                    taken
-                }
-                _ => data.len().min(self.length() - self.received),
-            };
-            self.received += taken;
-            data = &data[taken..];
-            if self.is_complete() {
-                completed.messages += 1;
-                completed.bytes += (self.received - PREFIX_BYTES) as u64;
-            }
-        }
-        completed
-    }
-
-    /// The length including the prefix. Valid once the prefix is complete.
-    fn length(&self) -> usize {
-        let [_, length @ ..] = self.prefix;
-        PREFIX_BYTES + u32::from_be_bytes(length) as usize
-    }
-
-    fn is_complete(&self) -> bool {
-        self.received >= PREFIX_BYTES && self.received == self.length()
     }
 }
 
@@ -239,43 +186,14 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_incomplete_until_its_last_byte() {
-        let sent = [
-            &[0, 0, 0, 0, 3][..],
-            b"abc",
-            &[0; 5],
-            &[0, 0, 0, 1, 0],
-            &[7; 256],
-        ]
-        .concat();
-        let ends = [8, 13, sent.len()];
-        for chunk in 1..=sent.len() {
-            let mut message = MessageScanner::default();
-            assert!(
-                !message.is_complete(),
-                "the first message is still expected"
-            );
-            let mut taken = 0;
-            for data in sent.chunks(chunk) {
-                message.feed(data);
-                taken += data.len();
-                assert_eq!(message.is_complete(), ends.contains(&taken), "{taken}");
-            }
-        }
-        let mut json = MessageScanner::default();
-        json.feed(br#"{"key":"AA=="}"#);
-        assert!(!json.is_complete());
-    }
-
-    #[test]
     fn counts_an_incomplete_request_but_not_an_idle_stream() {
         let connection = connection();
-        for (said, counted) in [
+        for (bytes, counted) in [
             (&[][..], CALL_OVERHEAD_BYTES),
             (&[0, 0, 0, 0, 3, 1], CALL_OVERHEAD_BYTES + 6),
             (&[0, 0, 0, 0, 1, 1], 0),
         ] {
-            let chunks = said.iter().map(|&byte| {
+            let chunks = bytes.iter().map(|&byte| {
                 let chunk = Bytes::from(vec![byte]);
                 Ok::<_, tonic::Status>(Frame::data(chunk))
             });

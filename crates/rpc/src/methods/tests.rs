@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures_util::{FutureExt, stream};
-use http_body_util::StreamBody;
+use http_body_util::{BodyExt, StreamBody};
 use tonic::Code;
 
 use super::*;
 use crate::memory::budget::ConnectionBudget;
+use crate::timeout::TIMEOUT_HEADER;
 
 #[derive(Clone, PartialEq, Message)]
 struct Text {
@@ -220,18 +222,4 @@ async fn passes_metadata_in_requests_responses_and_errors() {
     assert_eq!(refused.code(), Code::NotFound);
     assert_eq!(refused.message(), "not found: \u{e4}");
     assert_eq!(refused.metadata().get("why").unwrap(), "gone");
-}
-
-#[test]
-fn parses_grpc_timeouts() {
-    let parse = parse_timeout;
-    assert_eq!(parse("5S"), Some(Duration::from_secs(5)));
-    assert_eq!(parse("4999977u"), Some(Duration::from_micros(4_999_977)));
-    assert_eq!(
-        parse("99999999H"),
-        Some(Duration::from_secs(359_999_996_400))
-    );
-    for bad in ["", "5", "S", "5s", "-5S", "123456789S", "5\u{e4}", "\u{e4}"] {
-        assert_eq!(parse(bad), None, "{bad}");
-    }
 }

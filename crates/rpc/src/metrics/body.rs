@@ -13,7 +13,7 @@ use tonic::codegen::http::{HeaderMap, Response};
 use tonic::{Code, Status};
 
 use super::{Method, Traffic};
-use crate::memory::backlog::MessageScanner;
+use crate::framing::MessageScanner;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
