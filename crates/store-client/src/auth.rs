@@ -7,14 +7,14 @@ use crate::client::Client;
 use crate::error::ClientError;
 
 macro_rules! calls {
-    ($($(#[$doc:meta])* $kind:ident $name:ident($request:ident) -> $answer:ident;)*) => {
+    ($($(#[$doc:meta])* $kind:ident $name:ident($request:ident) -> $response:ident;)*) => {
         impl Client {$(
             $(#[$doc])*
             /// See [`Client::read`] and [`Client::write`].
             pub async fn $name(
                 &self,
                 request: pb::$request,
-            ) -> Result<pb::$answer, ClientError> {
+            ) -> Result<pb::$response, ClientError> {
                 self.$kind(|channel| {
                     let request = request.clone();
                     async move { Ok(AuthClient::new(channel).$name(request).await?.into_inner()) }

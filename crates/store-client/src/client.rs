@@ -4,7 +4,6 @@
 //! same way and under one deadline.
 
 use std::future::Future;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,8 +14,10 @@ use tonic::Status;
 use crate::channel::CallChannel;
 use crate::credentials::{Authenticator, Credentials};
 use crate::endpoint::Endpoint;
+use crate::endpoint_set::EndpointSet;
 use crate::error::{
     ClientError, Tried, WriteFailure, classify_write_failure, is_retryable_read, reason,
+    timeout_reason,
 };
 use crate::selection::{CallKind, Selection};
 
@@ -58,9 +59,7 @@ pub struct Failover {
 /// A client of one store cluster. Clones share the connections and the preferred endpoint.
 #[derive(Debug, Clone)]
 pub struct Client {
-    endpoints: Arc<[Endpoint]>,
-    /// The endpoint that responded last. Calls start there.
-    preferred: Arc<AtomicUsize>,
+    endpoints: EndpointSet,
     last_failover: Arc<Mutex<Option<Failover>>>,
     options: ClientOptions,
     authenticator: Authenticator,
@@ -83,12 +82,8 @@ impl Client {
                 Endpoint::parse(text.as_ref(), options.connect_timeout, options.tls.as_ref())
             })
             .collect::<Result<Arc<[_]>, _>>()?;
-        if endpoints.is_empty() {
-            return Err(ClientError::NoEndpoint);
-        }
         Ok(Self {
-            endpoints,
-            preferred: Arc::default(),
+            endpoints: EndpointSet::new(endpoints).ok_or(ClientError::NoEndpoint)?,
             last_failover: Arc::default(),
             authenticator: Authenticator::new(options.credentials.clone()),
             options,
@@ -106,7 +101,7 @@ impl Client {
         Fut: Future<Output = Result<T, Status>>,
     {
         let deadline = Instant::now() + self.options.deadline;
-        let mut selection = Selection::new(self, CallKind::Read, deadline);
+        let mut selection = self.selection(CallKind::Read, deadline);
         while let Some(index) = selection.next().await {
             let left = deadline.saturating_duration_since(Instant::now());
             let share = if selection.remaining() > 1 {
@@ -115,7 +110,7 @@ impl Client {
                 left
             };
             let share_end = Instant::now() + share;
-            let attempt = self.attempt(&self.endpoints[index], share_end, &call);
+            let attempt = self.attempt(self.endpoints.get(index), share_end, &call);
             match timeout_at(share_end, attempt).await {
                 Ok(Err(status)) if is_retryable_read(&status) => {
                     selection.fail(index, reason(&status));
@@ -145,13 +140,13 @@ impl Client {
         Fut: Future<Output = Result<T, Status>>,
     {
         let deadline = Instant::now() + self.options.deadline;
-        let mut selection = Selection::new(self, CallKind::Write, deadline);
+        let mut selection = self.selection(CallKind::Write, deadline);
         while let Some(index) = selection.next().await {
-            let endpoint = &self.endpoints[index];
+            let endpoint = self.endpoints.get(index);
             let unknown = |reason| {
                 // The endpoint may be hanging, so the next call starts with another one.
                 endpoint.set_verified(false);
-                self.prefer((index + 1) % self.endpoints.len());
+                self.endpoints.prefer_next(index);
                 ClientError::OutcomeUnknown {
                     endpoint: endpoint.address.clone(),
                     reason,
@@ -184,16 +179,16 @@ impl Client {
     /// unreachable.
     pub async fn select_endpoint(&self) -> Option<usize> {
         let deadline = Instant::now() + self.options.deadline;
-        let mut selection = Selection::new(self, CallKind::Read, deadline);
+        let mut selection = self.selection(CallKind::Read, deadline);
         let index = selection.next().await?;
-        self.prefer(index);
+        self.endpoints.prefer(index);
         Some(index)
     }
 
     /// The endpoint that the next call tries first, as `HOST:PORT`. After a successful call, this
     /// is the endpoint that responded.
     pub fn preferred_endpoint(&self) -> &str {
-        &self.endpoints[self.preferred.load(Ordering::Relaxed)].address
+        &self.endpoints.preferred().address
     }
 
     /// The most recent call that skipped an endpoint, if any did.
@@ -201,12 +196,21 @@ impl Client {
         self.failover().clone()
     }
 
+    fn selection(&self, kind: CallKind, deadline: Instant) -> Selection<'_> {
+        Selection::new(
+            &self.endpoints,
+            kind,
+            deadline,
+            self.options.connect_timeout,
+        )
+    }
+
     /// Records that the endpoint `index` responded to a call.
     fn record_response(&self, selection: &Selection<'_>, index: usize) {
-        self.prefer(index);
+        self.endpoints.prefer(index);
         let skipped = selection.skipped_before(index);
         if !skipped.is_empty() {
-            let endpoint = self.endpoints[index].address.clone();
+            let endpoint = self.endpoints.get(index).address.clone();
             *self.failover() = Some(Failover { endpoint, skipped });
         }
     }
@@ -238,7 +242,7 @@ impl Client {
             let channel = CallChannel::new(endpoint.channel.clone(), deadline, token);
             match call(channel).await {
                 Err(status) if !refresh && self.authenticator.should_refresh(&status) => {
-                    refresh = true
+                    refresh = true;
                 }
                 done => return done,
             }
@@ -249,39 +253,11 @@ impl Client {
         &self.authenticator
     }
 
-    /// The indexes of all endpoints, starting with the preferred one.
-    pub(crate) fn order(&self) -> impl Iterator<Item = usize> + use<> {
-        let (first, count) = (self.preferred.load(Ordering::Relaxed), self.endpoints.len());
-        (0..count).map(move |step| (first + step) % count)
-    }
-
-    pub(crate) fn endpoint(&self, index: usize) -> &Endpoint {
-        &self.endpoints[index]
-    }
-
-    pub(crate) fn prefer(&self, index: usize) {
-        self.preferred.store(index, Ordering::Relaxed);
+    pub(crate) fn endpoints(&self) -> &EndpointSet {
+        &self.endpoints
     }
 
     pub(crate) fn options(&self) -> &ClientOptions {
         &self.options
-    }
-}
-
-impl Endpoint {
-    pub(crate) fn tried(&self, reason: String) -> Tried {
-        Tried {
-            endpoint: self.address.clone(),
-            reason,
-        }
-    }
-}
-
-pub(crate) fn timeout_reason(waited: Duration) -> String {
-    let seconds = waited.as_secs_f32();
-    if seconds < 1.0 {
-        format!("no response within {:.0} ms", seconds * 1000.0)
-    } else {
-        format!("no response within {seconds:.1} s")
     }
 }

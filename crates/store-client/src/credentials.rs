@@ -16,9 +16,8 @@ use tonic::codegen::http::HeaderValue;
 use tonic::{Request, Status};
 
 use crate::channel::{CallChannel, TOKEN_KEY};
-use crate::client::timeout_reason;
 use crate::endpoint::Endpoint;
-use crate::error::{is_retryable_read, reason};
+use crate::error::{is_retryable_read, reason, timeout_reason};
 
 /// A user name and password. `Debug` omits the password.
 #[derive(Clone, PartialEq, Eq)]

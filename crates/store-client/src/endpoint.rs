@@ -14,8 +14,7 @@ use tonic::codegen::http::Uri;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint as Transport};
 
-use crate::client::timeout_reason;
-use crate::error::ClientError;
+use crate::error::{ClientError, Tried, timeout_reason};
 
 /// The interval of keep-alive pings on an idle connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -88,6 +87,13 @@ impl Endpoint {
             channel,
             verified_at: Arc::default(),
         })
+    }
+
+    pub(crate) fn tried(&self, reason: String) -> Tried {
+        Tried {
+            endpoint: self.address.clone(),
+            reason,
+        }
     }
 
     /// Whether a call may use it without a probe.

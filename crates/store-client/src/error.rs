@@ -1,6 +1,7 @@
 //! Client errors, and the classification of gRPC statuses for failover.
 
 use std::fmt;
+use std::time::Duration;
 
 use store_api::verdict::{self, Proposed};
 use tonic::{Code, Status};
@@ -144,6 +145,16 @@ pub(crate) fn is_retryable_read(status: &Status) -> bool {
 /// source.
 fn is_transport_error(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
+}
+
+/// The reason for an attempt that timed out after `waited`.
+pub(crate) fn timeout_reason(waited: Duration) -> String {
+    let seconds = waited.as_secs_f32();
+    if seconds < 1.0 {
+        format!("no response within {:.0} ms", seconds * 1000.0)
+    } else {
+        format!("no response within {seconds:.1} s")
+    }
 }
 
 /// A one-line reason for a failed attempt: its innermost cause, such as "connection refused".

@@ -9,6 +9,7 @@ mod channel;
 mod client;
 mod credentials;
 mod endpoint;
+mod endpoint_set;
 mod error;
 mod kv;
 mod lease;

@@ -12,9 +12,8 @@ use tonic::codegen::{Body as _, Service, http};
 use tonic::{Code, Status};
 
 use crate::channel::CallChannel;
-use crate::client::timeout_reason;
 use crate::endpoint::Endpoint;
-use crate::error::reason;
+use crate::error::{reason, timeout_reason};
 
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 /// An empty, uncompressed gRPC message.

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::client::{Client, timeout_reason};
-use crate::error::Tried;
+use crate::endpoint_set::EndpointSet;
+use crate::error::{Tried, timeout_reason};
 use crate::probe::{Health, probe};
 
 /// How long a pending probe delays the endpoints after it. This is not a timeout: the probe
@@ -60,9 +60,10 @@ enum Step {
 
 /// The progress of one call through the endpoints.
 pub(crate) struct Selection<'a> {
-    client: &'a Client,
+    endpoints: &'a EndpointSet,
     kind: CallKind,
     deadline: Instant,
+    connect_timeout: Duration,
     /// The preferred endpoint comes first.
     candidates: Vec<Candidate>,
     /// The deadline for finding a node with quorum; set once all endpoints are being probed.
@@ -72,20 +73,26 @@ pub(crate) struct Selection<'a> {
 }
 
 impl<'a> Selection<'a> {
-    pub(crate) fn new(client: &'a Client, kind: CallKind, deadline: Instant) -> Self {
+    pub(crate) fn new(
+        endpoints: &'a EndpointSet,
+        kind: CallKind,
+        deadline: Instant,
+        connect_timeout: Duration,
+    ) -> Self {
         let unprobed = |index| Candidate {
             index,
             state: State::Unprobed,
         };
-        let mut candidates: Vec<_> = client.order().map(unprobed).collect();
-        if client.endpoint(candidates[0].index).is_verified() {
+        let mut candidates: Vec<_> = endpoints.order().map(unprobed).collect();
+        if endpoints.get(candidates[0].index).is_verified() {
             candidates[0].state = State::Ready;
         }
         let (sender, results) = mpsc::channel(candidates.len());
         Self {
-            client,
+            endpoints,
             kind,
             deadline,
+            connect_timeout,
             candidates,
             quorum_by: None,
             sender,
@@ -104,7 +111,7 @@ impl<'a> Selection<'a> {
                     let Candidate { index, state } = &self.candidates[position];
                     if matches!(state, State::NoQuorum(_)) {
                         // No endpoint is better, so the next call need not search again.
-                        self.client.endpoint(*index).set_verified(true);
+                        self.endpoints.get(*index).set_verified(true);
                     }
                     return Some(*index);
                 }
@@ -120,7 +127,7 @@ impl<'a> Selection<'a> {
 
     /// Records that the call failed at the endpoint `index`.
     pub(crate) fn fail(&mut self, index: usize, reason: String) {
-        self.client.endpoint(index).set_verified(false);
+        self.endpoints.get(index).set_verified(false);
         if let Some(candidate) = self.candidates.iter_mut().find(|it| it.index == index) {
             candidate.state = State::Failed(reason);
         }
@@ -150,7 +157,7 @@ impl<'a> Selection<'a> {
             State::Probing(since) => timeout_reason(since.elapsed()),
             State::NoQuorum(reason) | State::Failed(reason) => reason.clone(),
         };
-        Some(self.client.endpoint(candidate.index).tried(reason))
+        Some(self.endpoints.get(candidate.index).tried(reason))
     }
 
     fn step(&mut self, now: Instant) -> Step {
@@ -216,7 +223,7 @@ impl<'a> Selection<'a> {
         let end = if from == 0 { 1 } else { self.candidates.len() };
         if from > 0 {
             let half = self.deadline.saturating_duration_since(now) / 2;
-            self.quorum_by = Some(now + half.min(self.client.options().connect_timeout));
+            self.quorum_by = Some(now + half.min(self.connect_timeout));
         }
         for position in from..end {
             if matches!(self.candidates[position].state, State::Unprobed) {
@@ -230,7 +237,7 @@ impl<'a> Selection<'a> {
     /// would fail the next call to that endpoint.
     fn spawn_probe(&self, position: usize) {
         let index = self.candidates[position].index;
-        let endpoint = self.client.endpoint(index).clone();
+        let endpoint = self.endpoints.get(index).clone();
         let (sender, deadline) = (self.sender.clone(), self.deadline);
         let repeats = self.kind == CallKind::Write;
         tokio::spawn(async move {
@@ -253,7 +260,7 @@ impl<'a> Selection<'a> {
         if matches!(candidate.state, State::Failed(_)) {
             return;
         }
-        let endpoint = self.client.endpoint(candidate.index);
+        let endpoint = self.endpoints.get(candidate.index);
         endpoint.set_verified(health == Health::Ready);
         candidate.state = match health {
             Health::Ready => State::Ready,

@@ -10,8 +10,8 @@ use store_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tokio::time::{Instant, timeout};
 use tonic::{Status, Streaming};
 
-use crate::client::{Client, timeout_reason};
-use crate::error::{ClientError, Tried, is_retryable_read, reason};
+use crate::client::Client;
+use crate::error::{ClientError, Tried, is_retryable_read, reason, timeout_reason};
 
 /// The largest chunk that the client accepts, in bytes.
 const CHUNK_BYTES_MAX: usize = 16 << 20;
@@ -30,7 +30,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Unavailable`] if another endpoint may succeed, otherwise the server's error.
     pub async fn snapshot(&self) -> Result<SnapshotStream, ClientError> {
-        let endpoint = self.endpoint(0);
+        let endpoint = self.endpoints().get(0);
         let chunk_timeout = self.options().deadline;
         // Not a `CallChannel`: it sends the deadline, at which the node would close the stream.
         let mut client = MaintenanceClient::new(endpoint.channel.clone())

@@ -16,8 +16,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Status, Streaming};
 
-use crate::client::{Client, timeout_reason};
-use crate::error::{ClientError, Tried, is_retryable_read, reason};
+use crate::client::Client;
+use crate::error::{ClientError, Tried, is_retryable_read, reason, timeout_reason};
 use crate::kv::RESPONSE_BYTES_MAX;
 
 /// The first pause after all endpoints failed. It doubles up to [`BACKOFF_MAX`].
@@ -154,16 +154,16 @@ impl Watcher {
         let deadline = Instant::now() + self.client.options().deadline;
         let mut backoff = BACKOFF_MIN;
         // With a single endpoint, watch there even if it has no leader.
-        self.needs_leader = self.client.order().count() > 1;
+        self.needs_leader = self.client.endpoints().order().count() > 1;
         loop {
-            let order: Vec<usize> = self.client.order().collect();
+            let order: Vec<usize> = self.client.endpoints().order().collect();
             let mut tried = Vec::with_capacity(order.len());
             for _ in 0..order.len() {
                 let index = order[self.next_offset % order.len()];
                 self.next_offset = self.next_offset.wrapping_add(1);
                 match self.open(index).await {
                     Ok(response) => {
-                        self.client.prefer(index);
+                        self.client.endpoints().prefer(index);
                         // This endpoint is now the preferred one. If it fails, start with the next.
                         self.next_offset = 1;
                         return self.on_created(&response);
@@ -199,7 +199,7 @@ impl Watcher {
     }
 
     async fn open_with(&mut self, index: usize, refresh: bool) -> Result<WatchResponse, OpenError> {
-        let endpoint = self.client.endpoint(index).clone();
+        let endpoint = self.client.endpoints().get(index).clone();
         let wait = self.client.options().connect_timeout;
         let create = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(self.request.clone())),

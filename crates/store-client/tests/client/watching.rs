@@ -14,16 +14,16 @@ fn script(
     respond: impl Fn(&WatchCreateRequest) -> (Vec<WatchResponse>, After) + Send + 'static,
 ) -> WatchScript {
     let mut kept = Vec::new();
-    Box::new(move |create, answers| {
+    Box::new(move |create, sender| {
         let (responses, after) = respond(&create);
         for response in responses {
-            answers
+            sender
                 .try_send(Ok(response))
                 .expect("the queue has capacity");
         }
         match after {
-            After::Keep => kept.push(answers),
-            After::Fail => answers
+            After::Keep => kept.push(sender),
+            After::Fail => sender
                 .try_send(Err(Status::unavailable("going away")))
                 .expect("the queue has capacity"),
         }
