@@ -1,6 +1,8 @@
 //! Authentication and authorization of calls on the client port.
 
+pub(crate) mod authorizer;
 pub(crate) mod guard;
 pub(crate) mod lockout;
 pub(crate) mod passwords;
+mod requirement;
 pub(crate) mod tokens;

@@ -9,7 +9,6 @@ use store_raft::{Integrity, Store};
 use tonic::Status;
 
 use crate::alarms;
-use crate::watch::WatchHub;
 
 /// Path prefixes of the methods that report status and read nothing from the state machine.
 const STATUS_METHODS: [&str; 4] = [
@@ -27,7 +26,7 @@ const STATUS_METHODS: [&str; 4] = [
 pub(crate) fn check(store: &Store) -> Result<(), Status> {
     match store.corruption() {
         None => Ok(()),
-        Some(damage) => Err(refusal(&damage)),
+        Some(corruption) => Err(unavailable(&corruption)),
     }
 }
 
@@ -46,17 +45,17 @@ pub(crate) fn check_path(store: &Store, path: &str) -> Result<(), Status> {
     Ok(())
 }
 
-fn refusal(damage: &str) -> Status {
+fn unavailable(corruption: &str) -> Status {
     Proposed::No.mark(Status::unavailable(format!(
-        "skein: {damage}; try another node"
+        "skein: {corruption}; try another node"
     )))
 }
 
 /// The `CORRUPT` alarm for etcd clients: with this member's id if it is corrupt, or with member 0,
 /// as in etcd, if the members differ and no majority agrees.
 pub(crate) fn alarm(store: &Store) -> Option<AlarmMember> {
-    let soundness = store.integrity();
-    let state = soundness.borrow();
+    let integrity = store.integrity();
+    let state = integrity.borrow();
     let member_id = match (&state.corruption, &state.no_majority) {
         (Some(_), _) => store.id().0,
         (None, Some(_)) => 0,
@@ -68,29 +67,11 @@ pub(crate) fn alarm(store: &Store) -> Option<AlarmMember> {
 
 /// A description of the corruption that affects this node, if there is any.
 pub fn state_error(store: &Store) -> Option<String> {
-    let soundness = store.integrity();
+    let integrity = store.integrity();
     let Integrity {
-        corruption: damage,
-        no_majority: undecided,
+        corruption,
+        no_majority,
         ..
-    } = &*soundness.borrow();
-    damage.as_ref().or(undecided.as_ref()).cloned()
-}
-
-/// Closes all watch streams when corruption is detected, and again after the repair. Never returns.
-pub(crate) async fn reset_on_corruption(store: Store, hub: std::sync::Arc<WatchHub>) {
-    let mut soundness = store.integrity();
-    loop {
-        let damaged = soundness.wait_for(|known| known.corruption.is_some());
-        if damaged.await.is_err() {
-            return std::future::pending().await;
-        }
-        hub.reset().await;
-        let healed = soundness.wait_for(|known| known.corruption.is_none());
-        if healed.await.is_err() {
-            return std::future::pending().await;
-        }
-        // The hub may have published revisions beyond the repaired state.
-        hub.reset().await;
-    }
+    } = &*integrity.borrow();
+    corruption.as_ref().or(no_majority.as_ref()).cloned()
 }

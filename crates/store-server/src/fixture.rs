@@ -13,7 +13,7 @@ use store_raft::{
 };
 use tokio::sync::watch;
 
-use crate::watch::WatchHub;
+use crate::watch::hub::WatchHub;
 use crate::{Admission, AdmissionError, Limits, Liveness, MemberState, StoreServer};
 
 /// Node 1 is the leader of mesh 9 in term 3, with a log of 1000 entries and no members yet.
@@ -50,12 +50,9 @@ pub(crate) fn leading_status() -> RaftStatus {
 /// A hub that stays at this image.
 pub(crate) fn hub(image: Image) -> Arc<WatchHub> {
     let (_trigger, shutdown) = ShutdownTrigger::new();
-    let seen = (
-        watch::Sender::new(image).subscribe(),
-        Uncompacted::default(),
-    );
+    let images = watch::Sender::new(image).subscribe();
     let status = watch::Sender::new(leading_status()).subscribe();
-    WatchHub::new(seen, status, shutdown)
+    WatchHub::new(images, Uncompacted::default(), status, shutdown)
 }
 
 /// The images after successive transactions of `puts` puts each.

@@ -14,7 +14,7 @@ use crate::forward::client::outcome_from_reply;
 use crate::membership::changes::{joinable, peer_address};
 use crate::membership::join_client::{join_request, joined_from_pb};
 use crate::membership::join_handler::{member_from_request, member_to_pb};
-use crate::write::WriteError;
+use crate::request::error::WriteError;
 use crate::{gateway, watch};
 
 type Feed = fn(&[u8]);

@@ -43,6 +43,6 @@ pub use request::deadline::LeaderDeadline;
 pub use request::response::{CommandResponse, WriteOutcome};
 pub use server::StoreServer;
 pub use services::forward::{DataKeyStore, ForwardService, NodeDescription};
-pub use watch::WatchHub;
+pub use watch::hub::WatchHub;
 pub use write::Writer;
 pub use write::admission::{Admission, AdmissionError};

@@ -21,7 +21,7 @@ pub(crate) use self::calls::call_metrics;
 use crate::limits::Limits;
 use crate::request::require_leader::has_leader;
 use crate::services::maintenance::API_VERSION;
-use crate::watch::WatchHub;
+use crate::watch::hub::WatchHub;
 
 /// Collects the metrics of one store.
 pub(crate) struct StoreCollector {

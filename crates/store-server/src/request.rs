@@ -1,6 +1,7 @@
 //! Building blocks that every request uses: deadlines, response headers and conversions.
 
 pub(crate) mod deadline;
+pub(crate) mod error;
 pub(crate) mod header;
 pub(crate) mod offload;
 pub(crate) mod require_leader;

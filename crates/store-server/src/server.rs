@@ -21,11 +21,12 @@ use telemetry::Registry;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::auth::guard::{Authorizer, GuardedServices};
+use crate::auth::authorizer::Authorizer;
+use crate::auth::guard::GuardedServices;
 use crate::compaction;
-use crate::corruption;
 use crate::forward::client::LeaderClient;
 use crate::gateway::{self, MetricsText, Pages};
+use crate::lease::clock::LeaseClock;
 use crate::limits::{Limits, REQUEST_SLACK};
 use crate::membership::autopilot::{self, Liveness};
 use crate::membership::changes::MembershipChanges;
@@ -41,11 +42,13 @@ use crate::services::election::ElectionService;
 use crate::services::forward::{DataKeyStore, ForwardService, NodeDescription};
 use crate::services::health::HealthService;
 use crate::services::kv::KvService;
-use crate::services::lease::{LeaseClock, LeaseService};
+use crate::services::lease::LeaseService;
 use crate::services::lock::LockService;
 use crate::services::maintenance::MaintenanceService;
 use crate::services::wait_queue::{LocalWaiters, WaitQueues};
-use crate::watch::{WatchHub, WatchService};
+use crate::services::watch::WatchService;
+use crate::watch::hub::WatchHub;
+use crate::watch::reset::reset_on_corruption;
 use crate::write::Writer;
 use crate::write::admission::Admission;
 
@@ -100,7 +103,8 @@ impl StoreServer {
             leader,
             members: MembershipChanges::new(store.clone(), liveness.clone()),
             hub: WatchHub::new(
-                (store.images(), store.uncompacted()),
+                store.images(),
+                store.uncompacted(),
                 store.status_watch(),
                 shutdown.clone(),
             ),
@@ -171,21 +175,21 @@ impl StoreServer {
     ) -> Arc<dyn Handler> {
         let Self {
             store,
-            writer: writes,
+            writer,
             reader,
-            authorizer: access,
+            authorizer,
             headers,
             ..
         } = self;
         let kv = KvService::new(
             store.clone(),
-            writes.clone(),
+            writer.clone(),
             reader.clone(),
             headers.clone(),
             self.limits.clone(),
         );
         let queues = WaitQueues {
-            writer: writes.clone(),
+            writer: writer.clone(),
             reader: reader.clone(),
             hub: self.hub.clone(),
             headers: headers.clone(),
@@ -202,7 +206,7 @@ impl StoreServer {
         };
         let maintenance = self.maintenance();
         let auth = AuthService::new(
-            writes.clone(),
+            writer.clone(),
             reader.clone(),
             headers.clone(),
             &self.limits,
@@ -233,7 +237,7 @@ impl StoreServer {
             .with(LockServer::new(LockService::new(queues.clone())))
             .with(ElectionServer::new(ElectionService::new(queues)));
         let require_leader = RequireLeader::new(self.store.status_watch());
-        let guarded = GuardedServices::new(services, access.clone(), require_leader);
+        let guarded = GuardedServices::new(services, authorizer.clone(), require_leader);
         gateway::with_gateway(guarded, &self.calls, pages)
     }
 
@@ -287,7 +291,7 @@ impl StoreServer {
 
     /// The task that delivers changes to watchers until the store or the node stops.
     pub fn watch_task(&self) -> impl Future<Output = ()> + Send + 'static {
-        let reset = corruption::reset_on_corruption(self.store.clone(), self.hub.clone());
+        let reset = reset_on_corruption(self.store.clone(), self.hub.clone());
         let leader_wait = require_leader::grace_period(self.store.timings());
         let hub = self.hub.clone().run(leader_wait);
         async move {

@@ -10,3 +10,4 @@ pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod wait_queue;
+pub(crate) mod watch;

@@ -1,118 +1,26 @@
-//! etcd's Watch service.
+//! Watches: delivers the store's changes to watch streams, locks and elections.
 //!
-//! Each stream has a [`Session`], which its connection polls, so a client that does not read blocks
-//! only its own session. The generated server is not used, because it would encode every event
-//! again for every watcher.
+//! The `hub` follows the published images, finds the matching watchers in the `registry`, encodes
+//! each `batch` of events once, and posts it to the `mailbox` of each stream. A stream's `session`
+//! sends it from there. A `watcher` that starts in the past or falls behind reads history from the
+//! image until it has caught up.
 
-mod batch;
+pub(crate) mod batch;
+pub(crate) mod context;
 mod deferred;
-mod frame;
+pub(crate) mod frame;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-mod hub;
+pub(crate) mod hub;
 mod mailbox;
 mod pacing;
 mod registry;
-mod session;
+pub(crate) mod reset;
+pub(crate) mod session;
 mod signals;
 mod wait;
 mod watcher;
 mod woken;
-
-use std::sync::Arc;
-
-use futures_util::stream::{self, BoxStream, StreamExt};
-use rpc::{Answering, Call, Service, TrackedResponseBody};
-use store_api::etcdserverpb::WatchRequest;
-use tonic::body::Body;
-use tonic::server::{Grpc, StreamingService};
-use tonic::{Request, Response, Status, Streaming};
-
-pub(crate) use self::batch::WatchFilter;
-pub use self::hub::WatchHub;
-
-use self::frame::{Frame, WatchCodec};
-use self::session::Session;
-use crate::auth::guard::caller_of;
-use crate::limits::{Limits, REQUEST_SLACK};
-use crate::read::Reader;
-use crate::request::header::HeaderBuilder;
-use crate::request::require_leader;
-
-/// The Watch service of the client port. Clones share the hub.
-#[derive(Clone)]
-pub(crate) struct WatchService {
-    context: Arc<WatchContext>,
-}
-
-/// What all sessions share.
-pub(crate) struct WatchContext {
-    pub(crate) hub: Arc<WatchHub>,
-    /// Used to catch up with the leader before a watch starts. `None` in unit tests.
-    pub(crate) reader: Option<Reader>,
-    pub(crate) headers: HeaderBuilder,
-    pub(crate) limits: Limits,
-}
-
-impl WatchService {
-    pub(crate) fn new(
-        hub: Arc<WatchHub>,
-        reader: Option<Reader>,
-        headers: HeaderBuilder,
-        limits: Limits,
-    ) -> Self {
-        Self {
-            context: Arc::new(WatchContext {
-                hub,
-                reader,
-                headers,
-                limits,
-            }),
-        }
-    }
-}
-
-/// The service's only method.
-struct OpenSession(Arc<WatchContext>);
-
-impl StreamingService<WatchRequest> for OpenSession {
-    type Response = Frame;
-    type ResponseStream = BoxStream<'static, Result<Frame, Status>>;
-    type Future = std::future::Ready<Result<Response<Self::ResponseStream>, Status>>;
-
-    fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
-        let requires_leader = require_leader::is_required(request.metadata().as_ref());
-        let caller = caller_of(&request);
-        let requests = request.into_inner().boxed();
-        let session = Session::open(self.0.clone(), requests, caller, requires_leader);
-        let frames = stream::unfold(Some(Box::new(session)), async |session| {
-            let mut session = session?;
-            match session.next_frame().await {
-                Ok(frame) => Some((Ok(frame), Some(session))),
-                Err(status) => Some((Err(status), None)),
-            }
-        });
-        std::future::ready(Ok(Response::new(frames.boxed())))
-    }
-}
-
-impl Service for WatchService {
-    const NAME: &'static str = "etcdserverpb.Watch";
-
-    fn call(&self, call: Call) -> Answering {
-        if rpc::method(&call) != "Watch" {
-            return rpc::no_such_method(&call);
-        }
-        let context = self.context.clone();
-        Box::pin(async move {
-            let limit = context.limits.request_bytes + REQUEST_SLACK;
-            let mut grpc = Grpc::new(WatchCodec).apply_max_message_size_config(Some(limit), None);
-            let call = rpc::decompressed(call, limit);
-            let response = grpc.streaming(OpenSession(context), call).await;
-            response.map(TrackedResponseBody).map(Body::new)
-        })
-    }
-}
 
 #[cfg(test)]
 mod tests;

@@ -17,23 +17,22 @@ use std::time::Duration;
 use store_api::errors;
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Command, Image, Outcome, Proposal};
-use store_raft::{
-    InvalidProposal, Leader, ProposeError, RaftStatus, Role, Store, validate_proposal,
-};
+use store_raft::{ProposeError, RaftStatus, Role, Store, validate_proposal};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use crate::alarms;
-use crate::auth::guard::Authorizer;
+use crate::auth::authorizer::Authorizer;
 use crate::compaction;
 use crate::corruption;
 use crate::forward::client::LeaderClient;
+use crate::lease::clock::LeaseClock;
 use crate::limits::Limits;
 use crate::membership::cluster_version::ClusterVersion;
 use crate::request::deadline::LeaderDeadline;
+use crate::request::error::{WriteError, invalid_proposal};
 use crate::request::response::{CommandResponse, WriteOutcome, command_error};
-use crate::services::lease::LeaseClock;
 use crate::write::admission::Admission;
 use crate::write::admission_queue::AdmissionQueue;
 use crate::write::quota::Quota;
@@ -67,43 +66,6 @@ pub(crate) enum TxnLimit {
     Client,
     /// As many as fit into a proposal, for Skein's own writes.
     Internal,
-}
-
-/// Why an attempt to write failed.
-#[derive(Debug, Clone)]
-pub(crate) enum WriteError {
-    /// Certainly not proposed. Retry on the leader, which is given if it is known.
-    NotLeader(Option<Leader>),
-    /// The error for the client. Its metadata states whether the command was proposed.
-    Final(Status),
-}
-
-impl From<ProposeError> for WriteError {
-    fn from(error: ProposeError) -> Self {
-        Self::Final(match error {
-            ProposeError::NotLeader { leader } => return Self::NotLeader(leader),
-            // The followers may be briefly slow, or about to elect another leader.
-            ProposeError::NoQuorum => return Self::NotLeader(None),
-            ProposeError::Overloaded => Proposed::No.mark(errors::too_many_requests()),
-            ProposeError::Invalid(unfit) => status_of_unfit(unfit),
-            ProposeError::NotProposed(text) => {
-                Proposed::No.mark(Status::unavailable(format!("skein: {text}")))
-            }
-            ProposeError::OutcomeUnknown(text) => {
-                tracing::debug!(text, "the outcome of a write is unknown");
-                Proposed::Unknown.mark(errors::timeout())
-            }
-            ProposeError::Stopped => Proposed::No.mark(errors::stopped()),
-        })
-    }
-}
-
-/// The error for a command that no node can propose.
-fn status_of_unfit(unfit: InvalidProposal) -> Status {
-    Proposed::No.mark(match unfit {
-        InvalidProposal::TooLarge(_) => errors::request_too_large(),
-        InvalidProposal::TooDeep => Status::invalid_argument(format!("skein: {unfit}")),
-    })
 }
 
 impl Writer {
@@ -171,20 +133,11 @@ impl Writer {
         limit: TxnLimit,
         leader_deadline: LeaderDeadline,
     ) -> Result<WriteOutcome, Status> {
-        let ops_max = match limit {
-            TxnLimit::Client => self.inner.limits.txn_ops,
-            TxnLimit::Internal => usize::MAX,
-        };
-        command
-            .validate(ops_max)
-            .map_err(|error| Proposed::No.mark(command_error(&error)))?;
-        // Checked before waiting for a leader, which would reject it anyway.
         let proposal = Proposal {
             caller: caller.clone(),
             ..Proposal::new(command)
         };
-        validate_proposal(&proposal).map_err(status_of_unfit)?;
-        check_compares(&proposal.command).map_err(|refusal| refusal.to_status())?;
+        self.validate(&proposal, limit)?;
         corruption::check(&self.inner.store)?;
         let authorizer = &self.inner.authorizer;
         authorizer
@@ -206,12 +159,12 @@ impl Writer {
                 }
                 (_, Some(leader)) => {
                     let sent = self.inner.admission_queue.seal_for_forwarding(&proposal);
-                    let written = self.inner.leader.propose(leader, &sent, deadline).await;
-                    if let Ok(written) = &written {
-                        self.wait_for_local_apply(written.revision, leader_deadline)
+                    let outcome = self.inner.leader.propose(leader, &sent, deadline).await;
+                    if let Ok(outcome) = &outcome {
+                        self.wait_for_local_apply(outcome.revision, leader_deadline)
                             .await;
                     }
-                    written
+                    outcome
                 }
                 (_, None) => Err(WriteError::NotLeader(None)),
             };
@@ -222,26 +175,40 @@ impl Writer {
                 proposed = Proposed::Unknown;
             }
             match attempt {
-                Ok(written) => return Ok(written),
+                Ok(outcome) => return Ok(outcome),
                 Err(WriteError::Final(status)) if proposed == Proposed::Unknown => {
                     return Err(proposed.mark(status));
                 }
                 Err(WriteError::Final(status)) => return Err(status),
                 Err(WriteError::NotLeader(_)) if !leader_deadline.is_expired() => {}
                 Err(WriteError::NotLeader(_)) => {
-                    let late = match (role, &leader) {
+                    let status = match (role, &leader) {
                         (Role::Leader, _) => {
                             Status::unavailable(format!("skein: {}", ProposeError::NoQuorum))
                         }
                         (_, None) => errors::no_leader(),
                         (_, Some(_)) => errors::timeout(),
                     };
-                    return Err(proposed.mark(late));
+                    return Err(proposed.mark(status));
                 }
             }
             let leader_change = status.wait_for(|now| (now.role, &now.leader) != (role, &leader));
             let _ = timeout_at(leader_deadline.next_attempt(), leader_change).await;
         }
+    }
+
+    /// Rejects what no leader would accept, so that it does not wait for one.
+    fn validate(&self, proposal: &Proposal, limit: TxnLimit) -> Result<(), Status> {
+        let ops_max = match limit {
+            TxnLimit::Client => self.inner.limits.txn_ops,
+            TxnLimit::Internal => usize::MAX,
+        };
+        proposal
+            .command
+            .validate(ops_max)
+            .map_err(|error| Proposed::No.mark(command_error(&error)))?;
+        validate_proposal(proposal).map_err(invalid_proposal)?;
+        check_compares(&proposal.command).map_err(|error| error.to_status())
     }
 
     /// Waits until this node has applied a forwarded write, as etcd's members do before they
@@ -264,16 +231,16 @@ impl Writer {
             store,
             versions,
             quota,
-            lease_clock: lease_time,
+            lease_clock,
             limits,
             ..
         } = &*self.inner;
-        let command = lease_time.stamp(command, &store.image(), limits);
+        let command = lease_clock.stamp(command, &store.image(), limits);
         versions
             .check_command(&command)
             .map_err(WriteError::Final)?;
         alarms::check_write(&store.image(), &caller, &command).map_err(WriteError::Final)?;
-        let route = route(&command).map_err(|refusal| WriteError::Final(refusal.to_status()))?;
+        let route = route(&command).map_err(|error| WriteError::Final(error.to_status()))?;
         let outcome = match route {
             Route::Direct => match command {
                 Command::Compact { revision } => {
@@ -291,7 +258,7 @@ impl Writer {
             Route::Admission => {
                 self.inner
                     .admission_queue
-                    .run((store, quota), caller, command)
+                    .run(store, quota, caller, command)
                     .await?
             }
         };

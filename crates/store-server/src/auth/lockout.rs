@@ -31,13 +31,13 @@ pub(crate) fn check(auth: &Auth, op: &AuthOp, common_name: Option<&str>) -> Resu
             .is_some_and(|user| user.roles.contains(ROOT))
     };
     match (op, demoted) {
-        (AuthOp::Enable { .. }, _) if !auth.is_enabled() && has_role(ROOT) => Err(refused(
+        (AuthOp::Enable { .. }, _) if !auth.is_enabled() && has_role(ROOT) => Err(rejected(
             "enabling auth would lock everyone out: no user with the role root has a password, \
              and this request has no client certificate for such a user; delete the user root and \
              add it with a password, or send the request with a certificate whose Common Name is \
              root (the node needs --client-trusted-ca-file)",
         )),
-        (_, Some(name)) if auth.is_enabled() && name != ROOT && has_role(name) => Err(refused(
+        (_, Some(name)) if auth.is_enabled() && name != ROOT && has_role(name) => Err(rejected(
             "this would lock everyone out: no other user with the role root has a password, and \
              this request has no client certificate for such a user; grant the role to a user \
              with a password first, or send the request with a certificate whose Common Name is \
@@ -53,7 +53,7 @@ pub(crate) fn check_downgrade(auth: &Auth, request: &DowngradeRequest) -> Result
     let to_first = request.action != i32::from(DowngradeAction::Cancel)
         && request.version.parse::<Version>().ok() == Some(Version::FIRST);
     if to_first && auth.is_enabled() && !has_administrator(auth, None, None) {
-        return Err(refused(
+        return Err(rejected(
             "the downgrade would lock everyone out: version 0.1 does not authenticate by client \
              certificate, and no user with the role root has a password; add such a user first",
         ));
@@ -79,6 +79,6 @@ fn has_administrator(auth: &Auth, common_name: Option<&str>, except: Option<&str
     })
 }
 
-fn refused(reason: &str) -> Status {
+fn rejected(reason: &str) -> Status {
     Proposed::No.mark(Status::failed_precondition(format!("skein: {reason}")))
 }

@@ -87,7 +87,7 @@ impl Passwords {
         };
         check_length(&password).map_err(refuse)?;
         let hashed = self.run_blocking(move || salted_hash(&password));
-        hashed.await?.map_err(|fault| failed(&fault))
+        hashed.await?.map_err(|error| failed(&error))
     }
 
     /// Whether `password` matches `hash`. Without a hash, no password matches.

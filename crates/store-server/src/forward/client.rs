@@ -25,11 +25,13 @@ use tonic::{Code, Request, Status};
 
 use crate::forward::sender::{ProposalSender, SendError};
 use crate::limits::FORWARD_RESPONSE_BYTES_MAX;
+use crate::request::error::WriteError;
 use crate::request::response::{CommandResponse, WriteOutcome};
-use crate::write::WriteError;
 
 /// The metadata key for the caller's mesh id (16 hex digits), sent with every call between nodes.
 pub(crate) const MESH_KEY: &str = "skein-mesh-id";
+/// How long to wait for one node's response. A membership change commits in far less.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The connect timeout, including DNS and TLS. It allows for a slow link.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest that HTTP/2 allows. h2 closes a connection once short DATA frames have cost half of

@@ -7,8 +7,7 @@ use store_raft::Store;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::forward::client::{client, connect, request_of};
-use crate::membership::join_client::RESPONSE_TIMEOUT;
+use crate::forward::client::{RESPONSE_TIMEOUT, client, connect, request_of};
 
 /// Sends this node's data keys to the member at `peer_addr`, and returns all keys that the member
 /// then has on disk.

@@ -16,7 +16,7 @@ use crate::limits::FORWARD_BATCH_BYTES;
 
 /// Runs `propose` for each proposal in `messages` and streams the replies. Stops reading while
 /// [`PROPOSALS_MAX`] are in flight. Ends when the input has ended and all replies are sent.
-pub(crate) fn answers<M, F>(
+pub(crate) fn reply_stream<M, F>(
     messages: M,
     propose: impl Fn(pb::Proposal) -> F + Send + 'static,
 ) -> impl Stream<Item = Result<pb::ProposeManyReply, Status>> + Send + 'static
@@ -142,7 +142,7 @@ mod tests {
                 pb::ProposeReply::default()
             }
         };
-        let mut replies = Box::pin(answers(ReceiverStream::new(messages), propose));
+        let mut replies = Box::pin(reply_stream(ReceiverStream::new(messages), propose));
         sender.try_send(message(1..=6)).unwrap();
         assert_eq!(numbers(replies.next().await), [1, 2, 4, 5]);
         drop(sender);
@@ -162,25 +162,25 @@ mod tests {
                 pb::ProposeReply::default()
             }
         };
-        let mut replies = Box::pin(answers(ReceiverStream::new(messages), propose));
+        let mut replies = Box::pin(reply_stream(ReceiverStream::new(messages), propose));
         let many = PROPOSALS_MAX as u64;
         sender.try_send(message(0..many)).unwrap();
         sender.try_send(message([many])).unwrap();
         assert!(replies.next().now_or_never().is_none());
         assert!(!sender.is_closed());
         open.send(true).unwrap();
-        let mut answered = 0;
-        while answered <= many {
-            answered += numbers(replies.next().await).len() as u64;
+        let mut replied = 0;
+        while replied <= many {
+            replied += numbers(replies.next().await).len() as u64;
         }
-        assert_eq!(answered, many + 1);
+        assert_eq!(replied, many + 1);
     }
 
     #[tokio::test]
     async fn a_failed_stream_ends_after_the_pending_replies() {
         let messages = stream::iter([message([7]), Err(Status::cancelled("gone")), message([8])]);
         let propose = |_| std::future::ready(pb::ProposeReply::default());
-        let mut replies = Box::pin(answers(messages, propose));
+        let mut replies = Box::pin(reply_stream(messages, propose));
         assert_eq!(numbers(replies.next().await), [7]);
         assert!(replies.next().await.is_none());
     }

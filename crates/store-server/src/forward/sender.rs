@@ -100,12 +100,12 @@ impl ProposalSender {
         proposal: pb::Proposal,
         deadline: Instant,
     ) -> Result<pb::ProposeReply, SendError> {
-        let (answer, replied) = oneshot::channel();
+        let (reply_sender, replied) = oneshot::channel();
         let claimed = Arc::new(AtomicBool::new(false));
         let queued = QueuedProposal {
             proposal,
             claimed: claimed.clone(),
-            reply: answer,
+            reply: reply_sender,
         };
         self.queue.try_send(queued).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => SendError::Full,
@@ -156,12 +156,12 @@ impl Outgoing {
             let Self {
                 peer_addr,
                 status,
-                queued: waiting,
+                queued,
                 ..
             } = &mut self;
             let first = tokio::select! {
                 biased;
-                first = waiting.recv() => first?,
+                first = queued.recv() => first?,
                 _ = status.wait_for(|now| !is_leader(now, peer_addr)) => return None,
             };
             // Let tasks that are about to propose join this batch.

@@ -11,7 +11,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use tonic::{Code, Status};
 
-/// The header that tells a JSON client whether its write was proposed.
+/// The response header that states whether a failed write was proposed.
 const PROPOSED: HeaderName = HeaderName::from_static("grpc-metadata-skein-proposed");
 
 /// The HTTP status that grpc-gateway gives a gRPC code.

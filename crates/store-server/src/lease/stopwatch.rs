@@ -40,7 +40,7 @@ impl Stopwatch {
     /// Records that the lease clock is at `clock_ms` while this node leads in `term`. If neither
     /// has changed, the measurement continues.
     pub(crate) fn observe(&mut self, term: u64, clock_ms: u64, now: Instant) {
-        let same = |seen: Observation| (seen.term, seen.clock_ms) == (term, clock_ms);
+        let same = |observed: Observation| (observed.term, observed.clock_ms) == (term, clock_ms);
         if !self.observed.is_some_and(same) {
             let at = match self.observed {
                 None if planted::is(Bug::ShortLease) && clock_ms > 0 => {
@@ -60,35 +60,36 @@ impl Stopwatch {
     /// Milliseconds since the current observation. Grants and keep-alives add this, so that their
     /// TTL starts now rather than at the last tick.
     pub(crate) fn age_ms(&self, now: Instant) -> u64 {
-        self.observed.map_or(0, |seen| millis(now - seen.at))
+        self.observed
+            .map_or(0, |observed| millis(now - observed.at))
     }
 
     /// When to propose the next tick, if the first lease expires at `first_expiry_ms`.
     pub(crate) fn due(&self, first_expiry_ms: u64) -> Option<Instant> {
-        let seen = self.observed?;
+        let observed = self.observed?;
         let Some(left) = first_expiry_ms
-            .checked_sub(seen.clock_ms)
+            .checked_sub(observed.clock_ms)
             .filter(|ms| *ms > 0)
         else {
             // The last tick did not remove all expired leases.
-            return Some(seen.at);
+            return Some(observed.at);
         };
         let left = Duration::from_millis(left).clamp(TICK_INTERVAL_MIN, TICK_INTERVAL);
-        Some(seen.at + left)
+        Some(observed.at + left)
     }
 
     /// The tick that accounts for all time up to `now`.
     pub(crate) fn step(&self, now: Instant) -> Option<Step> {
-        let seen = self.observed?;
-        let advance_ms = millis(now - seen.at);
+        let observed = self.observed?;
+        let advance_ms = millis(now - observed.at);
         Some(Step {
             op: TickOp {
-                from_ms: seen.clock_ms,
+                from_ms: observed.clock_ms,
                 advance_ms,
-                term: seen.term,
+                term: observed.term,
             },
             // Not `now`: the fraction of a millisecond carries over to the next tick.
-            until: seen.at + Duration::from_millis(advance_ms),
+            until: observed.at + Duration::from_millis(advance_ms),
         })
     }
 

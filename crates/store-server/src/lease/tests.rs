@@ -59,7 +59,7 @@ struct Mesh {
     late: Vec<(Step, u64)>,
     term: u64,
     /// The term that each node believes it leads in.
-    believed: [u64; NODES],
+    known_terms: [u64; NODES],
     stopwatches: [Stopwatch; NODES],
     leader: usize,
     /// The time until which each lease is guaranteed to its owner.
@@ -74,7 +74,7 @@ impl Mesh {
             machine: Machine::new(),
             late: Vec::new(),
             term: 1,
-            believed: [1; NODES],
+            known_terms: [1; NODES],
             stopwatches: Default::default(),
             leader: 0,
             promised: HashMap::new(),
@@ -130,7 +130,7 @@ impl Mesh {
             stopwatch.stop();
             return None;
         };
-        let term = self.believed[self.leader];
+        let term = self.known_terms[self.leader];
         stopwatch.observe(term, image.meta().lease_clock_ms, now);
         stopwatch
             .due(first.expires_at_ms)
@@ -161,7 +161,7 @@ impl Mesh {
                 self.term += 1;
                 self.leader = node;
                 if noticed {
-                    self.believed[node] = self.term;
+                    self.known_terms[node] = self.term;
                 }
             }
             Event::Tick(outcome) => {

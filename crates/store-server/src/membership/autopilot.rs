@@ -102,10 +102,7 @@ async fn apply(store: &Store, change: Change) -> Result<(), MembershipError> {
     match change {
         Change::Finish => store.finish_change().await,
         Change::Promote(id) => store.promote(id).await,
-        Change::Replace {
-            dead,
-            successor: by,
-        } => store.replace_voter(dead, by).await,
+        Change::Replace { dead, successor } => store.replace_voter(dead, successor).await,
         Change::RemoveLearner(id) | Change::RemoveVoter(id) => store.remove(id).await,
     }
 }

@@ -18,12 +18,11 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::forward::client::{client, connect};
+use crate::forward::client::{RESPONSE_TIMEOUT, client, connect};
 use crate::membership::autopilot::{Liveness, MemberState, caught_up, is_responsive};
 use crate::membership::cluster_version::ClusterVersion;
-use crate::membership::join_client::RESPONSE_TIMEOUT;
 use crate::membership::join_handler::check_unique;
-use crate::write::WriteError;
+use crate::request::error::WriteError;
 
 /// How long to wait for voters to respond before a change is validated. A new leader has not heard
 /// from them yet.

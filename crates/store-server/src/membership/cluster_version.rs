@@ -128,10 +128,10 @@ impl ClusterVersion {
             }
             Some(agreed) => (agreed.version, version.is_compatible_with(agreed.version)),
             None => {
-                let own = self.store.version();
+                let local = self.store.version();
                 (
-                    own,
-                    version.is_compatible_with(own) || own.is_compatible_with(version),
+                    local,
+                    version.is_compatible_with(local) || local.is_compatible_with(version),
                 )
             }
         };

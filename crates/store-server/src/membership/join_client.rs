@@ -1,7 +1,6 @@
 //! The joining node's side of `Join`: finds the leader among the known peers and sends the request.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use model::{MeshId, NodeId, Version};
 use store_api::skeinpb as pb;
@@ -11,10 +10,8 @@ use tls::Dialer;
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::forward::client::{client, connect, leader_of, status_of};
+use crate::forward::client::{RESPONSE_TIMEOUT, client, connect, leader_of, status_of};
 
-/// How long to wait for one node's response. A membership change commits in far less.
-pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit of calls in one search, including redirects to the leader.
 const ATTEMPTS_MAX: usize = 16;
 

@@ -21,8 +21,8 @@ use crate::limits::Limits;
 use crate::membership::changes::{MembershipChanges, list};
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
+use crate::request::error::WriteError;
 use crate::request::header::HeaderBuilder;
-use crate::write::WriteError;
 
 #[derive(Clone)]
 pub(crate) struct ClusterService {

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 use crate::auth::guard::caller_of;
 use crate::request::response::auth_error;
 use crate::services::wait_queue::{WaitQueues, WaitRequest, holder, queue_range};
-use crate::watch::WatchFilter;
+use crate::watch::batch::WatchFilter;
 
 #[derive(Clone)]
 pub(crate) struct ElectionService {

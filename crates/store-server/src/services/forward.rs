@@ -26,8 +26,9 @@ use crate::limits::{FORWARD_BYTES_MAX, REPLY_BYTES_MAX};
 use crate::membership::autopilot::Liveness;
 use crate::membership::changes::MembershipChanges;
 use crate::membership::join_handler::{JoinHandler, JoinRejection, member_to_pb};
+use crate::request::error::WriteError;
 use crate::request::response::{CommandResponse, WriteOutcome};
-use crate::write::{WriteError, Writer};
+use crate::write::Writer;
 
 /// Serves the other members, and nodes that want to join.
 #[derive(Clone)]
@@ -116,7 +117,7 @@ impl Forward for ForwardService {
             .map_err(|status| Proposed::No.mark(status))?;
         let service = self.clone();
         let propose = move |proposal| service.clone().propose(proposal);
-        let responses = receiver::answers(request.into_inner(), propose);
+        let responses = receiver::reply_stream(request.into_inner(), propose);
         Ok(Response::new(responses.boxed()))
     }
 
@@ -192,12 +193,12 @@ impl Forward for ForwardService {
     ) -> Result<Response<pb::IntroduceReply>, Status> {
         let NodeDescription {
             node,
-            is_bootstrapping: promised,
+            is_bootstrapping,
         } = (self.describe)();
         let mesh_id = self.store.mesh_id().unwrap_or_default();
         Ok(Response::new(pb::IntroduceReply {
             node: Some(member_to_pb(&node, mesh_id)),
-            promised,
+            promised: is_bootstrapping,
             version: Some(convert::version_to_pb(self.store.version())),
         }))
     }

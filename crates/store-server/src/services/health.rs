@@ -32,27 +32,27 @@ pub(crate) struct HealthCheckResponse {
 #[derive(Debug, Clone)]
 pub(crate) struct HealthService {
     status: watch::Receiver<RaftStatus>,
-    soundness: watch::Receiver<Integrity>,
+    integrity: watch::Receiver<Integrity>,
     shutdown: Shutdown,
 }
 
 impl HealthService {
     pub(crate) fn new(
         status: watch::Receiver<RaftStatus>,
-        soundness: watch::Receiver<Integrity>,
+        integrity: watch::Receiver<Integrity>,
         shutdown: Shutdown,
     ) -> Self {
         Self {
             status,
-            soundness,
+            integrity,
             shutdown,
         }
     }
 
     fn current_status(&mut self) -> i32 {
         let stopped = self.status.borrow_and_update().role == Role::Stopped;
-        let damaged = self.soundness.borrow_and_update().corruption.is_some();
-        if stopped || damaged || self.shutdown.is_requested() {
+        let is_corrupt = self.integrity.borrow_and_update().corruption.is_some();
+        if stopped || is_corrupt || self.shutdown.is_requested() {
             NOT_SERVING
         } else {
             SERVING
@@ -93,7 +93,7 @@ impl HealthService {
                 }
                 let changed = tokio::select! {
                     changed = health.status.changed() => changed,
-                    changed = health.soundness.changed() => changed,
+                    changed = health.integrity.changed() => changed,
                     () = health.shutdown.requested() => Ok(()),
                 };
                 changed.ok()?;

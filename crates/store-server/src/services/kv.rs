@@ -303,7 +303,7 @@ fn chunks(
     header: pb::ResponseHeader,
 ) -> impl futures_util::Stream<Item = Result<pb::RangeStreamResponse, Status>> {
     let (more, count) = (result.more, i64::try_from(result.count).unwrap_or(i64::MAX));
-    let mut rows = result.kvs.into_iter();
+    let mut remaining = result.kvs.into_iter();
     let mut first = true;
     let next = move || {
         let keys_max = if std::mem::take(&mut first) {
@@ -311,12 +311,12 @@ fn chunks(
         } else {
             usize::MAX
         };
-        let kvs = take_chunk(&mut rows, keys_max);
+        let kvs = take_chunk(&mut remaining, keys_max);
         let chunk = pb::RangeResponse {
             kvs,
             ..Default::default()
         };
-        let last = rows.as_slice().is_empty();
+        let last = remaining.as_slice().is_empty();
         let chunk = if last {
             pb::RangeResponse {
                 header: Some(header),
@@ -340,13 +340,13 @@ fn chunks(
 }
 
 fn take_chunk(
-    rows: &mut std::vec::IntoIter<SharedKeyValue>,
+    remaining: &mut std::vec::IntoIter<SharedKeyValue>,
     keys_max: usize,
 ) -> Vec<store_api::mvccpb::KeyValue> {
     let mut bytes = 0;
     let mut kvs = Vec::new();
     while bytes < CHUNK_BYTES && kvs.len() < keys_max {
-        let Some(kv) = rows.next() else { break };
+        let Some(kv) = remaining.next() else { break };
         bytes += kv.key.len() + kv.value.len();
         kvs.push(convert::kv_to_pb(&kv));
     }

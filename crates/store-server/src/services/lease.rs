@@ -3,7 +3,7 @@
 //! Grants and revocations become commands, keep-alives are batched, and leases are read from a
 //! linearizable image. Expiry is driven by [`crate::lease`].
 
-pub(crate) mod renewals;
+mod renewals;
 
 use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, Fuse, StreamExt};
@@ -13,8 +13,6 @@ use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::lease_server::Lease;
 use store_mvcc::{Caller, Command, GrantOp};
 use tonic::{Request, Response, Status, Streaming};
-
-pub(crate) use crate::lease::clock::LeaseClock;
 
 use self::renewals::{Renewal, Renewals};
 use crate::auth::guard::caller_of;

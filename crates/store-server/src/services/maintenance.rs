@@ -18,7 +18,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Response, Status};
 
 use crate::alarms;
-use crate::auth::guard::{Authorizer, caller_of};
+use crate::auth::authorizer::Authorizer;
+use crate::auth::guard::caller_of;
 use crate::auth::lockout;
 use crate::corruption;
 use crate::limits::{Limits, SNAPSHOT_IDLE_TIMEOUT, SNAPSHOTS_MAX};

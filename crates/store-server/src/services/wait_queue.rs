@@ -22,7 +22,8 @@ use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
 use crate::request::header::HeaderBuilder;
 use crate::request::response::{CommandResponse, auth_error, unexpected_response};
-use crate::watch::{WatchFilter, WatchHub};
+use crate::watch::batch::WatchFilter;
+use crate::watch::hub::WatchHub;
 use crate::write::Writer;
 
 /// The TTL in seconds of the lease that is granted to a caller without one, as in etcd.

@@ -11,7 +11,7 @@ use store_api::etcdserverpb::watch_request::RequestUnion;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::WatchContext;
+use super::context::WatchContext;
 use crate::request::deadline::LeaderDeadline;
 
 /// The most requests that can wait. Further ones are not read from the connection meanwhile.

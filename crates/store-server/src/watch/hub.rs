@@ -71,7 +71,8 @@ impl WatchHub {
     /// Creates a hub for a store's `images`. `uncompacted` holds revisions that were compacted
     /// before an image with them was published. Nothing is delivered until [`WatchHub::run`] runs.
     pub fn new(
-        (images, uncompacted): (watch::Receiver<Image>, Uncompacted),
+        images: watch::Receiver<Image>,
+        uncompacted: Uncompacted,
         status: watch::Receiver<RaftStatus>,
         shutdown: Shutdown,
     ) -> Arc<Self> {

@@ -4,6 +4,9 @@
 //! Then come live events, history and progress notifications. The next response is built only when
 //! the client has taken the previous one.
 
+mod authorization;
+mod progress;
+
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::Poll;
@@ -12,21 +15,20 @@ use futures_util::stream::{BoxStream, StreamExt};
 use store_api::errors;
 use store_api::etcdserverpb::watch_request::RequestUnion;
 use store_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use store_mvcc::{AuthError, Caller};
+use store_mvcc::Caller;
 use tokio::sync::watch;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tokio::time::Interval;
 use tonic::Status;
 
-use super::WatchContext;
 use super::batch::Batch;
+use super::context::WatchContext;
 use super::deferred::DeferredRequests;
 use super::frame::Frame;
 use super::hub::AuthVersion;
 use super::mailbox::{Mail, Mailbox, Serial};
 use super::signals::signals;
-use super::watcher::{Delivery, Progress, Step, Watcher, watched_range};
+use super::watcher::{Delivery, Progress, Step, Watcher};
 use super::woken::WhenWoken;
-use crate::request::response::auth_error;
 
 /// The most watchers on one stream. Further create requests are rejected.
 pub(crate) const STREAM_WATCHERS_MAX: usize = 50_000;
@@ -206,53 +208,6 @@ impl Session {
         }
     }
 
-    fn deny(&mut self, error: AuthError) {
-        let newest = self.context.hub.image().revision();
-        let refused = WatchResponse {
-            header: Some(self.context.headers.at(newest)),
-            created: true,
-            watch_id: NO_WATCH,
-            canceled: true,
-            cancel_reason: cancel_reason_of(error),
-            ..WatchResponse::default()
-        };
-        self.ready.push_back(refused.into());
-    }
-
-    fn authorize(&self, request: &WatchCreateRequest) -> Result<(), AuthError> {
-        let range = watched_range(request);
-        let image = self.context.hub.image();
-        image.auth().check_read(&self.caller, &range)
-    }
-
-    /// Cancels the watchers whose permission was revoked and drops their queued events. Called
-    /// before each response, when the image is at least as new as any queued event.
-    fn reauthorize(&mut self) {
-        let version = self.context.hub.auth_version();
-        if version == self.authorized_at {
-            return;
-        }
-        self.authorized_at = version;
-        let image = self.context.hub.image();
-        let revoked: Vec<(i64, AuthError)> = self
-            .watchers
-            .iter()
-            .filter_map(|(id, watcher)| {
-                let range = &watcher.filter.range;
-                let result = image.auth().check_read(&self.caller, range);
-                Some((*id, result.err()?))
-            })
-            .collect();
-        for (watch_id, error) in revoked {
-            self.remove(watch_id);
-            self.ready
-                .retain(|frame| frame.head.watch_id != watch_id || frame.events.is_empty());
-            let mut canceled = self.canceled(watch_id, image.revision(), 0);
-            canceled.head.cancel_reason = cancel_reason_of(error);
-            self.ready.push_back(canceled);
-        }
-    }
-
     async fn create(&mut self, request: WatchCreateRequest) {
         let newest = self.context.hub.image().revision();
         let response = WatchResponse {
@@ -320,15 +275,6 @@ impl Session {
         }
         self.next_id += 1;
         Ok(self.next_id - 1)
-    }
-
-    fn start_progress_timer(&mut self) {
-        let interval = self.context.limits.watch_progress_interval;
-        self.progress_timer.get_or_insert_with(|| {
-            let mut timer = interval_at(Instant::now() + interval, interval);
-            timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            timer
-        });
     }
 
     /// Handles a cancel request. As in etcd, an unknown id gets no response.
@@ -436,58 +382,6 @@ impl Session {
                 }),
         );
     }
-
-    /// Queues the progress notifications that are due, and returns whether there is anything to
-    /// send. Call it only when no watcher is catching up.
-    ///
-    /// A client resumes right after the revision of a notification. So no watcher gets one for a
-    /// revision before its position: it would resume before its start revision, or receive events
-    /// twice.
-    fn queue_progress(&mut self) -> bool {
-        if self.progress_requested.is_none() && !self.progress_due {
-            return false;
-        }
-        let published = *self.published.borrow_and_update();
-        // Events up to the published revision must be sent before a notification covers them.
-        if !self.mailbox.is_empty() {
-            return true;
-        }
-        let header = self.context.headers.at(published);
-        let notice = |watch_id| -> Frame {
-            WatchResponse {
-                header: Some(header),
-                watch_id,
-                ..Default::default()
-            }
-            .into()
-        };
-        if self
-            .progress_requested
-            .is_some_and(|requested| published >= requested)
-        {
-            let seen = self.watchers.values().map(|watcher| watcher.next - 1);
-            self.progress_requested = seen.max().filter(|seen| *seen > published);
-            if self.progress_requested.is_none() {
-                self.ready.push_back(notice(NO_WATCH));
-            }
-        }
-        if std::mem::take(&mut self.progress_due) {
-            for (watch_id, watcher) in &mut self.watchers {
-                if watcher.progress == Progress::Due && watcher.next - 1 <= published {
-                    watcher.progress = Progress::Idle;
-                    self.ready.push_back(notice(*watch_id));
-                }
-            }
-        }
-        !self.ready.is_empty()
-    }
-}
-
-/// The cancel reason in the format that etcd's clients parse.
-fn cancel_reason_of(error: AuthError) -> String {
-    let status = auth_error(error);
-    let (code, text) = (status.code(), status.message());
-    format!("rpc error: code = {code:?} desc = {text}")
 }
 
 impl Drop for Session {

@@ -1,29 +1,37 @@
 //! Sessions on a hub that follows a state machine's images, without sockets.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
+use futures_util::stream::{self, StreamExt};
 use lifecycle::ShutdownTrigger;
 use prost::Message;
 use store_api::etcdserverpb::watch_create_request::FilterType;
 use store_api::etcdserverpb::watch_request::RequestUnion;
 use store_api::etcdserverpb::{
-    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse,
+    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use store_api::mvccpb::Event;
 use store_mvcc::{Caller, Command, DeleteOp, Image, KeyRange, Machine, Op, Proposal, PutOp, TxnOp};
 use store_raft::{RaftStatus, Role, Uncompacted};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 
 mod fan_out;
 mod permissions;
 mod progress;
 
+use super::context::WatchContext;
+use super::frame::Frame;
+use super::hub::WatchHub;
 use super::mailbox::MAILBOX_BATCHES_MAX;
+use super::session::Session;
 use super::watcher::{Step, Watcher};
-use super::*;
 use crate::fixture::leading_status;
+use crate::limits::Limits;
+use crate::request::header::HeaderBuilder;
 
 /// A store without consensus.
 struct Fixture {
@@ -52,8 +60,12 @@ impl Fixture {
         let (trigger, shutdown) = ShutdownTrigger::new();
         let status = watch::Sender::new(leading_status());
         let uncompacted = Uncompacted::default();
-        let seen = (images.subscribe(), uncompacted.clone());
-        let hub = WatchHub::new(seen, status.subscribe(), shutdown);
+        let hub = WatchHub::new(
+            images.subscribe(),
+            uncompacted.clone(),
+            status.subscribe(),
+            shutdown,
+        );
         tokio::spawn(hub.clone().run(Duration::from_millis(100)));
         let headers = HeaderBuilder::new(status.subscribe());
         let context = Arc::new(WatchContext {
@@ -530,9 +542,9 @@ async fn a_progress_response_follows_all_events_up_to_its_revision() {
 
 #[tokio::test]
 async fn an_idle_watcher_gets_periodic_progress_notifications() {
-    let every = Duration::from_millis(20);
+    let interval = Duration::from_millis(20);
     let limits = Limits {
-        watch_progress_interval: every,
+        watch_progress_interval: interval,
         ..Limits::default()
     };
     let mut fixture = Fixture::with_limits(limits);

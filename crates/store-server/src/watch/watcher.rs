@@ -87,7 +87,7 @@ impl Watcher {
             return Err(errors::compacted().message().to_owned());
         }
         let without = |filter: FilterType| request.filters.contains(&filter.into());
-        let wants = WatchFilter {
+        let filter = WatchFilter {
             range,
             puts: !without(FilterType::Noput),
             deletes: !without(FilterType::Nodelete),
@@ -96,7 +96,7 @@ impl Watcher {
         Ok(Self {
             _counted: counted,
             serial,
-            filter: wants,
+            filter,
             next: if request.start_revision == 0 {
                 newest + 1
             } else {

@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, Semaphore};
 use tonic::Status;
 
 use crate::limits::{ADMISSION_ATTEMPTS_MAX, ADMISSION_QUEUE_MAX};
-use crate::write::WriteError;
+use crate::request::error::WriteError;
 use crate::write::admission::Admission;
 use crate::write::quota::Quota;
 
@@ -55,7 +55,8 @@ impl AdmissionQueue {
     /// stands, and the next command's config guard detects it.
     pub(crate) async fn run(
         &self,
-        (store, quota): (&Store, &Quota),
+        store: &Store,
+        quota: &Quota,
         caller: Caller,
         command: Command,
     ) -> Result<Outcome, WriteError> {
@@ -68,21 +69,21 @@ impl AdmissionQueue {
             let has_version = image.meta().version.is_some();
             let (admission, candidate) = (self.admission.clone(), command.clone());
             // Validation continues if the caller is dropped, and holds the lock until it finishes.
-            let verdict =
+            let result =
                 tokio::task::spawn_blocking(move || (admission.admit(&image, candidate), guard));
-            let verdict = verdict.await.map_err(|error| {
+            let result = result.await.map_err(|error| {
                 // A panic during validation must not count as approval.
                 let text = format!("skein: the admission check failed: {error}; see the log");
                 WriteError::Final(Proposed::No.mark(Status::internal(text)))
             });
-            let (verdict, held) = verdict?;
-            guard = held;
+            let (result, returned_guard) = result?;
+            guard = returned_guard;
             // A new cluster counts as 0.1 until it agrees on a version, and would reject every
             // newer field.
-            if verdict.is_err() && !has_version && wait_for_cluster_version(store).await {
+            if result.is_err() && !has_version && wait_for_cluster_version(store).await {
                 continue;
             }
-            let admitted = verdict.map_err(|refusal| WriteError::Final(refusal.to_status()))?;
+            let admitted = result.map_err(|error| WriteError::Final(error.to_status()))?;
             // Check the admitted command, as it will be stored. The forwarded form may be larger.
             quota.check(&admitted).map_err(WriteError::Final)?;
             let proposal = Proposal {

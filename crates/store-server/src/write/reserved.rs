@@ -170,10 +170,10 @@ mod tests {
             "/skein/config",
             "/skein/configs/x",
         ] {
-            let refusal = route_put(put(key)).unwrap_err().message;
+            let error = route_put(put(key)).unwrap_err().message;
             assert!(
-                refusal.contains(key) && refusal.contains("another prefix"),
-                "{refusal}"
+                error.contains(key) && error.contains("another prefix"),
+                "{error}"
             );
         }
     }

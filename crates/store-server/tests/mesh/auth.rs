@@ -33,8 +33,19 @@ use tonic::{Code, Request, Status};
 
 use crate::harness::{Mesh, Node, delete, get, put, until};
 
-const ROOT: (&str, &str) = ("root", "secret of root");
-const ANN: (&str, &str) = ("ann", "secret of ann");
+/// A user name and password.
+#[derive(Clone, Copy)]
+pub(crate) struct Login<'a> {
+    name: &'a str,
+    password: &'a str,
+}
+
+const fn login<'a>(name: &'a str, password: &'a str) -> Login<'a> {
+    Login { name, password }
+}
+
+const ROOT: Login<'_> = login("root", "secret of root");
+const ANN: Login<'_> = login("ann", "secret of ann");
 /// The only etcd method that needs no token.
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
@@ -49,18 +60,18 @@ pub(crate) fn with_token<T>(token: &str, message: T) -> Request<T> {
     request
 }
 
-pub(crate) async fn authenticate(node: &Node, credentials: (&str, &str)) -> Result<String, Status> {
+pub(crate) async fn authenticate(node: &Node, credentials: Login<'_>) -> Result<String, Status> {
     let request = AuthenticateRequest {
-        name: credentials.0.to_owned(),
-        password: credentials.1.to_owned(),
+        name: credentials.name.to_owned(),
+        password: credentials.password.to_owned(),
     };
     Ok(auth(node).authenticate(request).await?.into_inner().token)
 }
 
-async fn add_user(node: &Node, token: &str, credentials: (&str, &str)) -> Result<(), Status> {
+async fn add_user(node: &Node, token: &str, credentials: Login<'_>) -> Result<(), Status> {
     let request = AuthUserAddRequest {
-        name: credentials.0.to_owned(),
-        password: credentials.1.to_owned(),
+        name: credentials.name.to_owned(),
+        password: credentials.password.to_owned(),
         ..Default::default()
     };
     auth(node)
@@ -532,7 +543,7 @@ async fn a_password_change_or_re_enabling_auth_invalidates_tokens() {
     assert_same(&refused, &errors::invalid_auth_token());
     let old = authenticate(node, ANN).await.unwrap_err();
     assert_same(&old, &errors::auth_failed());
-    let ann = authenticate(node, ("ann", "another")).await.unwrap();
+    let ann = authenticate(node, login("ann", "another")).await.unwrap();
     node.kv().range(with_token(&ann, get("b/1"))).await.unwrap();
 
     let root = authenticate(node, ROOT).await.unwrap();
@@ -711,7 +722,14 @@ async fn users_and_roles_are_visible_to_root_and_to_their_owners() {
         .role_list(with_token(&root, AuthRoleListRequest {}))
         .await;
     assert_eq!(roles.unwrap().into_inner().roles, ["b/", "r/", "w/"]);
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn rejects_invalid_logins_users_and_permissions() {
+    let mesh = Mesh::form(1).await;
+    let node = mesh.node(0);
+    let (root, _) = enable_auth(node).await;
+    let mut client = auth(node);
     // A user without a password cannot authenticate, and an empty password is rejected.
     let passwordless = AuthUserAddRequest {
         name: "cert".to_owned(),
@@ -723,12 +741,14 @@ async fn users_and_roles_are_visible_to_root_and_to_their_owners() {
         .await
         .unwrap();
     for password in ["", "x"] {
-        let refused = authenticate(node, ("cert", password)).await.unwrap_err();
+        let refused = authenticate(node, login("cert", password))
+            .await
+            .unwrap_err();
         assert_same(&refused, &errors::auth_failed());
     }
-    let refused = add_user(node, &root, ("bob", "")).await.unwrap_err();
+    let refused = add_user(node, &root, login("bob", "")).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
-    let refused = authenticate(node, ("none", "x")).await.unwrap_err();
+    let refused = authenticate(node, login("none", "x")).await.unwrap_err();
     assert_same(&refused, &errors::auth_failed());
     let taken = add_user(node, &root, ANN).await.unwrap_err();
     assert_same(&taken, &errors::user_already_exists());

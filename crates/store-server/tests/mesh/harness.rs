@@ -182,7 +182,7 @@ impl Node {
             gossip,
             limits,
             version,
-            gossiped_version: reply,
+            gossiped_version,
         } = settings.clone();
         let data = DataDir::open(dir.path()).unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -200,7 +200,7 @@ impl Node {
             ..StoreConfig::new(data)
         };
         let store = runtime.spawn(Store::start(config)).await.unwrap().unwrap();
-        gossip.set_version(store.id(), reply.unwrap_or(version));
+        gossip.set_version(store.id(), gossiped_version.unwrap_or(version));
         let (shutdown, requested) = ShutdownTrigger::new();
         let admission = Arc::new(FakeAdmission::default());
         let server = StoreServer::new(

@@ -96,7 +96,7 @@ async fn a_successor_replaces_the_voter_of_its_name_once_that_is_dead() {
 #[tokio::test(flavor = "multi_thread")]
 async fn meshes_do_not_merge_and_a_node_without_a_mesh_accepts_no_joins() {
     let mut mesh = Mesh::form(1).await;
-    let index = mesh.add("stranger").await;
+    let index = mesh.add("outsider").await;
     let (member, outsider) = (mesh.node(0), mesh.node(index));
     let seeds = [member.peer.to_string()];
     let error = request_join(

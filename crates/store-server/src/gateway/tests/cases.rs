@@ -16,17 +16,23 @@ pub(super) struct Case {
     pub(super) streams: bool,
 }
 
-fn case(
-    path: &'static str,
-    (json, request): (Value, impl Message),
-    (response, response_json): (impl Message, Value),
-) -> Case {
+/// One message in both of its forms.
+struct Sample<M> {
+    json: Value,
+    message: M,
+}
+
+fn sample<M>(json: Value, message: M) -> Sample<M> {
+    Sample { json, message }
+}
+
+fn case(path: &'static str, request: Sample<impl Message>, response: Sample<impl Message>) -> Case {
     Case {
         path,
-        request_json: json,
-        request: request.encode_to_vec().into(),
-        response: response.encode_to_vec().into(),
-        response_json,
+        request_json: request.json,
+        request: request.message.encode_to_vec().into(),
+        response: response.message.encode_to_vec().into(),
+        response_json: response.json,
         streams: [
             "watch",
             "lease/keepalive",
@@ -55,12 +61,12 @@ fn header_json() -> Value {
 }
 
 /// Stands in for any response that has only a header.
-fn only_header() -> (pb::PutResponse, Value) {
+fn only_header() -> Sample<pb::PutResponse> {
     let response = pb::PutResponse {
         header: header(),
         prev_kv: None,
     };
-    (response, json!({ "header": header_json() }))
+    sample(json!({ "header": header_json() }), response)
 }
 
 fn key_value() -> mvccpb::KeyValue {
@@ -106,7 +112,7 @@ pub(super) fn all() -> Vec<Case> {
     groups.into_iter().flatten().collect()
 }
 
-fn range() -> (Value, pb::RangeRequest) {
+fn range() -> Sample<pb::RangeRequest> {
     let request = pb::RangeRequest {
         range_end: "fop".into(),
         limit: 3,
@@ -128,10 +134,10 @@ fn range() -> (Value, pb::RangeRequest) {
         "keys_only": true, "count_only": true, "min_mod_revision": "1",
         "max_mod_revision": "2", "min_create_revision": "3", "max_create_revision": "4",
     });
-    (json, request)
+    sample(json, request)
 }
 
-fn put() -> (Value, pb::PutRequest) {
+fn put() -> Sample<pb::PutRequest> {
     let request = pb::PutRequest {
         key: "foo".into(),
         value: "bar".into(),
@@ -144,20 +150,20 @@ fn put() -> (Value, pb::PutRequest) {
         "key": "Zm9v", "value": "YmFy", "lease": "9", "prev_kv": true, "ignore_value": true,
         "ignore_lease": true,
     });
-    (json, request)
+    sample(json, request)
 }
 
-fn delete() -> (Value, pb::DeleteRangeRequest) {
+fn delete() -> Sample<pb::DeleteRangeRequest> {
     let request = pb::DeleteRangeRequest {
         key: "foo".into(),
         range_end: "fop".into(),
         prev_kv: true,
     };
     let json = json!({ "key": "Zm9v", "range_end": "Zm9w", "prev_kv": true });
-    (json, request)
+    sample(json, request)
 }
 
-fn deleted() -> (pb::DeleteRangeResponse, Value) {
+fn deleted() -> Sample<pb::DeleteRangeResponse> {
     let response = pb::DeleteRangeResponse {
         header: header(),
         deleted: 1,
@@ -165,7 +171,7 @@ fn deleted() -> (pb::DeleteRangeResponse, Value) {
     };
     let expected =
         json!({ "header": header_json(), "deleted": "1", "prev_kvs": [key_value_json()] });
-    (response, expected)
+    sample(expected, response)
 }
 
 fn ranges_and_writes() -> Vec<Case> {
@@ -187,10 +193,14 @@ fn ranges_and_writes() -> Vec<Case> {
     };
     let compact_json = json!({ "revision": "5", "physical": true });
     vec![
-        case("kv/range", range(), (found, found_json)),
-        case("kv/put", put(), (written, written_json)),
+        case("kv/range", range(), sample(found_json, found)),
+        case("kv/put", put(), sample(written_json, written)),
         case("kv/deleterange", delete(), deleted()),
-        case("kv/compaction", (compact_json, compact), only_header()),
+        case(
+            "kv/compaction",
+            sample(compact_json, compact),
+            only_header(),
+        ),
     ]
 }
 
@@ -206,7 +216,7 @@ fn txn() -> Case {
         response: Some(response),
     };
     let nested = pb::TxnRequest {
-        success: vec![op(Op::RequestDeleteRange(delete().1))],
+        success: vec![op(Op::RequestDeleteRange(delete().message))],
         ..Default::default()
     };
     let request = pb::TxnRequest {
@@ -218,7 +228,7 @@ fn txn() -> Case {
             target_union: Some(TargetUnion::ModRevision(0)),
             range_end: "fop".into(),
         }],
-        success: vec![op(Op::RequestPut(put().1))],
+        success: vec![op(Op::RequestPut(put().message))],
         failure: vec![op(Op::RequestRange(key("foo"))), op(Op::RequestTxn(nested))],
     };
     let json = json!({
@@ -226,17 +236,17 @@ fn txn() -> Case {
             "result": "NOT_EQUAL", "target": "MOD", "key": "Zm9v", "mod_revision": "0",
             "range_end": "Zm9w",
         }],
-        "success": [{ "request_put": put().0 }],
+        "success": [{ "request_put": put().json }],
         "failure": [
             { "request_range": { "key": "Zm9v" } },
-            { "request_txn": { "success": [{ "request_delete_range": delete().0 }] } },
+            { "request_txn": { "success": [{ "request_delete_range": delete().json }] } },
         ],
     });
     let nested = pb::TxnResponse {
-        responses: vec![part(Part::ResponseDeleteRange(deleted().0))],
+        responses: vec![part(Part::ResponseDeleteRange(deleted().message))],
         ..Default::default()
     };
-    let answer = pb::TxnResponse {
+    let response = pb::TxnResponse {
         header: header(),
         succeeded: true,
         responses: vec![
@@ -248,10 +258,10 @@ fn txn() -> Case {
         "header": header_json(), "succeeded": true,
         "responses": [
             { "response_put": {} },
-            { "response_txn": { "responses": [{ "response_delete_range": deleted().1 }] } },
+            { "response_txn": { "responses": [{ "response_delete_range": deleted().json }] } },
         ],
     });
-    case("kv/txn", (json, request), (answer, expected))
+    case("kv/txn", sample(json, request), sample(expected, response))
 }
 
 fn watches() -> Vec<Case> {
@@ -300,15 +310,19 @@ fn watches() -> Vec<Case> {
         "events": [{ "kv": key_value_json() }, { "type": "DELETE", "prev_kv": key_value_json() }],
     });
     let cancel_json = json!({ "cancelRequest": { "watchId": 8 } });
-    let nothing = (pb::WatchResponse::default(), json!({}));
+    let nothing = sample(json!({}), pb::WatchResponse::default());
     vec![
-        case("watch", (create_json, create), (events, events_json)),
-        case("watch", (cancel_json, cancel), nothing),
+        case(
+            "watch",
+            sample(create_json, create),
+            sample(events_json, events),
+        ),
+        case("watch", sample(cancel_json, cancel), nothing),
     ]
 }
 
 fn leases() -> Vec<Case> {
-    let id = || (json!({ "ID": "9" }), pb::LeaseRevokeRequest { id: 9 });
+    let id = || sample(json!({ "ID": "9" }), pb::LeaseRevokeRequest { id: 9 });
     let grant = pb::LeaseGrantRequest { ttl: 5, id: 9 };
     let granted = pb::LeaseGrantResponse {
         header: header(),
@@ -319,7 +333,7 @@ fn leases() -> Vec<Case> {
     let granted_json = json!({ "header": header_json(), "ID": "9", "TTL": "5", "error": "why" });
     let ttl_request = || {
         let request = pb::LeaseTimeToLiveRequest { id: 9, keys: true };
-        (json!({ "ID": "9", "keys": true }), request)
+        sample(json!({ "ID": "9", "keys": true }), request)
     };
     let ttl_response = || {
         let response = pb::LeaseTimeToLiveResponse {
@@ -332,16 +346,16 @@ fn leases() -> Vec<Case> {
         let expected = json!({
             "header": header_json(), "ID": "9", "TTL": "-1", "grantedTTL": "5", "keys": ["Zm9v"],
         });
-        (response, expected)
+        sample(expected, response)
     };
     let all = || {
         let response = pb::LeaseLeasesResponse {
             header: header(),
             leases: vec![pb::LeaseStatus { id: 9 }],
         };
-        (
-            response,
+        sample(
             json!({ "header": header_json(), "leases": [{ "ID": "9" }] }),
+            response,
         )
     };
     let alive = pb::LeaseKeepAliveResponse {
@@ -351,12 +365,16 @@ fn leases() -> Vec<Case> {
     };
     let alive_json = json!({ "header": header_json(), "ID": "9", "TTL": "5" });
     let grant_json = json!({ "TTL": "5", "ID": "9" });
-    let nothing = || (json!({}), ());
+    let nothing = || sample(json!({}), ());
     vec![
-        case("lease/grant", (grant_json, grant), (granted, granted_json)),
+        case(
+            "lease/grant",
+            sample(grant_json, grant),
+            sample(granted_json, granted),
+        ),
         case("lease/revoke", id(), only_header()),
         case("kv/lease/revoke", id(), only_header()),
-        case("lease/keepalive", id(), (alive, alive_json)),
+        case("lease/keepalive", id(), sample(alive_json, alive)),
         case("lease/timetolive", ttl_request(), ttl_response()),
         case("kv/lease/timetolive", ttl_request(), ttl_response()),
         case("lease/leases", nothing(), all()),
@@ -377,12 +395,12 @@ fn locks() -> Vec<Case> {
     vec![
         case(
             "lock/lock",
-            (json!({ "name": "Zm9v", "lease": "9" }), lock),
-            (locked, json!({ "header": header_json(), "key": "YmFy" })),
+            sample(json!({ "name": "Zm9v", "lease": "9" }), lock),
+            sample(json!({ "header": header_json(), "key": "YmFy" }), locked),
         ),
         case(
             "lock/unlock",
-            (json!({ "key": "YmFy" }), unlock),
+            sample(json!({ "key": "YmFy" }), unlock),
             only_header(),
         ),
     ]
@@ -416,33 +434,33 @@ fn elections() -> Vec<Case> {
     };
     let leader_request = || {
         let request = v3electionpb::LeaderRequest { name: "foo".into() };
-        (json!({ "name": "Zm9v" }), request)
+        sample(json!({ "name": "Zm9v" }), request)
     };
     let leader = || {
         let response = v3electionpb::LeaderResponse {
             header: header(),
             kv: Some(key_value()),
         };
-        (
-            response,
+        sample(
             json!({ "header": header_json(), "kv": key_value_json() }),
+            response,
         )
     };
     vec![
         case(
             "election/campaign",
-            (
+            sample(
                 json!({ "name": "Zm9v", "lease": "9", "value": "YmFy" }),
                 campaign,
             ),
-            (
-                elected,
+            sample(
                 json!({ "header": header_json(), "leader": leader_key_json() }),
+                elected,
             ),
         ),
         case(
             "election/proclaim",
-            (
+            sample(
                 json!({ "leader": leader_key_json(), "value": "YmFy" }),
                 proclaim,
             ),
@@ -452,7 +470,7 @@ fn elections() -> Vec<Case> {
         case("election/observe", leader_request(), leader()),
         case(
             "election/resign",
-            (json!({ "leader": leader_key_json() }), resign),
+            sample(json!({ "leader": leader_key_json() }), resign),
             only_header(),
         ),
     ]
@@ -476,9 +494,9 @@ fn members() -> Vec<Case> {
             header: header(),
             members: vec![member()],
         };
-        (
-            response,
+        sample(
             json!({ "header": header_json(), "members": [member_json] }),
+            response,
         )
     };
     let add = pb::MemberAddRequest {
@@ -497,16 +515,20 @@ fn members() -> Vec<Case> {
         peer_ur_ls: urls(),
     };
     let linearizable = pb::MemberListRequest { linearizable: true };
-    let id = || (json!({ "ID": "3" }), pb::MemberRemoveRequest { id: 3 });
+    let id = || sample(json!({ "ID": "3" }), pb::MemberRemoveRequest { id: 3 });
     let add_json = json!({ "peerURLs": urls(), "isLearner": true });
     let update_json = json!({ "ID": "3", "peerURLs": urls() });
     vec![
-        case("cluster/member/add", (add_json, add), (added, added_json)),
+        case(
+            "cluster/member/add",
+            sample(add_json, add),
+            sample(added_json, added),
+        ),
         case("cluster/member/remove", id(), list()),
-        case("cluster/member/update", (update_json, update), list()),
+        case("cluster/member/update", sample(update_json, update), list()),
         case(
             "cluster/member/list",
-            (json!({ "linearizable": true }), linearizable),
+            sample(json!({ "linearizable": true }), linearizable),
             list(),
         ),
         case("cluster/member/promote", id(), list()),
@@ -553,15 +575,15 @@ fn status_and_hashes() -> Vec<Case> {
     };
     let revision = pb::HashKvRequest { revision: 6 };
     let revision_json = json!({ "revision": "6" });
-    let nothing = || (json!({}), ());
-    let hashed = (hash, json!({ "header": header_json(), "hash": 1 }));
+    let nothing = || sample(json!({}), ());
+    let hashed = sample(json!({ "header": header_json(), "hash": 1 }), hash);
     vec![
-        case("maintenance/status", nothing(), (status, status_json)),
+        case("maintenance/status", nothing(), sample(status_json, status)),
         case("maintenance/hash", nothing(), hashed),
         case(
             "maintenance/hashkv",
-            (revision_json, revision),
-            (hash_kv, hash_kv_json),
+            sample(revision_json, revision),
+            sample(hash_kv_json, hash_kv),
         ),
     ]
 }
@@ -599,34 +621,34 @@ fn maintenance() -> Vec<Case> {
         header: header(),
         version: "3.6.0".to_owned(),
     };
-    let nothing = || (json!({}), ());
+    let nothing = || sample(json!({}), ());
     let target = pb::MoveLeaderRequest { target_id: 3 };
     vec![
         case(
             "maintenance/alarm",
-            (alarm_json, alarm),
-            (alarms, alarms_json),
+            sample(alarm_json, alarm),
+            sample(alarms_json, alarms),
         ),
         case("maintenance/defragment", nothing(), only_header()),
-        case("maintenance/snapshot", nothing(), (chunk, piece_json)),
+        case("maintenance/snapshot", nothing(), sample(piece_json, chunk)),
         case(
             "maintenance/transfer-leadership",
-            (json!({ "targetID": "3" }), target),
+            sample(json!({ "targetID": "3" }), target),
             only_header(),
         ),
         case(
             "maintenance/downgrade",
-            (json!({ "action": "ENABLE", "version": "3.6" }), downgrade),
-            (
-                downgraded,
+            sample(json!({ "action": "ENABLE", "version": "3.6" }), downgrade),
+            sample(
                 json!({ "header": header_json(), "version": "3.6.0" }),
+                downgraded,
             ),
         ),
     ]
 }
 
 fn authentication() -> Vec<Case> {
-    let nothing = || (json!({}), ());
+    let nothing = || sample(json!({}), ());
     let status = pb::AuthStatusResponse {
         header: header(),
         enabled: true,
@@ -646,22 +668,22 @@ fn authentication() -> Vec<Case> {
     vec![
         case("auth/enable", nothing(), only_header()),
         case("auth/disable", nothing(), only_header()),
-        case("auth/status", nothing(), (status, status_json)),
+        case("auth/status", nothing(), sample(status_json, status)),
         case(
             "auth/authenticate",
-            (authenticate_json, authenticate),
-            (token, token_json),
+            sample(authenticate_json, authenticate),
+            sample(token_json, token),
         ),
     ]
 }
 
 fn users() -> Vec<Case> {
-    let nothing = || (json!({}), ());
+    let nothing = || sample(json!({}), ());
     let name = || {
         let request = pb::AuthUserGetRequest {
             name: "u".to_owned(),
         };
-        (json!({ "name": "u" }), request)
+        sample(json!({ "name": "u" }), request)
     };
     let add = pb::AuthUserAddRequest {
         name: "u".to_owned(),
@@ -695,27 +717,31 @@ fn users() -> Vec<Case> {
         role: "r".to_owned(),
     };
     vec![
-        case("auth/user/add", (add_json, add), only_header()),
+        case("auth/user/add", sample(add_json, add), only_header()),
         case(
             "auth/user/get",
             name(),
-            (roles, json!({ "header": header_json(), "roles": ["r"] })),
+            sample(json!({ "header": header_json(), "roles": ["r"] }), roles),
         ),
         case(
             "auth/user/list",
             nothing(),
-            (users, json!({ "header": header_json(), "users": ["u"] })),
+            sample(json!({ "header": header_json(), "users": ["u"] }), users),
         ),
         case("auth/user/delete", name(), only_header()),
-        case("auth/user/changepw", (change_json, change), only_header()),
+        case(
+            "auth/user/changepw",
+            sample(change_json, change),
+            only_header(),
+        ),
         case(
             "auth/user/grant",
-            (json!({ "user": "u", "role": "r" }), grant),
+            sample(json!({ "user": "u", "role": "r" }), grant),
             only_header(),
         ),
         case(
             "auth/user/revoke",
-            (json!({ "name": "u", "role": "r" }), revoke),
+            sample(json!({ "name": "u", "role": "r" }), revoke),
             only_header(),
         ),
     ]
@@ -732,7 +758,7 @@ fn roles() -> Vec<Case> {
         let request = pb::AuthRoleGetRequest {
             role: "r".to_owned(),
         };
-        (json!({ "role": "r" }), request)
+        sample(json!({ "role": "r" }), request)
     };
     let add = pb::AuthRoleAddRequest {
         name: "r".to_owned(),
@@ -760,17 +786,21 @@ fn roles() -> Vec<Case> {
     vec![
         case(
             "auth/role/add",
-            (json!({ "name": "r" }), add),
+            sample(json!({ "name": "r" }), add),
             only_header(),
         ),
-        case("auth/role/get", name(), (found, found_json)),
+        case("auth/role/get", name(), sample(found_json, found)),
         case(
             "auth/role/list",
-            (json!({}), ()),
-            (roles, json!({ "header": header_json(), "roles": ["r"] })),
+            sample(json!({}), ()),
+            sample(json!({ "header": header_json(), "roles": ["r"] }), roles),
         ),
         case("auth/role/delete", name(), only_header()),
-        case("auth/role/grant", (grant_json, grant), only_header()),
-        case("auth/role/revoke", (revoke_json, revoke), only_header()),
+        case("auth/role/grant", sample(grant_json, grant), only_header()),
+        case(
+            "auth/role/revoke",
+            sample(revoke_json, revoke),
+            only_header(),
+        ),
     ]
 }

@@ -286,12 +286,9 @@ fn voters_after(status: &RaftStatus, change: Change) -> BTreeSet<NodeId> {
     match change {
         Change::Finish => {}
         Change::Promote(id) => drop(voters.insert(id)),
-        Change::Replace {
-            dead,
-            successor: by,
-        } => {
+        Change::Replace { dead, successor } => {
             voters.remove(&dead);
-            voters.insert(by);
+            voters.insert(successor);
         }
         Change::RemoveLearner(id) | Change::RemoveVoter(id) => drop(voters.remove(&id)),
     }

@@ -191,7 +191,7 @@ impl Inner {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .take();
-        let ids = pending_round.map_or_else(Vec::new, |gathered| gathered.ids);
+        let ids = pending_round.map_or_else(Vec::new, |pending_round| pending_round.ids);
         let outcome = self.renew(ids).await?;
         match outcome.response {
             CommandResponse::KeepAlive(ttls) => {

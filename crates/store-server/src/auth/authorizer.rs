@@ -1,0 +1,242 @@
+//! Identifies the caller of a call and checks its permissions.
+//!
+//! The caller is the user of the token or, without a token, the user named by the Common Name of
+//! the verified client certificate. An invalid token is an error regardless of the certificate.
+//!
+//! Before a call is denied, the check is repeated on a linearizable image, so a lagging node does
+//! not deny a valid call.
+
+use std::sync::Arc;
+
+use rpc::{Call, CommonName, MessageLimits};
+use store_api::errors;
+use store_api::verdict::Proposed;
+use store_mvcc::{Auth, Caller, Command, Image};
+use store_raft::Store;
+use tonic::Status;
+use tonic::codegen::http::{HeaderMap, header};
+
+use crate::auth::requirement::Requirement;
+use crate::auth::tokens::{Tokens, now_ms};
+use crate::limits::Limits;
+use crate::read::Reader;
+use crate::request::deadline::LeaderDeadline;
+use crate::request::require_leader::has_leader;
+use crate::request::response::auth_error;
+
+/// The metadata that carries a token.
+const TOKEN: &str = "token";
+
+/// Authenticates callers and checks their permissions. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Authorizer {
+    store: Store,
+    reader: Reader,
+    tokens: Arc<Tokens>,
+    limits: Limits,
+}
+
+impl Authorizer {
+    pub(crate) fn new(store: Store, reader: Reader, limits: Limits) -> Self {
+        let tokens = Arc::new(Tokens::new(limits.auth_token_ttl));
+        Self {
+            store,
+            reader,
+            tokens,
+            limits,
+        }
+    }
+
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Checks that `caller` may execute `command`, before it is proposed.
+    ///
+    /// # Errors
+    /// etcd's auth errors.
+    pub(crate) async fn authorize(
+        &self,
+        caller: &Caller,
+        command: &Command,
+        leader_deadline: LeaderDeadline,
+    ) -> Result<(), Status> {
+        let check = |image: &Image| {
+            let result = image.check_command(caller, command);
+            result.map_err(auth_error)
+        };
+        self.check_with_recheck(&self.store.image(), check, leader_deadline)
+            .await
+    }
+
+    /// Checks on a linearizable image that the caller has the role root.
+    ///
+    /// # Errors
+    /// etcd's auth errors, or `Unavailable` if no leader responded in time.
+    pub(crate) async fn check_root(
+        &self,
+        caller: &Caller,
+        leader_deadline: LeaderDeadline,
+    ) -> Result<(), Status> {
+        let image = self.reader.linearizable(leader_deadline).await?;
+        image.auth().check_root(caller).map_err(auth_error)
+    }
+
+    /// Whether the call may proceed anonymously, without [`Authorizer::authorize_caller`].
+    pub(super) fn allows_anonymous(&self, requirement: Requirement, call: &Call) -> bool {
+        match requirement {
+            Requirement::Open => true,
+            Requirement::PerMessage => {
+                let image = self.store.image();
+                !image.auth().is_enabled()
+                    && token(call.headers()).is_none()
+                    && certificate_user(image.auth(), call.extensions().get()).is_none()
+            }
+            Requirement::User
+            | Requirement::Root
+            | Requirement::RootLinearizable
+            | Requirement::ReadConfig => false,
+        }
+    }
+
+    /// Authorizes the call and adds its [`Caller`] to the extensions.
+    pub(super) async fn authorize_call(
+        &self,
+        requirement: Requirement,
+        mut call: Call,
+    ) -> Result<Call, Status> {
+        let common_name = call.extensions().get::<CommonName>().cloned();
+        let common_name = common_name.as_ref();
+        let mut caller = self
+            .authorize_caller(requirement, call.headers(), common_name)
+            .await?;
+        if requirement != Requirement::PerMessage {
+            // By the time the message arrives, auth may be enabled or the caller's permissions
+            // revoked.
+            call = rpc::buffer_request(call, MessageLimits::default().request).await?;
+            caller = self
+                .authorize_caller(requirement, call.headers(), common_name)
+                .await?;
+        }
+        call.extensions_mut().insert(caller);
+        Ok(call)
+    }
+
+    /// Returns the caller if it meets `requirement`.
+    async fn authorize_caller(
+        &self,
+        requirement: Requirement,
+        headers: &HeaderMap,
+        common_name: Option<&CommonName>,
+    ) -> Result<Caller, Status> {
+        if requirement == Requirement::Open {
+            return Ok(Caller::Anonymous);
+        }
+        let leader_deadline = LeaderDeadline::of_headers(headers, &self.limits);
+        let token = token(headers);
+        let check = |image: &Image| {
+            let caller = self.authenticate(image.auth(), token, common_name)?;
+            requirement
+                .check(image.auth(), &caller)
+                .map_err(auth_error)?;
+            Ok(caller)
+        };
+        let local = self.store.image();
+        if requirement == Requirement::RootLinearizable {
+            let read = self.reader.linearizable(leader_deadline).await;
+            let result = read.and_then(|image| check(&image));
+            return result.map_err(|status| Proposed::No.mark(status));
+        }
+        // A token implies that auth is enabled, so this node may be lagging. Catch up if there is a
+        // leader.
+        if token.is_some() && !local.auth().is_enabled() && has_leader(&self.store.status()) {
+            let read = self.reader.linearizable(leader_deadline).await;
+            let result = check(&read.unwrap_or(local));
+            return result.map_err(|status| Proposed::No.mark(status));
+        }
+        self.check_with_recheck(&local, check, leader_deadline)
+            .await
+    }
+
+    fn authenticate(
+        &self,
+        auth: &Auth,
+        token: Option<&[u8]>,
+        common_name: Option<&CommonName>,
+    ) -> Result<Caller, Status> {
+        match (auth.token_key(), token) {
+            (Some(key), Some(token)) => {
+                let caller = self.tokens.open(key, token, now_ms());
+                caller.ok_or_else(errors::invalid_auth_token)
+            }
+            (Some(_), None) if common_name.is_none() => Err(errors::user_empty()),
+            (Some(_), None) => {
+                certificate_user(auth, common_name).ok_or_else(errors::permission_denied)
+            }
+            // Identify the user even while auth is disabled, so that its streams survive enabling
+            // auth.
+            (None, None) => Ok(certificate_user(auth, common_name).unwrap_or_default()),
+            (None, Some(_)) => Ok(Caller::Anonymous),
+        }
+    }
+
+    /// Runs `check` on the local image. If it fails, runs it again on a linearizable image, if
+    /// available.
+    async fn check_with_recheck<T>(
+        &self,
+        local: &Image,
+        check: impl Fn(&Image) -> Result<T, Status>,
+        leader_deadline: LeaderDeadline,
+    ) -> Result<T, Status> {
+        let denied = match check(local) {
+            Ok(found) => return Ok(found),
+            Err(refused) => refused,
+        };
+        match self.reader.linearizable(leader_deadline).await {
+            Ok(image) => check(&image),
+            Err(_) => Err(denied),
+        }
+        .map_err(|status| Proposed::No.mark(status))
+    }
+}
+
+/// The user that a client certificate names, if there is such a user.
+fn certificate_user(auth: &Auth, common_name: Option<&CommonName>) -> Option<Caller> {
+    let name = &*common_name?.0;
+    auth.user(name).map(|_| Caller::certified(name))
+}
+
+/// The token of a call. etcd's gateway sends it as `authorization`.
+fn token(headers: &HeaderMap) -> Option<&[u8]> {
+    let token = headers
+        .get(TOKEN)
+        .or_else(|| headers.get(header::AUTHORIZATION));
+    token.map(|token| {
+        let bytes = token.as_bytes();
+        let bare = bytes.split_at_checked("bearer ".len());
+        match bare {
+            Some((kind, bare)) if kind.eq_ignore_ascii_case(b"bearer ") => bare,
+            _ => bytes,
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_token_from_either_header_with_optional_bearer_prefix() {
+        let token_from = |name: &'static str, value: &'static str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(name, value.parse().unwrap());
+            token(&headers).map(<[u8]>::to_vec)
+        };
+        for value in ["abc", "Bearer abc", "bearer abc"] {
+            for name in ["token", "authorization"] {
+                assert_eq!(token_from(name, value).as_deref(), Some(&b"abc"[..]));
+            }
+        }
+        assert_eq!(token_from("other", "abc"), None);
+    }
+}
