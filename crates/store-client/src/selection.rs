@@ -1,8 +1,9 @@
 //! Selects the endpoints that one call tries.
 //!
 //! The preferred endpoint is probed first. If it is slow, unreachable or without quorum, all others
-//! are probed at once, and the first in order that has quorum is used. Only probes run concurrently:
-//! the call goes to one endpoint at a time, and a write only to one that has just responded.
+//! are probed at once, and the first in order that has quorum is used. Only probes run
+//! concurrently: the call goes to one endpoint at a time, and a write only to one that has just
+//! responded.
 
 use std::time::Duration;
 
