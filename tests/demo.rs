@@ -1,19 +1,19 @@
-//! The demo's own story, which checks itself.
+//! Runs `skein demo --smoke`.
 
 use crate::harness::skein;
 
 #[test]
-fn the_story_goes_as_it_should() {
+fn the_smoke_test_passes() {
     let result = skein(&["demo", "--smoke"]).ok();
     assert!(
         result
             .stderr
-            .contains("first write after the leader's death"),
+            .contains("writes resume after the leader is killed"),
         "{}",
         result.stderr
     );
     assert!(
-        result.stderr.contains("the story went as it should"),
+        result.stderr.contains("smoke test passed"),
         "{}",
         result.stderr
     );

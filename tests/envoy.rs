@@ -1,10 +1,11 @@
-//! The same bytes to a real Envoy and to Skein, with the same config: what each upstream receives, and
-//! what each client gets.
+//! Sends the same bytes through Envoy and Skein with equivalent configs, and compares what the
+//! upstream and the client receive.
 //!
-//! Every difference is decided, and listed with its reason in `docs/http-behaviour.md`; one that is not
-//! listed fails, and so does a listed one that is none any more. Needs Envoy: `tests/beside-envoy`.
+//! `docs/http-behaviour.md` lists every intended difference with its reason. An unlisted difference
+//! fails the test, and so does a listed one that no longer exists. `tests/beside-envoy` installs
+//! Envoy and runs the comparison.
 //!
-//! What Skein does by itself is kept in `envoy/skein.json`, and so is compared without Envoy, too.
+//! Skein's own behaviour is recorded in `envoy/skein.json`, which is checked without Envoy.
 
 mod cases;
 mod client;
@@ -21,10 +22,10 @@ use crate::harness::{Mesh, until};
 use cases::Case;
 use upstream::Upstream;
 
-/// Where a proxy speaks HTTP/1, where HTTP/2, and where HTTP/1 behind another proxy and with tight limits.
+/// A proxy's listeners: HTTP/1, HTTP/2, and HTTP/1 with a trusted hop and tight limits.
 type Addresses = [SocketAddr; 3];
 
-/// What Envoy needs for the last of them.
+/// Envoy's additional settings for the third listener.
 const GUARDED: &str = r#"
           xff_num_trusted_hops: 1
           common_http_protocol_options: { idle_timeout: 0.6s }
@@ -33,7 +34,7 @@ const GUARDED: &str = r#"
           - name: envoy.filters.http.buffer
             typed_config: { "@type": type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer, max_request_bytes: 8 }"#;
 
-/// An Envoy in front of its upstream, as an edge proxy is set up.
+/// An Envoy process configured as an edge proxy.
 struct Envoy {
     child: Child,
     addresses: Addresses,
@@ -78,7 +79,7 @@ impl Drop for Envoy {
     }
 }
 
-/// What Envoy's guide to edge proxies says, where it is about HTTP.
+/// The HTTP settings from Envoy's guide to edge proxies.
 fn config([http1, http2, guarded]: Addresses, upstream: &Upstream) -> String {
     let socket = |address: SocketAddr| {
         let (ip, port) = (address.ip(), address.port());
@@ -166,17 +167,17 @@ fn skein_config(upstream: &Upstream) -> String {
     )
 }
 
-/// What became of a case: what the upstream got, then what the client got.
+/// The result of a case: what the upstream received, then what the client received.
 type Transcript = [Vec<String>; 2];
 
-/// Plays all cases through one proxy, those of HTTP/1 first.
+/// Runs all cases through one proxy, HTTP/1 first.
 fn play_all(
     [http1, http2, guarded]: Addresses,
     upstream: &Upstream,
     cases: &[Case],
     cases2: &[http2::Case],
 ) -> Vec<Transcript> {
-    // The first one is an ordinary request.
+    // The first case is a plain request, which reveals the client address that the proxy reports.
     upstream.expect(&cases[0].script);
     client::play(http1, &cases[0]);
     let client = upstream::client_of(&upstream.seen()[0]);
@@ -184,7 +185,7 @@ fn play_all(
     let play = |case: &Case| {
         upstream.expect(&case.script);
         let got = client::play(if case.is_guarded { guarded } else { http1 }, case);
-        // Whether the request of a client that went away came through is a matter of moments.
+        // After a half-close, whether the request reaches the upstream is a race.
         [
             if case.half_closes {
                 Vec::new()
@@ -210,17 +211,30 @@ fn play_all(
     transcripts.chain(cases2.iter().map(play2)).collect()
 }
 
-/// The cases that `docs/http-behaviour.md` lists, in lines `- **one / another**: …`.
+/// Returns the cases that `docs/http-behaviour.md` lists: the names in backticks in the first column
+/// of each table that is headed `| Cases |`.
 fn listed() -> BTreeSet<String> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/http-behaviour.md");
-    let page = std::fs::read_to_string(page).expect("the page is there");
-    let entries = page.lines().filter_map(|line| line.strip_prefix("- **"));
-    let names = entries.filter_map(|entry| entry.split_once("**"));
-    let names = names.flat_map(|(names, _)| names.split(" / "));
+    let page = std::fs::read_to_string(page).expect("the page exists");
+    let blocks = page.split("\n\n");
+    let tables = blocks.filter(|block| block.starts_with("| Cases |"));
+    let cells = tables
+        .flat_map(str::lines)
+        .filter_map(|row| row.split('|').nth(1));
+    let names = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
     names.map(str::to_owned).collect()
 }
 
-/// An upstream of Skein, in its config.
+#[test]
+fn every_documented_case_exists() {
+    let (cases, cases2) = (cases::all(), http2::all());
+    let (all, mut listed) = (names(&cases, &cases2), listed());
+    assert!(listed.len() > 20, "found only {} cases", listed.len());
+    listed.retain(|name| !all.contains(&name.as_str()));
+    assert!(listed.is_empty(), "no such cases: {listed:?}");
+}
+
+/// Starts an upstream and configures Skein to proxy to it.
 fn upstream_of(mesh: &Mesh) -> Upstream {
     let upstream = Upstream::start(mesh.subnet.ip(9).into());
     mesh.apply(&skein_config(&upstream));
@@ -231,7 +245,7 @@ fn addresses_of(mesh: &Mesh) -> Addresses {
     [8080, 8080, 8081].map(|port| mesh.nodes[0].address(port))
 }
 
-/// What Skein does with cases, by their names.
+/// Runs the cases through Skein and returns the transcripts by name.
 fn record(
     mesh: &Mesh,
     upstream: &Upstream,
@@ -240,7 +254,7 @@ fn record(
 ) -> BTreeMap<String, Transcript> {
     let address = mesh.nodes[0].address(8080);
     let mut transcripts = play_all(addresses_of(mesh), upstream, cases, cases2);
-    // Each run has addresses of its own.
+    // Addresses differ between runs.
     for line in transcripts.iter_mut().flatten().flatten() {
         *line = line.replace(&address.to_string(), "SKEIN");
     }
@@ -248,17 +262,17 @@ fn record(
     names.zip(transcripts).collect()
 }
 
-/// The names of all cases, in the order in which they are played.
+/// Returns the names of all cases in execution order.
 fn names<'a>(cases: &'a [Case], cases2: &'a [http2::Case]) -> Vec<&'a str> {
     let all = cases.iter().map(|case| &*case.name);
     let all: Vec<&str> = all.chain(cases2.iter().map(|case| &*case.name)).collect();
     let once: BTreeSet<&str> = all.iter().copied().collect();
-    assert_eq!(once.len(), all.len(), "each name once");
+    assert_eq!(once.len(), all.len(), "case names are unique");
     all
 }
 
 #[test]
-fn skein_treats_odd_bytes_as_it_did_beside_envoy() {
+fn skein_matches_recorded_behaviour() {
     let (mut cases, mut cases2) = (cases::all(), http2::all());
     let mesh = Mesh::start(1);
     let upstream = upstream_of(&mesh);
@@ -275,7 +289,7 @@ fn skein_treats_odd_bytes_as_it_did_beside_envoy() {
         cases.len() + cases2.len(),
         "one for each case"
     );
-    // What waits for some tenths of a second may go otherwise on a busy machine, but not each time.
+    // Timing-dependent cases can differ on a busy machine, so rerun the ones that differ.
     for _ in 0..3 {
         let now = record(&mesh, &upstream, &cases, &cases2);
         let is_other = |name: &str| now.get(name) != recorded.get(name);
@@ -285,19 +299,19 @@ fn skein_treats_odd_bytes_as_it_did_beside_envoy() {
         }
         for name in &other {
             eprintln!(
-                "## {name}\n  now: {:?}\n  kept: {:?}",
+                "## {name}\n  now: {:?}\n  recorded: {:?}",
                 now[*name],
                 recorded.get(*name)
             );
         }
-        // The first one is an ordinary request, which shows what the client is called.
+        // Always keep the first case, which reveals the client address.
         let first = cases[0].name.to_string();
         cases.retain(|case| *case.name == *first || is_other(&case.name));
         cases2.retain(|case| is_other(&case.name));
     }
     panic!(
-        "some cases changed; if that is meant, compare with Envoy (tests/beside-envoy), and run this test \
-         with SKEIN_WRITE_TREATMENT=1"
+        "some cases changed; if that is intended, compare with Envoy (tests/beside-envoy), and \
+         run this test with SKEIN_WRITE_TREATMENT=1"
     );
 }
 

@@ -1,7 +1,7 @@
-//! What the tests of the whole product share: nodes as processes, upstreams, requests, waiting.
+//! The integration test harness: node processes, upstreams, HTTP clients and polling.
 //!
-//! Every test claims loopback addresses of its own, so that all run at one time on the documented
-//! ports. Everything that a test starts ends with it.
+//! Each test claims its own loopback subnet, so all tests can run concurrently on the default
+//! ports. Everything that a test starts stops with it.
 
 mod certificates;
 mod dns;
@@ -27,14 +27,14 @@ pub(crate) use writers::Writers;
 
 use std::time::{Duration, Instant};
 
-/// How long anything may take before it counts as never: a busy machine is slow.
+/// The timeout of every wait, generous enough for a busy machine.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// The pause between two looks grows so long. Most of them start a process or more, and those of all
-/// tests together could keep the machine from what they wait for.
+/// The maximum pause between polls. Most polls spawn a process, so faster polling by all tests
+/// could starve the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits until `condition` gives a value.
+/// Polls until `condition` returns a value.
 pub(crate) fn until_some<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut pause = Duration::from_millis(10);
@@ -44,14 +44,14 @@ pub(crate) fn until_some<T>(what: &str, mut condition: impl FnMut() -> Option<T>
         }
         assert!(
             Instant::now() < deadline,
-            "not so after {WAIT_TIMEOUT:?}: {what}"
+            "timed out after {WAIT_TIMEOUT:?} waiting until: {what}"
         );
         std::thread::sleep(pause);
         pause = (pause * 3 / 2).min(POLL_INTERVAL);
     }
 }
 
-/// Waits until `condition` holds.
+/// Polls until `condition` is true.
 pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     until_some(what, || condition().then_some(()));
 }

@@ -1,8 +1,8 @@
-//! Everything that is proven on the whole product: real processes, real sockets, real disks.
+//! Integration tests of the whole product, with real processes, sockets and disks.
 //!
-//! One binary, one module per concern, so that it links once.
+//! All modules share one binary, so that it is linked only once.
 
-// All of this is tests, helpers too: they fail by panicking, and say on stderr what led there.
+// Test helpers also fail by panicking, and print diagnostics.
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
 mod backup;

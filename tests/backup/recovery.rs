@@ -1,4 +1,5 @@
-//! The way back: a mesh restored from a file, and one recovered after the loss of its quorum.
+//! Disaster recovery: restoring from a snapshot, repairing damaged disks, and recovering from a
+//! lost quorum.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -9,7 +10,7 @@ use crate::harness::{CommandOutput, Mesh, Node, skein, until};
 
 const CLUSTER: &str = "kind: Cluster\nname: web\nendpoints: [\"127.0.0.1:1\"]\n";
 
-/// Keys with history, and config.
+/// Writes keys with history, and config.
 fn fill(mesh: &Mesh) {
     for index in 0..20 {
         let key = format!("k/{}", index % 6);
@@ -19,7 +20,7 @@ fn fill(mesh: &Mesh) {
     mesh.apply(CLUSTER);
 }
 
-/// All keys of a node's own copy, with their revisions.
+/// Returns all keys of the node's local copy, with their revisions.
 fn rows(node: &Node) -> Value {
     let all = node.skein(&["get", "", "--prefix", "--local", "-o", "json"]);
     all.ok().json()
@@ -42,16 +43,16 @@ fn recover(node: &Node, more: &[&str]) -> CommandOutput {
 }
 
 fn mesh_id(node: &Node) -> String {
-    let status = node.status().expect("it answers");
+    let status = node.status().expect("a status");
     status["mesh_id"].as_str().expect("a mesh").to_owned()
 }
 
 #[test]
-fn three_empty_machines_become_the_mesh_that_a_file_holds() {
+fn restores_a_three_node_mesh_from_a_snapshot() {
     let (file, before, old, dir) = {
         let mesh = Mesh::start(3);
         fill(&mesh);
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("a.skein");
         let name = file.to_str().expect("UTF-8").to_owned();
         mesh.skein(&["snapshot", "save", &name]).ok();
@@ -72,16 +73,16 @@ fn three_empty_machines_become_the_mesh_that_a_file_holds() {
     let restored = restored.ok().json();
     assert_eq!(restored["revision"], before["revision"]);
     assert_eq!(restored["restored_mesh_id"], Value::from(old.clone()));
-    // Again into the same directory: it is not empty any more.
+    // A second restore fails, because the directory is no longer empty.
     let twice = skein(&["snapshot", "restore", &file, "--data-dir", &data]).exits(1);
     assert!(twice.stderr.contains("not empty"), "{}", twice.stderr);
 
-    // All of them as they would found a mesh: the two find the one that is there.
+    // All nodes have --bootstrap-expect, but the two empty ones join the restored mesh.
     for node in &mut mesh.nodes {
         node.start();
     }
     mesh.wait_formed();
-    until("all three vote", || {
+    until("all three are voters", || {
         mesh.nodes.iter().all(|node| voters(node) == 3)
     });
     mesh.wait_synced();
@@ -89,7 +90,7 @@ fn three_empty_machines_become_the_mesh_that_a_file_holds() {
         until("it has all keys", || rows(node)["rows"] == before["rows"]);
         assert_ne!(mesh_id(node), old);
     }
-    // Revisions go on, and the past is there.
+    // Revisions continue, and history is available.
     let put = mesh.skein(&["put", "after", "1", "-o", "json"]).ok().json();
     assert_eq!(
         put["revision"].as_i64(),
@@ -102,7 +103,7 @@ fn three_empty_machines_become_the_mesh_that_a_file_holds() {
 }
 
 #[test]
-fn a_restore_that_was_killed_says_so_and_is_done_again() {
+fn an_interrupted_restore_is_detected_and_can_be_repeated() {
     let mesh = Mesh::start(1);
     fill(&mesh);
     let file = mesh.dir.path().join("a.skein");
@@ -110,7 +111,7 @@ fn a_restore_that_was_killed_says_so_and_is_done_again() {
     mesh.skein(&["snapshot", "save", file]).ok();
     let mut later = Mesh::prepare(1);
     let data = later.nodes[0].data.clone();
-    // As a kill leaves it: begun, and not finished.
+    // Simulate a restore that was killed halfway.
     std::fs::create_dir(&data).expect("made");
     std::fs::write(data.join("UNFINISHED"), "").expect("written");
     std::fs::write(data.join("identity"), "half").expect("written");
@@ -123,9 +124,9 @@ fn a_restore_that_was_killed_says_so_and_is_done_again() {
     assert_eq!(rows(&later.nodes[0])["rows"], rows(&mesh.nodes[0])["rows"]);
 }
 
-/// Flips a bit in every so many bytes that were written in a folder of a stopped node.
+/// Flips one bit every `every` bytes in the files of a stopped node's subdirectory.
 fn flip(node: &Node, directory: &str, every: usize) {
-    for entry in std::fs::read_dir(node.data.join(directory)).expect("a folder") {
+    for entry in std::fs::read_dir(node.data.join(directory)).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.is_file() {
             let mut bytes = std::fs::read(&path).expect("read");
@@ -138,7 +139,7 @@ fn flip(node: &Node, directory: &str, every: usize) {
 }
 
 #[test]
-fn a_member_with_a_damaged_disk_heals_itself() {
+fn a_member_with_a_damaged_disk_recovers_automatically() {
     let mut mesh = Mesh::start(3);
     fill(&mesh);
     let damaged = (mesh.leader() + 1) % 3;
@@ -158,15 +159,15 @@ fn a_member_with_a_damaged_disk_heals_itself() {
     assert_rejoins(&mut mesh, damaged);
 }
 
-/// Starts a node that lost what only the others have now.
+/// Starts a node that has lost data, and asserts that it rejoins as a new member.
 fn assert_rejoins(mesh: &mut Mesh, damaged: usize) {
     mesh.nodes[damaged].start();
     mesh.skein(&["put", "meanwhile", "1"]).ok();
-    until("it returned as another member", || {
+    until("the node rejoins as a new member", || {
         mesh.nodes[damaged].log().contains("joins its mesh anew")
     });
     mesh.wait_formed();
-    until("it votes again", || {
+    until("the node is a voter again", || {
         mesh.nodes.iter().all(|node| voters(node) == 3)
     });
     let now = rows(&mesh.nodes[(damaged + 1) % 3]);
@@ -176,14 +177,14 @@ fn assert_rejoins(mesh: &mut Mesh, damaged: usize) {
 }
 
 #[test]
-fn a_member_with_a_sound_log_that_begins_behind_all_it_has_returns_as_a_new_one() {
-    let mut mesh = Mesh::prepare(3).with(&["--log-file", "16KiB"]);
+fn a_member_with_a_purged_log_and_damaged_state_rejoins_as_a_new_member() {
+    let mut mesh = Mesh::prepare(3).with(&["--wal-segment-size", "16KiB"]);
     mesh.nodes.iter_mut().for_each(Node::start);
     mesh.wait_formed();
     fill(&mesh);
     let damaged = (mesh.leader() + 1) % 3;
     let log = mesh.nodes[damaged].data.join("wal");
-    let files = || std::fs::read_dir(&log).expect("a folder");
+    let files = || std::fs::read_dir(&log).expect("a directory");
     let first = files().map(|file| file.expect("a file").path()).min();
     let first = first.expect("a log");
     until("its log was purged", || {
@@ -199,11 +200,11 @@ fn a_member_with_a_sound_log_that_begins_behind_all_it_has_returns_as_a_new_one(
 }
 
 #[test]
-fn a_mesh_of_one_with_a_damaged_log_goes_on_from_what_was_applied() {
+fn a_single_node_with_a_damaged_log_recovers_its_applied_state() {
     let mut mesh = Mesh::start(1);
     fill(&mesh);
     let before = rows(&mesh.nodes[0]);
-    // An end in order: the rows hold everything.
+    // After a clean shutdown, the backend has everything.
     assert!(mesh.nodes[0].stop().success());
     let needless = recover(&mesh.nodes[0], &["--yes"]).exits(3);
     assert!(
@@ -212,7 +213,7 @@ fn a_mesh_of_one_with_a_damaged_log_goes_on_from_what_was_applied() {
         needless.stderr
     );
     flip(&mesh.nodes[0], "wal", 500);
-    // As somebody leaves it who gives up while the rows are read.
+    // Simulate a start that was interrupted while it read the backend.
     std::fs::write(mesh.nodes[0].data.join("rows.opening"), "").unwrap();
     let recovered = recover(&mesh.nodes[0], &["--yes"]).ok().json();
     assert!(recovered["log_fault"].is_string(), "{recovered}");
@@ -230,7 +231,7 @@ fn a_mesh_that_lost_its_quorum_is_recovered_from_one_disk() {
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
     let old = mesh_id(&mesh.nodes[leader]);
 
-    // While it runs, and while the others could do without it, it is refused.
+    // Recovery is refused while the node runs, and while the others have a quorum.
     let running = recover(&mesh.nodes[leader], &["--yes"]).exits(1);
     assert!(running.stderr.contains("in use"), "{}", running.stderr);
     assert!(mesh.nodes[leader].stop().success());
@@ -250,7 +251,7 @@ fn a_mesh_that_lost_its_quorum_is_recovered_from_one_disk() {
         mesh.skein(&["put", &format!("late/{index}"), "x", "--timeout", "20s"])
             .ok();
     }
-    // The survivor is one that has what was acknowledged: with two left, both have.
+    // With two members left, both have every acknowledged write.
     let before = rows(&mesh.nodes[leader]);
     mesh.nodes[leader].kill();
     mesh.nodes[second].kill();
@@ -268,7 +269,7 @@ fn a_mesh_that_lost_its_quorum_is_recovered_from_one_disk() {
         node.start();
     }
     mesh.wait_formed();
-    until("all three vote", || {
+    until("all three are voters", || {
         mesh.nodes.iter().all(|node| voters(node) == 3)
     });
     for node in &mesh.nodes {
@@ -278,7 +279,8 @@ fn a_mesh_that_lost_its_quorum_is_recovered_from_one_disk() {
     mesh.skein(&["put", "after", "1", "--timeout", "20s"]).ok();
 }
 
-/// `skein recover` at a terminal, where somebody types `answer`; `None` where there is no `script`.
+/// Runs `skein recover` on a pseudo-terminal and types `reply`. Returns `None` if `script` is not
+/// installed.
 fn recover_at_a_terminal(node: &Node, reply: &str) -> Option<CommandOutput> {
     let binary = skein::command().get_program().to_owned();
     let binary = binary.to_str().expect("UTF-8").to_owned();
@@ -296,7 +298,7 @@ fn recover_at_a_terminal(node: &Node, reply: &str) -> Option<CommandOutput> {
     };
     let mut typed = child.stdin.take().expect("piped");
     writeln!(typed, "{reply}").expect("typed");
-    // The line stays open until the command has ended: nobody hangs up.
+    // Keep standard input open until the command exits, to avoid a hangup.
     let output = std::thread::spawn(move || child.wait_with_output());
     let result = output.join().expect("it ran").expect("its output").into();
     drop(typed);
@@ -304,14 +306,14 @@ fn recover_at_a_terminal(node: &Node, reply: &str) -> Option<CommandOutput> {
 }
 
 #[test]
-fn whoever_recovers_is_asked_and_must_say_yes() {
+fn recover_asks_for_confirmation_on_a_terminal() {
     let mut mesh = Mesh::start(2);
     mesh.skein(&["put", "a", "1"]).ok();
     for node in &mut mesh.nodes {
         node.kill();
     }
     let kept = |node: &Node| {
-        let mut entries = std::fs::read_dir(&node.data).expect("a folder");
+        let mut entries = std::fs::read_dir(&node.data).expect("a directory");
         entries.any(|entry| {
             let name = entry.expect("an entry").file_name();
             name.to_string_lossy().starts_with("before-recovery-")
@@ -341,7 +343,7 @@ fn whoever_recovers_is_asked_and_must_say_yes() {
 }
 
 #[test]
-fn rows_that_are_older_than_the_log_are_rebuilt_and_told() {
+fn a_backend_older_than_the_log_is_rebuilt_and_logged() {
     const MESSAGE: &str = "the rows are older than the log";
     let mut mesh = Mesh::start(1);
     fill(&mesh);

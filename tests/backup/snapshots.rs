@@ -1,10 +1,10 @@
-//! Snapshots: saved from a mesh that goes on.
+//! Manual and scheduled snapshots of a running mesh.
 
 use crate::harness::{Mesh, until};
 
-/// A folder's names.
+/// Lists the file names in a directory.
 fn names(dir: &std::path::Path) -> Vec<String> {
-    let entries = std::fs::read_dir(dir).expect("a folder");
+    let entries = std::fs::read_dir(dir).expect("a directory");
     entries
         .map(|entry| entry.expect("an entry").file_name())
         .map(|name| name.into_string().expect("UTF-8"))
@@ -12,7 +12,7 @@ fn names(dir: &std::path::Path) -> Vec<String> {
 }
 
 #[test]
-fn a_snapshot_of_a_mesh_is_saved_from_whoever_lives() {
+fn a_snapshot_is_saved_from_any_live_node() {
     let mut mesh = Mesh::start(3);
     for (key, value) in [("a", "1"), ("a", "2"), ("b", "3")] {
         mesh.skein(&["put", key, value]).ok();
@@ -35,7 +35,7 @@ fn a_snapshot_of_a_mesh_is_saved_from_whoever_lives() {
     assert_eq!(status.ok().json(), saved);
     assert_eq!(names(&directory), ["a.skein"]);
 
-    // Without a quorum nobody knows what is newest.
+    // Without a quorum, no node can prove that its copy is current.
     mesh.nodes[1].kill();
     let last = directory.join("b.skein");
     let last = last.to_str().expect("UTF-8");
@@ -47,7 +47,7 @@ fn a_snapshot_of_a_mesh_is_saved_from_whoever_lives() {
 }
 
 #[test]
-fn a_node_saves_snapshots_by_itself_and_keeps_some() {
+fn scheduled_snapshots_are_saved_and_pruned() {
     let mut mesh = Mesh::prepare(1);
     let directory = mesh.dir.path().join("backup");
     let text = directory.to_str().expect("UTF-8").to_owned();
@@ -55,7 +55,7 @@ fn a_node_saves_snapshots_by_itself_and_keeps_some() {
     let flags = [
         "--snapshot-dir",
         &text,
-        "--snapshot-every",
+        "--snapshot-interval",
         "1s",
         "--snapshot-keep",
         "2",
@@ -72,7 +72,7 @@ fn a_node_saves_snapshots_by_itself_and_keeps_some() {
     };
     let mut first = None;
     until(
-        "it has saved some, with the key, and the first is gone",
+        "the newest snapshot has the key, and the first is pruned",
         || {
             let names = if directory.exists() {
                 names(&directory)
@@ -99,7 +99,7 @@ fn a_node_saves_snapshots_by_itself_and_keeps_some() {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_saved_is_told_and_harms_nothing() {
+fn a_failed_scheduled_snapshot_is_reported_and_harmless() {
     let mut mesh = Mesh::prepare(1);
     let blocked = mesh.dir.path().join("file");
     std::fs::write(&blocked, "").expect("written");

@@ -1,4 +1,4 @@
-//! Config from the command line to the proxies: accepted as a whole, refused as a whole.
+//! Applying config from the command line: a change is accepted or refused atomically.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ fn shop(upstream: &Upstream) -> String {
     )
 }
 
-/// The host on its own.
+/// The virtual host alone.
 const SHOP: &str = "kind: VirtualHost\nname: shop\ndomains: [\"*\"]\nroutes: [{ to: one }]\n";
 
 fn cluster(name: &str, upstream: &Upstream) -> String {
@@ -24,7 +24,7 @@ fn cluster(name: &str, upstream: &Upstream) -> String {
     )
 }
 
-/// Everything that the store holds of the config, and its revision.
+/// Returns the config revision and all stored resources.
 fn stored(mesh: &Mesh) -> (u64, Value) {
     let status = mesh.skein(&["status", "-o", "json"]).ok().json();
     let rows = mesh.skein(&["get", "/skein/config/", "--prefix", "-o", "json"]);
@@ -42,7 +42,7 @@ fn actions(report: &Value) -> Vec<(String, String)> {
 }
 
 #[test]
-fn what_is_applied_from_a_file_a_folder_and_stdin_is_read_back() {
+fn applies_from_a_file_a_directory_and_stdin() {
     let mesh = Mesh::start(1);
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
@@ -93,7 +93,7 @@ fn what_is_applied_from_a_file_a_folder_and_stdin_is_read_back() {
 }
 
 #[test]
-fn what_is_exported_applies_again_and_changes_nothing() {
+fn applying_an_export_changes_nothing() {
     let mesh = Mesh::start(1);
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
@@ -118,7 +118,7 @@ fn what_is_exported_applies_again_and_changes_nothing() {
 }
 
 #[test]
-fn a_dry_run_and_a_diff_tell_the_change_and_make_none() {
+fn a_dry_run_and_a_diff_show_the_change_without_making_it() {
     let mesh = Mesh::start(1);
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
@@ -141,7 +141,7 @@ fn a_dry_run_and_a_diff_tell_the_change_and_make_none() {
         assert_eq!(json["summary"]["changed"], 1, "{json}");
         assert_eq!(stored(&mesh), before, "{command:?}");
     }
-    // A dry run is judged as the change itself would be.
+    // A dry run is validated like a real change.
     let dangling = SHOP.replace("to: one", "to: nowhere");
     let refused = mesh.try_apply(&dangling, &["--dry-run"]).exits(3);
     assert!(refused.stderr.contains("nowhere"), "{}", refused.stderr);
@@ -149,7 +149,7 @@ fn a_dry_run_and_a_diff_tell_the_change_and_make_none() {
 }
 
 #[test]
-fn what_others_refer_to_cannot_be_deleted_and_what_is_deleted_is_gone() {
+fn a_resource_can_be_deleted_only_when_unreferenced() {
     let mesh = Mesh::start(1);
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
@@ -176,7 +176,7 @@ fn what_others_refer_to_cannot_be_deleted_and_what_is_deleted_is_gone() {
     });
 }
 
-/// A document that must be refused, and what the refusal must say.
+/// An invalid document, and the texts that its error must contain.
 struct Bad {
     case: &'static str,
     text: String,
@@ -265,7 +265,7 @@ fn bad_documents(upstream: &Upstream) -> Vec<Bad> {
 }
 
 #[test]
-fn bad_config_is_refused_with_a_remedy_and_harms_nothing() {
+fn invalid_config_is_refused_with_a_remedy_and_changes_nothing() {
     let mesh = Mesh::start(1);
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
@@ -290,7 +290,7 @@ fn bad_config_is_refused_with_a_remedy_and_harms_nothing() {
 
 const ONE_KEY: &str = "/skein/config/default/Cluster/one";
 
-/// The cluster as its key holds it.
+/// The stored value of the cluster.
 fn one_value(upstream: &Upstream) -> String {
     let address = upstream.address;
     format!(
@@ -298,7 +298,7 @@ fn one_value(upstream: &Upstream) -> String {
     )
 }
 
-/// Keys and values that must be refused, as [`Bad`] documents, by key.
+/// Invalid keys and values, for writing with `put`.
 fn bad_values(upstream: &Upstream) -> Vec<(&'static str, Bad)> {
     let good = one_value(upstream);
     let endpoints = format!("[\"{}\"]", upstream.address);
@@ -322,7 +322,7 @@ fn bad_values(upstream: &Upstream) -> Vec<(&'static str, Bad)> {
         bad("not JSON at all", "\u{1}\u{2}{{{", &["Cluster/one"]),
         bad("nothing at all", "", &["Cluster/one"]),
         bad(
-            "another name than the key's",
+            "a name that differs from the key",
             &good.replace("\"one\"", "\"two\""),
             &["one", "two"],
         ),
@@ -331,7 +331,7 @@ fn bad_values(upstream: &Upstream) -> Vec<(&'static str, Bad)> {
         (
             "/skein/config/nonsense",
             bad(
-                "a key that is no resource",
+                "a key that is not a resource",
                 &good,
                 &["/skein/config/nonsense"],
             ),
@@ -340,18 +340,15 @@ fn bad_values(upstream: &Upstream) -> Vec<(&'static str, Bad)> {
             "/skein/config/default/Gateway/one",
             bad("no kind", &good.replace("Cluster", "Gateway"), &["Gateway"]),
         ),
-        (
-            "/skein/mesh",
-            bad("a key of Skein's own", &good, &["/skein/"]),
-        ),
+        ("/skein/mesh", bad("a reserved key", &good, &["/skein/"])),
     ];
     let of_one = of_one.into_iter().map(|bad| (ONE_KEY, bad));
     of_one.chain(elsewhere).collect()
 }
 
-/// The same as above for those who write without `skein apply`: the leader judges, not the command.
+/// Writes that bypass `skein apply` are validated by the leader.
 #[test]
-fn bad_config_that_is_put_as_a_key_is_refused_by_the_leader() {
+fn the_leader_refuses_invalid_config_written_with_put() {
     let mesh = Mesh::start(1);
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
@@ -366,18 +363,18 @@ fn bad_config_that_is_put_as_a_key_is_refused_by_the_leader() {
         }
         assert_eq!(stored(&mesh), before, "{}", bad.case);
     }
-    // A value beyond the size of a request is an error as in etcd, and no end of the connection.
+    // As in etcd, an oversized value returns an error instead of closing the connection.
     let refused = put(ONE_KEY, &"x".repeat(10 << 20)).exits(1).stderr;
     assert!(refused.contains("larger than max"), "{refused}");
     assert_eq!(stored(&mesh), before);
-    // Deleting what is needed, by range.
+    // A range delete of referenced resources is refused too.
     let refused = mesh.skein(&["del", "/skein/config/default/Cluster/", "--prefix"]);
     let refused = refused.exits(3).stderr;
     assert!(refused.contains("VirtualHost/shop"), "{refused}");
     assert_eq!(stored(&mesh), before);
     traffic.wait_for(20);
     traffic.stop_without_failures();
-    // The judge is in order: what is good goes through.
+    // Valid values are still accepted.
     let good = one_value(&upstream);
     let better = good.replace("\"endpoints\"", "\"balance\":\"random\",\"endpoints\"");
     put(ONE_KEY, &better).ok();
@@ -393,7 +390,7 @@ fn bad_config_that_is_put_as_a_key_is_refused_by_the_leader() {
 }
 
 #[test]
-fn a_resource_with_nodes_is_in_force_on_those_alone_and_all_are_synced() {
+fn a_nodes_selector_limits_a_resource_to_those_nodes() {
     let mesh = Mesh::start(3);
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     let everywhere = shop(&upstream);
@@ -416,7 +413,7 @@ fn a_resource_with_nodes_is_in_force_on_those_alone_and_all_are_synced() {
         (listeners("n1"), listeners("n2"), listeners("n3")),
         (1, 2, 1)
     );
-    // The same port elsewhere is no conflict; on the same node it is.
+    // The same port conflicts only on the same node.
     let on_n3 = on_n2.replace("extra", "more").replace("n2", "n3");
     mesh.apply(&on_n3);
     let clash = on_n3.replace("more", "clash").replace("[n3]", "[n2, n3]");
@@ -429,7 +426,7 @@ fn a_resource_with_nodes_is_in_force_on_those_alone_and_all_are_synced() {
 }
 
 #[test]
-fn changes_at_one_time_through_all_nodes_all_come_into_force() {
+fn concurrent_changes_through_all_nodes_are_all_applied() {
     let mesh = Mesh::start(3);
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
     mesh.apply(&shop(&upstream));
@@ -451,14 +448,14 @@ fn changes_at_one_time_through_all_nodes_all_come_into_force() {
     assert_eq!(
         stored(&mesh).0,
         before + 15,
-        "each change has a config revision of its own"
+        "each change has its own config revision"
     );
 }
 
-/// Three at a time change one cluster. Each is told what it changed, so what they are told makes one
-/// chain: nobody's change is lost unseen, and no two start from the same.
+/// Three writers change one cluster concurrently. Their before and after values must form one
+/// chain: no update is lost, and no two start from the same version.
 #[test]
-fn changes_of_one_resource_at_one_time_come_one_after_the_other() {
+fn concurrent_changes_to_one_resource_are_serialized() {
     const WRITERS: u16 = 3;
     const CHANGES: u16 = 6;
     let mesh = Mesh::start(1);
@@ -475,7 +472,7 @@ fn changes_of_one_resource_at_one_time_come_one_after_the_other() {
             if result.code == 0 {
                 return result.json();
             }
-            // Who was overtaken time and again is told so, and that nothing was changed.
+            // A writer that keeps losing the race gets an error, and nothing is changed.
             assert!(
                 result.stderr.contains("others keep changing"),
                 "{}",
@@ -517,9 +514,9 @@ const HASHING: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: htt
     - { match: { path: /cookie }, to: ring, hash: [{ cookie: { name: id, ttl: 1h } }] }\n";
 
 #[test]
-fn explain_names_the_endpoint_that_a_hash_leads_to() {
+fn explain_predicts_the_endpoint_of_a_hash() {
     let mesh = Mesh::start(1);
-    // Each is called by its address.
+    // Name each upstream after its address.
     let upstreams = [100, 101, 102, 103].map(|last| {
         let ip = mesh.subnet.ip(last);
         Upstream::start(&format!("{ip}:8000"), (ip, 8000))
@@ -563,7 +560,7 @@ fn explain_names_the_endpoint_that_a_hash_leads_to() {
 }
 
 #[test]
-fn explain_and_graph_tell_what_the_proxy_would_do() {
+fn explain_and_graph_match_the_active_config() {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
     let upstream = Upstream::start("one", (mesh.subnet.ip(100), 8000));
@@ -580,7 +577,7 @@ fn explain_and_graph_tell_what_the_proxy_would_do() {
         dead.0,
         dead.1
     ));
-    until("the dead endpoint is known", || {
+    until("the dead endpoint is unhealthy", || {
         node.verdict("http://shop.test:8080/api", dead.into())
             .as_deref()
             == Some("unhealthy")
@@ -638,7 +635,7 @@ fn explain_and_graph_tell_what_the_proxy_would_do() {
 }
 
 #[test]
-fn the_examples_are_valid_each_by_itself() {
+fn every_example_is_valid_on_its_own() {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../config-examples");
     let mut checked = 0;
     for entry in std::fs::read_dir(directory).unwrap() {

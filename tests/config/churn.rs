@@ -1,7 +1,7 @@
-//! Traffic while everything changes under it: the config, many times a second, certificates, ports,
-//! and the nodes themselves.
+//! Traffic under continuous churn: config changes many times a second, certificate renewals,
+//! listener moves and node restarts.
 //!
-//! A few seconds of it by default; `SKEIN_CHANGE_SECONDS=300` makes it as long as one likes.
+//! It runs for a few seconds by default; `SKEIN_CHANGE_SECONDS=300` sets the duration.
 
 mod certificate;
 mod listener_move;
@@ -23,19 +23,19 @@ use crate::harness::{Authority, Connection, Mesh, Pair, Traffic, Upstream};
 use certificate::wait_for_certificate;
 use listener_move::Mover;
 
-/// So many changes a second are made, if the mesh takes so many.
+/// The target rate of config changes.
 const CHANGES_PER_SECOND: u32 = 100;
-/// So many are on their way at a time: each waits until it is committed.
+/// Concurrent writers; each waits for its change to commit.
 const WRITERS: u32 = 4;
-/// As long as nothing else is asked for.
+/// The default duration.
 const SECONDS: u64 = 6;
-/// How long a request takes that a listener's move shall not cut.
+/// Duration of a slow request, which must survive a listener move.
 const SLOW: Duration = Duration::from_millis(300);
 /// The ports between which a listener moves.
 const MOVES: [u16; 2] = [8081, 8082];
 
 #[test]
-fn nothing_is_lost_while_everything_changes() {
+fn no_request_fails_under_config_churn() {
     let requested = std::env::var("SKEIN_CHANGE_SECONDS").ok();
     let requested = requested.map(|text| text.parse().expect("SKEIN_CHANGE_SECONDS is a number"));
     let seconds = requested.unwrap_or(SECONDS);
@@ -50,7 +50,7 @@ fn nothing_is_lost_while_everything_changes() {
     let world = Topology {
         upstreams: upstreams.each_ref().map(|upstream| upstream.address),
         far: long_lived.address,
-        // Nobody tries again there, so they are of nodes that stay.
+        // These routes have no retries, so they use only the nodes that are not restarted.
         secure: [&mesh.addresses(8443)[..2], &mesh.addresses(8444)[..2]].concat(),
         pair: pair.clone(),
         ca: ca.ca().to_owned(),
@@ -108,12 +108,12 @@ fn nothing_is_lost_while_everything_changes() {
         .collect();
     sessions.iter_mut().for_each(Session::assert_echoes);
     for reader in long {
-        reader.join().expect("the long answer came whole");
+        reader.join().expect("the long response is complete");
     }
     println!(
-        "{seconds} s: {made} changes, {moves} moves of a listener (answered at its ports: {at_ports:?}), \
-         {rounds} times a node left and returned; \
-         answered plain, over TLS, by HTTP/2, and by the node that went (the last two): {served:?}"
+        "{seconds} s: {made} changes, {moves} listener moves (responses per port: {at_ports:?}), \
+         {rounds} node restarts; responses over plaintext, TLS, HTTP/2, and from the restarted \
+         node (the last two): {served:?}"
     );
     assert!(
         made as u64 > min_changes(requested) && moves > 1,
@@ -123,29 +123,29 @@ fn nothing_is_lost_while_everything_changes() {
     assert_sessions_close_with_their_listener(&mesh, sessions);
 }
 
-/// Who asks for a long run wants it as it is promised, and has a machine for it.
+/// An explicitly requested long run must reach the target rate; the default run may share its
+/// machine.
 fn min_changes(requested: Option<u64>) -> u64 {
     requested.map_or(10, |seconds| {
         seconds * u64::from(CHANGES_PER_SECOND) * 99 / 100
     })
 }
 
-/// The third node leaves in good order, to return: its traffic is others', and theirs stays. What it
-/// has begun, it ends.
+/// Stops the third node gracefully, and checks that it finishes a request in flight.
 fn stop_gracefully(mesh: &mut Mesh, address: SocketAddr) {
     let mut in_flight = slow_request(address);
-    assert!(mesh.nodes[2].stop().success(), "it stops in order");
-    let response = in_flight.read_response().expect("it is answered");
+    assert!(mesh.nodes[2].stop().success(), "the node stops cleanly");
+    let response = in_flight.read_response().expect("a response");
     assert_eq!(response.status, 200, "{response:?}");
 }
 
-/// Another certificate and key, for the two listeners that all of `secure.test` goes through.
+/// Replaces the certificate and key of both listeners that serve `secure.test`.
 fn renew(mesh: &Mesh, next: &Pair, serving: &Pair) {
     mesh.try_apply(&next.secret("serving"), &[]).ok();
     next.replace(serving);
 }
 
-/// What removes a session ends it, after the time for draining.
+/// Deleting a listener closes its sessions after the drain timeout.
 fn assert_sessions_close_with_their_listener(mesh: &Mesh, sessions: Vec<Session>) {
     mesh.apply("kind: Defaults\ndrain_timeout: 100ms\n");
     for (kind, name) in [
@@ -177,7 +177,7 @@ fn client(endpoints: &str) -> Client {
     Client::new(&endpoints, options).expect("good endpoints")
 }
 
-/// What the config speaks of.
+/// The addresses and certificates that the config refers to.
 struct Topology {
     upstreams: [SocketAddr; 2],
     far: SocketAddr,
@@ -206,7 +206,7 @@ impl Topology {
             json!({
                 "kind": "VirtualHost", "name": "through", "domains": ["secure.test"],
                 "listeners": ["web"],
-                // What a new certificate costs is not made good behind its back.
+                // No retries, which would hide failures caused by a certificate change.
                 "routes": [{"to": "secure", "retry": {"times": 0}}]
             }),
             json!({
@@ -253,13 +253,13 @@ impl Topology {
         json!({"kind": "Cluster", "name": name, "endpoints": endpoints})
     }
 
-    /// The change of this number that this writer makes.
+    /// Returns the writer's change with this sequence number: a key, and a value or a deletion.
     fn change(&self, writer: u32, index: u32) -> (String, Option<Value>) {
         let written = |value: Value| {
             let text = |field: &str| value[field].as_str().expect("text").to_owned();
             (key(&text("kind"), &text("name")), Some(value))
         };
-        // A cluster appears, has all the traffic of a host, and vanishes.
+        // A cluster is created, receives all traffic of a virtual host, and is deleted.
         let extra = format!("extra{writer}-{}", index / 7 % 6);
         match index % 7 {
             0 => written(self.all(index, &extra)),
@@ -295,7 +295,7 @@ fn put(value: &Value) -> PutRequest {
     }
 }
 
-/// Who changes the config all the time.
+/// A background thread that changes the config continuously.
 struct Changes {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<usize>,
@@ -312,7 +312,7 @@ impl Changes {
         Self { stop, thread }
     }
 
-    /// How many there were.
+    /// Stops the thread and returns the number of changes.
     fn stop(self) -> usize {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("no change fails")
@@ -350,7 +350,7 @@ async fn write(client: &Client, world: &Topology, writer: u32, stop: &AtomicBool
     made
 }
 
-/// A request that is answered after [`SLOW`].
+/// Sends a request whose response takes [`SLOW`].
 fn slow_request(to: SocketAddr) -> Connection {
     let mut connection = Connection::open(to).expect("it listens there");
     let path = format!("/far/{}", SLOW.as_millis());
@@ -359,8 +359,8 @@ fn slow_request(to: SocketAddr) -> Connection {
     connection
 }
 
-/// An upstream for what lasts: it echoes after an upgrade and on plain connections, answers slowly
-/// when it is asked to, and gives one answer that does not end before it is told to.
+/// An upstream for long-lived traffic. It echoes upgraded and raw TCP connections, delays responses
+/// on request, and streams one response until `finish` is set.
 struct LongLivedUpstream {
     address: SocketAddr,
     finish: Arc<AtomicBool>,
@@ -375,7 +375,7 @@ impl LongLivedUpstream {
             move || {
                 for stream in listener.incoming().flatten() {
                     let finish = Arc::clone(&finish);
-                    // Whoever goes away ends it.
+                    // An error means that the client disconnected.
                     std::thread::spawn(move || drop(serve(stream, &finish)));
                 }
             }
@@ -435,7 +435,7 @@ fn echo(mut stream: TcpStream) -> std::io::Result<()> {
     }
 }
 
-/// A connection that lasts, to whoever echoes.
+/// A long-lived connection to an echo upstream.
 struct Session {
     stream: TcpStream,
     sent: u32,
@@ -458,7 +458,7 @@ impl Session {
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             let mut byte = [0];
-            session.stream.read_exact(&mut byte).expect("an answer");
+            session.stream.read_exact(&mut byte).expect("a response");
             head.push(byte[0]);
         }
         let head = String::from_utf8_lossy(&head).into_owned();
@@ -466,27 +466,31 @@ impl Session {
         session
     }
 
-    /// It is still there, and nothing was lost on the way.
+    /// Asserts that the connection is still open and loses no data.
     fn assert_echoes(&mut self) {
         self.sent += 1;
         let word = format!("word {:08}", self.sent);
-        self.stream.write_all(word.as_bytes()).expect("it stands");
+        self.stream
+            .write_all(word.as_bytes())
+            .expect("the session is open");
         let mut back = vec![0; word.len()];
-        self.stream.read_exact(&mut back).expect("it stands");
+        self.stream
+            .read_exact(&mut back)
+            .expect("the session is open");
         assert_eq!(String::from_utf8_lossy(&back), word);
     }
 
-    /// The other side ends it.
+    /// Asserts that the proxy closes the connection.
     fn assert_closed(mut self) {
         match self.stream.read(&mut [0; 16]) {
             Ok(0) => {}
-            Ok(read) => panic!("{read} bytes that nobody sent"),
+            Ok(read) => panic!("{read} unexpected bytes"),
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{error}"),
         }
     }
 }
 
-/// An answer that lasts as long as everything changes, read to its proper end.
+/// Reads a response that streams for the whole test, and checks that it ends properly.
 fn long_response(address: SocketAddr) -> JoinHandle<()> {
     let mut stream = TcpStream::connect(address).expect("it listens");
     stream
@@ -494,12 +498,14 @@ fn long_response(address: SocketAddr) -> JoinHandle<()> {
         .expect("sent");
     std::thread::spawn(move || {
         let mut all = Vec::new();
-        stream.read_to_end(&mut all).expect("it is not cut");
+        stream
+            .read_to_end(&mut all)
+            .expect("the response is complete");
         assert!(
             all.starts_with(b"HTTP/1.1 200 "),
             "{}",
             String::from_utf8_lossy(&all)
         );
-        assert!(all.ends_with(b"\r\n0\r\n\r\n"), "it was cut");
+        assert!(all.ends_with("the response was truncated"), "it was cut");
     })
 }

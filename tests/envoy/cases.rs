@@ -1,4 +1,4 @@
-//! What is sent to both proxies, and what their upstreams answer.
+//! The HTTP/1 cases: requests sent to both proxies, and the upstream's responses.
 
 #![allow(clippy::too_many_lines, reason = "lists of cases are long")]
 
@@ -10,23 +10,22 @@ mod responses;
 use super::upstream::{After, Script};
 pub(super) use long_lived::SWITCHING_PROTOCOLS;
 
-/// What an upstream says unless a case says otherwise.
+/// The upstream's default response.
 const OK: &str = "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 2\r\n\r\nok";
 
 /// One exchange.
 #[derive(Debug, Clone)]
 pub(super) struct Case {
     pub(super) name: String,
-    /// What the client sends, with a pause behind each part.
+    /// The parts of the request, sent with a pause after each.
     pub(super) request: Vec<Vec<u8>>,
     pub(super) script: Script,
-    /// How many answers the client waits for.
     pub(super) expected_responses: usize,
     /// Whether the method is HEAD.
     pub(super) head_method: bool,
-    /// The client ends its direction behind the request.
+    /// The client half-closes after the request.
     pub(super) half_closes: bool,
-    /// It goes to the listener that trusts one hop, takes bodies of 8 bytes, and lets nobody be idle for long.
+    /// Use the listener with one trusted hop, an 8-byte body limit and a short idle timeout.
     pub(super) is_guarded: bool,
 }
 
@@ -79,7 +78,7 @@ impl Case {
     }
 }
 
-/// A GET with this first line.
+/// A request with this request line.
 fn line(name: &str, line: &str) -> Case {
     Case::new(name, format!("{line}\r\nhost: h\r\n\r\n"))
 }
@@ -89,12 +88,12 @@ fn target(name: &str, target: &str) -> Case {
     line(name, &format!("GET {target} HTTP/1.1"))
 }
 
-/// A GET with these further lines.
+/// A GET with these additional header lines.
 fn fields(name: &str, fields: &str) -> Case {
     Case::new(name, format!("GET / HTTP/1.1\r\nhost: h\r\n{fields}\r\n"))
 }
 
-/// A POST with these further lines and this body.
+/// A POST with these additional header lines and this body.
 fn post(name: &str, fields: &str, body: &str) -> Case {
     Case::new(
         name,
@@ -107,12 +106,12 @@ fn chunks(name: &str, body: &str) -> Case {
     post(name, "transfer-encoding: chunked\r\n", body)
 }
 
-/// A GET that the upstream answers so.
+/// A GET that gets this upstream response.
 fn response(name: &str, response: &str) -> Case {
     fields(name, "").responding(response)
 }
 
-/// A GET that the upstream answers so, and then ends the connection.
+/// A GET that gets this upstream response, after which the upstream closes.
 fn final_response(name: &str, response: &str) -> Case {
     fields(name, "").responding_then(After::Closes, response)
 }
@@ -136,15 +135,15 @@ pub(super) fn all() -> Vec<Case> {
     parts.concat()
 }
 
-/// Requests to an upstream of HTTP/2.
+/// Requests to an HTTP/2 upstream.
 fn to_http2() -> Vec<Case> {
     let get = |name: &str, path: &str| target(&format!("to h2: {name}"), path);
     vec![
         get("a request", "/h2/echo?a=b"),
-        get("an answer with trailers", "/h2/trailers"),
-        get("an answer that is refused", "/h2/refused"),
-        get("an answer that is reset", "/h2/reset"),
-        get("an answer that is cut", "/h2/half"),
+        get("a response with trailers", "/h2/trailers"),
+        get("a response that is refused", "/h2/refused"),
+        get("a response that is reset", "/h2/reset"),
+        get("a response that is truncated", "/h2/half"),
         get("a connection that fails", "/h2/gone"),
         Case::new(
             "to h2: a body with a length",
@@ -155,7 +154,7 @@ fn to_http2() -> Vec<Case> {
             "POST /h2/echo HTTP/1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nx-t: 1\r\n\r\n",
         ),
         Case::new(
-            "to h2: fields of the hop",
+            "to h2: hop-by-hop headers",
             "GET /h2/echo HTTP/1.1\r\nhost: H\r\nconnection: x-a, te\r\nx-a: b\r\nte: trailers\r\nkeep-alive: 5\r\nX-Capital: 1\r\n\r\n",
         ),
     ]
@@ -165,20 +164,20 @@ fn lines() -> Vec<Case> {
     vec![
         line("a request", "GET /a?b=c HTTP/1.1"),
         line("another method", "PROPFIND / HTTP/1.1"),
-        line("a method in small letters", "get / HTTP/1.1"),
-        line("a method with a sign", "GE(T / HTTP/1.1"),
+        line("a lowercase method", "get / HTTP/1.1"),
+        line("an invalid character in the method", "GE(T / HTTP/1.1"),
         line("a long method", &format!("{} / HTTP/1.1", "A".repeat(100))),
-        line("OPTIONS of all", "OPTIONS * HTTP/1.1"),
+        line("OPTIONS in asterisk form", "OPTIONS * HTTP/1.1"),
         line("TRACE", "TRACE / HTTP/1.1"),
         line("CONNECT", "CONNECT h:80 HTTP/1.1"),
         line("two spaces", "GET  / HTTP/1.1"),
         line("a tab for a space", "GET\t/ HTTP/1.1"),
-        line("a space behind the version", "GET / HTTP/1.1 "),
+        line("a space after the version", "GET / HTTP/1.1 "),
         line("a space before the method", " GET / HTTP/1.1"),
         line("HTTP/1.2", "GET / HTTP/1.2"),
         line("HTTP/2.0", "GET / HTTP/2.0"),
         line("HTTP/0.9", "GET /"),
-        line("a version in small letters", "GET / http/1.1"),
+        line("a lowercase version", "GET / http/1.1"),
         line("no version number", "GET / HTTP/"),
         Case::new(
             "an empty line first",
@@ -196,11 +195,11 @@ fn lines() -> Vec<Case> {
         ),
         Case::new("HTTP/1.0", "GET / HTTP/1.0\r\nhost: h\r\n\r\n"),
         Case::new(
-            "HTTP/1.0 kept",
+            "HTTP/1.0 with keep-alive",
             "GET / HTTP/1.0\r\nhost: h\r\nconnection: keep-alive\r\n\r\n",
         ),
         Case::new("HTTP/1.0 without a host", "GET / HTTP/1.0\r\n\r\n"),
-        Case::new("a head in pieces", "GET / HT")
+        Case::new("a fragmented head", "GET / HT")
             .then("TP/1.1\r\nho")
             .then("st: h\r\n\r")
             .then("\n"),
@@ -219,7 +218,7 @@ fn targets() -> Vec<Case> {
         target("an encoded backslash", "/a%5cb"),
         target("a backslash", "/a\\b"),
         target("encoded letters", "/%41%62%7e%20"),
-        target("a percent alone", "/a%"),
+        target("a bare percent sign", "/a%"),
         target("percent and no digits", "/a%zz"),
         target("an encoded NUL", "/a%00b"),
         target("a fragment", "/a#b"),
@@ -235,7 +234,7 @@ fn targets() -> Vec<Case> {
         target("absolute form of another scheme", "ftp://h/a"),
         target("authority form", "h:80"),
         Case::new(
-            "a byte beyond ASCII in the path",
+            "a non-ASCII byte in the path",
             b"GET /\xc3\xa4 HTTP/1.1\r\nhost: h\r\n\r\n",
         ),
         Case::new(
@@ -251,8 +250,8 @@ fn targets() -> Vec<Case> {
             "seventy thousand bytes",
             &format!("/{}", "a".repeat(70_000)),
         ),
-        target("signs", "/a;b=c,d'e(f)!$&*+:@"),
-        target("signs that do not belong there", "/a<b>\"{c}|^`"),
+        target("sub-delimiters in the path", "/a;b=c,d'e(f)!$&*+:@"),
+        target("invalid characters in the path", "/a<b>\"{c}|^`"),
     ]
 }
 
@@ -276,7 +275,7 @@ fn request_fields() -> Vec<Case> {
             "GET / HTTP/1.1\r\nhost: h:8080\r\n\r\n",
         ),
         Case::new(
-            "a host in capitals",
+            "an uppercase host",
             "GET / HTTP/1.1\r\nhost: H.TEST\r\n\r\n",
         ),
         Case::new(
@@ -289,30 +288,30 @@ fn request_fields() -> Vec<Case> {
             "two hosts in one",
             "GET / HTTP/1.1\r\nhost: h, other\r\n\r\n",
         ),
-        Case::new("a host of IPv6", "GET / HTTP/1.1\r\nhost: [::1]:80\r\n\r\n"),
+        Case::new("an IPv6 host", "GET / HTTP/1.1\r\nhost: [::1]:80\r\n\r\n"),
         Case::new(
             "a host with a bad port",
             "GET / HTTP/1.1\r\nhost: h:80a\r\n\r\n",
         ),
-        fields("capitals", "X-Some-Thing: A b\r\n"),
+        fields("an uppercase header name", "X-Some-Thing: A b\r\n"),
         fields("the same name again", "x-a: 1\r\nx-b: 2\r\nx-a: 3\r\n"),
         fields("an empty value", "x-a:\r\n"),
         fields("space around a value", "x-a: \t b \t \r\n"),
-        fields("bytes beyond ASCII in a value", "x-a: \u{e4}\r\n"),
+        fields("non-ASCII bytes in a value", "x-a: \u{e4}\r\n"),
         fields("a tab in a value", "x-a: b\tc\r\n"),
         fields("a control character in a value", "x-a: b\x01c\r\n"),
         fields("a NUL in a value", "x-a: b\0c\r\n"),
         fields("DEL in a value", "x-a: b\x7fc\r\n"),
         fields("an underscore in a name", "x_a: b\r\n"),
         fields(
-            "our fields with underscores",
+            "proxy headers with underscores",
             "x_forwarded_for: 1.1.1.1\r\n",
         ),
         fields("a space before the colon", "x-a : b\r\n"),
         fields("a space in a name", "x a: b\r\n"),
         fields("no name", ": b\r\n"),
         fields("no colon", "x-a\r\n"),
-        fields("a sign in a name", "x(a: b\r\n"),
+        fields("an invalid character in a name", "x(a: b\r\n"),
         fields("a folded value", "x-a: b\r\n c\r\n"),
         Case::new(
             "a folded first line",
@@ -333,7 +332,7 @@ fn request_fields() -> Vec<Case> {
             "connection: x-a, keep-alive\r\nx-a: b\r\n",
         ),
         fields(
-            "our fields named in connection",
+            "proxy headers named in connection",
             "connection: x-forwarded-for, host\r\n",
         ),
         fields("connection: close", "connection: close\r\n"),
@@ -350,20 +349,20 @@ fn request_fields() -> Vec<Case> {
         ),
         fields("upgrade without connection", "upgrade: websocket\r\n"),
         fields(
-            "x-forwarded-for of a client",
+            "x-forwarded-for from a client",
             "x-forwarded-for: 9.9.9.9\r\n",
         ),
         fields(
-            "x-forwarded-proto of a client",
+            "x-forwarded-proto from a client",
             "x-forwarded-proto: https\r\n",
         ),
         fields(
-            "x-forwarded-host of a client",
+            "x-forwarded-host from a client",
             "x-forwarded-host: other\r\n",
         ),
-        fields("forwarded of a client", "forwarded: for=9.9.9.9\r\n"),
+        fields("forwarded from a client", "forwarded: for=9.9.9.9\r\n"),
         fields(
-            "x-envoy of a client",
+            "x-envoy from a client",
             "x-envoy-retry-on: 5xx\r\nx-envoy-max-retries: 3\r\nx-envoy-upstream-rq-timeout-ms: 1\r\n",
         ),
         fields(

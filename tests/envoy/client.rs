@@ -1,4 +1,4 @@
-//! A client that sends exactly the bytes of a case, and notes what comes back.
+//! An HTTP/1 client that sends the exact bytes of a case and records the responses.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -8,14 +8,14 @@ use std::time::Duration;
 use super::cases::Case;
 use super::message::{Head, read_body, read_head};
 
-/// Silence for so long means that nothing more comes.
+/// After this long without data, no more is expected.
 const SILENCE: Duration = Duration::from_millis(1500);
-/// A connection that is not closed for so long behind the last answer is kept.
+/// A connection that is still open this long after the last response counts as kept alive.
 const KEEP_ALIVE_WAIT: Duration = Duration::from_millis(120);
-/// The same for one that went over to another protocol, which both end after 600 ms of silence.
+/// The same for an upgraded connection, which both proxies close after 600 ms of silence.
 const UPGRADED_WAIT: Duration = Duration::from_millis(350);
 
-/// Fields of an answer that each proxy makes in its own way, about itself and not about the message.
+/// Response headers that each proxy generates in its own way, and that are not compared.
 pub(super) const PROXY_HEADERS: &[&str] = &[
     "connection",
     "content-length",
@@ -28,14 +28,14 @@ pub(super) const PROXY_HEADERS: &[&str] = &[
     "x-request-id",
 ];
 
-/// What the client of a case got: one line for each answer, and how it ended.
+/// Runs a case. Returns one line per response, and one for the state of the connection.
 pub(super) fn play(proxy: SocketAddr, case: &Case) -> Vec<String> {
     let mut transcript = Vec::new();
     let mut stream = TcpStream::connect(proxy).expect("the proxy listens");
     stream
         .set_read_timeout(Some(SILENCE))
         .expect("a read timeout");
-    // A proxy may answer and close before everything is sent.
+    // A proxy may respond and close before the whole request is sent.
     for part in &case.request {
         if stream.write_all(part).is_err() {
             break;
@@ -68,20 +68,20 @@ pub(super) fn play(proxy: SocketAddr, case: &Case) -> Vec<String> {
         };
         let body = body.unwrap_or_else(|| "cut".to_owned());
         closes = (head.value("connection")).is_some_and(|it| it.eq_ignore_ascii_case("close"));
-        // What a proxy says itself, it says in its own words.
+        // For local replies, only the status is compared.
         if head.value("x-upstream").is_some() {
             transcript.push(format!("{status} {} {body}", fields(&head)));
         } else {
             transcript.push(format!("own {status}"));
         }
     }
-    // A proxy may take its time to close what it said it will.
+    // A proxy may delay a close that it has announced.
     let _ = stream.set_read_timeout(Some(KEEP_ALIVE_WAIT));
     if transcript
         .last()
         .is_some_and(|last| last.starts_with("101 "))
     {
-        // There are no messages any more, only bytes.
+        // After an upgrade, the connection carries raw bytes.
         let _ = stream.set_read_timeout(Some(UPGRADED_WAIT));
         let _ = stream.read_to_end(&mut buffer);
         transcript.push(format!("{:?}", String::from_utf8_lossy(&buffer)));
@@ -103,7 +103,7 @@ fn ending(stream: &mut TcpStream, rest: &[u8]) -> String {
         Ok(0) => "closed".to_owned(),
         Ok(_) => "and more".to_owned(),
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => "kept".to_owned(),
-        // With our bytes unread a close is a reset.
+        // A close with unread input arrives as a reset.
         Err(_) => "closed".to_owned(),
     }
 }

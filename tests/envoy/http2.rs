@@ -1,7 +1,5 @@
-//! The client's side of HTTP/2, frame by frame: sends exactly the frames of a case, and notes what comes
-//! back.
-//!
-//! Owns the form of frames (RFC 9113, 4 and 6). Never judges an answer.
+//! An HTTP/2 client that sends the exact frames of a case (RFC 9113, 4 and 6) and records the
+//! responses.
 
 mod cases;
 mod errors;
@@ -36,28 +34,28 @@ const PADDED: u8 = 8;
 const PRIORITIZED: u8 = 32;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Nothing more comes when there was nothing for so long.
+/// After this long without data, no more is expected.
 const SILENCE: Duration = Duration::from_millis(1500);
-/// What no answer has is waited for only so long.
+/// How long to wait in cases that expect no response.
 const BRIEF: Duration = Duration::from_millis(250);
 
 /// One connection.
 #[derive(Debug, Clone)]
 pub(super) struct Case {
     pub(super) name: String,
-    /// What the client sends, with a pause behind each part. Preface and settings go ahead of it.
+    /// The bytes to send after the preface and settings, with a pause after each part.
     parts: Vec<Vec<u8>>,
     pub(super) script: Script,
-    /// How many streams shall come to an end.
+    /// The number of streams that are expected to end.
     ends: usize,
-    /// Begins with these bytes instead of preface and settings.
+    /// Bytes to send instead of the preface and settings.
     opening: Option<Vec<u8>>,
-    /// Only whether the connection goes on is told: with so much under way, the rest is chance.
+    /// Record only whether the connection survives; everything else depends on timing.
     is_flood: bool,
 }
 
 impl Case {
-    /// Whether what reaches the upstream is chance.
+    /// Whether what reaches the upstream depends on timing.
     pub(super) fn is_nondeterministic(&self) -> bool {
         self.is_flood
     }
@@ -72,7 +70,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// What the client knows of a stream.
+/// The frames received on one stream.
 #[derive(Debug, Default)]
 struct Stream {
     /// Header lists in order; the last one may be trailers.
@@ -86,14 +84,14 @@ struct Connection {
     socket: TcpStream,
     reader: hpack::Reader,
     streams: BTreeMap<u32, Stream>,
-    /// A header list that is not whole.
+    /// A header block that awaits its CONTINUATION frames.
     list: Vec<u8>,
-    /// Whether there was a GOAWAY, and it was for a fault.
+    /// Set by a GOAWAY: whether it had an error code.
     goaway: Option<bool>,
     pongs: usize,
 }
 
-/// What the client of a case got: one line for each stream, and how the connection ended.
+/// Runs a case. Returns one line per stream, and one for the state of the connection.
 pub(super) fn play(proxy: SocketAddr, case: &Case) -> Vec<String> {
     let socket = TcpStream::connect(proxy).expect("the proxy listens");
     socket.set_nodelay(true).expect("a socket");
@@ -128,11 +126,11 @@ pub(super) fn play(proxy: SocketAddr, case: &Case) -> Vec<String> {
 
 impl Connection {
     fn send(&mut self, bytes: &[u8]) {
-        // A proxy may end the connection before everything is sent.
+        // A proxy may close the connection before everything is sent.
         let _ = self.socket.write_all(bytes);
     }
 
-    /// Reads until something holds or nothing comes any more; whether the connection is open.
+    /// Reads until `holds` is true or the timeout expires. Returns whether the connection is open.
     fn read_until(&mut self, silence: Duration, holds: impl Fn(&Self) -> bool) -> bool {
         let limit = Instant::now() + silence;
         while !holds(self) {
@@ -181,7 +179,7 @@ impl Connection {
                 self.list.extend_from_slice(payload);
                 if flags & END_HEADERS != 0 {
                     let list = std::mem::take(&mut self.list);
-                    let fields = self.reader.read(&list).expect("a list by RFC 7541");
+                    let fields = self.reader.read(&list).expect("a valid HPACK block");
                     self.streams.entry(id).or_default().on_headers(&fields);
                 }
             }
@@ -194,7 +192,7 @@ impl Connection {
     }
 
     fn transcript(&self, is_open: bool, is_flood: bool) -> Vec<String> {
-        // Which code an error has is not compared, nor whether it is told before the connection ends.
+        // Error codes are not compared, nor whether a GOAWAY precedes the close.
         let ending = match self.goaway {
             _ if is_open => "goes on",
             Some(false) if !is_flood => "goodbye",
@@ -226,7 +224,7 @@ impl Stream {
         }
         let is_final = status.len() == 3 && !status.starts_with('1');
         self.lists.push(if is_final && !self.is_from_upstream {
-            // What a proxy says itself, it says in its own words.
+            // For local replies, only the status is compared.
             format!("own {status}")
         } else {
             format!("{status} {headers:?}")

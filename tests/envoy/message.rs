@@ -1,9 +1,9 @@
-//! A message of HTTP/1 as it lies on the wire, read leniently: what it means is compared, not judged.
+//! A lenient HTTP/1 message parser, for comparing what each proxy sends.
 
 use std::fmt;
 use std::io::Read;
 
-/// A request or an answer.
+/// A request or a response.
 #[derive(Debug, Clone)]
 pub(super) struct Message {
     /// The first line.
@@ -13,7 +13,7 @@ pub(super) struct Message {
     pub(super) body: Body,
 }
 
-/// How a body was framed, and what it was.
+/// A body and its framing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Body {
     pub(super) framing: &'static str,
@@ -35,7 +35,7 @@ impl fmt::Display for Body {
     }
 }
 
-/// A head.
+/// A start line and headers.
 #[derive(Debug, Clone)]
 pub(super) struct Head {
     pub(super) start: String,
@@ -51,7 +51,7 @@ impl Head {
     }
 }
 
-/// Reads up to the end of a head; `None`: there was none.
+/// Reads a message head; `None` if the input ends first.
 pub(super) fn read_head(stream: &mut impl Read, buffer: &mut Vec<u8>) -> Option<Head> {
     let end = loop {
         if let Some(index) = find(buffer, b"\r\n\r\n") {
@@ -69,8 +69,8 @@ pub(super) fn read_head(stream: &mut impl Read, buffer: &mut Vec<u8>) -> Option<
     })
 }
 
-/// Reads the body that a head announces; `None`: it broke off. `to_end`: a body without a length
-/// goes to the end of the connection.
+/// Reads the body that `head` announces; `None` if it is truncated. With `to_end`, a body without a
+/// length is close-delimited.
 pub(super) fn read_body(
     stream: &mut impl Read,
     buffer: &mut Vec<u8>,
@@ -130,7 +130,7 @@ fn read_exact(stream: &mut impl Read, buffer: &mut Vec<u8>, count: usize) -> Opt
     Some(buffer.drain(..count).collect())
 }
 
-/// Reads once; `None`: the end, an error, or nothing for too long.
+/// Reads once; `None` on EOF, an error or a timeout.
 fn fill(stream: &mut impl Read, buffer: &mut Vec<u8>) -> Option<()> {
     let mut chunk = [0; 16 * 1024];
     match stream.read(&mut chunk) {
@@ -151,7 +151,7 @@ fn find(bytes: &[u8], what: &[u8]) -> Option<usize> {
     bytes.windows(what.len()).position(|window| window == what)
 }
 
-/// Each byte is a character, so that nothing is lost.
+/// Decodes as Latin-1, so that no byte is lost.
 fn text(bytes: &[u8]) -> String {
     bytes.iter().map(|&byte| char::from(byte)).collect()
 }

@@ -1,10 +1,9 @@
-//! The same random sequences of operations on etcd and on Skein, answer by answer.
+//! Differential test: runs the same random operations on etcd and Skein and compares each response.
 //!
-//! Owns what counts as equal: everything but ids, terms, raft's indexes, the rest of a lease's time,
-//! and where revisions begin. `docs/etcd-compatibility.md` lists the differences that are meant.
+//! Ids, terms, Raft indexes, remaining lease TTLs and the base revision are ignored.
+//! `docs/etcd-compatibility.md` lists the intended differences.
 //!
-//! Thirty sequences are run, or as many as `SKEIN_SEQUENCES` says; one that differs is made as short
-//! as it can be.
+//! It runs 30 sequences, or `SKEIN_SEQUENCES`. A failing sequence is shrunk.
 
 mod operations;
 mod peer;
@@ -21,7 +20,7 @@ use peer::{Etcd, Peer};
 const SEQUENCES: u32 = 30;
 
 #[test]
-fn etcd_and_skein_answer_alike() {
+fn etcd_and_skein_return_the_same_responses() {
     if peer::is_missing() {
         return;
     }
@@ -77,9 +76,9 @@ fn compare(sequence: &[Operation], etcd: &[String], skein: &[String]) -> Result<
     Ok(())
 }
 
-/// Whether a transaction was refused because an operation of the branch that was taken does not fit the
-/// state. Where several do not, etcd 3.4 tells of puts before it tells of ranges; newer ones, and
-/// Skein, tell of the first.
+/// Whether a transaction failed because an operation in the chosen branch is invalid for the
+/// current state. If several are, etcd 3.4 reports puts before ranges; newer versions and Skein
+/// report the first.
 fn is_state_mismatch(response: &str) -> bool {
     let errors = [
         "NotFound: etcdserver: requested lease not found",
@@ -90,8 +89,8 @@ fn is_state_mismatch(response: &str) -> bool {
     errors.contains(&response)
 }
 
-/// Whether etcd cancelled a watch that began in the past, because history was compacted before it
-/// looked: it does so every 100 ms. Skein looks at once. What etcd told until then must be alike.
+/// Whether etcd cancelled a historical watch because the history was compacted before its 100 ms
+/// sync loop ran. Skein reads the history immediately. The events that etcd did send must match.
 fn was_compacted_away(etcd: &str, skein: &str) -> bool {
     let Some((events, end)) = etcd.split_once(" and then ") else {
         return false;

@@ -1,7 +1,7 @@
 //! A real etcdctl against real nodes.
 //!
-//! Needs etcdctl 3.4 or newer in PATH. Without it these tests fail where `CI=true` and otherwise
-//! say that they prove nothing.
+//! Requires etcdctl 3.4 or newer in PATH. Without it, these tests are skipped, or fail if
+//! `CI=true`.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -17,7 +17,7 @@ const LISTENER: &str =
 const HOST: &str =
     r#"{"schema":1,"kind":"VirtualHost","name":"all","domains":["*"],"routes":[{"to":"web"}]}"#;
 
-/// Whether there is an etcdctl; a machine that proves things for everybody must have one.
+/// Whether etcdctl is not installed. With `CI=true`, that fails the test.
 pub(crate) fn is_missing() -> bool {
     let found = Command::new("etcdctl").arg("version").output();
     if found.is_ok_and(|output| output.status.success()) {
@@ -37,7 +37,7 @@ fn command(mesh: &Mesh, arguments: &[&str]) -> Command {
         command.env_remove(name);
     }
     command.env("ETCDCTL_API", "3").args(arguments);
-    // The first one also bounds how long a password may be looked at.
+    // The dial timeout also covers password verification.
     command.args(["--dial-timeout", "20s", "--command-timeout", "20s"]);
     command.args(["--endpoints", &mesh.endpoints()]);
     command
@@ -49,7 +49,7 @@ pub(crate) fn etcdctl(mesh: &Mesh, arguments: &[&str]) -> CommandOutput {
     command.output().expect("etcdctl runs").into()
 }
 
-/// `etcdctl txn`: compares, then what to do if they hold, then what if not.
+/// Runs `etcdctl txn` with the compares, the success branch and the failure branch.
 fn txn(mesh: &Mesh, parts: [&str; 3], arguments: &[&str]) -> CommandOutput {
     let mut command = command(mesh, &[&["txn"], arguments].concat());
     let pipes = command
@@ -67,7 +67,7 @@ fn txn(mesh: &Mesh, parts: [&str; 3], arguments: &[&str]) -> CommandOutput {
     child.wait_with_output().expect("it ends").into()
 }
 
-/// Its standard output, line by line.
+/// The lines of standard output.
 fn lines(result: &CommandOutput) -> Vec<&str> {
     result.stdout.lines().collect()
 }
@@ -110,7 +110,7 @@ fn puts_gets_and_deletes() {
     let deleted = run(&["del", "a/", "--prefix", "--prev-kv"]);
     assert_eq!(lines(&deleted), ["2", "a/1", "eins", "a/2", "two"]);
     let none = run(&["del", "a/1", "-w", "json"]).json();
-    assert_eq!(none["header"]["revision"], 6, "nothing was there: {none}");
+    assert_eq!(none["header"]["revision"], 6, "nothing was deleted: {none}");
     assert_eq!(run(&["get", "a/", "--prefix"]).stdout, "");
     let empty = etcdctl(&mesh, &["put", "", "x"]).exits(1);
     assert!(
@@ -121,7 +121,7 @@ fn puts_gets_and_deletes() {
 }
 
 #[test]
-fn transactions_compare_and_choose() {
+fn transactions_take_the_matching_branch() {
     if is_missing() {
         return;
     }
@@ -148,7 +148,7 @@ fn transactions_compare_and_choose() {
 }
 
 #[test]
-fn compaction_forgets_and_says_so() {
+fn compacted_revisions_return_errors() {
     if is_missing() {
         return;
     }
@@ -177,7 +177,7 @@ fn compaction_forgets_and_says_so() {
 }
 
 #[test]
-fn watches_from_the_past_on_and_over_the_death_of_a_node() {
+fn watches_replay_history_and_survive_a_node_failure() {
     if is_missing() {
         return;
     }
@@ -213,7 +213,7 @@ fn watches_from_the_past_on_and_over_the_death_of_a_node() {
 }
 
 #[test]
-fn members_and_endpoints_are_told() {
+fn lists_members_and_endpoint_status() {
     if is_missing() {
         return;
     }
@@ -255,7 +255,7 @@ fn members_and_endpoints_are_told() {
     }
 }
 
-/// The member's id as etcdctl writes it, and its role, as the node at `asked` knows it.
+/// Returns a member's id in etcdctl's format, and its role, according to the node at index `via`.
 fn member(mesh: &Mesh, via: usize, name: &str) -> Option<(String, String)> {
     let members = mesh.nodes[via].skein(&["member", "list", "-o", "json"]);
     let members = members.ok().json();
@@ -272,12 +272,12 @@ fn fails(result: CommandOutput, error: &str) {
 }
 
 #[test]
-fn members_come_and_move_as_etcdctl_asks() {
+fn adds_promotes_and_updates_a_member() {
     if is_missing() {
         return;
     }
     let mesh = Mesh::start(3);
-    // A node that looks for a mesh where none is: it waits to be taken in.
+    // This node's seed does not exist, so it waits to be added.
     let nowhere = format!("{}:7946", mesh.subnet.ip(200));
     let key = mesh.dir.path().join("gossip.key");
     let node = Node::new("n4", mesh.subnet.ip(4).into(), mesh.dir.path());
@@ -293,21 +293,21 @@ fn members_come_and_move_as_etcdctl_asks() {
     let added = add(&mesh).ok().stdout;
     assert!(added.contains("added to cluster"), "{added}");
     fails(add(&mesh), "etcdserver: Peer URLs already exists");
-    let (n4, _) = until_some("it is listed", || member(&mesh, 0, "n4"));
-    // Gossip has not heard of it, so it has no vote until somebody gives it one.
+    let (n4, _) = until_some("the member is listed", || member(&mesh, 0, "n4"));
+    // Gossip does not know the node, so it is not promoted automatically.
     let promote = || etcdctl(&mesh, &["member", "promote", &n4]);
-    until("it is in sync and gets its vote", || promote().code == 0);
+    until("the learner is promoted", || promote().code == 0);
     fails(promote(), "etcdserver: can only promote a learner member");
     let moved = format!("--peer-urls=http://{}:2399", joining.ip);
     etcdctl(&mesh, &["member", "update", &n4, &moved]).ok();
-    until("it is listed there", || {
+    until("the new address is listed", || {
         let listed = etcdctl(&mesh, &["member", "list"]).ok().stdout;
         listed.contains(":2399")
     });
 }
 
 #[test]
-fn a_leader_is_chosen_and_removed_as_etcdctl_asks() {
+fn transfers_leadership_and_removes_the_leader() {
     if is_missing() {
         return;
     }
@@ -317,13 +317,13 @@ fn a_leader_is_chosen_and_removed_as_etcdctl_asks() {
     let (id, _) = member(&mesh, via, &next.name).expect("a member");
     let moved = etcdctl(&mesh, &["move-leader", &id]).ok().stdout;
     assert!(moved.contains("Leadership transferred"), "{moved}");
-    until("the chosen one leads", || {
+    until("the chosen member leads", || {
         member(&mesh, via, &next.name).is_some_and(|(_, role)| role == "leader")
     });
     let removed = etcdctl(&mesh, &["member", "remove", &id]).ok().stdout;
     assert!(removed.contains("removed from cluster"), "{removed}");
-    // The removed one is among those that are asked, and knows no leader any more.
-    until("a member that is gone is not found", || {
+    // The removed node is still among the endpoints, and no longer knows a leader.
+    until("the removed member is not found", || {
         let again = etcdctl(&mesh, &["member", "remove", &id]);
         assert_ne!(again.code, 0);
         again.stderr.contains("etcdserver: member not found")
@@ -337,7 +337,7 @@ fn a_leader_is_chosen_and_removed_as_etcdctl_asks() {
     });
     mesh.nodes[via].skein(&["put", "still", "here"]).ok();
     let back = member(&mesh, via, &next.name);
-    assert_eq!(back, None, "it did not come back");
+    assert_eq!(back, None, "the member did not rejoin");
 }
 
 #[test]
@@ -365,7 +365,7 @@ fn invalid_config_is_refused_in_a_put_and_in_either_branch_of_a_txn() {
     refused(etcdctl(&mesh, &["put", "/skein/mine", "x"]), "/skein/mine");
     let bad = format!("put a 2\nput {key} {HOST:?}");
     refused(txn(&mesh, ["", &bad, ""], &[]), "web");
-    // The branch that is not taken now might be taken when it is applied.
+    // The other branch could be the one taken at apply time.
     refused(
         txn(&mesh, [r#"value("a") = "1""#, "put a 2", &bad], &[]),
         "web",
@@ -374,14 +374,14 @@ fn invalid_config_is_refused_in_a_put_and_in_either_branch_of_a_txn() {
     let unchanged = etcdctl(&mesh, &["get", "a", "-w", "json"]).ok().json();
     assert_eq!(text(&unchanged["kvs"][0]["value"]), "1");
     assert_eq!(unchanged["header"]["revision"], 2, "nothing was written");
-    let status = mesh.nodes[0].status().expect("it answers");
+    let status = mesh.nodes[0].status().expect("a status");
     assert_eq!(status["config_revision"], 0);
     let listed = etcdctl(&mesh, &["get", "/skein/", "--prefix"]).ok();
     assert_eq!(listed.stdout, "");
 }
 
 #[test]
-fn valid_config_comes_into_force_and_what_is_in_use_cannot_be_deleted() {
+fn valid_config_is_applied_and_referenced_resources_cannot_be_deleted() {
     if is_missing() {
         return;
     }
@@ -402,7 +402,7 @@ fn valid_config_comes_into_force_and_what_is_in_use_cannot_be_deleted() {
         until("every node proxies", || {
             get(node.address(8080), "any", "/x").is_ok_and(|response| response.body == "one /x 0\n")
         });
-        let revision = &node.status().expect("it answers")["config_revision"];
+        let revision = &node.status().expect("it answers")["a status"];
         assert_eq!(revision, 2, "one for each accepted change");
     }
     let in_use = etcdctl(&mesh, &["del", "/skein/config/default/Cluster/web"]).exits(1);
@@ -433,7 +433,7 @@ fn lease_of(granted: &CommandOutput) -> String {
 }
 
 #[test]
-fn leases_are_granted_kept_told_and_revoked() {
+fn grants_renews_inspects_and_revokes_leases() {
     if is_missing() {
         return;
     }
@@ -493,19 +493,19 @@ fn a_lease_lives_as_long_as_it_is_kept_alive() {
     etcdctl(&mesh, &["put", "a", "1", "--lease", &lease]).ok();
     let keeping =
         Lines::spawn(command(&mesh, &["lease", "keep-alive", &lease]).stdin(Stdio::null()));
-    // About one in 700 ms, so longer than the lease alone would live.
+    // One renewal takes about 700 ms, so six outlast the TTL.
     for line in keeping.take(6) {
         assert_eq!(line, format!("lease {lease} keepalived with TTL(2)"));
     }
     assert_eq!(lines(&etcdctl(&mesh, &["get", "a"]).ok()), ["a", "1"]);
     drop(keeping);
-    until("the lease to end", || {
+    until("the lease expires", || {
         etcdctl(&mesh, &["get", "a"]).ok().stdout.is_empty()
     });
 }
 
 #[test]
-fn a_lock_is_held_by_one_and_passed_on_when_its_holder_dies() {
+fn a_lock_passes_to_the_next_waiter_when_its_holder_dies() {
     if is_missing() {
         return;
     }
@@ -517,11 +517,11 @@ fn a_lock_is_held_by_one_and_passed_on_when_its_holder_dies() {
     let first = lock();
     assert!(first.next().starts_with("door/"));
     let second = lock();
-    until("the second to wait in line", || {
+    until("the second client waits for the lock", || {
         let count = etcdctl(&mesh, &["get", "door/", "--prefix", "--keys-only"]).ok();
         lines(&count).iter().filter(|line| !line.is_empty()).count() == 2
     });
-    // Killed, so that only its lease ends its hold.
+    // Kill the holder, so that only lease expiry releases the lock.
     drop(first);
     assert!(second.next().starts_with("door/"));
 }

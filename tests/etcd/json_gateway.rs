@@ -1,4 +1,4 @@
-//! The client port by plain HTTP, as curl and the many clients without gRPC use it.
+//! The JSON gateway and HTTP pages of the client port, as used by curl and clients without gRPC.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -14,7 +14,7 @@ fn post(node: &Node, path: &str, body: &Value) -> Response {
         "POST {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     );
-    harness::request(node.address(2379), &request).expect("an answer")
+    harness::request(node.address(2379), &request).expect("a response")
 }
 
 fn json_body(response: &Response) -> Value {
@@ -22,7 +22,7 @@ fn json_body(response: &Response) -> Value {
         .unwrap_or_else(|error| panic!("{error} in {:?}", response.body))
 }
 
-/// Some node that does not lead.
+/// Returns any follower.
 fn follower(mesh: &Mesh) -> &Node {
     let status = mesh.nodes[0].status().expect("a status");
     let nodes = status["nodes"].as_array().expect("nodes");
@@ -42,7 +42,7 @@ fn a_follower_serves_keys_and_watches_in_json() {
         .set_read_timeout(Some(Duration::from_secs(30)))
         .expect("set");
     let create = r#"{"create_request":{"key":"Zm9v","progress_notify":true}}"#;
-    // Byte by byte: the port tells HTTP from gRPC by what comes first.
+    // Send byte by byte: the port distinguishes HTTP/1 from gRPC by the first bytes.
     let head = format!(
         "POST /v3/watch HTTP/1.1\r\nhost: x\r\ncontent-length: {}\r\n\r\n",
         create.len()
@@ -110,7 +110,7 @@ fn a_follower_serves_keys_and_watches_in_json() {
 }
 
 #[test]
-fn the_pages_tell_the_nodes_health_and_metrics_and_garbage_hurts_nobody() {
+fn serves_health_and_metrics_and_survives_garbage() {
     let mut mesh = Mesh::start(3);
     for node in &mesh.nodes {
         let metrics = harness::get(node.address(2379), "x", "/metrics").expect("metrics");
@@ -140,7 +140,7 @@ fn the_pages_tell_the_nodes_health_and_metrics_and_garbage_hurts_nobody() {
     };
     second.kill();
     third.kill();
-    until("the last node says that there is no leader", || {
+    until("the remaining node reports that it has no leader", || {
         let health = harness::get(mesh.nodes[0].address(2379), "x", "/health");
         health.is_ok_and(|health| health.status == 503 && json_body(&health)["health"] == "false")
     });

@@ -1,4 +1,4 @@
-//! Certificates that are made when a test runs, so that none of them is ever checked in and ends.
+//! Certificates generated at test time, so that none is checked in and can expire.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ pub(crate) struct Pair {
 }
 
 impl Authority {
-    /// A new CA; `name` is that of its file, too.
+    /// Creates a CA and writes its certificate to `NAME.pem` in `dir`.
     pub(crate) fn new(dir: &Path, name: &str) -> Self {
         let mut parameters = CertificateParams::default();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -46,12 +46,12 @@ impl Authority {
         self.pem.to_str().expect("UTF-8")
     }
 
-    /// A certificate for these addresses, to serve and to call.
+    /// Issues a server and client certificate for these addresses.
     pub(crate) fn issue(&self, name: &str, ips: &[IpAddr]) -> Pair {
         self.issue_with(name, ips, |_| {})
     }
 
-    /// A certificate that ended long ago.
+    /// Issues an expired certificate.
     pub(crate) fn issue_expired(&self, name: &str, ips: &[IpAddr]) -> Pair {
         self.issue_with(name, ips, |parameters| {
             parameters.not_before = date_time_ymd(2020, 1, 1);
@@ -59,7 +59,7 @@ impl Authority {
         })
     }
 
-    /// A certificate, changed before it is signed.
+    /// Issues a certificate whose parameters are adjusted by `change`.
     pub(crate) fn issue_with(
         &self,
         name: &str,
@@ -78,7 +78,7 @@ impl Authority {
         let certificate = parameters
             .signed_by(&key, &self.issuer)
             .expect("a certificate");
-        let directory = self.pem.parent().expect("a folder");
+        let directory = self.pem.parent().expect("a directory");
         let write = |ending: &str, text: String| {
             let path = directory.join(format!("{name}.{ending}"));
             std::fs::write(&path, text).expect("written");
@@ -92,7 +92,7 @@ impl Authority {
 }
 
 impl Pair {
-    /// The Secret that it is, as JSON, which is YAML too.
+    /// Formats the pair as a Secret resource in JSON, which is also valid YAML.
     pub(crate) fn secret(&self, name: &str) -> String {
         let read = |path: &str| std::fs::read_to_string(path).expect("read");
         let secret = serde_json::json!({
@@ -102,7 +102,7 @@ impl Pair {
         secret.to_string()
     }
 
-    /// The arguments of a `skein` command that shows this certificate.
+    /// Returns the `skein` flags that present this certificate.
     pub(crate) fn arguments(&self, authority: &Authority) -> Vec<String> {
         let flags = [
             ("--cacert", authority.ca()),
@@ -115,7 +115,7 @@ impl Pair {
             .collect()
     }
 
-    /// Takes the place of another pair, key first: in between, the two do not match.
+    /// Overwrites the files of `other`, key first, so that they briefly do not match.
     pub(crate) fn replace(&self, other: &Self) {
         let put = |from: &str, to: &str| {
             let text = std::fs::read(from).expect("read");

@@ -1,8 +1,8 @@
-//! A small DNS server on loopback: over UDP and TCP, with answers that change and ways to fail.
+//! A small loopback DNS server for UDP and TCP, with changeable records and failure modes.
 //!
-//! Owns its threads. Nothing but the standard library, for the tests of several crates use it.
+//! It uses only the standard library, because the tests of several crates include this file.
 
-// Each of them uses another part.
+// Each crate uses a different subset.
 #![allow(dead_code, unreachable_pub)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,47 +17,47 @@ const SRV: u16 = 33;
 const SERVFAIL: u8 = 2;
 const NXDOMAIN: u8 = 3;
 
-/// How a server behaves.
+/// How the server responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum DnsBehavior {
-    /// It answers.
+    /// Responds normally.
     #[default]
     Good,
-    /// It says that it cannot (SERVFAIL).
+    /// Responds with SERVFAIL.
     Failing,
-    /// It says that it cannot, to questions for IPv6 alone.
+    /// Responds with SERVFAIL to AAAA queries only.
     FailingForIpv6,
-    /// The same for IPv4.
+    /// Responds with SERVFAIL to A queries only.
     FailingForIpv4,
-    /// It says nothing.
+    /// Does not respond.
     Silent,
-    /// It says over UDP that the answer is too long for that.
+    /// Sets the truncation bit over UDP.
     Truncating,
-    /// It answers with bytes that are no message.
+    /// Responds with bytes that are not a DNS message.
     Garbage,
 }
 
 #[derive(Debug, Default)]
 struct Zone {
-    /// By name, without a dot at its end: the type and the data of each record.
+    /// The type and data of each record, by name without the trailing dot.
     records: BTreeMap<String, Vec<(u16, Vec<u8>)>>,
     ttl: u32,
     behavior: DnsBehavior,
-    /// It says that it cannot, to questions for these.
+    /// Names that get SERVFAIL.
     failing: BTreeSet<String>,
     questions: usize,
 }
 
-/// The server, until the test ends.
+/// A server that runs until the test process exits.
 #[derive(Debug, Clone)]
 pub struct DnsServer {
-    /// Where it is asked.
+    /// The listen address.
     pub address: SocketAddr,
     zone: Arc<Mutex<Zone>>,
 }
 
 impl DnsServer {
-    /// A server that knows no name yet. Its records live for `ttl` seconds.
+    /// Starts a server with an empty zone. Records have a TTL of `ttl` seconds.
     pub fn start(ttl: u32) -> Self {
         let zone = Zone {
             ttl,
@@ -102,7 +102,7 @@ impl DnsServer {
         Self { address, zone }
     }
 
-    /// From now on the host has these addresses; none: the name is gone.
+    /// Sets the addresses of a host. An empty list removes the name.
     pub fn host(&self, name: &str, addresses: &[&str]) {
         let record = |text: &&str| match text.parse().unwrap() {
             IpAddr::V4(ip) => (A, ip.octets().to_vec()),
@@ -111,7 +111,7 @@ impl DnsServer {
         self.set(name, addresses.iter().map(record).collect());
     }
 
-    /// From now on the service is there: at each priority, weight, port and host.
+    /// Sets the SRV records of a service, each as priority, weight, port and host.
     pub fn service(&self, name: &str, hosts: &[(u16, u16, u16, &str)]) {
         let record = |(priority, weight, port, host): &(u16, u16, u16, &str)| {
             let numbers = [priority, weight, port].map(|number| number.to_be_bytes());
@@ -128,17 +128,17 @@ impl DnsServer {
         }
     }
 
-    /// From now on it behaves like that.
+    /// Changes how the server responds.
     pub fn set_behavior(&self, behavior: DnsBehavior) {
         lock(&self.zone).behavior = behavior;
     }
 
-    /// From now on it says that it cannot, to whoever asks for this name.
+    /// Makes queries for `name` fail with SERVFAIL.
     pub fn fail(&self, name: &str) {
         lock(&self.zone).failing.insert(name.to_owned());
     }
 
-    /// How many questions came.
+    /// The number of queries received.
     pub fn questions(&self) -> usize {
         lock(&self.zone).questions
     }
@@ -174,7 +174,7 @@ impl Zone {
             .flatten()
             .filter(|(record_type, _)| *record_type == query_type);
         let mut records: Vec<_> = records.collect();
-        // As servers do that share load: another one is the first each time.
+        // Rotate the records, like a round-robin DNS server.
         if !records.is_empty() {
             let turn = self.questions % records.len();
             records.rotate_left(turn);
@@ -197,7 +197,7 @@ impl Zone {
             records.clear();
         }
         let mut response = question[..2].to_vec();
-        // An answer, to a question that asked for recursion, which there is.
+        // Flags: response, recursion desired, recursion available.
         response.extend([0x81 | u8::from(truncates) << 1, 0x80 | code, 0, 1]);
         response.extend((records.len() as u16).to_be_bytes());
         response.extend([0; 4]);

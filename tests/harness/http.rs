@@ -1,18 +1,18 @@
-//! HTTP/1.1 by hand: what is sent and what arrives is exactly what the test says.
+//! A raw HTTP/1.1 client, which sends exactly the bytes that a test specifies.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// How long a read may take.
+/// The read timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A whole answer.
+/// A complete response.
 #[derive(Debug, Clone)]
 pub(crate) struct Response {
     /// The status code.
     pub(crate) status: u16,
-    /// The head, as it came.
+    /// The raw head.
     pub(crate) head: String,
     /// The body, unchunked.
     pub(crate) body: String,
@@ -27,7 +27,7 @@ impl Response {
         })
     }
 
-    /// Whether the server lets the connection stand.
+    /// Whether the server keeps the connection alive.
     pub(crate) fn is_keep_alive(&self) -> bool {
         !self
             .header("connection")
@@ -35,11 +35,11 @@ impl Response {
     }
 }
 
-/// A connection for several requests, one after the other.
+/// A connection for sequential requests.
 pub(crate) struct Connection {
     stream: TcpStream,
     reader: BufReader<TcpStream>,
-    /// Nothing has come since something was sent.
+    /// Whether nothing has been received since the last send.
     awaiting_response: bool,
 }
 
@@ -57,7 +57,7 @@ impl Connection {
         })
     }
 
-    /// `GET path`, and its answer; the connection stands if both sides want that.
+    /// Sends `GET path` with keep-alive and reads the response.
     pub(crate) fn get(&mut self, host: &str, path: &str) -> io::Result<Response> {
         self.send(format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n\r\n").as_bytes())?;
         self.read_response()
@@ -69,12 +69,12 @@ impl Connection {
         self.stream.write_all(bytes)
     }
 
-    /// Whether nothing has come since something was sent.
+    /// Whether nothing has been received since the last send.
     pub(crate) fn is_awaiting_response(&self) -> bool {
         self.awaiting_response
     }
 
-    /// Reads one answer, whose body must have a length.
+    /// Reads one response, which must have a `content-length`.
     pub(crate) fn read_response(&mut self) -> io::Result<Response> {
         let mut head = String::new();
         self.awaiting_response = self.reader.fill_buf()?.is_empty();
@@ -103,7 +103,7 @@ impl Connection {
     }
 }
 
-/// `GET path` on a connection of its own.
+/// Sends `GET path` on a new connection.
 pub(crate) fn get(address: SocketAddr, host: &str, path: &str) -> io::Result<Response> {
     request(
         address,
@@ -111,13 +111,13 @@ pub(crate) fn get(address: SocketAddr, host: &str, path: &str) -> io::Result<Res
     )
 }
 
-/// Sends these bytes and reads one answer, up to the end of the connection.
+/// Sends `bytes` and reads one response until the connection closes.
 pub(crate) fn request(address: SocketAddr, bytes: &str) -> io::Result<Response> {
     let raw = send_raw(address, bytes.as_bytes())?;
     let text = String::from_utf8_lossy(&raw).into_owned();
     let (head, body) = text
         .split_once("\r\n\r\n")
-        .ok_or_else(|| io::Error::other(format!("no whole head in {text:?}")))?;
+        .ok_or_else(|| io::Error::other(format!("incomplete head in {text:?}")))?;
     let status = head
         .split(' ')
         .nth(1)
@@ -138,7 +138,7 @@ pub(crate) fn request(address: SocketAddr, bytes: &str) -> io::Result<Response> 
     })
 }
 
-/// Sends these bytes and reads everything up to the end of the connection.
+/// Sends `bytes` and reads until the connection closes.
 pub(crate) fn send_raw(address: SocketAddr, bytes: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -146,7 +146,7 @@ pub(crate) fn send_raw(address: SocketAddr, bytes: &[u8]) -> io::Result<Vec<u8>>
     let mut all = Vec::new();
     match stream.read_to_end(&mut all) {
         Ok(_) => Ok(all),
-        // A server that closes with our bytes unread resets; what it said counts.
+        // A server that closes with unread input sends a reset; keep what it sent before.
         Err(error) if error.kind() == io::ErrorKind::ConnectionReset && !all.is_empty() => Ok(all),
         Err(error) => Err(error),
     }

@@ -1,4 +1,4 @@
-//! A command that goes on talking, such as a watch, read line by line.
+//! Reads the output of a long-running command, such as a watch, line by line.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -39,12 +39,12 @@ impl Lines {
         }
     }
 
-    /// Whether there is a line to take, which is taken.
+    /// Consumes a line if one is available, and returns whether there was one.
     pub(crate) fn has_line(&self) -> bool {
         self.lines.try_recv().is_ok()
     }
 
-    /// All lines that still come until it ends.
+    /// Returns the remaining lines, until the command exits.
     #[track_caller]
     pub(crate) fn rest(&self) -> Vec<String> {
         let mut rest = Vec::new();
@@ -52,28 +52,29 @@ impl Lines {
             match self.lines.recv_timeout(WAIT_TIMEOUT) {
                 Ok(line) => rest.push(line),
                 Err(RecvTimeoutError::Timeout) => {
-                    panic!("it goes on after {WAIT_TIMEOUT:?}: {rest:?}")
+                    panic!("still running after {WAIT_TIMEOUT:?}: {rest:?}")
                 }
                 Err(RecvTimeoutError::Disconnected) => return rest,
             }
         }
     }
 
-    /// Tells it to end, as `kill` does.
+    /// Sends SIGTERM.
     pub(crate) fn terminate(&self) {
         let pid = i32::try_from(self.child.id()).ok();
         let pid = pid
             .and_then(rustix::process::Pid::from_raw)
             .expect("it runs");
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("it can be told");
+        rustix::process::kill_process(pid, rustix::process::Signal::TERM)
+            .expect("the signal is sent");
     }
 
-    /// How it ended, once its lines have.
+    /// Waits for the exit status.
     pub(crate) fn ended(&mut self) -> ExitStatus {
         self.child.wait().expect("it ends")
     }
 
-    /// The next so many lines.
+    /// The next `count` lines.
     #[track_caller]
     pub(crate) fn take(&self, count: usize) -> Vec<String> {
         (0..count).map(|_| self.next()).collect()
@@ -82,7 +83,7 @@ impl Lines {
 
 impl Drop for Lines {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The command may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

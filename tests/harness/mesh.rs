@@ -1,4 +1,4 @@
-//! Nodes as processes on addresses of their own.
+//! Node processes, each on its own loopback address.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -12,18 +12,18 @@ use tempfile::TempDir;
 use super::skein::{self, CommandOutput};
 use super::{Subnet, WAIT_TIMEOUT, until, until_some};
 
-/// Done once: what the compiler has just written goes to the disk before any node waits for that.
+/// Flushes freshly built binaries to disk once, so that they do not delay a node's fsync.
 static BUILT: Once = Once::new();
 
-/// Ends the script of a shell that becomes a node.
+/// The end of a shell script that execs the node.
 const EXEC: &str = "exec \"$0\" \"$@\"";
 
-/// The size of a file system that is to be filled, as `mount` takes it.
+/// The size of a small test file system, in `mount` syntax.
 const SMALL_DISK: &str = "16m";
 
-/// Some nodes that know each other as seeds.
+/// A group of nodes that use each other as seeds.
 pub(crate) struct Mesh {
-    /// The nodes, running or not. They end before what they use is gone.
+    /// All nodes, running or not. Declared first, so that they are dropped before their resources.
     pub(crate) nodes: Vec<Node>,
     /// Their addresses.
     pub(crate) subnet: Subnet,
@@ -35,20 +35,20 @@ pub(crate) struct Mesh {
 pub(crate) struct Node {
     /// Its name.
     pub(crate) name: String,
-    /// Its address; all ports are the documented ones.
+    /// The node's address; it uses the default ports.
     pub(crate) ip: IpAddr,
     /// Its data directory.
     pub(crate) data: PathBuf,
     log: PathBuf,
     access_log: PathBuf,
     arguments: Vec<String>,
-    /// How `skein` commands reach it: their arguments for TLS.
+    /// The TLS flags that `skein` commands need to reach the node.
     pub(crate) tls: Vec<String>,
     child: Option<Child>,
 }
 
 impl Mesh {
-    /// `count` nodes that found one mesh; returns when it can write.
+    /// Starts `count` nodes and waits until they form a mesh with a quorum.
     pub(crate) fn start(count: usize) -> Self {
         let mut mesh = Self::prepare(count);
         for node in &mut mesh.nodes {
@@ -58,11 +58,11 @@ impl Mesh {
         mesh
     }
 
-    /// `count` nodes that were never started.
+    /// Configures `count` nodes without starting them.
     pub(crate) fn prepare(count: usize) -> Self {
         BUILT.call_once(rustix::fs::sync);
         let subnet = Subnet::claim();
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let key = dir.path().join("gossip.key");
         skein::skein(&["keygen", "-o", key.to_str().expect("UTF-8")]).ok();
         let ips: Vec<IpAddr> = (1..=count)
@@ -102,7 +102,7 @@ impl Mesh {
         until("the running nodes form one mesh", || {
             self.running().all(|node| formed(node.overview()))
         });
-        until("all of them answer clients", || {
+        until("all running nodes serve clients", || {
             self.running().all(|node| formed(node.status()))
         });
     }
@@ -120,13 +120,13 @@ impl Mesh {
         skein::skein(&[arguments, &tls, &["--endpoints", &endpoints]].concat())
     }
 
-    /// Applies this YAML and waits until it is in force on all living nodes.
+    /// Applies `yaml` and waits until all live nodes have applied it.
     #[track_caller]
     pub(crate) fn apply(&self, yaml: &str) -> CommandOutput {
         self.try_apply(yaml, &["--wait"]).ok()
     }
 
-    /// Applies this YAML with more arguments.
+    /// Runs `skein apply` on `yaml` with additional arguments.
     pub(crate) fn try_apply(&self, yaml: &str, arguments: &[&str]) -> CommandOutput {
         let file = tempfile::Builder::new()
             .suffix(".yaml")
@@ -143,12 +143,12 @@ impl Mesh {
         skein::skein_with_input(&[arguments, &["--endpoints", &endpoints]].concat(), input)
     }
 
-    /// The addresses of the proxies of all nodes at this port.
+    /// The proxy address of every node for this port.
     pub(crate) fn addresses(&self, port: u16) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.address(port)).collect()
     }
 
-    /// The nodes that run.
+    /// The running nodes.
     pub(crate) fn running(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.child.is_some())
     }
@@ -170,7 +170,7 @@ impl Mesh {
         });
     }
 
-    /// The place of the leader.
+    /// Waits for a leader and returns its index.
     pub(crate) fn leader(&self) -> usize {
         until_some("there is a leader", || {
             let name = self.nodes.iter().find_map(Node::overview)?["leader"]
@@ -182,7 +182,7 @@ impl Mesh {
 }
 
 impl Node {
-    /// A node that was never started: alone, without seeds.
+    /// Configures a standalone node without starting it.
     pub(crate) fn new(name: &str, ip: IpAddr, dir: &Path) -> Self {
         let data = dir.join(name);
         let mut arguments = vec!["--name".to_owned(), name.to_owned()];
@@ -221,30 +221,30 @@ impl Node {
         self
     }
 
-    /// Gives a flag another value for the next start.
+    /// Changes the value of a flag for the next start.
     pub(crate) fn set(mut self, flag: &str, value: &str) -> Self {
         let index = self.arguments.iter().position(|argument| argument == flag);
-        self.arguments[index.expect("a flag that it has") + 1] = value.to_owned();
+        self.arguments[index.expect("the flag is set") + 1] = value.to_owned();
         self
     }
 
-    /// Starts it; its logs are appended to. It ends with the thread that started it, so that a test
-    /// that is killed leaves nothing behind.
+    /// Starts the node, appending to its logs. It exits with the thread that started it, so a
+    /// killed test leaves no processes.
     pub(crate) fn start(&mut self) {
         self.start_by(skein::command());
     }
 
-    /// Starts it as another build of the product.
+    /// Starts the node with another build of the binary.
     pub(crate) fn start_as(&mut self, binary: &Path) {
         self.start_by(skein::command_of(binary));
     }
 
-    /// Starts it through a shell that runs `before` first, such as a limit or a trap.
+    /// Starts the node from a shell that first runs `before`, such as a `ulimit`.
     pub(crate) fn start_after(&mut self, before: &str) {
         self.start_in(Command::new("sh"), &format!("{before}; {EXEC}"));
     }
 
-    /// Starts it with its data on a small file system that nobody else sees, after `before` was done there.
+    /// Starts the node with its data on a small private tmpfs, after running `before` there.
     pub(crate) fn start_on_small_disk(&mut self, before: &str) {
         let data = self.data.display();
         let script = format!(
@@ -267,13 +267,13 @@ impl Node {
         self.start_by(shell);
     }
 
-    /// That file system, for everybody.
+    /// The path of that file system from outside the node's mount namespace.
     pub(crate) fn small_disk(&self) -> PathBuf {
-        let data = self.data.strip_prefix("/").expect("a whole path");
+        let data = self.data.strip_prefix("/").expect("an absolute path");
         PathBuf::from(format!("/proc/{}/root", self.pid())).join(data)
     }
 
-    /// Runs a shell command there, as the node sees it.
+    /// Runs a shell command in the data directory, inside the node's mount namespace.
     pub(crate) fn run_on_disk(&self, command: &str) {
         let mut nsenter = Command::new("nsenter");
         nsenter.args(["--mount", "--target", &self.pid().to_string()]);
@@ -303,15 +303,15 @@ impl Node {
         self.child = Some(child.expect("the node starts"));
     }
 
-    /// Runs it to an end that should come by itself, such as a refusal to start; killed when it
-    /// does not come.
+    /// Runs a node that is expected to exit by itself, such as one that refuses to start. Kills it
+    /// on timeout.
     pub(crate) fn run_to_exit(&self) -> CommandOutput {
         let mut command = skein::command();
         command.arg("node").args(&self.arguments);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("skein runs");
         let deadline = Instant::now() + WAIT_TIMEOUT;
-        while child.try_wait().expect("asked").is_none() {
+        while child.try_wait().expect("the status is readable").is_none() {
             if Instant::now() > deadline {
                 child.kill().expect("killed");
             }
@@ -328,13 +328,13 @@ impl Node {
         }
     }
 
-    /// SIGTERM, and its exit status.
+    /// Sends SIGTERM and waits for the exit status.
     pub(crate) fn stop(&mut self) -> ExitStatus {
         self.signal(rustix::process::Signal::TERM);
         self.wait()
     }
 
-    /// Waits for its end, which was asked for, and its exit status.
+    /// Waits for the exit status.
     pub(crate) fn wait(&mut self) -> ExitStatus {
         self.child.take().expect("it runs").wait().expect("it ends")
     }
@@ -356,7 +356,7 @@ impl Node {
         format!("{}:2379", self.ip)
     }
 
-    /// An address of its proxy.
+    /// The node's address for this port.
     pub(crate) fn address(&self, port: u16) -> SocketAddr {
         (self.ip, port).into()
     }
@@ -377,26 +377,27 @@ impl Node {
         skein::skein(&[arguments, &tls, &["--endpoints", &self.client()]].concat())
     }
 
-    /// What it says of all nodes; `None` while it does not answer.
+    /// Returns `skein status` from this node, or `None` if it does not respond.
     pub(crate) fn status(&self) -> Option<Value> {
         let result = self.skein(&["status", "-o", "json", "--timeout", "2s"]);
         (result.code == 0).then(|| result.json())
     }
 
-    /// The same from its admin address: a request and no process, for whoever asks again and again.
+    /// Like [`Self::status`], but from the admin port, which is cheaper to poll.
     pub(crate) fn overview(&self) -> Option<Value> {
         let page = self.admin("/status")?;
         (page.status == 200).then(|| serde_json::from_str(&page.body).expect("JSON"))
     }
 
-    /// What it says of the node called `name`.
+    /// Returns this node's view of the node `name`.
     pub(crate) fn status_of(&self, name: &str) -> Option<Value> {
         let status = self.status()?;
         let nodes = status["nodes"].as_array()?;
         nodes.iter().find(|node| node["name"] == name).cloned()
     }
 
-    /// Whether it thinks this endpoint, to which `url` may go, `healthy`, `unhealthy` or `unknown`.
+    /// Returns the health (`healthy`, `unhealthy` or `unknown`) of an endpoint that `url` routes
+    /// to.
     pub(crate) fn verdict(&self, url: &str, endpoint: SocketAddr) -> Option<String> {
         let result = self.skein(&["explain", url, "-o", "json", "--timeout", "2s"]);
         let explained = (result.code == 0).then(|| result.json())?;
@@ -406,7 +407,7 @@ impl Node {
         Some(found["health"]["verdict"].as_str()?.to_owned())
     }
 
-    /// The sum of its samples of a metric whose line starts with `start`.
+    /// Sums the metric samples whose line starts with `start`.
     pub(crate) fn metric(&self, start: &str) -> f64 {
         let page = self.admin("/metrics").map(|response| response.body);
         let page = page.unwrap_or_default();
@@ -415,7 +416,7 @@ impl Node {
         values.sum()
     }
 
-    /// Its admin page.
+    /// Fetches a page from the admin port.
     pub(crate) fn admin(&self, path: &str) -> Option<super::Response> {
         super::get(self.address(9901), "admin", path).ok()
     }

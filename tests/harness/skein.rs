@@ -1,33 +1,30 @@
-//! The product's binary, run as a user runs it.
+//! Runs the `skein` binary.
 
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-/// What a command did.
+/// The exit code and output of a command.
 pub(crate) struct CommandOutput {
-    /// Its exit code.
     pub(crate) code: i32,
-    /// What it said on stdout.
     pub(crate) stdout: String,
-    /// What it said on stderr.
     pub(crate) stderr: String,
 }
 
 impl CommandOutput {
-    /// Its stdout as JSON.
+    /// Parses standard output as JSON.
     pub(crate) fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.stdout)
             .unwrap_or_else(|error| panic!("{error} in `{}`, stderr: {}", self.stdout, self.stderr))
     }
 
-    /// Itself, if it exited with 0.
+    /// Asserts that the exit code is 0.
     #[track_caller]
     pub(crate) fn ok(self) -> Self {
         self.exits(0)
     }
 
-    /// Itself, if it exited with `code`.
+    /// Asserts that the exit code is `code`.
     #[track_caller]
     pub(crate) fn exits(self, code: i32) -> Self {
         assert_eq!(
@@ -49,12 +46,12 @@ impl From<Output> for CommandOutput {
     }
 }
 
-/// The binary, ready to run without anything of the caller's environment that it reads.
+/// A command for the binary, with the caller's `SKEIN_*` variables removed.
 pub(crate) fn command() -> Command {
     command_of(Path::new(env!("CARGO_BIN_EXE_skein")))
 }
 
-/// The same for another build of it.
+/// Like [`command`], for another build.
 pub(crate) fn command_of(binary: &Path) -> Command {
     let mut command = Command::new(binary);
     command
@@ -66,13 +63,13 @@ pub(crate) fn command_of(binary: &Path) -> Command {
         .env_remove("SKEIN_USER")
         .env_remove("SKEIN_PASSWORD")
         .env_remove("SKEIN_PASSWORD_FILE")
-        // Other tests are under way, and so are their nodes.
+        // Other tests and their nodes load the machine.
         .env("SKEIN_TIMEOUT", "20s")
         .stdin(Stdio::null());
     command
 }
 
-/// Runs `skein` with these arguments to its end.
+/// Runs `skein` to completion.
 pub(crate) fn skein(arguments: &[&str]) -> CommandOutput {
     command()
         .args(arguments)

@@ -1,11 +1,11 @@
-//! Loopback addresses that belong to one test.
+//! A loopback subnet reserved for one test.
 
 use std::net::{Ipv4Addr, TcpListener};
 
-/// The port on which a claim is held.
+/// A claim is held by listening on this port.
 const CLAIM_PORT: u16 = 65_000;
 
-/// A block 127.a.b.0/24 that no other test of this machine uses while this lives.
+/// A block 127.a.b.0/24 that no other test on this machine uses until this is dropped.
 pub(crate) struct Subnet {
     block: [u8; 2],
     _claim: TcpListener,

@@ -1,4 +1,4 @@
-//! Steady requests in the background, and what became of each.
+//! Steady background requests, with a tally of their outcomes.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -16,15 +16,15 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 
 use super::{Connection, until};
 
-/// So many requests use one connection; then a new one is made.
+/// Requests per connection before reconnecting.
 const REQUESTS_PER_CONNECTION: usize = 10;
-/// So many are sent at a time over HTTP/2.
+/// Concurrent requests over HTTP/2.
 const CONCURRENCY: usize = 4;
-/// The pause between two requests: steady, but the machine is shared.
+/// Pause between requests, to leave CPU for other tests.
 const PAUSE: Duration = Duration::from_millis(3);
-/// A drain closes a connection that is idle for so long.
+/// A draining listener closes connections that are idle this long.
 pub(crate) const DRAIN_IDLE: Duration = Duration::from_secs(1);
-/// So many failures are told one by one.
+/// Maximum number of failures to describe individually.
 const FAILURES_LISTED: usize = 20;
 
 /// One sender for each address, until [`Traffic::stop`].
@@ -34,50 +34,50 @@ pub(crate) struct Traffic {
     senders: Vec<JoinHandle<Tally>>,
 }
 
-/// What became of the requests.
+/// The outcomes of the requests.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
-    /// Answers 200 by who gave them: the first word of the body.
+    /// Responses with status 200 per upstream, identified by the first word of the body.
     pub(crate) by: BTreeMap<String, usize>,
-    /// How many had any other end.
+    /// The number of requests with any other outcome.
     pub(crate) failed: usize,
-    /// What the first of those were.
+    /// Descriptions of the first failures.
     pub(crate) failures: Vec<String>,
 }
 
-/// What a sender goes by.
+/// The settings of one sender thread.
 struct Sender {
     address: SocketAddr,
     host: String,
-    /// Whoever is asked may go and come back: what it never took up is asked again.
+    /// The node may restart, so requests that it never processed do not count as failures.
     may_restart: bool,
     stop: Arc<AtomicBool>,
     responses: Arc<AtomicUsize>,
 }
 
-/// The end of one request.
+/// The outcome of one request.
 enum Outcome {
-    /// A whole answer.
+    /// A complete response.
     Response { status: u16, body: String },
-    /// Nothing of an answer came, and the request may be sent again.
+    /// No response started, and the request is safe to retry.
     Unprocessed(String),
-    /// An answer that began and was cut, or none where there has to be one.
+    /// The response was truncated, or is missing where one is required.
     Truncated(String),
 }
 
 impl Traffic {
-    /// Sends `GET /` for `host` to each of `addresses`, over connections that are kept for a while.
+    /// Sends `GET /` for `host` to each address, over keep-alive connections.
     pub(crate) fn start(addresses: &[SocketAddr], host: &str) -> Self {
         Self::spawn(addresses, host, false, Sender::send)
     }
 
-    /// The same over HTTP/2, several requests at a time.
+    /// Like [`Self::start`], with concurrent requests over HTTP/2.
     pub(crate) fn start_http2(addresses: &[SocketAddr], host: &str) -> Self {
         Self::spawn(addresses, host, false, Sender::send_http2)
     }
 
-    /// By HTTP/1.1 and by HTTP/2 to a node that goes and comes back. Nobody has to be there, but who was
-    /// accepted is answered until it is told to go.
+    /// Sends HTTP/1.1 and HTTP/2 traffic to a node that restarts. Connecting may fail, but an
+    /// accepted connection must be served until the node drains it.
     pub(crate) fn start_at_restarting_node(address: SocketAddr, host: &str) -> [Self; 2] {
         [Sender::send, Sender::send_http2].map(|send| Self::spawn(&[address], host, true, send))
     }
@@ -108,18 +108,18 @@ impl Traffic {
         }
     }
 
-    /// Answers so far, good or bad.
+    /// The number of completed requests, successful or not.
     pub(crate) fn responses(&self) -> usize {
         self.responses.load(Ordering::Relaxed)
     }
 
-    /// Waits until so many more were answered.
+    /// Waits for `more` further requests to complete.
     pub(crate) fn wait_for(&self, more: usize) {
         let goal = self.responses() + more;
         until("traffic flows", || self.responses() >= goal);
     }
 
-    /// Ends it.
+    /// Stops the traffic.
     pub(crate) fn stop(mut self) -> Tally {
         let mut all = Tally::default();
         for sender in self.end() {
@@ -133,12 +133,12 @@ impl Traffic {
         all
     }
 
-    /// Ends it, and no request may have failed.
+    /// Stops the traffic and asserts that no request failed.
     #[track_caller]
     pub(crate) fn stop_without_failures(self) -> Tally {
         let tally = self.stop();
         assert_eq!(tally.failed, 0, "{tally:?}");
-        assert!(!tally.by.is_empty(), "nothing was answered");
+        assert!(!tally.by.is_empty(), "no request succeeded");
         tally
     }
 
@@ -177,8 +177,9 @@ impl Sender {
                             body: response.body,
                         }
                     }
-                    // The kernel resets whom it connected as the listener closed. Who was served is told when
-                    // to go, unless a machine that holds this thread up made it look idle.
+                    // The kernel resets connections that arrive as the listener closes. A
+                    // connection that was served gets `connection: close`, unless a stall of this
+                    // thread made it look idle.
                     Err(error)
                         if connection.is_awaiting_response()
                             && (used == 1 || since.elapsed() >= DRAIN_IDLE) =>
@@ -216,7 +217,7 @@ impl Sender {
         Ok(sender)
     }
 
-    /// Sends on this connection, until it has had its share or is given up.
+    /// Sends requests until the connection has served its share or is closed.
     async fn use_http2(&self, connection: &http2::SendRequest<Empty<Bytes>>, tally: &mut Tally) {
         for _ in 0..REQUESTS_PER_CONNECTION {
             let requests = (0..CONCURRENCY).map(|_| self.get_http2(connection.clone()));
@@ -266,8 +267,8 @@ impl Sender {
     }
 }
 
-/// Whether the server surely did not look at a request: it was not sent, or refused, or came after the last one that
-/// the connection's end speaks of (RFC 9113, 6.8 and 8.7).
+/// Whether the server certainly did not process a request: it was never sent, was refused, or is
+/// above the last stream id of a GOAWAY (RFC 9113, 6.8 and 8.7).
 fn is_unprocessed(error: &hyper::Error) -> bool {
     let cause = error.source().and_then(|it| it.downcast_ref::<h2::Error>());
     error.is_canceled()

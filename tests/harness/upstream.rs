@@ -1,4 +1,4 @@
-//! An upstream that names itself in every answer and can die and return.
+//! An upstream that responds with its name, and can be stopped and restarted.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
-/// A running upstream: HTTP/1.1 with keep-alive; `/healthz` answers too.
+/// A running HTTP/1.1 upstream with keep-alive and a `/healthz` path.
 pub(crate) struct Upstream {
-    /// Where it listens.
+    /// The listen address.
     pub(crate) address: SocketAddr,
     name: String,
     shared: Arc<Shared>,
@@ -22,7 +22,7 @@ struct Shared {
     requests: AtomicUsize,
     connections: AtomicUsize,
     sick: AtomicBool,
-    /// By their numbers.
+    /// Open connections by sequence number.
     open: Mutex<BTreeMap<usize, TcpStream>>,
 }
 
@@ -33,7 +33,7 @@ impl Shared {
 }
 
 impl Upstream {
-    /// A config that leads everything at port 8080 to it.
+    /// A config that routes everything on port 8080 to this upstream.
     pub(crate) fn config(&self) -> String {
         format!(
             "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
@@ -43,7 +43,7 @@ impl Upstream {
         )
     }
 
-    /// An upstream called `name` at `address` (port 0: any).
+    /// Starts an upstream named `name` on `address`; port 0 picks a free port.
     pub(crate) fn start(name: &str, address: impl Into<SocketAddr>) -> Self {
         let listener = TcpListener::bind(address.into()).expect("the upstream's address is free");
         let address = listener.local_addr().expect("bound");
@@ -60,22 +60,22 @@ impl Upstream {
         }
     }
 
-    /// Requests answered so far, probes not among them.
+    /// Requests served so far, excluding health checks.
     pub(crate) fn requests(&self) -> usize {
         self.shared.requests.load(Ordering::Relaxed)
     }
 
-    /// Connections accepted so far, probes among them.
+    /// Connections accepted so far, including health checks.
     pub(crate) fn connections(&self) -> usize {
         self.shared.connections.load(Ordering::Relaxed)
     }
 
-    /// From now on probes are answered 503; requests are answered as before.
+    /// Makes health checks fail with 503, while other requests still succeed.
     pub(crate) fn fail_health_checks(&self) {
         self.shared.sick.store(true, Ordering::Relaxed);
     }
 
-    /// Closes the listener and cuts all connections.
+    /// Closes the listener and all connections.
     pub(crate) fn die(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         // Wakes the accept.

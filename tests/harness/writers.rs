@@ -1,4 +1,4 @@
-//! Writers that must not notice what happens to the nodes, and a watcher that must not either.
+//! Background writers and a watcher that must be unaffected by node restarts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,13 +12,14 @@ use tokio::task::JoinHandle;
 
 use super::{Mesh, Node, WAIT_TIMEOUT, until};
 
-/// What all keys of the writers begin with, and the first one behind them.
+/// The prefix of the written keys, and the end of that range.
 const KEYS: [&str; 2] = ["w/", "w0"];
 
-/// So many events wait to be looked at; then the watcher falls behind, and catches up in the end.
+/// Capacity of the event queue. When it is full, the watcher falls behind and catches up at the
+/// end.
 const SEEN_MAX: usize = 1_000;
 
-/// Nine writers, a third of which begins at each node, and who watches them.
+/// Nine writers, spread evenly over the nodes, and one watcher.
 pub(crate) struct Writers {
     runtime: tokio::runtime::Runtime,
     tasks: Vec<JoinHandle<Vec<String>>>,
@@ -50,17 +51,18 @@ impl Writers {
         }
     }
 
-    /// Waits for so many more writes.
+    /// Waits for `count` more writes.
     pub(crate) fn wait_for(&self, count: usize) {
         let from = self.written.load(Ordering::Relaxed);
-        until("writes go on", || {
+        until("writes continue", || {
             let failed = self.tasks.iter().any(JoinHandle::is_finished);
             assert!(!failed, "a writer failed");
             self.written.load(Ordering::Relaxed) >= from + count
         });
     }
 
-    /// Ends them; all that was acknowledged must be at this node, and was seen once by the watcher.
+    /// Stops the writers. Asserts that `node` has every acknowledged write and that the watcher saw
+    /// each exactly once.
     pub(crate) fn end(mut self, node: &Node) {
         self.stop.store(true, Ordering::Relaxed);
         let written = self.tasks.into_iter();
@@ -81,7 +83,7 @@ impl Writers {
             let next = async { tokio::time::timeout(WAIT_TIMEOUT, self.watched.recv()).await };
             let key = self.runtime.block_on(next);
             let key = key.unwrap_or_else(|_| panic!("{} of {} seen", seen.len(), keys.len()));
-            let key = key.expect("the watcher goes on");
+            let key = key.expect("the watcher is running");
             assert!(keys.contains(&key), "{key} was never written");
             assert!(!seen.contains(&key), "{key} was seen twice");
             seen.insert(key);
@@ -97,7 +99,7 @@ fn client(endpoints: &[String]) -> Client {
     Client::new(endpoints, options).expect("good endpoints")
 }
 
-/// Writes one key after the other; which ones were acknowledged.
+/// Writes sequential keys and returns those that were acknowledged.
 async fn write_until(
     client: Client,
     name: usize,
@@ -120,7 +122,7 @@ async fn write_until(
     keys
 }
 
-/// Tells the keys of all events, which must come in the order of their revisions.
+/// Forwards the key of each event, and asserts that revisions increase.
 async fn watch(client: Client, seen: mpsc::Sender<String>) {
     let mut last = 0;
     let mut watcher = client.watch(WatchCreateRequest {
@@ -134,7 +136,7 @@ async fn watch(client: Client, seen: mpsc::Sender<String>) {
             continue;
         };
         for event in batch.events {
-            let row = event.kv.expect("an event has a row");
+            let row = event.kv.expect("an event has a key-value");
             assert!(row.mod_revision > last, "{} after {last}", row.mod_revision);
             last = row.mod_revision;
             let key = String::from_utf8(row.key.to_vec()).expect("UTF-8");

@@ -1,16 +1,16 @@
-//! A mesh forms by itself, once, whatever restarts or comes back empty.
+//! A mesh bootstraps exactly once, whichever nodes restart or lose their data.
 
 use crate::harness::{Mesh, Node, until, until_some};
 
 fn mesh_ids(mesh: &Mesh) -> Vec<String> {
-    let id = |node: &Node| node.status().expect("it answers")["mesh_id"].to_string();
+    let id = |node: &Node| node.status().expect("a status")["mesh_id"].to_string();
     let mut ids: Vec<String> = mesh.nodes.iter().map(id).collect();
     ids.dedup();
     ids
 }
 
 #[test]
-fn three_nodes_form_one_mesh_and_keep_it_over_a_restart_of_all() {
+fn three_nodes_form_one_mesh_that_survives_a_full_restart() {
     let mut mesh = Mesh::start(3);
     let before = mesh_ids(&mesh);
     assert_eq!(before.len(), 1, "{before:?}");
@@ -27,7 +27,7 @@ fn three_nodes_form_one_mesh_and_keep_it_over_a_restart_of_all() {
 }
 
 #[test]
-fn a_node_with_an_empty_disk_joins_the_mesh_it_had_and_takes_its_old_place() {
+fn a_node_with_an_empty_disk_rejoins_and_replaces_its_old_member() {
     let mut mesh = Mesh::start(3);
     let before = mesh_ids(&mesh);
     mesh.skein(&["put", "kept", "yes"]).ok();
@@ -61,7 +61,7 @@ fn a_node_with_an_empty_disk_joins_the_mesh_it_had_and_takes_its_old_place() {
 }
 
 #[test]
-fn one_more_node_joins_with_nothing_but_a_seed() {
+fn a_node_joins_with_only_a_seed() {
     let mut mesh = Mesh::start(1);
     let seed = format!("{}:7946", mesh.nodes[0].ip);
     let ip = mesh.subnet.ip(2).into();
@@ -76,7 +76,7 @@ fn one_more_node_joins_with_nothing_but_a_seed() {
 }
 
 #[test]
-fn a_node_without_seeds_finds_the_peers_it_knew() {
+fn a_node_without_seeds_reconnects_to_known_peers() {
     let mut mesh = Mesh::start(1);
     let key = mesh.dir.path().join("gossip.key");
     let arguments = ["--gossip-key-file", key.to_str().expect("UTF-8")];
@@ -93,7 +93,7 @@ fn a_node_without_seeds_finds_the_peers_it_knew() {
     for node in &mut mesh.nodes {
         node.kill();
     }
-    // The second one starts again with a seed that leads nowhere: only what they knew connects them.
+    // Restart the second node with an unreachable seed, so that only the known peers connect them.
     let node = Node::new("n2", mesh.subnet.ip(2).into(), mesh.dir.path());
     let nowhere = format!("{}:7946", mesh.subnet.ip(200));
     mesh.nodes[1] = node.with(&arguments).with(&["--join", &nowhere]);
@@ -104,7 +104,7 @@ fn a_node_without_seeds_finds_the_peers_it_knew() {
 }
 
 #[test]
-fn a_wiped_first_node_without_seeds_never_founds_a_second_mesh() {
+fn a_wiped_first_node_without_seeds_never_bootstraps_a_second_mesh() {
     let mut mesh = Mesh::start(1);
     let key = mesh.dir.path().join("gossip.key");
     let key = key.to_str().expect("UTF-8").to_owned();
@@ -117,8 +117,8 @@ fn a_wiped_first_node_without_seeds_never_founds_a_second_mesh() {
     }
     mesh.wait_formed();
     let before = mesh_ids(&mesh);
-    // Not by the members' list: it has a voter as soon as its promotion begins, and to lose the leader
-    // before that is committed is to lose the quorum.
+    // The member list shows a voter as soon as its promotion starts. Killing the leader before that
+    // commits would lose the quorum, so wait for the log instead.
     until("both others were promoted", || {
         mesh.nodes[0].log().matches("changed the members").count() == 2
     });
@@ -136,7 +136,7 @@ fn a_wiped_first_node_without_seeds_never_founds_a_second_mesh() {
 }
 
 #[test]
-fn a_node_that_only_joins_does_not_hold_up_the_founders() {
+fn a_node_that_only_joins_does_not_delay_the_bootstrap() {
     let mut mesh = Mesh::prepare(3);
     let key = mesh.dir.path().join("gossip.key");
     let key = key.to_str().expect("UTF-8").to_owned();
@@ -151,7 +151,7 @@ fn a_node_that_only_joins_does_not_hold_up_the_founders() {
     assert_eq!(mesh_ids(&mesh).len(), 1);
 }
 
-/// The URLs that the node at `asked` has recorded of the member `name`.
+/// Returns the peer and client URLs of member `name`, according to the node at index `via`.
 fn recorded(mesh: &Mesh, via: usize, name: &str) -> Option<(String, String)> {
     let members = mesh.nodes[via].skein(&["members", "-o", "json", "--timeout", "2s"]);
     if members.code != 0 {
@@ -167,13 +167,13 @@ fn recorded(mesh: &Mesh, via: usize, name: &str) -> Option<(String, String)> {
     Some((url("peer_urls")?, url("client_urls")?))
 }
 
-/// Stops the node, and starts it again at this peer port.
+/// Restarts the node on another peer port.
 fn move_to(mesh: &mut Mesh, index: usize, port: u16) {
     assert!(mesh.nodes[index].stop().success());
     start_moved(mesh, index, port);
 }
 
-/// Starts the node at this peer port, on its data.
+/// Starts the node with its existing data on another peer port.
 fn start_moved(mesh: &mut Mesh, index: usize, port: u16) {
     let address = format!("{}:{port}", mesh.nodes[index].ip);
     let node = Node::new(
@@ -190,7 +190,7 @@ fn start_moved(mesh: &mut Mesh, index: usize, port: u16) {
 }
 
 #[test]
-fn a_member_that_moved_is_recorded_where_it_is_and_its_vote_counts() {
+fn a_member_that_moved_is_updated_and_still_votes() {
     let mut mesh = Mesh::start(3);
     mesh.skein(&["put", "kept", "yes"]).ok();
     let moved = (mesh.leader() + 1) % 3;
@@ -200,7 +200,7 @@ fn a_member_that_moved_is_recorded_where_it_is_and_its_vote_counts() {
     until("all record the new address", || {
         (0..3).all(|index| recorded(&mesh, index, &name).is_some_and(|(peer, _)| peer == url))
     });
-    // The two that are left need each other, at the new address.
+    // The two remaining members form a quorum only through the new address.
     let lost = (moved + 1) % 3;
     mesh.nodes[lost].kill();
     mesh.wait_formed();
@@ -222,7 +222,7 @@ fn a_mesh_of_one_records_its_own_move() {
 }
 
 #[test]
-fn a_mesh_whose_members_all_moved_at_once_finds_itself_by_gossip() {
+fn members_that_all_moved_at_once_find_each_other_by_gossip() {
     let mut mesh = Mesh::start(3);
     let before = mesh_ids(&mesh);
     mesh.skein(&["put", "kept", "yes"]).ok();
@@ -236,7 +236,7 @@ fn a_mesh_whose_members_all_moved_at_once_finds_itself_by_gossip() {
     for index in 0..3 {
         let url = format!("http://{}:2390", mesh.nodes[index].ip);
         let name = mesh.nodes[index].name.clone();
-        until("everybody records every address", || {
+        until("every node records every address", || {
             (0..3).all(|asked| recorded(&mesh, asked, &name).is_some_and(|(peer, _)| peer == url))
         });
     }
@@ -245,9 +245,9 @@ fn a_mesh_whose_members_all_moved_at_once_finds_itself_by_gossip() {
 }
 
 #[test]
-fn a_replaced_member_that_returns_is_told_and_stays_out() {
+fn a_replaced_member_that_returns_reports_it_and_stays_out() {
     let mut mesh = Mesh::start(3);
-    // What is known to be committed goes to the disk with the next write.
+    // The commit index is persisted with the next write.
     for key in ["kept", "next"] {
         mesh.skein(&["put", key, "yes"]).ok();
         until("the write is everywhere", || {
@@ -264,14 +264,14 @@ fn a_replaced_member_that_returns_is_told_and_stays_out() {
     let founders = settled(&mesh);
     mesh.nodes[0].kill();
     let attic = mesh.dir.path().join("attic");
-    std::fs::create_dir(&attic).expect("a folder");
+    std::fs::create_dir(&attic).expect("a directory");
     std::fs::rename(&mesh.nodes[0].data, attic.join("n1")).expect("moved");
     mesh.nodes[0].start();
-    let before = until_some("the successor has the vote", || {
+    let before = until_some("the replacement is a voter", || {
         settled(&mesh).filter(|ids| Some(ids) != founders.as_ref())
     });
 
-    // The machine that was thought lost comes back, with its old disk.
+    // The machine that was presumed lost returns with its old disk.
     let key = mesh.dir.path().join("gossip.key");
     let seed = format!("{}:7946", mesh.nodes[1].ip);
     let mut returned = Node::new("n1", mesh.subnet.ip(9).into(), &attic).with(&[
@@ -281,7 +281,7 @@ fn a_replaced_member_that_returns_is_told_and_stays_out() {
         &seed,
     ]);
     returned.start();
-    let error = until_some("its status says what became of it", || {
+    let error = until_some("the status reports the removal", || {
         let status = returned.status()?;
         let nodes = status["nodes"].as_array()?.clone();
         let address = format!("{}:2380", returned.ip);
@@ -295,15 +295,15 @@ fn a_replaced_member_that_returns_is_told_and_stays_out() {
     assert!(error.contains(&successor), "{error}");
     assert!(error.contains("empty its data directory"), "{error}");
     assert_eq!(returned.log().matches("no longer a member").count(), 1);
-    // It serves what it has, the mesh goes on, and nobody took it back.
+    // It still serves local reads, the mesh accepts writes, and the membership is unchanged.
     let read = returned.skein(&["get", "kept", "--local"]).ok();
     assert_eq!(read.stdout, "yes\n");
     mesh.skein(&["put", "more", "yes"]).ok();
     assert_eq!(settled(&mesh), Some(before));
-    // Told once more after a restart: it is on nobody's list to come back by itself.
+    // After a restart it is rejected again, and does not rejoin automatically.
     returned.kill();
     returned.start();
-    until("it is told again", || {
+    until("the removal is logged again", || {
         returned.log().matches("no longer a member").count() == 2
     });
 }

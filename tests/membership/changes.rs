@@ -1,18 +1,18 @@
-//! `skein member`: changes of the members by hand, and what is refused.
+//! `skein member`: manual membership changes, and leader shutdown under writes.
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::{Mesh, Node, Writers, until};
 
-/// How many members the node knows.
+/// The number of members that the node knows.
 fn members(node: &Node) -> usize {
     let members = node.skein(&["member", "list", "-o", "json"]).ok().json();
     members["members"].as_array().expect("members").len()
 }
 
 #[test]
-fn leadership_moves_and_members_go_by_name() {
+fn transfers_leadership_and_removes_members_by_name() {
     let mesh = Mesh::start(3);
     let leader = mesh.leader();
     let (next, stays) = (&mesh.nodes[(leader + 1) % 3], &mesh.nodes[leader]);
@@ -23,14 +23,18 @@ fn leadership_moves_and_members_go_by_name() {
         moved["term"].as_u64().is_some_and(|term| term > 1),
         "{moved}"
     );
-    // Asked again, it is so already.
+    // Repeating the transfer is a no-op.
     mesh.skein(&["member", "move-leader", &next.name]).ok();
     let unknown = mesh.skein(&["member", "remove", "n9"]).exits(4);
     assert!(unknown.stderr.contains("n1, n2, n3"), "{}", unknown.stderr);
     let voter = mesh.skein(&["member", "promote", &next.name]).exits(3);
-    assert!(voter.stderr.contains("votes already"), "{}", voter.stderr);
+    assert!(
+        voter.stderr.contains("is already a voter"),
+        "{}",
+        voter.stderr
+    );
 
-    // The one that leads may go, too.
+    // The leader can be removed too.
     let removed = mesh.skein(&["member", "remove", &next.name, "-o", "json"]);
     let mut removed = removed.ok().json();
     assert_eq!(removed["member"]["name"], next.name);
@@ -39,9 +43,9 @@ fn leadership_moves_and_members_go_by_name() {
         "change": "removed", "member": null, "voters": 2, "quorum": 2, "may_fail": 0,
     });
     assert_eq!(removed, left);
-    until("the others know it", || members(stays) == 2);
+    until("the others see the removal", || members(stays) == 2);
     stays.skein(&["put", "a", "1", "--timeout", "20s"]).ok();
-    until("the removed node says so", || {
+    until("the removed node reports it", || {
         let own = next.status_of(&next.name);
         own.is_some_and(|own| {
             let error = own["store_fault"].as_str().unwrap_or_default();
@@ -51,12 +55,12 @@ fn leadership_moves_and_members_go_by_name() {
 }
 
 #[test]
-fn a_removal_that_would_cost_the_quorum_is_refused() {
+fn a_removal_that_would_lose_the_quorum_is_refused() {
     let mesh = Mesh::start(3);
     let leader = mesh.leader();
     let (silent, live) = (&mesh.nodes[(leader + 1) % 3], &mesh.nodes[(leader + 2) % 3]);
     silent.signal(Signal::STOP);
-    until("the leader misses it", || {
+    until("the leader reports the node as DOWN", || {
         let seen = mesh.nodes[leader].status_of(&silent.name);
         seen.is_some_and(|seen| seen["state"] == "DOWN")
     });
@@ -65,7 +69,7 @@ fn a_removal_that_would_cost_the_quorum_is_refused() {
     let error: Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!(error["error"]["kind"], "refused", "{error}");
     let message = error["error"]["message"].as_str().expect("text");
-    assert!(message.contains("stays a member"), "{message}");
+    assert!(message.contains("cannot remove"), "{message}");
     silent.signal(Signal::CONT);
     assert_eq!(members(live), 3);
 }
@@ -83,10 +87,10 @@ fn no_write_fails_while_the_leader_is_stopped() {
     writers.end(&mesh.nodes[(leader + 1) % 3]);
 }
 
-/// What a busy machine does to them for moments: the others do not take over while the leader hands
-/// over and closes its port. Its clients' writes wait for whoever leads next.
+/// Freezes the followers, as a busy machine might, while the leader transfers leadership and closes
+/// its port. Writes must wait for the next leader.
 #[test]
-fn no_write_is_cut_off_where_the_others_take_their_time_to_succeed_the_leader() {
+fn no_write_fails_when_the_leadership_transfer_is_slow() {
     let mut mesh = Mesh::start(3);
     let leader = mesh.leader();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
@@ -98,7 +102,7 @@ fn no_write_is_cut_off_where_the_others_take_their_time_to_succeed_the_leader() 
         mesh.nodes[leader].log().contains("stopping")
     });
     let writers = Writers::start(&mesh);
-    until("the leader takes no new clients", || {
+    until("the leader stops accepting clients", || {
         std::net::TcpStream::connect(mesh.nodes[leader].address(2379)).is_err()
     });
     for other in others {

@@ -1,6 +1,6 @@
-//! Two builds of the product in one mesh: upgraded node by node, and taken back.
+//! Rolling upgrades and downgrades between two builds.
 //!
-//! Each test needs a second build. `tests/two-versions` makes one that differs in its version only;
+//! Each test needs a second build. `tests/two-versions` makes one that differs only in its version;
 //! `tests/upgrade-from-0.1` builds the previous release.
 
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ fn next_build() -> PathBuf {
     PathBuf::from(path.expect("SKEIN_NEXT names the next build; `tests/next-version` makes it"))
 }
 
-/// Waits until all nodes know the mesh at this version, and whether it is held there.
+/// Waits until all nodes report this cluster version and downgrade state.
 fn wait_for_version(mesh: &Mesh, version: &str, downgrade: bool) {
     until(&format!("the mesh is at {version}"), || {
         mesh.running().all(|node| {
@@ -29,7 +29,7 @@ fn wait_for_version(mesh: &Mesh, version: &str, downgrade: bool) {
     });
 }
 
-/// Replaces the build of one node after the other, the leader's last, while config changes.
+/// Restarts each node with another build, the leader last, and changes the config after each.
 fn replace_all(mesh: &mut Mesh, writers: &Writers, start: impl Fn(&mut Node), upstream: &Upstream) {
     let leader = mesh.leader();
     for index in [leader + 1, leader + 2, leader].map(|index| index % 3) {
@@ -42,7 +42,7 @@ fn replace_all(mesh: &mut Mesh, writers: &Writers, start: impl Fn(&mut Node), up
     }
 }
 
-/// Applies a route with this path, which all nodes must serve then.
+/// Applies a route for `path`, and asserts that all nodes serve it.
 fn apply(mesh: &Mesh, path: &str, upstream: &Upstream) {
     mesh.apply(&format!(
         "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n\
@@ -52,7 +52,7 @@ fn apply(mesh: &Mesh, path: &str, upstream: &Upstream) {
         upstream.address
     ));
     for address in mesh.addresses(8080) {
-        let response = get(address, "any", &format!("/{path}")).expect("an answer");
+        let response = get(address, "any", &format!("/{path}")).expect("a response");
         assert_eq!(response.status, 200, "{}", response.body);
     }
 }
@@ -63,7 +63,7 @@ fn starts_as(binary: &Path) -> impl Fn(&mut Node) {
 
 #[test]
 #[ignore = "needs a second build: tests/two-versions makes it and runs this"]
-fn a_mesh_goes_to_the_next_version_and_back_unnoticed() {
+fn a_rolling_upgrade_and_downgrade_lose_no_write() {
     let next = next_build();
     let mut mesh = Mesh::start(3);
     let upstream = Upstream::start("one", (mesh.subnet.ip(9), 0));
@@ -81,14 +81,14 @@ fn a_mesh_goes_to_the_next_version_and_back_unnoticed() {
         too_old.stderr
     );
     let nothing = mesh.skein(&["downgrade", "cancel"]).exits(3);
-    assert!(nothing.stderr.contains("under way"), "{}", nothing.stderr);
+    assert!(nothing.stderr.contains("in progress"), "{}", nothing.stderr);
 
-    // The older build is kept out as long as the mesh is at the newer version.
-    // Its traffic goes on, and it says what is wrong.
+    // An older build cannot open its store while the cluster version is newer. It keeps proxying
+    // and reports the error.
     assert!(mesh.nodes[0].stop().success());
     mesh.nodes[0].start();
     let message = format!("this node runs version {NOW}, and the mesh is at version {NEXT}");
-    until("the older build says why its store stays closed", || {
+    until("the older build reports the version error", || {
         let own = mesh.nodes[0].status_of("n1");
         own.is_some_and(|own| {
             own["store_fault"]
@@ -97,7 +97,7 @@ fn a_mesh_goes_to_the_next_version_and_back_unnoticed() {
                 .contains(&message)
         })
     });
-    let response = get(mesh.nodes[0].address(8080), "any", "/").expect("an answer");
+    let response = get(mesh.nodes[0].address(8080), "any", "/").expect("a response");
     assert_eq!(response.status, 404, "{}", response.body);
     assert_eq!(mesh.nodes[0].stop().code(), Some(1));
     mesh.nodes[0].start_as(&next);
@@ -139,7 +139,7 @@ fn apply_probed(mesh: &Mesh, upstreams: &[Upstream; 2], round: usize) {
          {{kind: Cluster, name: good, endpoints: ['{good}']}}\n---\n\
          {{kind: Cluster, name: probed-{round}, endpoints: ['{good}', '{bad}'], probe: {{tcp: true, every: 200ms}}}}"
     ));
-    until("every node hears all three health reports", || {
+    until("every node has all three health reports", || {
         mesh.running().all(|node| {
             let explain = ["explain", "http://any:8080/probed", "-o", "json"];
             let explained = node.skein(&explain).ok().json();

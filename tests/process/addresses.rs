@@ -69,7 +69,7 @@ fn nodes_on_wildcards_form_a_mesh_by_name_with_certificates_that_have_no_ip() {
 }
 
 #[test]
-fn a_node_that_joins_only_itself_founds_a_mesh() {
+fn a_node_that_joins_only_itself_bootstraps_a_mesh() {
     let mut mesh = Mesh::prepare(1);
     let own = format!("{}:7946", mesh.nodes[0].ip);
     mesh = mesh.with(&["--bootstrap-expect", "1", "--join", &own]);
@@ -83,7 +83,7 @@ fn a_seed_node_with_an_empty_disk_waits_for_its_mesh() {
     let own = format!("{}:7946", mesh.nodes[0].ip);
     mesh = mesh.with(&["--join", &own]);
     mesh.nodes[0].start();
-    until("it waits", || {
+    until("the node waits for its mesh", || {
         mesh.nodes[0].log().contains("no mesh responds")
     });
 }

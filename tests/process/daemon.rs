@@ -1,4 +1,4 @@
-//! A node under a service manager: signals, notifications, and a log that is not read.
+//! A node under a service manager: signals, notifications, and a blocked log.
 
 use std::os::unix::net::UnixDatagram;
 
@@ -24,7 +24,7 @@ fn reload_signals_are_ignored_and_sigquit_drains() {
 }
 
 #[test]
-fn the_service_manager_hears_ready_watchdog_status_and_stopping() {
+fn notifies_the_service_manager_of_ready_watchdog_status_and_stopping() {
     let mut mesh = Mesh::prepare(1);
     let path = mesh.dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
@@ -56,7 +56,7 @@ fn the_service_manager_hears_ready_watchdog_status_and_stopping() {
 }
 
 #[test]
-fn a_log_that_is_not_read_stalls_nothing() {
+fn a_blocked_log_does_not_stall_the_node() {
     let mut mesh = Mesh::prepare(1);
     let pipe = mesh.dir.path().join("stderr");
     // Opened for reading too, so that the pipe fills up instead of breaking.

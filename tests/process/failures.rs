@@ -1,5 +1,5 @@
-//! What breaks, and what goes on all the same: dead leaders, lost quorums, damaged files, frozen
-//! processes, and strangers on every port.
+//! Failures that a mesh must survive: killed leaders, lost quorums, damaged files, frozen
+//! processes, and garbage on every port.
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -18,7 +18,7 @@ fn serves(node: &Node) -> bool {
     get(node.address(8080), "any", "/").is_ok_and(|response| response.status == 200)
 }
 
-/// Writes keys one after the other through all nodes, and remembers what was acknowledged.
+/// Writes sequential keys through all nodes, and returns those that were acknowledged.
 fn write_until(stop: &AtomicBool, endpoints: &str) -> Vec<String> {
     let mut acknowledged = Vec::new();
     let mut index = 0;
@@ -33,15 +33,15 @@ fn write_until(stop: &AtomicBool, endpoints: &str) -> Vec<String> {
     acknowledged
 }
 
-/// Waits for a good number of them: few of the first ones may be without an acknowledgement.
+/// Waits for enough writes that some of them were certainly acknowledged.
 fn wait_written(mesh: &Mesh) {
-    until("writes are on their way", || {
+    until("writes are in progress", || {
         let written = mesh.skein(&["get", "written/", "--prefix", "--keys-only"]);
         written.stdout.lines().count() > 20
     });
 }
 
-/// The acknowledged keys that this node's own copy lacks.
+/// Returns the acknowledged keys that are missing from this node's local copy.
 fn missing(node: &Node, acknowledged: &[String]) -> Vec<String> {
     let result = node
         .skein(&["get", "written/", "--prefix", "--local", "-o", "json"])
@@ -61,7 +61,7 @@ fn missing(node: &Node, acknowledged: &[String]) -> Vec<String> {
 }
 
 #[test]
-fn a_leader_killed_under_traffic_and_writes_costs_nothing_that_was_promised() {
+fn killing_the_leader_loses_no_request_and_no_acknowledged_write() {
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -78,7 +78,7 @@ fn a_leader_killed_under_traffic_and_writes_costs_nothing_that_was_promised() {
     });
     traffic.wait_for(50);
     mesh.nodes[leader].kill();
-    until("a survivor leads and takes a write", || {
+    until("a new leader accepts a write", || {
         mesh.skein(&["put", "after", "yes"]).code == 0
     });
     traffic.wait_for(50);
@@ -100,7 +100,7 @@ fn a_leader_killed_under_traffic_and_writes_costs_nothing_that_was_promised() {
 }
 
 #[test]
-fn one_node_of_three_restarted_alone_serves_at_once_and_says_it_has_no_quorum() {
+fn a_node_restarted_without_quorum_serves_and_reports_no_quorum() {
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -110,17 +110,17 @@ fn one_node_of_three_restarted_alone_serves_at_once_and_says_it_has_no_quorum() 
     }
     mesh.nodes[1].start();
     let alone = &mesh.nodes[1];
-    until("the node alone serves its last-known-good config", || {
+    until("the node serves its last-known-good config", || {
         serves(alone)
     });
-    until("its status says that there is no quorum", || {
+    until("the status reports no quorum", || {
         alone.status().is_some_and(|status| {
             status["has_quorum"] == false && status["config_revision"] == revision
         })
     });
     let output = alone.skein(&["status"]).ok().stdout;
     assert!(output.to_lowercase().contains("no quorum"), "{output}");
-    // The dead are shown as such, and a write says clearly that it cannot be.
+    // The other nodes are shown as DOWN, and writes fail with a clear error.
     let dead = |name| {
         alone
             .status_of(name)
@@ -147,18 +147,18 @@ fn one_node_of_three_restarted_alone_serves_at_once_and_says_it_has_no_quorum() 
 }
 
 #[test]
-fn quorum_lost_at_runtime_disturbs_no_traffic_and_is_told() {
+fn losing_the_quorum_is_reported_and_does_not_disturb_traffic() {
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
     let traffic = Traffic::start(&[mesh.nodes[2].address(8080)], "any");
     mesh.nodes[0].kill();
     mesh.nodes[1].kill();
-    until("the survivor says that there is no quorum", || {
+    until("the remaining node reports no quorum", || {
         let status = mesh.nodes[2].status();
         status.is_some_and(|status| status["has_quorum"] == false)
     });
-    // Health, explain and reads of its own copy work on.
+    // Health checks, explain and local reads still work.
     mesh.nodes[2].skein(&["explain", "/"]).ok();
     let read = ["get", "/skein/config/", "--prefix", "--local"];
     assert!(
@@ -173,7 +173,7 @@ fn quorum_lost_at_runtime_disturbs_no_traffic_and_is_told() {
 }
 
 #[test]
-fn all_nodes_killed_at_once_under_writes_lose_no_acknowledged_one() {
+fn killing_all_nodes_under_writes_loses_no_acknowledged_write() {
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -201,9 +201,9 @@ fn all_nodes_killed_at_once_under_writes_lose_no_acknowledged_one() {
     }
 }
 
-/// The worst of both: no quorum, and the file is damaged. The rows on its own disk still tell.
+/// With no quorum and a damaged file, the node still has the config in its local store.
 #[test]
-fn a_node_alone_with_a_damaged_last_known_good_file_serves_what_its_store_holds() {
+fn without_quorum_a_damaged_last_known_good_file_falls_back_to_the_local_store() {
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -220,7 +220,7 @@ fn a_node_alone_with_a_damaged_last_known_good_file_serves_what_its_store_holds(
 }
 
 #[test]
-fn a_damaged_last_known_good_file_is_named_and_the_store_tells_the_config_again() {
+fn a_damaged_last_known_good_file_is_logged_and_rewritten_from_the_store() {
     let mut mesh = Mesh::start(1);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -232,20 +232,20 @@ fn a_damaged_last_known_good_file_is_named_and_the_store_tells_the_config_again(
     std::fs::write(&file, damaged).unwrap();
     mesh.nodes[0].start();
     let node = &mesh.nodes[0];
-    until("it serves what the store holds", || serves(node));
+    until("the node serves the stored config", || serves(node));
     let log = node.log();
     let path = file.display().to_string();
     let named = log
         .lines()
         .any(|line| line.contains("ERROR") && line.contains(&path) && line.contains("damaged"));
     assert!(named, "{log}");
-    // The file is whole again: the next start has nothing to tell.
-    until("the file is written anew", || {
+    // Once the file is repaired, the next start logs no error.
+    until("the file is rewritten", || {
         std::fs::read(&file).unwrap() == good
     });
 }
 
-/// Sends these bytes and waits until the other side ends the connection.
+/// Sends `bytes` and returns whether the server closes the connection.
 fn is_closed(address: SocketAddr, bytes: &[u8]) -> bool {
     match send_raw(address, bytes) {
         Ok(_) => true,
@@ -257,7 +257,7 @@ fn is_closed(address: SocketAddr, bytes: &[u8]) -> bool {
 }
 
 #[test]
-fn garbage_on_any_port_ends_that_connection_only() {
+fn garbage_on_any_port_closes_only_that_connection() {
     let mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -275,10 +275,10 @@ fn garbage_on_any_port_ends_that_connection_only() {
         ] {
             assert!(
                 is_closed(node.address(port), bytes),
-                "port {port} keeps a stranger's connection"
+                "port {port} keeps the connection open"
             );
         }
-        // Opened, half a word, and gone.
+        // Connect, send a few bytes, and disconnect.
         for _ in 0..20 {
             let mut stream = TcpStream::connect(node.address(port)).unwrap();
             let _ = stream.write_all(&noise[..3]);
@@ -286,12 +286,12 @@ fn garbage_on_any_port_ends_that_connection_only() {
     }
     for port in ["client", "peer", "admin"] {
         let series = format!("skein_port_strangers_total{{port=\"{port}\"}}");
-        until("the strangers at a port are counted", || {
+        until("the protocol errors are counted", || {
             node.metric(&series) >= 3.0
         });
     }
-    // Noise behind a preface of HTTP/2 is no request.
-    until("what is no request at a listener is counted", || {
+    // Noise after an HTTP/2 preface does not count as a request.
+    until("the invalid requests are counted", || {
         node.metric("http_downstream_rq_refused_total{listener=\"web\"") >= 2.0
     });
     let socket = UdpSocket::bind((mesh.subnet.ip(200), 0)).unwrap();
@@ -302,14 +302,14 @@ fn garbage_on_any_port_ends_that_connection_only() {
             .send_to(&noise[..length], node.address(7946))
             .unwrap();
     }
-    until("the stranger's datagrams are counted", || {
+    until("the invalid datagrams are counted", || {
         node.metric(dropped) >= before + 7.0
     });
-    until("a stranger is named in the log", || {
+    until("the sender is logged", || {
         node.log()
             .contains(&socket.local_addr().unwrap().to_string())
     });
-    // All goes on: traffic, writes through this very node, gossip.
+    // Traffic, writes through this node and gossip are unaffected.
     node.skein(&["put", "k", "v"]).ok();
     mesh.wait_synced();
     assert_eq!(node.admin("/ready").unwrap().status, 200);
@@ -327,7 +327,7 @@ fn garbage_on_any_port_ends_that_connection_only() {
 }
 
 #[test]
-fn a_frozen_node_is_missed_and_catches_up_when_it_thaws() {
+fn a_frozen_node_is_reported_down_and_catches_up_when_resumed() {
     let mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -335,10 +335,10 @@ fn a_frozen_node_is_missed_and_catches_up_when_it_thaws() {
     let other = (frozen + 1) % 3;
     let name = mesh.nodes[frozen].name.clone();
     mesh.nodes[frozen].signal(Signal::STOP);
-    until("the others lead without it", || {
+    until("the others elect a leader", || {
         mesh.nodes[other].skein(&["put", "meanwhile", "yes"]).code == 0
     });
-    until("it is DOWN", || {
+    until("the frozen node is DOWN", || {
         let seen = mesh.nodes[other].status_of(&name);
         seen.is_some_and(|node| node["state"] == "DOWN")
     });

@@ -1,4 +1,4 @@
-//! Starts that must not work, and ends that must.
+//! Startup errors and graceful shutdown.
 
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -11,12 +11,12 @@ use rustix::process::Signal;
 use crate::harness::skein::command;
 use crate::harness::{CommandOutput, Connection, Mesh, Node, Subnet, skein, until};
 
-/// A node of its own that was never started.
+/// Configures a standalone node without starting it.
 fn lone(name: &str, subnet: &Subnet, last: u8, dir: &Path) -> Node {
     Node::new(name, subnet.ip(last).into(), dir)
 }
 
-/// Asserts that it failed with `code` and one line, which has all of `parts`.
+/// Asserts that the command failed with `code` and one error line that contains all of `parts`.
 #[track_caller]
 fn assert_one_line_error(result: &CommandOutput, code: i32, parts: &[&str]) {
     let message = &result.stderr;
@@ -29,7 +29,7 @@ fn assert_one_line_error(result: &CommandOutput, code: i32, parts: &[&str]) {
 }
 
 #[test]
-fn a_data_directory_that_cannot_be_one_is_named() {
+fn reports_a_data_directory_that_is_a_file() {
     let (subnet, dir) = (Subnet::claim(), tempfile::tempdir().unwrap());
     let file = dir.path().join("file");
     std::fs::write(&file, "not a directory").unwrap();
@@ -44,7 +44,7 @@ fn a_data_directory_that_cannot_be_one_is_named() {
 }
 
 #[test]
-fn a_data_directory_that_is_not_writable_is_named() {
+fn reports_a_data_directory_that_is_not_writable() {
     const NOBODY: u32 = 65_534;
     let dir = tempfile::tempdir().unwrap();
     let read_only = dir.path().join("data");
@@ -58,7 +58,7 @@ fn a_data_directory_that_is_not_writable_is_named() {
     command.current_dir("/").args(["node", "--name", "n1"]);
     command.arg("--data-dir").arg(&read_only);
     if rustix::process::geteuid().is_root() {
-        // Modes do not bind root.
+        // Root ignores file modes.
         command.uid(NOBODY).gid(NOBODY);
     }
     match command.output() {
@@ -67,12 +67,12 @@ fn a_data_directory_that_is_not_writable_is_named() {
             1,
             &[read_only.to_str().unwrap(), "ermission"],
         ),
-        Err(error) => println!("skipped: the binary is not for other users: {error}"),
+        Err(error) => println!("skipped: other users cannot run the binary: {error}"),
     }
 }
 
 #[test]
-fn a_data_directory_in_use_stays_with_the_node_that_has_it() {
+fn refuses_a_data_directory_that_is_in_use() {
     let mesh = Mesh::start(1);
     let data = mesh.nodes[0].data.to_str().unwrap().to_owned();
     let second = lone("n2", &mesh.subnet, 2, mesh.dir.path()).set("--data-dir", &data);
@@ -81,7 +81,7 @@ fn a_data_directory_in_use_stays_with_the_node_that_has_it() {
 }
 
 #[test]
-fn a_port_that_is_taken_is_named_whichever_it_is() {
+fn reports_any_port_that_is_in_use() {
     let (subnet, dir) = (Subnet::claim(), tempfile::tempdir().unwrap());
     let address = SocketAddr::from((subnet.ip(9), 4000));
     let _tcp = TcpListener::bind(address).unwrap();
@@ -105,10 +105,10 @@ fn a_second_node_on_the_same_ports_does_not_start() {
 }
 
 #[test]
-fn a_first_join_with_a_wrong_key_ends_and_the_mesh_goes_on() {
+fn a_first_join_with_the_wrong_key_fails_without_affecting_the_mesh() {
     let mesh = Mesh::start(1);
     let mismatches = || mesh.nodes[0].metric("skein_gossip_dropped_total{reason=\"UnknownKey\"}");
-    assert!(mismatches() < 1.0, "all know the key so far");
+    assert!(mismatches() < 1.0, "no datagram was dropped yet");
     let key = mesh.dir.path().join("wrong.key");
     let key = key.to_str().unwrap();
     skein(&["keygen", "-o", key]).ok();
@@ -133,7 +133,7 @@ fn a_first_join_with_a_wrong_key_ends_and_the_mesh_goes_on() {
         lines[0]
     );
 
-    assert!(mismatches() >= 1.0, "the stranger's datagrams are counted");
+    assert!(mismatches() >= 1.0, "the dropped datagrams are counted");
     let log = mesh.nodes[0].log();
     assert!(
         log.contains(&mesh.subnet.ip(2).to_string()),
@@ -145,7 +145,7 @@ fn a_first_join_with_a_wrong_key_ends_and_the_mesh_goes_on() {
 }
 
 #[test]
-fn a_key_file_that_is_no_key_is_named() {
+fn reports_a_missing_or_invalid_key_file() {
     let (subnet, dir) = (Subnet::claim(), tempfile::tempdir().unwrap());
     let key = dir.path().join("gossip.key");
     let start = || {
@@ -160,9 +160,9 @@ fn a_key_file_that_is_no_key_is_named() {
 }
 
 #[test]
-fn addresses_off_loopback_need_a_word() {
+fn non_loopback_addresses_require_tls_or_insecure() {
     let (subnet, dir) = (Subnet::claim(), tempfile::tempdir().unwrap());
-    // An address of nobody (RFC 5737): a node that got past the check could not bind it.
+    // A documentation address (RFC 5737): a node that passes the check cannot bind it.
     let off = SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), 4000)).to_string();
     for flag in [
         "--client-addr",
@@ -217,11 +217,14 @@ fn misspelled_settings_are_usage_errors() {
     std::fs::write(&file, "workers: many\n").unwrap();
     let result = with_file().exits(2);
     assert!(result.stderr.contains("node.yaml:1:"), "{}", result.stderr);
-    assert!(!dir.path().join("n1").exists(), "nothing was begun");
+    assert!(
+        !dir.path().join("n1").exists(),
+        "no data directory was created"
+    );
 }
 
 #[test]
-fn settings_come_from_a_file_and_flags_win() {
+fn flags_override_the_config_file() {
     let (subnet, dir) = (Subnet::claim(), tempfile::tempdir().unwrap());
     let ip = subnet.ip(1);
     let file = dir.path().join("node.yaml");
@@ -238,11 +241,11 @@ fn settings_come_from_a_file_and_flags_win() {
 }
 
 #[test]
-fn a_node_that_is_told_to_stop_leaves_at_once_and_continues_when_started_again() {
+fn a_stopped_node_leaves_gracefully_and_resumes_after_a_restart() {
     let mut mesh = Mesh::start(3);
     let leader = mesh.leader();
     mesh.skein(&["put", "a", "1"]).ok();
-    // The leader is the hardest to miss; then one of the others.
+    // Stop the leader first, as the harder case, and then a follower.
     for index in [leader, (leader + 1) % 3] {
         let name = mesh.nodes[index].name.clone();
         let id = mesh.nodes[index].status_of(&name).unwrap()["id"].clone();
@@ -256,7 +259,7 @@ fn a_node_that_is_told_to_stop_leaves_at_once_and_continues_when_started_again()
                 let all = peers["peers"].as_array().unwrap();
                 let gone = all.iter().find(|peer| peer["name"] == name.as_str());
                 let liveness = &gone.unwrap()["liveness"];
-                assert_ne!(liveness, "DOWN", "it said good-bye");
+                assert_ne!(liveness, "DOWN", "the node announced that it leaves");
                 liveness == "LEFT"
             });
             assert_eq!(other.status_of(&name).unwrap()["state"], "DOWN");
@@ -275,7 +278,7 @@ fn a_node_that_is_told_to_stop_leaves_at_once_and_continues_when_started_again()
 }
 
 #[test]
-fn a_node_that_stops_serves_on_until_load_balancers_have_noticed() {
+fn a_stopping_node_keeps_serving_during_the_drain_delay() {
     const WEB: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
         kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{ respond: { status: 200 } }]\n";
     let mut mesh = Mesh::prepare(1);
@@ -286,18 +289,18 @@ fn a_node_that_stops_serves_on_until_load_balancers_have_noticed() {
     mesh.apply(WEB);
     let node = &mut mesh.nodes[0];
     node.signal(Signal::TERM);
-    until("it says that it stops", || {
+    until("readiness fails", || {
         node.admin("/ready")
             .is_some_and(|ready| ready.status == 503)
     });
-    // All goes on: what the config says now is in force for those who come now.
+    // Config changes are still applied during the delay.
     mesh.apply(&WEB.replace("200", "201"));
     let node = &mut mesh.nodes[0];
-    until("the change is in force", || {
-        let mut client = Connection::open(node.address(8080)).expect("it serves on");
-        client.get("any", "/").expect("an answer").status == 201
+    until("the change is applied", || {
+        let mut client = Connection::open(node.address(8080)).expect("the node keeps serving");
+        client.get("any", "/").expect("a response").status == 201
     });
-    assert_eq!(node.wait().code(), Some(0), "it ends by itself");
+    assert_eq!(node.wait().code(), Some(0), "the node exits by itself");
 
     let node = mesh.nodes.remove(0).set("--drain-delay", "1h");
     mesh.nodes.push(node);
@@ -305,19 +308,19 @@ fn a_node_that_stops_serves_on_until_load_balancers_have_noticed() {
     mesh.wait_formed();
     let node = &mut mesh.nodes[0];
     node.signal(Signal::TERM);
-    until("it says that it stops", || {
+    until("readiness fails", || {
         node.admin("/ready")
             .is_some_and(|ready| ready.status == 503)
     });
     assert_eq!(
         node.stop().code(),
         Some(1),
-        "whoever asks twice does not want to wait"
+        "a second signal stops the node immediately"
     );
 }
 
 #[test]
-fn requests_under_way_get_the_time_that_was_asked_for_when_a_node_stops() {
+fn requests_in_flight_get_the_drain_time_on_shutdown() {
     const CONFIG: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
         kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{ to: slow }]\n---\n\
         kind: Cluster\nname: slow\nendpoints: [\"UPSTREAM\"]\n";
@@ -336,7 +339,7 @@ fn requests_under_way_get_the_time_that_was_asked_for_when_a_node_stops() {
     });
     let (mut mesh, mut client, mut upstream) = patient;
     mesh.nodes[0].signal(Signal::TERM);
-    // The other one is asked later and ends before.
+    // The node without a drain time is stopped later but exits first.
     let (mut other, mut cut, _silent) = hasty;
     assert_eq!(other.nodes[0].stop().code(), Some(0));
     assert_eq!(cut.read_response().unwrap().status, 503);

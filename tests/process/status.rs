@@ -33,7 +33,7 @@ fn a_listener_that_never_opened_fails_readiness_and_opens_while_the_store_is_bus
     drop(first);
     until("the listener opens", || ready(node) == Some(200));
 
-    // It fails to move, and keeps serving where it is.
+    // The listener fails to move, and keeps serving on its old port.
     assert_ne!(mesh.try_apply(&listener(8081), &["--wait"]).code, 0);
     assert_eq!(ready(node), Some(200));
     writers.wait_for(1);

@@ -1,4 +1,4 @@
-//! Endpoints by name: found by DNS, kept while it fails, and known after a restart without it.
+//! DNS discovery: endpoints are resolved by name, and kept through DNS failures and restarts.
 
 use crate::harness::{DnsBehavior, DnsServer, Mesh, Node, Upstream, get, until, until_some};
 
@@ -6,7 +6,7 @@ const CONFIG: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http
      kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{ to: shop }]\n---\n\
      kind: Cluster\nname: shop\nendpoints: ['shop.test:8000']\n";
 
-/// A mesh that asks this server.
+/// Starts a mesh that uses this DNS server.
 fn start(count: usize, dns: &DnsServer) -> Mesh {
     let mut mesh = Mesh::prepare(count);
     let server = dns.address.to_string();
@@ -20,7 +20,7 @@ fn start(count: usize, dns: &DnsServer) -> Mesh {
 }
 
 #[test]
-fn a_name_serves_from_the_first_request_and_outlives_its_dns() {
+fn a_dns_endpoint_serves_immediately_and_survives_a_dns_outage() {
     let dns = DnsServer::start(1);
     let mut mesh = start(1, &dns);
     let [blue, green] = [("blue", 101), ("green", 102)]
@@ -28,7 +28,7 @@ fn a_name_serves_from_the_first_request_and_outlives_its_dns() {
     dns.host("shop.test", &[&blue.address.ip().to_string()]);
     mesh.apply(CONFIG);
     let response = |mesh: &Mesh| get(mesh.nodes[0].address(8080), "any", "/");
-    // The config waited for the name.
+    // The config was applied only after the name had resolved.
     assert!(response(&mesh).unwrap().body.starts_with("blue "));
     let explain = |mesh: &Mesh| {
         let explained = mesh.nodes[0].skein(&["explain", "http://any:8080/"]);
@@ -38,20 +38,23 @@ fn a_name_serves_from_the_first_request_and_outlives_its_dns() {
     assert!(explain(&mesh).contains(&found), "{}", explain(&mesh));
 
     dns.host("shop.test", &[&green.address.ip().to_string()]);
-    until("the name leads elsewhere", || {
+    until("the name resolves to the new address", || {
         response(&mesh).is_ok_and(|response| response.body.starts_with("green "))
     });
 
     dns.set_behavior(DnsBehavior::Failing);
-    until("the failure is told", || {
+    until("the failure is reported", || {
         let output = explain(&mesh).contains("the endpoint of before is used");
         output && mesh.nodes[0].metric("skein_names_failing ") > 0.0
     });
     let status = mesh.nodes[0].status_of("n1").unwrap();
-    assert_eq!(status["state"], "SYNCED", "no resource is behind");
+    assert_eq!(
+        status["state"], "SYNCED",
+        "a DNS failure does not affect the state"
+    );
     assert_eq!(status["warnings"][0]["about"], "name shop.test:8000");
 
-    until("where it leads is on the disk", || {
+    until("the resolved address is saved", || {
         let kept = mesh.nodes[0].data.join("last-known-names.json");
         let green = green.address.to_string();
         std::fs::read_to_string(kept).is_ok_and(|kept| kept.contains(&green))
@@ -64,17 +67,17 @@ fn a_name_serves_from_the_first_request_and_outlives_its_dns() {
 }
 
 #[test]
-fn a_name_that_fails_is_a_warning_and_holds_up_no_change() {
+fn a_dns_failure_is_a_warning_and_does_not_block_config_changes() {
     let dns = DnsServer::start(1);
     let mesh = start(2, &dns);
     let blue = Upstream::start("blue", (mesh.subnet.ip(101), 8000));
     dns.host("shop.test", &[&blue.address.ip().to_string()]);
     mesh.apply(CONFIG);
     dns.set_behavior(DnsBehavior::Failing);
-    // As each node tells of itself and of the other.
+    // Check each node's view of itself and of the other.
     for (via, name) in [(0, "n1"), (0, "n2"), (1, "n1"), (1, "n2")] {
         let node = &mesh.nodes[via];
-        let output = until_some("the failure is told", || {
+        let output = until_some("the failure is reported", || {
             let output = node.status_of(name)?;
             output
                 .to_string()
@@ -94,9 +97,9 @@ fn a_name_that_fails_is_a_warning_and_holds_up_no_change() {
 
     let other = "kind: Cluster\nname: other\nendpoints: ['127.0.0.1:1']\n";
     mesh.apply(other);
-    // Nor does one that never led anywhere.
+    // A name that has never resolved does not block a change either.
     mesh.apply(&other.replace("127.0.0.1:1", "none.test:1"));
-    until("the log says that nothing serves", || {
+    until("the log reports that the name has no endpoints", || {
         let log = mesh.nodes[0].log();
         let mut lines = log.lines().filter(|line| line.contains("none.test"));
         lines.any(|line| line.contains("it has no endpoints of before"))

@@ -1,4 +1,5 @@
-//! Health by gossip: each node probes its share, all nodes know, and routing follows.
+//! Distributed health checks: each node checks its share, gossip spreads the results, and routing
+//! follows.
 
 mod many_clusters;
 
@@ -6,8 +7,8 @@ use std::net::{SocketAddr, TcpListener};
 
 use crate::harness::{Mesh, Upstream, get, until, until_some};
 
-/// All of `web` goes to these endpoints, which are probed often. Nothing is retried: an endpoint out
-/// of rotation is seen by the answers.
+/// Routes everything to these endpoints, with frequent health checks. Retries are off, so responses
+/// show which endpoints are in rotation.
 fn config(endpoints: &[SocketAddr]) -> String {
     let endpoints: Vec<_> = endpoints.iter().map(|item| format!("\"{item}\"")).collect();
     format!(
@@ -26,7 +27,7 @@ fn wait_verdict(mesh: &Mesh, endpoint: SocketAddr, verdict: &str) {
     });
 }
 
-/// An endpoint dies, leaves rotation on all nodes, returns, and is used again by all.
+/// Kills an endpoint and restarts it, checking that all nodes stop and resume using it.
 fn dies_and_returns(count: usize) {
     let mesh = Mesh::start(count);
     let stays = Upstream::start("stays", (mesh.subnet.ip(101), 8000));
@@ -36,9 +37,9 @@ fn dies_and_returns(count: usize) {
     wait_verdict(&mesh, stays.address, "healthy");
     dies.die();
     wait_verdict(&mesh, dies.address, "unhealthy");
-    // The workers hear of a verdict a moment after it can be seen.
+    // Workers see a health change shortly after `explain` does.
     for node in &mesh.nodes {
-        until("only the one that stays is used", || {
+        until("only the healthy endpoint is used", || {
             (0..20).all(|_| {
                 let response = get(node.address(8080), "any", "/").unwrap();
                 response.body.starts_with("stays ")
@@ -70,7 +71,7 @@ fn an_endpoint_that_dies_leaves_rotation_on_one_node_and_returns() {
     dies_and_returns(1);
 }
 
-/// It takes connections, and never answers: as dead as one that refuses them.
+/// The endpoint accepts connections but never responds.
 #[test]
 fn an_endpoint_that_hangs_leaves_rotation_too() {
     let mesh = Mesh::start(1);
@@ -89,12 +90,12 @@ fn probes(mesh: &Mesh, index: usize) -> f64 {
     mesh.nodes[index].metric("skein_probe_probes_total")
 }
 
-/// Four nodes, three probers for an endpoint: the fourth knows all the same, and takes over when one
-/// of the three dies.
+/// Three of four nodes check an endpoint. The fourth learns the result, and takes over when one of
+/// them dies.
 #[test]
-fn a_node_that_does_not_probe_knows_and_takes_over_when_a_prober_dies() {
+fn a_node_takes_over_health_checks_when_a_checker_dies() {
     let mut mesh = Mesh::start(4);
-    // One endpoint only, so that one of the nodes is without a share.
+    // With only one endpoint, one node has nothing to check.
     let mut dies = Upstream::start("dies", (mesh.subnet.ip(102), 8000));
     mesh.apply(&config(&[dies.address]));
     wait_verdict(&mesh, dies.address, "healthy");
@@ -104,7 +105,7 @@ fn a_node_that_does_not_probe_knows_and_takes_over_when_a_prober_dies() {
         (idle.len() == 1).then(|| idle[0])
     });
     let before: Vec<f64> = (0..4).map(|index| probes(&mesh, index)).collect();
-    until("the probers go on", || {
+    until("the health checks continue", || {
         (0..4).all(|index| index == idle || probes(&mesh, index) > before[index] + 2.0)
     });
     assert!(
@@ -113,20 +114,19 @@ fn a_node_that_does_not_probe_knows_and_takes_over_when_a_prober_dies() {
     );
     let dead = (idle + 1) % 4;
     mesh.nodes[dead].kill();
-    until(
-        "the fourth node probes in the place of the dead one",
-        || probes(&mesh, idle) > 2.0,
-    );
+    until("the fourth node takes over the health checks", || {
+        probes(&mesh, idle) > 2.0
+    });
     dies.die();
     wait_verdict(&mesh, dies.address, "unhealthy");
 }
 
-/// Whoever does not have a cluster cannot probe it, so it is shared out among nobody.
+/// A node that lacks a cluster cannot check it, so no endpoints may be assigned to such nodes.
 #[test]
-fn a_cluster_of_one_node_has_all_its_endpoints_probed() {
+fn a_cluster_on_one_node_has_all_its_endpoints_checked() {
     let mesh = Mesh::start(4);
     let node = &mesh.nodes[0];
-    // One in four would be left to the three others.
+    // If the endpoints were shared among all nodes, one in four would go unchecked.
     let dead = (101..141).map(|last| (mesh.subnet.ip(last), 8000).into());
     let dead: Vec<SocketAddr> = dead.collect();
     let own = format!("nodes: [{}]\n", node.name);
@@ -145,7 +145,7 @@ fn a_cluster_of_one_node_has_all_its_endpoints_probed() {
 }
 
 #[test]
-fn when_all_endpoints_fail_their_probes_requests_are_tried_all_the_same() {
+fn panic_mode_uses_all_endpoints_when_all_are_unhealthy() {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
     let start = |name: &str, last: u8| Upstream::start(name, (mesh.subnet.ip(last), 8000));
@@ -161,24 +161,20 @@ fn when_all_endpoints_fail_their_probes_requests_are_tried_all_the_same() {
         (response.status, response.body)
     };
     for index in 0..20 {
-        assert_eq!(
-            response(index).0,
-            200,
-            "panic: better some answers than none"
-        );
+        assert_eq!(response(index).0, 200, "panic mode still routes requests");
     }
     assert!(
         both.iter().all(|upstream| upstream.requests() > 0),
         "both are used"
     );
-    // Who does not want that says so.
+    // A panic threshold of 0 disables this.
     let cluster = config.split("---\n").nth(2).unwrap();
     mesh.apply(&format!("{cluster}panic_threshold: 0\n"));
     assert_eq!(response(99).0, 503);
 }
 
 #[test]
-fn a_killed_node_is_down_on_the_others_and_a_leaving_one_at_once() {
+fn a_killed_node_is_down_and_a_stopped_node_has_left() {
     let mut mesh = Mesh::start(3);
     mesh.nodes[2].kill();
     let down = |mesh: &Mesh, on: usize, name: &str| {
@@ -190,8 +186,8 @@ fn a_killed_node_is_down_on_the_others_and_a_leaving_one_at_once() {
     });
     mesh.nodes[2].start();
     mesh.wait_formed();
-    // A leaving node says so: when its process has ended, the others know already or in a moment,
-    // without the time that the failure detector needs (two to three seconds).
+    // A node announces that it leaves, so the others need not wait two to three seconds for the
+    // failure detector.
     assert!(mesh.nodes[2].stop().success());
     let left = |mesh: &Mesh, on: usize| {
         let peers = mesh.nodes[on].skein(&["peers", "-o", "json"]).ok().json();
@@ -199,25 +195,26 @@ fn a_killed_node_is_down_on_the_others_and_a_leaving_one_at_once() {
         let mut peers = peers.filter(|peer| peer["name"] == "n3");
         peers.next().unwrap()["liveness"] == "LEFT"
     };
-    until("the node has left, and is not merely gone", || {
+    until("the node is reported as LEFT", || {
         left(&mesh, 0) && left(&mesh, 1) && down(&mesh, 0, "n3") && down(&mesh, 1, "n3")
     });
-    // It never was DOWN by the failure detector: a LEFT that comes from a leave stays LEFT.
+    // The failure detector never marked it DOWN: a node that has left stays LEFT.
     mesh.nodes[2].start();
     mesh.wait_formed();
 }
 
 #[test]
-fn explain_tells_which_endpoint_is_ejected_and_what_for() {
+fn explain_shows_an_ejected_endpoint_and_the_reason() {
     assert_explain_marks_dead_endpoint("outlier: {}", "ejected for consecutive_5xx (");
 }
 
 #[test]
-fn explain_tells_which_endpoint_is_passed_by() {
+fn explain_shows_an_endpoint_in_connect_backoff() {
     assert_explain_marks_dead_endpoint("", "passed by as it could not be reached (");
 }
 
-/// In a cluster with this field, once there is traffic, by these words.
+/// Asserts that, in a cluster with `field`, `explain` marks a dead endpoint with `marker` once
+/// there is traffic.
 fn assert_explain_marks_dead_endpoint(field: &str, marker: &str) {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
@@ -234,7 +231,7 @@ fn assert_explain_marks_dead_endpoint(field: &str, marker: &str) {
         line.expect(&explained).contains(marker)
     };
     assert!(!is_marked(dead));
-    until("the dead one is told of", || {
+    until("the dead endpoint is marked", || {
         (0..10).for_each(|_| drop(get(node.address(8080), "any", "/")));
         is_marked(dead)
     });

@@ -1,4 +1,4 @@
-//! More clients than a node can take: some are told so at once, and nobody else notices.
+//! Overload: excess clients are rejected immediately, and the others are unaffected.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -14,7 +14,7 @@ fn status(node: &Node) -> Option<u16> {
         .map(|response| response.status)
 }
 
-/// User and system time of a node so far, as the kernel counts it.
+/// The node's user and system CPU time so far.
 fn cpu_time(node: &Node) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", node.pid())).unwrap();
     let (_, fields) = stat.rsplit_once(") ").unwrap();
@@ -24,7 +24,7 @@ fn cpu_time(node: &Node) -> Duration {
 }
 
 #[test]
-fn too_many_clients_get_a_quick_503_and_the_rest_of_the_node_its_descriptors() {
+fn excess_clients_get_a_quick_503_and_leave_descriptors_for_the_node() {
     let mut mesh = Mesh::prepare(1);
     mesh.nodes[0].start_after("ulimit -n 1024");
     mesh.wait_formed();
@@ -32,20 +32,21 @@ fn too_many_clients_get_a_quick_503_and_the_rest_of_the_node_its_descriptors() {
     mesh.apply(&upstream.config());
     let node = &mesh.nodes[0];
     until("it serves", || status(node) == Some(200));
-    // More than the process may have files. Who has a place says nothing and keeps it.
+    // Open more connections than the descriptor limit. Admitted ones stay idle and keep their
+    // slots.
     let mut clients: Vec<TcpStream> = Vec::new();
     for _ in 0..1500 {
         clients.push(TcpStream::connect(node.address(8080)).unwrap());
     }
-    until("silent ones are sent away", || status(node) == Some(503));
-    // Nobody makes room meanwhile: who was left to wait for it would get no answer at all.
+    until("new clients are rejected", || status(node) == Some(503));
+    // No slot is freed, so a client that was queued instead of rejected would hang.
     for _ in 0..20 {
         assert_eq!(status(node), Some(503));
     }
     assert_eq!(node.admin("/ready").unwrap().status, 200);
     mesh.skein(&["put", "a", "b"]).ok();
-    assert!(!node.log().contains("cannot accept"), "files were left");
-    // One that has a place is served.
+    assert!(!node.log().contains("cannot accept"), "descriptors remain");
+    // An admitted connection is still served.
     let first = &mut clients[0];
     first
         .write_all(b"GET / HTTP/1.1\r\nhost: any\r\n\r\n")
@@ -54,11 +55,11 @@ fn too_many_clients_get_a_quick_503_and_the_rest_of_the_node_its_descriptors() {
     first.read_exact(&mut begin).unwrap();
     assert_eq!(&begin, b"HTTP/1.1 200");
     drop(clients);
-    until("there is room again", || status(node) == Some(200));
+    until("there is capacity again", || status(node) == Some(200));
 }
 
 #[test]
-fn descriptors_that_run_out_cost_no_core() {
+fn descriptor_exhaustion_does_not_spin_the_cpu() {
     let mesh = Mesh::start(1);
     let upstream = Upstream::start("up", (mesh.subnet.ip(100), 8000));
     mesh.apply(&upstream.config());
@@ -74,9 +75,7 @@ fn descriptors_that_run_out_cost_no_core() {
     let clients: Vec<_> = (0..50)
         .map(|_| TcpStream::connect(node.address(8080)))
         .collect();
-    until("it can accept no more", || {
-        node.log().contains("cannot accept")
-    });
+    until("accept fails", || node.log().contains("cannot accept"));
     let (spent, started) = (cpu_time(node), Instant::now());
     std::thread::sleep(Duration::from_secs(2));
     let share = (cpu_time(node) - spent).as_secs_f64() / started.elapsed().as_secs_f64();

@@ -1,4 +1,4 @@
-//! What a node does first when it finds more to do than it had time for.
+//! Request pacing: what a worker handles first after a stall.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -7,10 +7,10 @@ use rustix::process::Signal;
 
 use crate::harness::{Connection, Mesh, Node, until};
 
-/// More requests than begin between two looks at the sockets.
+/// More requests than a worker starts between two polls of its sockets.
 const BURST: usize = 40;
 
-/// Whether all its threads have stopped: a signal only asks them to.
+/// Whether all of the node's threads have stopped; SIGSTOP is asynchronous.
 fn is_frozen(node: &Node) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
     threads
@@ -19,7 +19,7 @@ fn is_frozen(node: &Node) -> bool {
 }
 
 #[test]
-fn after_a_stall_an_answer_does_not_wait_for_all_requests_that_came_before_it() {
+fn after_a_stall_a_response_does_not_queue_behind_all_new_requests() {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
     let upstream = TcpListener::bind((mesh.subnet.ip(101), 8000)).unwrap();
@@ -43,7 +43,7 @@ fn after_a_stall_an_answer_does_not_wait_for_all_requests_that_came_before_it() 
     });
 
     node.signal(Signal::STOP);
-    until("it stands still", || is_frozen(node));
+    until("the node is frozen", || is_frozen(node));
     for client in &mut burst {
         client
             .send(b"GET /new HTTP/1.1\r\nhost: any\r\n\r\n")
@@ -54,7 +54,7 @@ fn after_a_stall_an_answer_does_not_wait_for_all_requests_that_came_before_it() 
         .unwrap();
     node.signal(Signal::CONT);
 
-    until("all are answered", || {
+    until("all requests are served", || {
         node.access_log().lines().count() > BURST
     });
     let log = node.access_log();

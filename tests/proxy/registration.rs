@@ -1,5 +1,4 @@
-//! Endpoints that register themselves: used on every node while their lease lives, and known after a
-//! restart.
+//! Registered endpoints: every node uses them while their lease is alive, and across a restart.
 
 use crate::harness::skein::command;
 use crate::harness::{Lines, Mesh, Upstream, get, until};
@@ -9,7 +8,7 @@ const CONFIG: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http
      kind: Cluster\nname: shop\nservice: shop\n";
 
 fn wait_all_respond(mesh: &Mesh, expected: &str) {
-    until(&format!("every node answers {expected}"), || {
+    until(&format!("every node responds with {expected}"), || {
         let responses = mesh
             .running()
             .map(|node| get(node.address(8080), "any", "/"));
@@ -23,7 +22,7 @@ fn wait_all_respond(mesh: &Mesh, expected: &str) {
 }
 
 #[test]
-fn an_endpoint_serves_on_every_node_while_its_registration_lives() {
+fn a_registered_endpoint_serves_on_every_node_until_it_deregisters() {
     let mut mesh = Mesh::start(3);
     let [blue, green] = [("blue", 101), ("green", 102)]
         .map(|(name, last)| Upstream::start(name, (mesh.subnet.ip(last), 8000)));
@@ -48,7 +47,7 @@ fn an_endpoint_serves_on_every_node_while_its_registration_lives() {
     let line = format!("{address} weight 1, registered as one: unknown");
     assert!(explained.contains(&line), "{explained}");
 
-    // A value that nobody can use changes nothing, and is told to who wrote it.
+    // An invalid registration is refused and changes nothing.
     let key = "/skein/endpoints/default/shop/two";
     let refused = mesh.skein(&["put", key, "nowhere"]).exits(3);
     assert!(
@@ -66,7 +65,7 @@ fn an_endpoint_serves_on_every_node_while_its_registration_lives() {
     .ok();
     wait_all_respond(&mesh, "blue ");
 
-    // A node that starts again knows them before its store says so.
+    // A restarted node knows the endpoints before its store is available.
     until("the endpoints are on the disk", || {
         let kept = mesh.nodes[0].data.join("last-known-endpoints.json");
         std::fs::read_to_string(kept).is_ok_and(|kept| kept.contains("shop/one"))
@@ -85,7 +84,7 @@ fn an_endpoint_serves_on_every_node_while_its_registration_lives() {
     mesh.wait_synced();
     wait_all_respond(&mesh, "blue ");
 
-    // Told to stop, it takes the registration back; the other one no longer drains.
+    // On SIGTERM the command deregisters. The second endpoint stops draining.
     mesh.skein(&["put", key, &green.address.to_string()]).ok();
     registering.terminate();
     assert!(registering.ended().success());

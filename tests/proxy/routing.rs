@@ -1,4 +1,4 @@
-//! Traffic through a real node: where it goes, what it survives, and what is told of it.
+//! Traffic through a real node: routing, config changes, malformed input and observability.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -14,7 +14,7 @@ fn cluster(name: &str, endpoints: &[SocketAddr]) -> String {
     format!("---\nkind: Cluster\nname: {name}\nendpoints: [{endpoints}]\n")
 }
 
-/// All requests go to these targets.
+/// A virtual host with one catch-all route.
 fn host(to: &str) -> String {
     format!("kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{{ {to} }}]\n")
 }
@@ -28,7 +28,7 @@ fn upstreams<const N: usize>(mesh: &Mesh, names: [&str; N]) -> [Upstream; N] {
 }
 
 #[test]
-fn requests_go_by_host_and_path() {
+fn routes_by_host_and_path() {
     let mesh = Mesh::start(1);
     let [api, web, wild] = upstreams(&mesh, ["api", "web", "wild"]);
     mesh.apply(&format!(
@@ -77,14 +77,15 @@ fn a_split_follows_its_weights() {
     for _ in 0..800 {
         assert_eq!(connection.get("any", "/").unwrap().status, 200);
     }
-    // 25 % of 800 is 200; six standard deviations are 73: one false alarm in a thousand million.
+    // 25 % of 800 is 200. Six standard deviations are 73, which gives one false alarm in a billion
+    // runs.
     let green = green.requests();
     assert!((127..=273).contains(&green), "{green} of 800 went to green");
     assert_eq!(blue.requests() + green, 800);
 }
 
 #[test]
-fn connections_are_kept_on_both_sides() {
+fn connections_are_kept_alive_on_both_sides() {
     let mesh = Mesh::start(1);
     let [upstream] = upstreams(&mesh, ["one"]);
     mesh.apply(&format!(
@@ -99,7 +100,7 @@ fn connections_are_kept_on_both_sides() {
         let response = connection.get("any", &path).unwrap();
         assert_eq!(response.body, format!("one {path} 0\n"));
     }
-    // Three at once without waiting for answers: they come in order.
+    // Responses to pipelined requests arrive in order.
     let three = (0..3).map(|index| format!("GET /p{index} HTTP/1.1\r\nhost: any\r\n\r\n"));
     connection
         .send(three.collect::<String>().as_bytes())
@@ -112,7 +113,7 @@ fn connections_are_kept_on_both_sides() {
     }
     assert!(
         upstream.connections() <= 2,
-        "{} connections to the upstream for requests one after the other",
+        "{} upstream connections for sequential requests",
         upstream.connections()
     );
     let last = request(
@@ -123,7 +124,7 @@ fn connections_are_kept_on_both_sides() {
 }
 
 #[test]
-fn a_request_that_meets_a_dead_endpoint_is_tried_at_a_living_one() {
+fn a_connect_failure_is_retried_on_another_endpoint() {
     let mesh = Mesh::start(1);
     let [upstream] = upstreams(&mesh, ["one"]);
     let dead = (mesh.subnet.ip(200), 8000).into();
@@ -139,7 +140,7 @@ fn a_request_that_meets_a_dead_endpoint_is_tried_at_a_living_one() {
         assert_eq!(response.status, 200, "{response:?}");
     }
     assert!(node.metric("cluster_upstream_rq_retry_total") > 0.0);
-    // With nobody alive there is an answer that says why, in the client's hands and in the log.
+    // With no live endpoint, the local reply gives the cause.
     mesh.apply(&cluster("one", &[dead]).replace("---\n", ""));
     let response = get(node.address(8080), "any", "/").unwrap();
     assert_eq!(response.status, 503, "{response:?}");
@@ -179,7 +180,7 @@ fn changes_under_traffic_fail_no_request() {
 }
 
 #[test]
-fn a_listener_that_moves_finishes_what_it_began() {
+fn a_listener_that_moves_finishes_requests_in_flight() {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
     let slow = TcpListener::bind((mesh.subnet.ip(101), 8000)).unwrap();
@@ -189,7 +190,7 @@ fn a_listener_that_moves_finishes_what_it_began() {
         host("to: slow"),
         cluster("slow", &[slow_address])
     ));
-    // A request is under way when the listener moves...
+    // A request is in flight when the listener moves...
     let mut in_flight = Connection::open(node.address(8080)).unwrap();
     in_flight
         .send(b"GET /slow HTTP/1.1\r\nhost: any\r\n\r\n")
@@ -205,7 +206,7 @@ fn a_listener_that_moves_finishes_what_it_began() {
     until("the old port is closed", || {
         TcpStream::connect(node.address(8080)).is_err()
     });
-    // ...and is answered, with the notice that the connection ends.
+    // ...and completes, with `connection: close`.
     upstream
         .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlate")
         .unwrap();
@@ -214,7 +215,7 @@ fn a_listener_that_moves_finishes_what_it_began() {
     assert!(!response.is_keep_alive(), "{response:?}");
     // The new port serves.
     let answering = std::thread::spawn(move || {
-        // The node may use the connection again that it has.
+        // The node may reuse its upstream connection.
         let response = b"HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nnew";
         let mut rest = [0; 1024];
         let read = upstream.read(&mut rest).unwrap_or(0);
@@ -233,7 +234,7 @@ fn a_listener_that_moves_finishes_what_it_began() {
 }
 
 #[test]
-fn an_idle_connection_of_a_listener_that_closes_is_let_go() {
+fn a_closing_listener_closes_idle_connections() {
     let mesh = Mesh::start(1);
     let [upstream] = upstreams(&mesh, ["one"]);
     mesh.apply(&format!(
@@ -254,7 +255,7 @@ fn an_idle_connection_of_a_listener_that_closes_is_let_go() {
 }
 
 #[test]
-fn tcp_passes_bytes_and_the_end_of_each_direction() {
+fn tcp_relays_bytes_and_half_closes() {
     let mesh = Mesh::start(1);
     let echo = TcpListener::bind((mesh.subnet.ip(101), 7000)).unwrap();
     let address = echo.local_addr().unwrap();
@@ -266,7 +267,7 @@ fn tcp_passes_bytes_and_the_end_of_each_direction() {
         let (mut stream, _) = echo.accept().unwrap();
         stream.write_all(b"hello\n").unwrap();
         let mut all = Vec::new();
-        // Only the end of the client's direction ends this; the answer goes out after it.
+        // This returns only after the client's half-close; the reply is sent afterwards.
         stream.read_to_end(&mut all).unwrap();
         stream
             .write_all(format!("got {}\n", all.len()).as_bytes())
@@ -292,7 +293,7 @@ fn tcp_passes_bytes_and_the_end_of_each_direction() {
         serving.join().unwrap() == sent,
         "the bytes arrive as they were sent"
     );
-    // Nobody there: a reset or an end, and the listener goes on.
+    // With no upstream, the connection is closed or reset.
     let mut refused = TcpStream::connect(mesh.nodes[0].address(9000)).unwrap();
     refused
         .set_read_timeout(Some(Duration::from_secs(20)))
@@ -307,7 +308,7 @@ fn tcp_passes_bytes_and_the_end_of_each_direction() {
     );
 }
 
-/// Heads with which others were led astray, each of them to be refused.
+/// Malformed requests and known smuggling vectors, all of which must be rejected.
 fn attacks() -> Vec<(&'static str, Vec<u8>)> {
     let post = |headers: &str, body: &str| {
         format!("POST / HTTP/1.1\r\nhost: any\r\n{headers}\r\n{body}").into_bytes()
@@ -394,7 +395,7 @@ fn garbage_and_framing_attacks_close_their_connection_only() {
     let node = mesh.nodes[0].address(8080);
     let mut bystander = Connection::open(node).unwrap();
     for (index, (what, bytes)) in attacks().into_iter().enumerate() {
-        // It ends with the bytes read or with a reset, and never with an answer of the upstream.
+        // The connection is closed or reset, and the upstream never responds.
         let response = send_raw(node, &bytes).unwrap_or_default();
         let response = String::from_utf8_lossy(&response).into_owned();
         let refused = response.is_empty()
@@ -403,13 +404,13 @@ fn garbage_and_framing_attacks_close_their_connection_only() {
         assert!(refused, "{what}: {response}");
         assert!(
             response.matches("HTTP/1.1 ").count() <= 1,
-            "{what}: one head, two answers: {response}"
+            "{what}: two responses to one request: {response}"
         );
         assert_eq!(upstream.requests(), index, "{what} reached the upstream");
         let response = bystander.get("any", "/").unwrap();
         assert_eq!(response.status, 200, "{what}: the others are served");
     }
-    // A chunk that lies breaks off in the middle of a body: nothing of it is another request.
+    // A wrong chunk size aborts the body; the rest must not be parsed as another request.
     let before = upstream.requests();
     let lie = "POST / HTTP/1.1\r\nhost: any\r\ntransfer-encoding: chunked\r\n\r\n\
                5\r\nhelloGET /smuggled HTTP/1.1\r\nhost: any\r\n\r\n";
@@ -420,7 +421,7 @@ fn garbage_and_framing_attacks_close_their_connection_only() {
 }
 
 #[test]
-fn requests_are_logged_and_counted_and_the_config_can_be_seen() {
+fn requests_are_logged_and_counted_and_the_config_is_dumped() {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
     let ready = node.admin("/ready").unwrap();
@@ -489,11 +490,11 @@ fn requests_are_logged_and_counted_and_the_config_can_be_seen() {
 }
 
 #[test]
-fn a_taken_port_fails_its_listener_alone_until_it_is_free() {
+fn a_port_in_use_fails_only_its_listener_until_it_is_free() {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
     let [upstream] = upstreams(&mesh, ["one"]);
-    // Whether the other shares its port or not: nobody's connections are taken away.
+    // The node must not take over the port, whether or not its owner allows sharing.
     let taken = TcpListener::bind(node.address(8081)).unwrap();
     let second = WEB.replace("web", "second").replace("8080", "8081");
     let text = format!(
@@ -531,7 +532,7 @@ fn a_taken_port_fails_its_listener_alone_until_it_is_free() {
     mesh.wait_synced();
     assert_eq!(node.admin("/ready").unwrap().status, 200);
 
-    // A listener that is to move to a taken port serves at its old one until then.
+    // A listener that cannot move to a port in use keeps serving on its old one.
     let taken = TcpListener::bind(node.address(8082)).unwrap();
     let moved = second.replace("8081", "8082").replace("---\n", "");
     mesh.try_apply(&moved, &["--wait"]).exits(1);
@@ -558,7 +559,7 @@ fn listeners_swap_their_ports_in_one_change() {
     };
     let rest = host("to: one") + &cluster("one", &[upstream.address]);
     mesh.apply(&format!("{}{rest}", swap(8080, 8081)));
-    // Only http adds the header; tcp passes what the upstream says as it is.
+    // Only the HTTP listener adds a date header; the TCP listener relays bytes unchanged.
     let is_http = |port| {
         let mut connection = Connection::open(node.address(port)).unwrap();
         let response = connection.get("any", "/").unwrap();
@@ -571,7 +572,7 @@ fn listeners_swap_their_ports_in_one_change() {
 }
 
 #[test]
-fn a_node_at_work_says_so_to_the_others() {
+fn a_node_gossips_its_load() {
     let mesh = Mesh::start(3);
     let [upstream] = upstreams(&mesh, ["one"]);
     mesh.apply(&format!(
@@ -586,8 +587,9 @@ fn a_node_at_work_says_so_to_the_others() {
         n1.next().unwrap()["load_percent"].as_u64().unwrap()
     };
     let mut traffic = Vec::new();
-    until("the others hear of it", || {
-        // A small load is no news, and how many clients make a larger one goes by the build.
+    until("the other nodes see the load", || {
+        // Small load changes are not gossiped, and the number of clients needed depends on the
+        // build.
         if traffic.len() < 64 {
             traffic.push(Traffic::start(&mesh.addresses(8080)[..1], "any"));
         }
@@ -598,7 +600,7 @@ fn a_node_at_work_says_so_to_the_others() {
         load.wait_for(1);
         load.stop_without_failures();
     }
-    until("it is at rest again, and the others know", || {
+    until("the other nodes see that it is idle again", || {
         seen("status", "nodes") == 0 && mesh.nodes[0].metric("skein_load_percent") == 0.0
     });
 }

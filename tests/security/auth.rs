@@ -1,4 +1,4 @@
-//! Users and roles as people and programs use them: our own commands, etcdctl, JSON.
+//! Users and roles through the `skein` commands, etcdctl and the JSON gateway.
 
 mod certificates;
 mod lost_password;
@@ -13,7 +13,7 @@ use crate::harness::{self, CommandOutput, Lines, Mesh, Node, Response, until};
 
 const CLUSTER: &str = "kind: Cluster\nname: api\nendpoints: [\"127.0.0.1:9\"]\n";
 
-/// Adds `root` and turns auth on.
+/// Adds the user `root` and enables authentication.
 fn enable(mesh: &Mesh) {
     mesh.skein(&["user", "add", "root", "--new-password", "r00t"])
         .ok();
@@ -32,7 +32,7 @@ fn post(node: &Node, path: &str, token: &str, body: &Value) -> Response {
          content-length: {}\r\n\r\n{body}",
         body.len()
     );
-    harness::request(node.address(2379), &request).expect("an answer")
+    harness::request(node.address(2379), &request).expect("a response")
 }
 
 fn json_body(response: &Response) -> Value {
@@ -41,7 +41,7 @@ fn json_body(response: &Response) -> Value {
 }
 
 #[test]
-fn our_own_commands_sign_in_and_are_bound_by_roles() {
+fn commands_authenticate_and_are_limited_by_roles() {
     let mesh = Mesh::start(3);
     let root = |mesh: &Mesh, arguments: &[&str]| run_as(mesh, "root:r00t", arguments);
     enable(&mesh);
@@ -76,7 +76,8 @@ fn our_own_commands_sign_in_and_are_bound_by_roles() {
     };
     ann(&mesh, &["put", "shop/1", "v"]).ok();
     assert_eq!(ann(&mesh, &["get", "shop/1"]).ok().stdout, "v\n");
-    // The first line is the password, the rest the value; and another password in the environment is of no account.
+    // The first line of input is the password and the rest is the value. The password in the
+    // environment is ignored.
     let endpoints = mesh.endpoints();
     let both = [
         "put",
@@ -90,7 +91,7 @@ fn our_own_commands_sign_in_and_are_bound_by_roles() {
         &endpoints,
     ];
     let mut putting = harness::command();
-    putting.args(both).env("SKEIN_PASSWORD", "of somebody else");
+    putting.args(both).env("SKEIN_PASSWORD", "another password");
     let mut putting = putting.stdin(Stdio::piped()).spawn().expect("it starts");
     let mut input = putting.stdin.take().expect("a pipe");
     input.write_all(b"geheim\nw").expect("written");
@@ -112,7 +113,7 @@ fn our_own_commands_sign_in_and_are_bound_by_roles() {
     ann(&mesh, &["member", "remove", "n3"]).exits(1);
 }
 
-/// `ann`, with the role `shop` that may read and write `shop/`; the file with her password.
+/// Adds `ann` with the role `shop`, which may read and write `shop/`. Returns her password file.
 fn add_ann(mesh: &Mesh) -> String {
     let file = mesh.dir.path().join("ann.password");
     std::fs::write(&file, "geheim\n").expect("written");
@@ -130,7 +131,7 @@ fn add_ann(mesh: &Mesh) -> String {
 }
 
 #[test]
-fn config_is_keys_like_others_and_a_killed_leader_changes_nothing() {
+fn config_keys_need_permissions_and_auth_survives_a_leader_failure() {
     let mut mesh = Mesh::start(3);
     enable(&mesh);
     let root = |mesh: &Mesh, arguments: &[&str]| run_as(mesh, "root:r00t", arguments);
@@ -155,7 +156,7 @@ fn config_is_keys_like_others_and_a_killed_leader_changes_nothing() {
     ann(&mesh, &["explain", "/"]).ok();
     ann(&mesh, &["config", "list"]).ok();
 
-    // The others know users and tokens.
+    // Users and tokens are replicated.
     let leader = {
         let status = root(&mesh, &["status", "-o", "json"]).ok().json();
         let name = status["leader"].as_str().expect("a leader").to_owned();
@@ -163,7 +164,7 @@ fn config_is_keys_like_others_and_a_killed_leader_changes_nothing() {
         place.expect("one of them")
     };
     mesh.nodes[leader].kill();
-    until("writes go on", || {
+    until("writes succeed again", || {
         ann(&mesh, &["put", "shop/1", "w"]).code == 0
     });
     ann(&mesh, &["get", "x"]).exits(1);
@@ -178,14 +179,14 @@ fn config_is_keys_like_others_and_a_killed_leader_changes_nothing() {
 }
 
 #[test]
-fn users_outlive_that_all_are_killed() {
+fn users_survive_a_crash_of_all_nodes() {
     let mut mesh = Mesh::start(1);
     enable(&mesh);
     run_as(&mesh, "root:r00t", &["put", "a", "1"]).ok();
     for _ in 0..2 {
         mesh.nodes[0].kill();
         mesh.nodes[0].start();
-        until("it serves again", || {
+        until("the node serves again", || {
             run_as(&mesh, "root:r00t", &["get", "a"]).code == 0
         });
         mesh.skein(&["get", "a"]).exits(1);
@@ -193,7 +194,7 @@ fn users_outlive_that_all_are_killed() {
 }
 
 #[test]
-fn a_node_that_joins_lets_nobody_in_before_it_knows_the_users() {
+fn a_joining_node_rejects_clients_until_it_has_replicated_the_users() {
     let mut mesh = Mesh::start(1);
     enable(&mesh);
     run_as(&mesh, "root:r00t", &["put", "a", "1"]).ok();
@@ -203,7 +204,7 @@ fn a_node_that_joins_lets_nobody_in_before_it_knows_the_users() {
     let arguments = [&arguments[..], &[key.to_str().expect("UTF-8")]].concat();
     let node = Node::new("n2", mesh.subnet.ip(2).into(), mesh.dir.path());
     mesh.nodes.push(node.with(&arguments));
-    // For as long as nobody tells it of any user.
+    // Keep the new node from replicating anything.
     mesh.nodes[0].kill();
     mesh.nodes[1].start();
     until("its store is open", || {
@@ -219,7 +220,7 @@ fn a_node_that_joins_lets_nobody_in_before_it_knows_the_users() {
     mesh.nodes[1].skein(&["status"]).ok();
 
     mesh.nodes[0].start();
-    until("it knows root", || {
+    until("the node has replicated the user root", || {
         let by_root = [&local[..], &["--user", "root:r00t"]].concat();
         mesh.nodes[1].skein(&by_root).stdout == "1\n"
     });
@@ -232,7 +233,7 @@ fn a_node_that_joins_lets_nobody_in_before_it_knows_the_users() {
 }
 
 #[test]
-fn a_watch_that_lasts_ends_when_its_right_is_taken() {
+fn a_watch_ends_when_its_permission_is_revoked() {
     let mesh = Mesh::start(1);
     enable(&mesh);
     let file = add_ann(&mesh);
@@ -242,8 +243,8 @@ fn a_watch_that_lasts_ends_when_its_right_is_taken() {
     watch.args(["--user", "ann", "--password-file", &file]);
     watch.args(["--endpoints", &mesh.nodes[0].client()]);
     let mut watch = Lines::spawn(&mut watch);
-    // Once it tells one, it is there.
-    until("it has an event", || {
+    // The first event proves that the watch is established.
+    until("the watch has an event", || {
         root(&["put", "shop/1", "mine"]);
         watch.has_line()
     });
@@ -258,7 +259,7 @@ fn a_watch_that_lasts_ends_when_its_right_is_taken() {
 }
 
 #[test]
-fn a_mesh_restored_at_a_later_revision_asks_the_same_users() {
+fn a_restore_with_a_bumped_revision_keeps_the_users() {
     let mesh = Mesh::start(1);
     enable(&mesh);
     add_ann(&mesh);
@@ -283,7 +284,7 @@ fn a_mesh_restored_at_a_later_revision_asks_the_same_users() {
 }
 
 #[test]
-fn etcdctl_manages_users_and_signs_in() {
+fn etcdctl_manages_users_and_authenticates() {
     if is_missing() {
         return;
     }
@@ -307,7 +308,7 @@ fn etcdctl_manages_users_and_signs_in() {
     );
     run(&["user", "add", "ann:geheim"]);
     run(&["user", "grant-role", "ann", "shop"]);
-    // etcdctl makes the role root, and gives it to root, if need be.
+    // etcdctl creates and grants the role root if necessary.
     assert_eq!(run(&["auth", "enable"]), "Authentication Enabled\n");
 
     let run_as =
@@ -319,7 +320,7 @@ fn etcdctl_manages_users_and_signs_in() {
         refused.stderr
     );
     let wrong = run_as("ann:wrong", &["get", "a"]);
-    assert_ne!(wrong.code, 0, "etcdctl has codes of its own for this");
+    assert_ne!(wrong.code, 0, "etcdctl uses its own exit codes for this");
     let text = "etcdserver: authentication failed, invalid user ID or password";
     assert!(wrong.stderr.contains(text), "{}", wrong.stderr);
     run_as("ann:geheim", &["put", "shop/1", "v"]).ok();
@@ -337,7 +338,7 @@ fn etcdctl_manages_users_and_signs_in() {
 }
 
 #[test]
-fn etcdctl_looks_at_users_and_takes_all_back() {
+fn etcdctl_lists_and_deletes_users_and_roles() {
     if is_missing() {
         return;
     }
@@ -367,7 +368,7 @@ fn etcdctl_looks_at_users_and_takes_all_back() {
 }
 
 #[test]
-fn json_calls_bring_their_token() {
+fn json_gateway_calls_authenticate_with_a_token() {
     let mesh = Mesh::start(1);
     enable(&mesh);
     let node = &mesh.nodes[0];

@@ -1,4 +1,4 @@
-//! TLS on the ports of real nodes: who gets in, who does not, and what they are told.
+//! TLS on the client port: which clients are accepted, and the errors that the others get.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream};
@@ -11,7 +11,7 @@ use crate::harness::{
     Authority, CommandOutput, Mesh, Node, Pair, Subnet, Upstream, get, send_raw, skein, until,
 };
 
-/// A mesh whose client ports ask for certificates of a CA, and a client's certificate of it.
+/// A mesh whose client ports require client certificates, with the CA and one such certificate.
 struct TlsMesh {
     mesh: Mesh,
     ca: Authority,
@@ -46,7 +46,7 @@ impl TlsMesh {
         &self.mesh.nodes[0]
     }
 
-    /// Runs `skein get a` with other arguments for TLS.
+    /// Runs `skein get a` with other TLS flags.
     fn get_with(&self, arguments: &[&str]) -> CommandOutput {
         let fixed = ["get", "a", "--timeout", "20s", "--endpoints"];
         skein(&[&fixed[..], &[&*self.node().client()], arguments].concat())
@@ -64,7 +64,7 @@ fn client_flags<'a>(pair: &'a Pair, ca: &'a Authority) -> [&'a str; 6] {
     ]
 }
 
-/// etcdctl against all nodes; `None` where there is none.
+/// Runs etcdctl against all nodes; `None` if it is not installed.
 fn etcdctl(mesh: &Mesh, arguments: &[&str], tls: &[String]) -> Option<CommandOutput> {
     let mut command = Command::new("etcdctl");
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("ETCDCTL_")) {
@@ -98,7 +98,7 @@ fn etcdctl(mesh: &Mesh, arguments: &[&str], tls: &[String]) -> Option<CommandOut
 }
 
 #[test]
-fn a_guarded_client_port_serves_whoever_has_a_certificate_and_nobody_else() {
+fn the_client_port_accepts_only_trusted_certificates() {
     let guarded = TlsMesh::start(3);
     let mesh = &guarded.mesh;
     mesh.skein(&["put", "a", "one"]).ok();
@@ -118,7 +118,7 @@ fn a_guarded_client_port_serves_whoever_has_a_certificate_and_nobody_else() {
         explained.stderr
     );
 
-    // No certificate; one of another CA; one that ended: told apart, and nothing is written.
+    // A missing, untrusted or expired certificate each gets its own error, and nothing is written.
     let ca = guarded.ca.ca();
     let other = Authority::new(mesh.dir.path(), "other");
     let foreign = other.issue("foreign", &[]);
@@ -179,9 +179,9 @@ fn a_guarded_client_port_serves_whoever_has_a_certificate_and_nobody_else() {
     }
 }
 
-/// Both ports of every node, and users on top.
+/// TLS on the client and peer ports, combined with authentication.
 #[test]
-fn both_ports_and_users_together_let_in_whoever_has_both_a_certificate_and_a_password() {
+fn tls_with_auth_requires_both_a_certificate_and_a_password() {
     let mut mesh = Mesh::prepare(3);
     let (ca, peer_ca) = (
         Authority::new(mesh.dir.path(), "ca"),
@@ -211,7 +211,7 @@ fn both_ports_and_users_together_let_in_whoever_has_both_a_certificate_and_a_pas
     mesh.skein(&["auth", "enable"]).ok();
 
     let root = ["--user", "root:r00t"];
-    // Each of them takes writes, so two of them forward.
+    // Write through each node, so that two of them forward.
     for node in &mesh.nodes {
         node.skein(&[&["put", &node.name, "one"], &root[..]].concat())
             .ok();
@@ -247,12 +247,12 @@ fn both_ports_and_users_together_let_in_whoever_has_both_a_certificate_and_a_pas
 }
 
 #[test]
-fn whoever_speaks_the_wrong_thing_is_told_and_costs_nobody_else() {
+fn a_protocol_mismatch_gets_an_error_and_does_not_affect_other_clients() {
     let guarded = TlsMesh::start(1);
     let node = guarded.node();
     let address = node.address(2379);
     let mismatches = || node.metric("skein_port_strangers_total{port=\"client\"}");
-    assert!(mismatches() < 1.0, "nobody came yet");
+    assert!(mismatches() < 1.0, "no mismatch yet");
 
     let plain = send_raw(address, b"POST /v3/kv/range HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
     let plain = String::from_utf8_lossy(&plain).into_owned();
@@ -265,10 +265,10 @@ fn whoever_speaks_the_wrong_thing_is_told_and_costs_nobody_else() {
     send_raw(address, b"\x00\xffgarbage").unwrap();
     send_raw(address, &[&[0x16, 3, 1, 0, 9][..], &[0xff; 9]].concat()).unwrap();
     until("all four are counted", || mismatches() > 3.5);
-    // Who only looks whether somebody is here is no stranger.
+    // A TCP health check that only connects is not counted.
     drop(TcpStream::connect(address).unwrap());
 
-    // Half a handshake holds nobody up.
+    // Unfinished handshakes do not block other clients.
     let mut slow = Vec::new();
     for _ in 0..50 {
         let mut half = TcpStream::connect(address).unwrap();
@@ -282,7 +282,7 @@ fn whoever_speaks_the_wrong_thing_is_told_and_costs_nobody_else() {
         .unwrap();
     let ended = slow[0].read_to_end(&mut rest);
     assert!(ended.is_ok() || ended.unwrap_err().kind() == std::io::ErrorKind::ConnectionReset);
-    until("those that did not go on are counted", || {
+    until("the timed-out handshakes are counted", || {
         mismatches() > 53.5
     });
 
@@ -314,7 +314,7 @@ fn whoever_speaks_the_wrong_thing_is_told_and_costs_nobody_else() {
 }
 
 #[test]
-fn new_files_come_into_force_and_bad_ones_do_not() {
+fn valid_certificate_files_are_reloaded_and_invalid_ones_ignored() {
     let guarded = TlsMesh::start(1);
     let (node, dir) = (guarded.node(), guarded.mesh.dir.path());
     node.skein(&["put", "a", "one"]).ok();
@@ -325,7 +325,7 @@ fn new_files_come_into_force_and_bad_ones_do_not() {
         .as_secs_f64();
     assert!(expiry() > now, "{}", expiry());
 
-    // Garbage changes nothing but what is told.
+    // An invalid file is reported, and the old certificate stays in use.
     let (cert, kept) = (&guarded.servers[0].cert, dir.join("kept"));
     std::fs::copy(cert, &kept).unwrap();
     std::fs::write(cert, "no certificate").unwrap();
@@ -339,9 +339,9 @@ fn new_files_come_into_force_and_bad_ones_do_not() {
     );
     assert!(node.log().contains("no PEM certificate"), "{}", node.log());
     std::fs::copy(&kept, cert).unwrap();
-    until("all is well again", || !refused());
+    until("the error clears", || !refused());
 
-    // A new CA with new certificates of it, in place.
+    // Replace the CA and the certificate in place.
     let new = Authority::new(dir, "new");
     let server = new.issue("new-server", &[node.ip]);
     let client = new.issue("new-client", &[]);
@@ -349,18 +349,18 @@ fn new_files_come_into_force_and_bad_ones_do_not() {
     std::fs::copy(&new.pem, &guarded.ca.pem).unwrap();
     let arguments = client.arguments(&new);
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    until("the new ones are in force", || {
+    until("the new files are loaded", || {
         guarded.get_with(&arguments).code == 0
     });
-    // That file is the new CA by now: the server is believed, the old client is not.
+    // The CA file now holds the new CA: the server is trusted, but the old client is not.
     let old = node.skein(&["get", "a"]).exits(1).stderr;
     assert!(old.contains("not let in"), "{old}");
     assert!(node.metric("skein_tls_reloads{port=\"client\"}") > 0.5);
 }
 
-/// The members' addresses say `https://`, and whoever recovers has no certificate for them.
+/// The members have `https://` addresses, and `recover` has no certificate for them.
 #[test]
-fn a_mesh_that_speaks_tls_is_not_taken_for_lost() {
+fn recover_detects_live_members_that_require_tls() {
     let mut guarded = TlsMesh::start(3);
     guarded.mesh.skein(&["put", "a", "one"]).ok();
     guarded.mesh.nodes[0].stop();
@@ -374,7 +374,7 @@ fn a_mesh_that_speaks_tls_is_not_taken_for_lost() {
 }
 
 #[test]
-fn an_expired_certificate_costs_a_node_that_starts_no_traffic() {
+fn a_node_that_starts_with_an_expired_certificate_still_proxies() {
     let mut guarded = TlsMesh::start(1);
     let upstream = Upstream::start("up", (guarded.mesh.subnet.ip(100), 8000));
     guarded.mesh.apply(&upstream.config());
@@ -387,17 +387,17 @@ fn an_expired_certificate_costs_a_node_that_starts_no_traffic() {
     expired.replace(&guarded.servers[0]);
     guarded.mesh.nodes[0].start();
     until("it serves its last-known-good config", serves);
-    until("it says what is wrong", || {
+    until("the error is logged", || {
         guarded.node().log().contains("expired on 2021-01-01")
     });
     renewed.replace(&guarded.servers[0]);
-    until("the rest begins with the renewed one", || {
+    until("the store starts with the renewed certificate", || {
         guarded.node().skein(&["put", "a", "one"]).code == 0
     });
 }
 
 #[test]
-fn files_that_cannot_be_used_are_refused_at_the_start() {
+fn unusable_tls_files_fail_at_startup() {
     let (subnet, dir) = (Subnet::claim(), tempfile::tempdir().unwrap());
     let ip = IpAddr::from(subnet.ip(1));
     let ca = Authority::new(dir.path(), "ca");
@@ -457,7 +457,7 @@ fn files_that_cannot_be_used_are_refused_at_the_start() {
         garbage,
     ];
     refused(1, &with_ca, &["--client-trusted-ca-file", garbage]);
-    // etcd's names do, too.
+    // etcd's flag names work too.
     refused(
         1,
         &["--cert-file", &good.cert, "--key-file", &other.key],

@@ -1,4 +1,4 @@
-//! TLS between real nodes: both sides show a certificate, and both are checked.
+//! Mutual TLS between nodes.
 
 use std::net::IpAddr;
 
@@ -17,7 +17,7 @@ fn peer_flags<'a>(pair: &'a Pair, ca: &'a Authority) -> [&'a str; 6] {
     ]
 }
 
-/// Three nodes that speak TLS to each other, their CA and their certificates.
+/// Starts three nodes with peer TLS. Also returns their CA and certificates.
 fn start() -> (Mesh, Authority, Vec<Pair>) {
     let mut mesh = Mesh::prepare(3);
     let ca = Authority::new(mesh.dir.path(), "peer-ca");
@@ -33,7 +33,7 @@ fn start() -> (Mesh, Authority, Vec<Pair>) {
     (mesh, ca, pairs)
 }
 
-/// What is said to whoever calls the peer port of `node` with these arguments.
+/// Calls the peer port of `node` with these arguments, and returns the error.
 fn call(node: &Node, arguments: &[&str]) -> String {
     let address = format!("https://{}:2380", node.ip);
     let fixed = ["get", "a", "--timeout", "10s", "--endpoints", &address];
@@ -41,9 +41,9 @@ fn call(node: &Node, arguments: &[&str]) -> String {
 }
 
 #[test]
-fn nodes_replicate_and_forward_over_tls_and_let_no_stranger_in() {
+fn nodes_replicate_and_forward_over_tls_and_reject_untrusted_peers() {
     let (mesh, ca, pairs) = start();
-    // Each of them takes writes, so two of them forward.
+    // Write through each node, so that two of them forward.
     for node in &mesh.nodes {
         node.skein(&["put", &node.name, "one"]).ok();
     }
@@ -79,15 +79,15 @@ fn nodes_replicate_and_forward_over_tls_and_let_no_stranger_in() {
     let message = with(&pairs[1]);
     assert!(
         !message.contains("not let in"),
-        "one of the CA's own gets through TLS: {message}"
+        "a certificate of the CA passes the handshake: {message}"
     );
     let mismatches = || node.metric("skein_port_strangers_total{port=\"peer\"}");
-    until("the strangers are counted", || mismatches() > 1.5);
+    until("the failed handshakes are counted", || mismatches() > 1.5);
     let before = mismatches();
     send_raw(node.address(2380), b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
-    until("plain text, too", || mismatches() > before + 0.5);
+    until("plaintext is counted too", || mismatches() > before + 0.5);
 
-    // A node with a certificate of another CA, and one with none, stay out; the log says why.
+    // Nodes with a certificate from another CA, or without one, cannot join and log the reason.
     let seed = format!("{}:7946", node.ip);
     let key = mesh.dir.path().join("gossip.key");
     let join = ["--gossip-key-file", key.to_str().unwrap(), "--join", &seed];
@@ -99,10 +99,10 @@ fn nodes_replicate_and_forward_over_tls_and_let_no_stranger_in() {
     let mut plain = Node::new("n5", ip(5), mesh.dir.path()).with(&join);
     wrong.start();
     plain.start();
-    until("the log says why it does not join", || {
+    until("the reason is logged", || {
         wrong.log().contains("--peer-trusted-ca-file")
     });
-    until("the plain one tries in vain", || {
+    until("the plaintext node fails to join", || {
         plain.log().contains("not a member of a mesh yet")
     });
     let members = mesh.skein(&["members", "-o", "json"]).ok().json();
@@ -110,22 +110,22 @@ fn nodes_replicate_and_forward_over_tls_and_let_no_stranger_in() {
 }
 
 #[test]
-fn a_killed_leader_is_succeeded_over_tls() {
+fn a_new_leader_is_elected_over_tls() {
     let (mut mesh, _, _) = start();
     let leader = mesh.leader();
     mesh.nodes[leader].kill();
     let survivor = (leader + 1) % 3;
-    until("another one leads", || {
+    until("another node leads", || {
         mesh.nodes[survivor].skein(&["put", "b", "two"]).code == 0
     });
     mesh.nodes[leader].start();
-    until("the killed one is back and has it", || {
+    until("the restarted node has the write", || {
         mesh.nodes[leader].skein(&["get", "b", "--local"]).stdout == "two\n"
     });
 }
 
 #[test]
-fn nodes_go_over_to_a_new_ca_while_they_run() {
+fn nodes_migrate_to_a_new_ca_without_a_restart() {
     let (mut mesh, ca, pairs) = start();
     mesh.skein(&["put", "a", "one"]).ok();
     let new = Authority::new(mesh.dir.path(), "new-ca");
@@ -135,17 +135,17 @@ fn nodes_go_over_to_a_new_ca_while_they_run() {
             .replace(pair);
     }
     for node in &mesh.nodes {
-        until("the new ones are in force", || {
+        until("the new certificates are loaded", || {
             node.metric("skein_tls_reloads{port=\"peer\"}") > 0.5
                 && node.metric("skein_tls_files_refused{port=\"peer\"}") < 0.5
         });
     }
-    // It begins with the new ones only, so all connections to it and from it are by these.
+    // After a restart the node has only the new files, so all its connections use them.
     let follower = (mesh.leader() + 1) % 3;
     mesh.nodes[follower].kill();
     mesh.skein(&["put", "a", "two"]).ok();
     mesh.nodes[follower].start();
-    until("it is back and has it", || {
+    until("the restarted node has the write", || {
         mesh.nodes[follower].skein(&["get", "a", "--local"]).stdout == "two\n"
     });
     until("it forwards", || {
@@ -154,7 +154,7 @@ fn nodes_go_over_to_a_new_ca_while_they_run() {
 }
 
 #[test]
-fn a_certificate_that_the_others_would_not_take_is_refused_at_the_start() {
+fn a_peer_certificate_that_others_would_reject_fails_at_startup() {
     let (subnet, dir) = (Subnet::claim(), tempfile::tempdir().unwrap());
     let ip = IpAddr::from(subnet.ip(1));
     let ca = Authority::new(dir.path(), "ca");

@@ -1,4 +1,4 @@
-//! Secrets: they serve on every node, and nobody can read their private keys.
+//! Secrets: every node serves them, and their private keys cannot be read back.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -12,7 +12,7 @@ const SECURE: u16 = 8443;
 const PLAIN: u16 = 8080;
 const HOST: &str = "shop.example";
 
-/// A certificate for `HOST`, and the Secret that it is.
+/// Issues a certificate for `HOST`, and returns it with its Secret.
 fn issue(ca: &Authority, name: &str) -> (Pair, String) {
     let pair = ca.issue_with(name, &[], |parameters| {
         let host = rcgen::SanType::DnsName(HOST.try_into().expect("a name"));
@@ -22,8 +22,8 @@ fn issue(ca: &Authority, name: &str) -> (Pair, String) {
     (pair, secret)
 }
 
-/// Each node answers TLS with the Secret `shop`; who asks any node for `NODE.test` without TLS gets the
-/// answer of that one, over TLS that is checked by the Secret `ca`.
+/// Each node terminates TLS with the Secret `shop`. A plaintext request for `NODE.test` to any node
+/// is proxied to that node over TLS, verified with the Secret `ca`.
 fn config(mesh: &Mesh, ca: &Authority) -> String {
     let ca = std::fs::read_to_string(&ca.pem).expect("read");
     let mut all = vec![
@@ -53,15 +53,15 @@ fn config(mesh: &Mesh, ca: &Authority) -> String {
     all.join("\n---\n")
 }
 
-/// Whether the node called `of` answers over TLS whoever asks `by`.
+/// Whether a request through node `via` reaches node `target` over TLS.
 fn serves_tls(mesh: &Mesh, via: usize, target: usize) -> bool {
     let host = format!("{}.test", mesh.nodes[target].name);
     let response = get(mesh.nodes[via].address(PLAIN), &host, "/");
     response.is_ok_and(|response| response.status == 200 && response.body == "over TLS")
 }
 
-/// The forms in which a part of a text may be somewhere: as it is, as base64 from any place on, and as a
-/// list of numbers.
+/// The encodings in which `text` could leak: verbatim, as base64 at any alignment, and as a list of
+/// byte values.
 fn forms(text: &str) -> Vec<String> {
     use base64::Engine as _;
     let in_base64 = |skip: usize| {
@@ -75,7 +75,7 @@ fn forms(text: &str) -> Vec<String> {
     forms
 }
 
-/// A line in the midst of a file in PEM.
+/// Returns a line from the middle of a PEM file.
 fn line(path: &str) -> String {
     let text = std::fs::read_to_string(path).expect("read");
     text.lines().nth(2).expect("a long text").to_owned()
@@ -85,10 +85,10 @@ fn holds(text: &str, forms: &[String]) -> bool {
     forms.iter().any(|form| text.contains(form.as_str()))
 }
 
-/// The files below a folder, but for the data keys themselves.
+/// Lists the files below `directory`, except the data keys.
 fn files(directory: &Path) -> Vec<std::path::PathBuf> {
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(directory).expect("a folder") {
+    for entry in std::fs::read_dir(directory).expect("a directory") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
             files.extend(self::files(&path));
@@ -101,16 +101,16 @@ fn files(directory: &Path) -> Vec<std::path::PathBuf> {
 
 const PATH: &str = "/skein/config/default/Secret/shop";
 
-/// A way to ask for something, and the answer.
+/// A way of reading data, and what it returned.
 type Channel = (&'static str, String);
 
-/// What shows a Secret as it is kept.
+/// Everything that returns the stored Secret.
 fn channels_showing_secret(mesh: &Mesh) -> Vec<Channel> {
     let run = |arguments: &[&str]| mesh.skein(arguments).ok().stdout;
     let body = format!("{{\"key\":\"{}\"}}", forms(PATH)[2]);
     let head = "POST /v3/kv/range HTTP/1.1\r\nhost: a\r\nconnection: close\r\n";
     let sent = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
-    let json = request(mesh.nodes[1].address(2379), &sent).expect("answered");
+    let json = request(mesh.nodes[1].address(2379), &sent).expect("a response");
     let get = ["config", "get", "secret", "shop", "-o", "json"];
     vec![
         ("get", run(&["get", PATH])),
@@ -121,7 +121,7 @@ fn channels_showing_secret(mesh: &Mesh) -> Vec<Channel> {
     ]
 }
 
-/// What tells of a Secret, or of a file with it.
+/// Everything that mentions the Secret, or reads a file that contains it.
 fn channels_mentioning_secret(mesh: &Mesh, file: &str, renewed: &str) -> Vec<Channel> {
     let run = |arguments: &[&str]| {
         let result = mesh.skein(arguments).ok();
@@ -146,7 +146,7 @@ fn channels_mentioning_secret(mesh: &Mesh, file: &str, renewed: &str) -> Vec<Cha
 }
 
 #[test]
-fn a_private_key_leaves_through_no_door() {
+fn a_private_key_never_leaks() {
     let mut mesh = Mesh::prepare(3);
     for node in &mut mesh.nodes {
         node.start_after("export SKEIN_LOG=trace");
@@ -156,10 +156,10 @@ fn a_private_key_leaves_through_no_door() {
     let ca = Authority::new(&dir, "ca");
     let (pair, first) = issue(&ca, "first");
     mesh.apply(&format!("{first}\n---\n{}", config(&mesh, &ca)));
-    until("every node answers over TLS", || {
+    until("every node serves TLS", || {
         (0..3).all(|of| serves_tls(&mesh, (of + 1) % 3, of))
     });
-    // By any node: two of them forward what they are asked to write.
+    // Write through each node, so that two of them forward the Secret.
     for node in &mesh.nodes {
         node.skein(&["put", PATH, &first]).ok();
     }
@@ -192,23 +192,26 @@ fn a_private_key_leaves_through_no_door() {
         assert!(mentioned[index].1.contains(part), "{:?}", mentioned[index]);
     }
 
-    // Nor is it on a disk, in a log or in a snapshot, where the certificate is.
+    // The key is not in any data directory, log or snapshot either, although the certificate is.
     mesh.skein(&["snapshot", "save", &path("all.skein")]).ok();
     let disks = mesh.nodes.iter().flat_map(|node| files(&node.data));
     let mut everywhere: Vec<_> = disks.collect();
     everywhere.extend(["n1.log", "n2.log", "n3.log", "all.skein"].map(|name| dir.join(name)));
     let mut count = 0;
     for path in everywhere {
-        // What is written anew just now has another name for a moment.
+        // A file that is being replaced may have just been renamed.
         let bytes = std::fs::read(&path).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         assert!(!holds(&text, &keys), "{}", path.display());
         count += usize::from(holds(&text, &certificate));
     }
-    assert!(count >= 6, "in {count} files only: was there a look?");
+    assert!(
+        count >= 6,
+        "the certificate is in only {count} files; the search is broken"
+    );
 }
 
-/// Configs that put a private key where it does not belong, or that is none, and what is said.
+/// Configs with a misplaced or invalid private key, and the expected errors.
 fn bad(good: &str, first: &Pair, second: &Pair) -> Vec<(String, &'static str)> {
     let read = |path: &str| std::fs::read_to_string(path).expect("read");
     let (pem, other) = (read(&first.key), read(&second.key));
@@ -250,21 +253,21 @@ fn bad(good: &str, first: &Pair, second: &Pair) -> Vec<(String, &'static str)> {
         (with("labels", json!(pem)), "a private key"),
         (with("name", json!(pem)), "a private key"),
         (inline.to_string(), "a private key"),
-        // As YAML, without the `|` that keeps the lines, or without a step to the right.
+        // YAML without the `|` that keeps line breaks, or without indentation.
         (format!("kind: Secret\nname: a\nprivate_key: {pem}"), ""),
         (format!("kind: Secret\nname: a\nprivate_key: |\n{pem}"), ""),
     ]
 }
 
 #[test]
-fn what_is_no_good_is_refused_without_a_word_of_it() {
+fn errors_about_a_secret_never_quote_its_key() {
     let mesh = Mesh::start(1);
     let ca = Authority::new(mesh.dir.path(), "ca");
     let ((first, good), (second, _)) = (issue(&ca, "one"), issue(&ca, "two"));
     let keys = [forms(&line(&first.key)), forms(&line(&second.key))].concat();
     for (text, expected) in bad(&good, &first, &second) {
         let by_file = mesh.try_apply(&text, &[]).exits(3);
-        // Whoever writes the key itself is not looked at by a client.
+        // `put` skips the client's validation.
         let by_key = mesh.skein(&["put", PATH, &text]);
         assert_ne!(by_key.code, 0, "{text}");
         for result in [by_file, by_key] {
@@ -282,7 +285,7 @@ fn what_is_no_good_is_refused_without_a_word_of_it() {
 }
 
 #[test]
-fn what_was_sealed_is_taken_back_under_its_own_name() {
+fn a_sealed_key_is_accepted_only_under_its_own_name() {
     let mesh = Mesh::start(1);
     let ca = Authority::new(mesh.dir.path(), "ca");
     mesh.apply(&issue(&ca, "one").1);
@@ -298,7 +301,7 @@ fn what_was_sealed_is_taken_back_under_its_own_name() {
 }
 
 #[test]
-fn whoever_comes_back_with_an_empty_disk_gets_the_keys_again() {
+fn a_node_that_lost_its_data_keys_gets_them_again() {
     let mut mesh = Mesh::start(3);
     let ca = Authority::new(mesh.dir.path(), "ca");
     let (_, secret) = issue(&ca, "one");
@@ -314,7 +317,7 @@ fn whoever_comes_back_with_an_empty_disk_gets_the_keys_again() {
         assert_eq!(file.permissions().mode() & 0o777, 0o600);
     }
 
-    // The one that sealed is gone for good, and another one lost the file alone.
+    // The node that sealed the Secret loses its disk, and another loses only the key file.
     let leader = mesh.leader();
     let (other, third) = ((leader + 1) % 3, (leader + 2) % 3);
     mesh.nodes[leader].kill();
@@ -323,7 +326,7 @@ fn whoever_comes_back_with_an_empty_disk_gets_the_keys_again() {
     std::fs::remove_file(mesh.nodes[other].data.join("data-keys")).expect("removed");
     mesh.nodes[other].start();
     mesh.nodes[leader].start();
-    until("both answer over TLS again", || {
+    until("both serve TLS again", || {
         serves_tls(&mesh, third, leader) && serves_tls(&mesh, third, other)
     });
     for index in 0..3 {
@@ -333,21 +336,21 @@ fn whoever_comes_back_with_an_empty_disk_gets_the_keys_again() {
                 .contains(made.lines().last().expect("a key"))
         );
     }
-    // A new leader seals as well.
+    // A new leader can seal too.
     let (_, renewed) = issue(&ca, "two");
     mesh.apply(&renewed);
-    until("all answer over TLS", || {
+    until("all nodes serve TLS", || {
         (0..3).all(|of| serves_tls(&mesh, third, of))
     });
 }
 
 #[test]
-fn another_data_key_takes_the_old_one_s_place_whoever_ends_meanwhile() {
+fn a_key_rotation_completes_despite_node_failures() {
     let mut mesh = Mesh::start(3);
     let ca = Authority::new(mesh.dir.path(), "ca");
     let (_, secret) = issue(&ca, "one");
     mesh.apply(&format!("{secret}\n---\n{}", config(&mesh, &ca)));
-    until("all answer over TLS", || {
+    until("all nodes serve TLS", || {
         (0..3).all(|of| serves_tls(&mesh, of, of))
     });
     let exported = mesh.skein(&["config", "export"]).ok().stdout;
@@ -358,7 +361,7 @@ fn another_data_key_takes_the_old_one_s_place_whoever_ends_meanwhile() {
     let made = file(&mesh, 0);
     let old = made.lines().last().expect("a key").to_owned();
 
-    // One is away when a follower is asked, and the leader ends right after it.
+    // Rotate through a follower while one node is down, then kill the leader.
     let leader = mesh.leader();
     let (asked, away) = ((leader + 1) % 3, (leader + 2) % 3);
     mesh.nodes[away].stop();
@@ -368,28 +371,28 @@ fn another_data_key_takes_the_old_one_s_place_whoever_ends_meanwhile() {
     let id = rotated["key_id"].as_str().expect("an id").to_owned();
     mesh.nodes[leader].kill();
     mesh.nodes[away].start();
-    until("the old key is forgotten on two nodes", || {
+    until("two nodes have deleted the old key", || {
         [asked, away]
             .iter()
             .all(|index| !file(&mesh, *index).contains(&old))
     });
-    // What it still has on its disk needs the old key, until it is as far as the others.
+    // The old leader needs the old key for its local state until it has caught up.
     mesh.nodes[leader].start();
-    until("it is forgotten everywhere", || {
+    until("all nodes have deleted the old key", || {
         !file(&mesh, leader).contains(&old)
     });
-    until("all answer over TLS as before", || {
+    until("all nodes still serve TLS", || {
         (0..3).all(|of| serves_tls(&mesh, asked, of))
     });
     let kept = mesh.skein(&["get", PATH]).ok().stdout;
     assert!(kept.contains(&format!("sealed:{id}:")), "{kept}");
-    // What was written down before is the same Secret still.
+    // An export from before the rotation still counts as unchanged.
     let again = mesh.try_apply(&exported, &[]).ok().stdout;
     assert!(again.contains("unchanged  Secret/shop"), "{again}");
 }
 
 #[test]
-fn who_is_alone_forgets_no_data_key() {
+fn a_node_without_quorum_never_deletes_a_data_key() {
     let mut mesh = Mesh::start(3);
     let paths = [0, 1, 2].map(|index: usize| mesh.nodes[index].data.join("data-keys"));
     until("all have a key", || paths.iter().all(|path| path.exists()));
@@ -397,18 +400,21 @@ fn who_is_alone_forgets_no_data_key() {
     let file = || std::fs::read_to_string(&paths[alone]).expect("read");
     let old = file().lines().last().expect("a key").to_owned();
     mesh.skein(&["secret", "rotate-key"]).ok();
-    until("it heard of the new key", || file().contains("\nretired "));
-    // A Secret that was sealed before may be in somebody's log; this node has none.
+    until("the node has the new key", || file().contains("\nretired "));
+    // Another member's log may hold a Secret sealed under the old key, although this node has none.
     let others = [(alone + 1) % 3, (alone + 2) % 3];
     others.iter().for_each(|index| mesh.nodes[*index].kill());
-    // Longer than a key is kept that nothing is sealed under.
+    // Longer than the retention of an unused key.
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(20) {
-        assert!(file().contains(&old), "it forgot by itself");
+        assert!(
+            file().contains(&old),
+            "the key was deleted without a quorum"
+        );
         std::thread::sleep(Duration::from_millis(200));
     }
     others.iter().for_each(|index| mesh.nodes[*index].start());
-    until("the old key is forgotten", || !file().contains(&old));
+    until("the old key is deleted", || !file().contains(&old));
 }
 
 #[test]
@@ -456,16 +462,16 @@ fn a_snapshot_needs_the_data_keys_of_its_mesh() {
     assert_eq!(made["secrets_without_key"], json!([]));
 
     start(&mut mesh, &with);
-    until("it answers over TLS as before", || serves_tls(&mesh, 0, 0));
+    until("the node serves TLS as before", || serves_tls(&mesh, 0, 0));
     mesh.nodes[0].stop();
     start(&mut mesh, &without);
     let is_reported = || {
         let page = mesh.nodes[0].admin("/config_dump").expect("a page").body;
         page.contains("it is sealed under the data key")
     };
-    until("it says what is missing", is_reported);
+    until("the missing key is reported", is_reported);
     assert!(mesh.nodes[0].log().contains("apply the Secret again"));
-    // What is exported can be applied all the same, and changes nothing.
+    // An export can still be applied, and changes nothing.
     let exported = mesh.skein(&["config", "export"]).ok().stdout;
     assert!(
         mesh.try_apply(&exported, &[])
@@ -475,9 +481,10 @@ fn a_snapshot_needs_the_data_keys_of_its_mesh() {
     );
     assert!(!serves_tls(&mesh, 0, 0));
     mesh.apply(&secret);
-    until("it answers once the Secret was given again", || {
-        serves_tls(&mesh, 0, 0)
-    });
+    until(
+        "the node serves TLS after the Secret is applied again",
+        || serves_tls(&mesh, 0, 0),
+    );
 }
 
 #[test]

@@ -1,10 +1,10 @@
-//! Clients that no server wants: ten thousand connections that say nothing, requests that do not end, streams that
-//! nobody reads or only slowly, a watch for each key, frames that are none. Others are served all the same, the
-//! admin port answers, and memory has an end. What it does to the time that others wait is measured by
-//! `bench/run --rows abuse`.
+//! The client port under abusive load: ten thousand idle connections, unfinished requests, unread
+//! or slowly read streams, one watch per key, and malformed frames. Other clients and the admin
+//! port must still be served, and memory must stay bounded. `bench/run --rows abuse` measures the
+//! effect on latency.
 //!
-//! `SKEIN_ABUSE=10` does more: 200,000 watchers, and as many connections as half of the files that a process may
-//! have (`ulimit -n`).
+//! `SKEIN_ABUSE=10` scales the load to 200,000 watchers and as many connections as half of `ulimit
+//! -n`.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -32,28 +32,28 @@ const END_HEADERS: u8 = 4;
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const JSON_RANGE: &str = "/v3/kv/range";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
-/// A request for all keys, as protobuf with its length before it: from the first to no end.
+/// A length-prefixed protobuf request for all keys.
 const ALL_KEYS: &[u8] = &[0, 0, 0, 0, 6, 0x0a, 1, 0, 0x12, 1, 0];
 const JSON_ALL_KEYS: &[u8] = br#"{"key":"AA==","range_end":"AA=="}"#;
 
 const MIB: u64 = 1 << 20;
 
-/// So many times what is enough for every day.
+/// The load multiplier.
 fn scale() -> usize {
     std::env::var("SKEIN_ABUSE").map_or(1, |times| times.parse().expect("a number"))
 }
 
-/// Enough for ten thousand connections beside other tests.
+/// Enough descriptors for ten thousand connections while other tests run.
 const FILES: u64 = 1 << 16;
 
-/// Lets this process, and the nodes that it starts, have as many files as they may.
+/// Raises the descriptor limit of this process and its nodes as far as possible.
 fn raise_file_limit() -> u64 {
     let limit = |most| Rlimit {
         current: most,
         maximum: most,
     };
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    // More than the limit is for root alone.
+    // Only root may raise the hard limit.
     if maximum.is_some_and(|most| most < FILES)
         && setrlimit(Resource::Nofile, limit(Some(FILES))).is_ok()
     {
@@ -63,12 +63,12 @@ fn raise_file_limit() -> u64 {
     maximum.unwrap_or(u64::MAX)
 }
 
-/// What a node has in memory now, in bytes.
+/// The node's resident memory in bytes.
 fn resident(node: &Node) -> u64 {
     memory(node, "VmRSS:")
 }
 
-/// The most that it ever had.
+/// The node's peak resident memory in bytes.
 fn peak(node: &Node) -> u64 {
     memory(node, "VmHWM:")
 }
@@ -85,8 +85,8 @@ fn files(node: &Node) -> usize {
     open.unwrap().count()
 }
 
-/// A node that gives back at once what it freed, so that what it has is what it needs: usually the
-/// allocator keeps memory for a second, and on a busy machine that is hundreds of MiB.
+/// Starts a node that returns freed memory immediately. By default the allocator keeps it for a
+/// second, which on a busy machine adds hundreds of MiB to the measurement.
 fn start_with_eager_purge() -> Mesh {
     let mut mesh = Mesh::prepare(1);
     mesh.nodes[0].start_after("export MIMALLOC_PURGE_DELAY=0");
@@ -94,14 +94,14 @@ fn start_with_eager_purge() -> Mesh {
     mesh
 }
 
-/// Everybody else is served, on both ports.
+/// Asserts that the client and admin ports still serve other clients.
 #[track_caller]
 fn assert_serves_others(node: &Node, value: &str) {
     node.skein(&["put", "other", value]).ok();
     let got = node.skein(&["get", "other"]).ok();
     assert_eq!(got.stdout, format!("{value}\n"));
-    assert_eq!(node.admin("/ready").expect("an answer").status, 200);
-    assert_eq!(node.admin("/metrics").expect("an answer").status, 200);
+    assert_eq!(node.admin("/ready").expect("a response").status, 200);
+    assert_eq!(node.admin("/metrics").expect("a response").status, 200);
 }
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
@@ -110,7 +110,8 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&head, &stream.to_be_bytes()[..], payload].concat()
 }
 
-/// The head of a call of gRPC or, for a path of that API, in JSON: fields of HPACK's static table, and the rest spelled out (RFC 7541, 6.2.2).
+/// Encodes the headers of a gRPC or JSON gateway call, with HPACK's static table and literals (RFC
+/// 7541, 6.2.2).
 fn head(path: &str) -> Vec<u8> {
     let text = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
     let (post, http) = (0x83, 0x86);
@@ -133,7 +134,7 @@ fn head(path: &str) -> Vec<u8> {
     .concat()
 }
 
-/// A client of HTTP/2 that never reads, unless the test does.
+/// An HTTP/2 client that reads only when the test asks it to.
 struct RawClient {
     socket: TcpStream,
     stream: u32,
@@ -157,7 +158,7 @@ impl RawClient {
         self.socket.write_all(bytes).unwrap();
     }
 
-    /// Begins a call, and ends it with a body if there is one.
+    /// Starts a call, and ends its stream if a body is given.
     fn call(&mut self, path: &str, body: Option<&[u8]>) {
         let mut call = frame(HEADERS, END_HEADERS, self.stream, &head(path));
         if let Some(body) = body {
@@ -167,19 +168,19 @@ impl RawClient {
         self.send(&call);
     }
 
-    /// Reads a little, if there is something.
+    /// Reads a few bytes, if any are available.
     fn read_some(&mut self) {
         self.socket.set_nonblocking(true).unwrap();
-        // It may have been ended.
+        // The node may have closed the connection.
         let _ = self.socket.read(&mut [0; 4096]);
         self.socket.set_nonblocking(false).unwrap();
     }
 
-    /// All that comes until the other side ends.
+    /// Reads until the node closes the connection.
     fn read_to_end(mut self) -> Vec<u8> {
         let mut read = Vec::new();
         let mut chunk = [0; 4096];
-        // It may end with a reset.
+        // The close may be a reset.
         while let Ok(count @ 1..) = self.socket.read(&mut chunk) {
             read.extend_from_slice(&chunk[..count]);
         }
@@ -187,7 +188,7 @@ impl RawClient {
     }
 }
 
-/// Whether the other end is still there. Takes whatever came from it.
+/// Discards pending input and returns whether the connection is still open.
 fn is_open(socket: &mut TcpStream) -> bool {
     let mut some = [0; 1024];
     loop {
@@ -200,7 +201,7 @@ fn is_open(socket: &mut TcpStream) -> bool {
 }
 
 #[test]
-fn thousands_of_connections_that_come_to_nothing_cost_others_nothing() {
+fn thousands_of_idle_connections_do_not_affect_other_clients() {
     let capacity = usize::try_from(raise_file_limit() / 2).unwrap_or(usize::MAX);
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
@@ -223,20 +224,20 @@ fn thousands_of_connections_that_come_to_nothing_cost_others_nothing() {
         socket.set_nonblocking(true).unwrap();
         held.push(socket);
     }
-    // Where that took long, the node has ended the first silent ones already.
-    until("all are taken in", || {
+    // If connecting was slow, the node has already closed the first idle connections.
+    until("all connections are accepted", || {
         files(node) >= open + held.iter_mut().map(is_open).filter(|&open| open).count()
     });
     assert_serves_others(node, "beside");
     let each = resident(node).saturating_sub(before) / count as u64;
     assert!(each < 64 * 1024, "{each} bytes for each of {count}");
     drop(held);
-    until("nothing is left of them", || files(node) < open + 50);
+    until("all connections are closed", || files(node) < open + 50);
     assert_serves_others(node, "after");
 }
 
 #[test]
-fn half_open_calls_and_frames_that_are_none_hurt_only_themselves() {
+fn half_open_calls_and_malformed_frames_do_not_affect_other_clients() {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
     assert_serves_others(node, "before");
@@ -248,11 +249,14 @@ fn half_open_calls_and_frames_that_are_none_hurt_only_themselves() {
     }
     let mismatches = || node.metric("skein_port_strangers_total{port=\"client\"}");
     assert!(mismatches() < 1.0);
-    // A frame of 16 MiB, of which nothing comes; then a message of 4 GiB, likewise.
+    // Announce a 16 MiB frame and then a 4 GiB message, and send neither.
     let mut large = RawClient::connect(node);
     large.send(&[0xff, 0xff, 0xff, DATA, 0, 0, 0, 0, 1]);
-    assert!(!large.read_to_end().is_empty(), "it is told before it ends");
-    until("it is counted", || mismatches() > 0.5);
+    assert!(
+        !large.read_to_end().is_empty(),
+        "an error precedes the close"
+    );
+    until("the protocol error is counted", || mismatches() > 0.5);
     let mut claims = RawClient::connect(node);
     let head = frame(HEADERS, END_HEADERS, 1, &head(RANGE));
     claims.send(&[head, frame(DATA, 0, 1, &[0, 0xff, 0xff, 0xff, 0xff])].concat());
@@ -280,7 +284,7 @@ fn all_keys() -> RangeRequest {
     }
 }
 
-/// All keys together have so many MiB.
+/// The number of values, each of 1 MiB.
 const VALUES: u64 = 16;
 
 async fn put_large_values(client: &Client) {
@@ -298,11 +302,11 @@ async fn put_large_values(client: &Client) {
     }
 }
 
-/// HTTP/2 takes a whole answer out of its body when the client lets it send a single byte.
+/// With a window of one byte, HTTP/2 still takes the whole response out of its body and buffers it.
 const WINDOW_OF_1: &[u8] = &[0, INITIAL_WINDOW_SIZE, 0, 0, 0, 1];
 
 #[test]
-fn clients_that_read_nothing_share_the_memory_and_end_when_others_need_it() {
+fn clients_that_do_not_read_share_a_memory_budget_and_are_disconnected() {
     let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -313,7 +317,8 @@ fn clients_that_read_nothing_share_the_memory_and_end_when_others_need_it() {
     let mut clients: Vec<RawClient> = (0..16)
         .map(|_| RawClient::with_settings(node, WINDOW_OF_1))
         .collect();
-    // Alone, each would have 64 MiB, and those of HTTP/1.1 one answer.
+    // Without a shared budget, each HTTP/2 client could hold 64 MiB, and each HTTP/1.1 client one
+    // response.
     for raw in &mut clients {
         (0..8).for_each(|_| raw.call(RANGE, Some(ALL_KEYS)));
     }
@@ -326,20 +331,20 @@ fn clients_that_read_nothing_share_the_memory_and_end_when_others_need_it() {
         socket
     });
     let _plain: Vec<TcpStream> = plain.collect();
-    until("they have what they may have", || {
+    until("the response buffer is full", || {
         resident(node) > before + 450 * MIB
     });
     assert_serves_others(node, "beside");
     let response = runtime.block_on(client.range(all_keys())).unwrap();
     assert!(response.count as u64 >= VALUES);
     let most = peak(node).saturating_sub(before);
-    // Half of what they asked for; usually 530 to 730 MiB.
+    // Half of the requested total; typically 530 to 730 MiB.
     assert!(most < 1024 * MIB, "{} MiB", most / MIB);
     assert!(node.log().contains("does not read its answers"));
 }
 
 #[test]
-fn answers_that_nobody_reads_do_not_fill_the_memory() {
+fn unread_responses_use_bounded_memory() {
     let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -353,7 +358,7 @@ fn answers_that_nobody_reads_do_not_fill_the_memory() {
         (JSON_RANGE, JSON_ALL_KEYS, WINDOW_OF_1),
     ] {
         let mut raw = RawClient::with_settings(node, settings);
-        // Answers of 3 GiB in all.
+        // 3 GiB of responses in total.
         for _ in 0..200 {
             raw.call(path, Some(request));
         }
@@ -365,7 +370,7 @@ fn answers_that_nobody_reads_do_not_fill_the_memory() {
         assert!(most < 256 * MIB, "{} MiB of {path}", most / MIB);
     }
 
-    // Whoever reads gets everything, however much was asked for at a time.
+    // A client that reads gets every response, however many are in flight.
     let reads = (0..10).map(|_| {
         let client = client.clone();
         runtime.spawn(async move { client.range(all_keys()).await })
@@ -379,31 +384,31 @@ fn answers_that_nobody_reads_do_not_fill_the_memory() {
 }
 
 #[test]
-fn requests_that_do_not_end_share_the_memory() {
+fn unfinished_requests_share_a_memory_budget() {
     let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     assert_serves_others(node, "before");
     let before = resident(node);
     let head = format!("POST {JSON_RANGE} HTTP/1.1\r\nhost: a\r\ncontent-length: 6000000\r\n\r\n");
     let request = [head.as_bytes(), &vec![b' '; 5 * MIB as usize]].concat();
-    // 1.5 GiB in all.
+    // 1.5 GiB in total.
     let mut held = Vec::new();
     for _ in 0..300 {
         let mut socket = TcpStream::connect(node.address(2379)).unwrap();
         socket.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
-        // It may be the one that is ended, but it is not left waiting.
+        // The node may close this connection, but must not leave it blocked.
         let error = socket.write_all(&request).err().map(|error| error.kind());
         assert_ne!(error, Some(ErrorKind::WouldBlock));
         held.push(socket);
     }
     assert_serves_others(node, "beside");
     let most = peak(node).saturating_sub(before);
-    // Usually 560 MiB.
+    // Typically 560 MiB.
     assert!(most < 1024 * MIB, "{} MiB", most / MIB);
     assert!(node.log().contains("does not end its requests"));
 }
 
-/// A watch of all keys from this one on, as protobuf with its length before it.
+/// A length-prefixed protobuf request to watch all keys from `key` on.
 fn watch_from(key: &str, start_revision: u8) -> Vec<u8> {
     let length = |bytes: &[u8]| u8::try_from(bytes.len()).unwrap();
     let create = [
@@ -417,7 +422,7 @@ fn watch_from(key: &str, start_revision: u8) -> Vec<u8> {
 }
 
 #[test]
-fn watches_that_are_not_read_or_slowly_share_the_memory() {
+fn unread_and_slow_watches_share_a_memory_budget() {
     let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -430,7 +435,7 @@ fn watches_that_are_not_read_or_slowly_share_the_memory() {
         RawClient::with_settings(node, settings)
     };
     let mut clients: Vec<RawClient> = (0..32).map(connect).collect();
-    // Half of the watches ask for all that was, and half for what is to come. None shares its events with another.
+    // Half of the watches replay history and half wait for new events. No two share their events.
     for (index, raw) in clients.iter_mut().enumerate() {
         for number in 0..32 {
             let watch = watch_from(&format!("a{index}/{number}"), number % 2);
@@ -443,7 +448,7 @@ fn watches_that_are_not_read_or_slowly_share_the_memory() {
         assert_serves_others(node, &round.to_string());
     }
     let most = peak(node).saturating_sub(before);
-    // Usually 1,080 MiB: what waits for streams, and what they will be sent; 128 more are the store's own.
+    // Typically 1,080 MiB of queued and encoded events, plus 128 MiB for the store itself.
     assert!(most < 1536 * MIB, "{} MiB", most / MIB);
     assert!(node.log().contains("does not read its answers"));
 }
@@ -459,7 +464,7 @@ fn watch_of(key: String) -> WatchRequest {
 }
 
 #[test]
-fn a_watch_for_each_of_many_keys_is_served_and_small() {
+fn one_watch_per_key_uses_little_memory() {
     const STREAM: usize = 10_000;
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
@@ -494,7 +499,7 @@ fn a_watch_for_each_of_many_keys_is_served_and_small() {
             let events = next.await.expect("in time").unwrap().unwrap();
             assert_eq!(events.events.len(), 1, "{events:?}");
             assert_eq!(events.events[0].kv.as_ref().unwrap().key, key);
-            // Nobody else watches it.
+            // No other watch matches this key.
             let more = tokio::time::timeout(Duration::from_millis(50), responses.message());
             assert!(more.await.is_err());
         }

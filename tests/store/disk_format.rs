@@ -1,5 +1,5 @@
-//! Data directories that earlier builds wrote, each by `tests/fixtures/make`: this one opens them, whole.
-//! What a later one wrote it refuses.
+//! On-disk compatibility. This build opens the data directories of earlier builds, which
+//! `tests/fixtures/make` created, and refuses newer formats.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::harness::{Mesh, until};
 
 #[test]
-fn what_every_earlier_format_holds_is_there() {
+fn opens_data_directories_of_every_earlier_format() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures");
     let files = std::fs::read_dir(fixtures).unwrap();
     let files = files.map(|entry| entry.unwrap().path());
@@ -27,7 +27,7 @@ fn what_every_earlier_format_holds_is_there() {
 
         let node = &mesh.nodes[0];
         let get = |key: &str| node.skein(&["get", key]).ok().stdout;
-        // In the log alone, in rows and snapshots, and bound to a lease.
+        // One key is only in the log, one is in the backend and snapshots, and one has a lease.
         assert_eq!((&*get("last"), &*get("k/1")), ("write\n", "one\n"));
         assert_eq!(get("leased"), "yes\n");
         let all = node.skein(&["get", "k/", "--prefix", "-o", "json"]).ok();
@@ -38,7 +38,7 @@ fn what_every_earlier_format_holds_is_there() {
             listener["name"] == "edge" && listener["state"] == "listening"
         });
         let log = node.log();
-        // What it serves before the store is open, too.
+        // The last-known-good config, which is served before the store opens, is readable too.
         let serves = log.contains("serving the last-known-good config");
         assert!(
             serves && !log.contains("found damage"),
@@ -48,7 +48,7 @@ fn what_every_earlier_format_holds_is_there() {
 }
 
 #[test]
-fn a_log_of_a_newer_format_is_refused_by_name_and_left_as_it_is() {
+fn a_newer_log_format_is_refused_and_left_unchanged() {
     let mut mesh = Mesh::start(1);
     mesh.skein(&["put", "k", "v"]).ok();
     let node = &mut mesh.nodes[0];
@@ -56,7 +56,7 @@ fn a_log_of_a_newer_format_is_refused_by_name_and_left_as_it_is() {
     let files = std::fs::read_dir(node.data.join("wal")).unwrap();
     let path = files.map(|file| file.unwrap().path()).min().unwrap();
     let original = std::fs::read(&path).unwrap();
-    // The version, and behind it the checksum of the rest of the file's head.
+    // Bump the version, and recompute the header checksum that follows it.
     let mut newer = original.clone();
     newer[8] += 1;
     let checksum = crc32fast::hash(&[&newer[..12], &newer[16..64]].concat());
@@ -65,7 +65,7 @@ fn a_log_of_a_newer_format_is_refused_by_name_and_left_as_it_is() {
 
     node.start();
     let line = "has format version 2, and this binary reads up to 1; run the newer skein";
-    until("it says why it has no store", || node.log().contains(line));
+    until("the version error is logged", || node.log().contains(line));
     node.kill();
     assert!(std::fs::read(&path).unwrap() == newer);
     std::fs::write(&path, original).unwrap();

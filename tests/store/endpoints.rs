@@ -1,4 +1,4 @@
-//! Which of its `--endpoints` a command uses, with real nodes.
+//! Endpoint selection and failover of the commands, against real nodes.
 
 use std::net::TcpListener;
 
@@ -6,13 +6,13 @@ use crate::harness::{Authority, Mesh, skein, until};
 
 #[test]
 fn commands_prefer_a_node_with_quorum_and_name_it() {
-    // To a client, what is left of this mesh is the minority side of a partition.
+    // To a client, the remaining node looks like the minority side of a partition.
     let mut minority = Mesh::start(3);
     for node in &mut minority.nodes[1..] {
         node.kill();
     }
     let isolated = &minority.nodes[0];
-    until("it has noticed", || {
+    until("the node reports the loss of quorum", || {
         isolated
             .status()
             .is_some_and(|it| it["has_quorum"] == false)
@@ -24,7 +24,7 @@ fn commands_prefer_a_node_with_quorum_and_name_it() {
 
     assert_eq!(run(&["status", "-o", "json"]).json()["has_quorum"], true);
     let note = run(&["put", "a", "1"]).stderr;
-    let expected = format!("answered by {healthy}; skipped {}: ", isolated.client());
+    let expected = format!("served by {healthy}; skipped {}: ", isolated.client());
     assert!(note.starts_with(&expected), "{note}");
     let file = majority.dir.path().join("api.yaml");
     std::fs::write(&file, "kind: Cluster\nname: api\nservice: api\n").unwrap();
@@ -43,7 +43,7 @@ fn commands_prefer_a_node_with_quorum_and_name_it() {
 }
 
 #[test]
-fn an_endpoint_that_stalls_in_the_tls_handshake_is_passed_over() {
+fn skips_an_endpoint_that_stalls_in_the_tls_handshake() {
     let mesh = Mesh::start(1);
     let ca = Authority::new(mesh.dir.path(), "ca");
     let stalled = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,6 +1,6 @@
-//! File systems without room: the store of that node waits for some, and traffic goes on.
+//! Full disks: the node's store waits for free space while the proxy keeps serving.
 //!
-//! Each is a real one of its own, in memory, that only its node sees.
+//! Each test uses a real tmpfs in the node's own mount namespace.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -9,9 +9,9 @@ use rustix::process::Signal;
 
 use crate::harness::{Mesh, Node, Traffic, Upstream, get, skein, until, until_some};
 
-/// Three nodes that serve, each with a log of small files, so that a full disk is soon felt.
+/// Starts three serving nodes with small log segments, so that a full disk is noticed quickly.
 fn mesh() -> (Mesh, Upstream) {
-    let mut mesh = Mesh::prepare(3).with(&["--log-file", "16KiB"]);
+    let mut mesh = Mesh::prepare(3).with(&["--wal-segment-size", "16KiB"]);
     for node in &mut mesh.nodes {
         node.start();
     }
@@ -21,7 +21,7 @@ fn mesh() -> (Mesh, Upstream) {
     (mesh, upstream)
 }
 
-/// Takes all the room that there is.
+/// Fills the node's disk.
 fn fill(node: &Node) {
     let mut ballast = File::create(node.small_disk().join("ballast")).unwrap();
     for size in [65_536, 512] {
@@ -43,7 +43,7 @@ fn serves(node: &Node) -> bool {
 }
 
 #[test]
-fn a_full_disk_stops_the_store_of_that_node_until_there_is_room_and_no_traffic() {
+fn a_full_disk_pauses_the_store_of_that_node_but_not_its_traffic() {
     let (mut mesh, _upstream) = mesh();
     let full = mesh.leader();
     mesh.nodes[full].stop();
@@ -54,8 +54,8 @@ fn a_full_disk_stops_the_store_of_that_node_until_there_is_room_and_no_traffic()
     fill(&mesh.nodes[full]);
     let value = "x".repeat(10_000);
     let name = mesh.nodes[full].name.clone();
-    until("every node tells of the fault", || {
-        // The others go on with the writes, whoever led.
+    until("every node reports the error", || {
+        // The other nodes keep accepting writes, whichever was the leader.
         mesh.skein(&["put", "much", &value]);
         mesh.nodes.iter().all(|node| {
             let output = node.status_of(&name);
@@ -70,15 +70,15 @@ fn a_full_disk_stops_the_store_of_that_node_until_there_is_room_and_no_traffic()
     until("the others have a leader", || {
         mesh.nodes[other].skein(&["put", "after", "yes"]).code == 0
     });
-    // Whoever asks the full node first is served by another one: nothing was proposed there.
+    // A write sent to the full node fails over, because nothing was proposed there.
     let (here, there) = (mesh.nodes[full].client(), mesh.nodes[other].client());
     let put = ["put", "after", "yes"];
     let endpoints = format!("{here},{there}");
     skein(&[&put[..], &["--endpoints", &endpoints]].concat()).ok();
     let refused = mesh.nodes[full].skein(&put).exits(1).stderr;
     let is_sure = !refused.contains("unknown");
-    assert!(is_sure, "surely nothing was written: {refused}");
-    // The others still send it what they write.
+    assert!(is_sure, "the outcome must be definite: {refused}");
+    // The other nodes keep sending it their writes.
     let before = mesh.nodes[full].log().len();
     for value in 0..20 {
         let put = ["put", "more", &value.to_string()];
@@ -86,26 +86,27 @@ fn a_full_disk_stops_the_store_of_that_node_until_there_is_room_and_no_traffic()
     }
     let log = mesh.nodes[full].log().split_off(before);
     let errors = log.matches("ERROR").count();
-    assert!(errors < 5, "it says that again and again: {log}");
+    assert!(errors < 5, "the error is logged repeatedly: {log}");
 
     free_space(&mesh.nodes[full]);
     mesh.wait_synced();
-    until("it has what was written meanwhile", || {
+    until("the node has caught up", || {
         let read = mesh.nodes[full].skein(&["get", "more", "--local"]);
         read.stdout.trim() == "19"
     });
     traffic.wait_for(100);
     traffic.stop_without_failures();
-    assert!(mesh.nodes[full].stop().success(), "it is whole");
+    assert!(mesh.nodes[full].stop().success(), "the node stops cleanly");
 }
 
-/// What it applied last is not in its log, and the others, who could tell it, stand still for a while.
+/// The last applied entries are not in the node's log, and the other members, which have them, are
+/// frozen.
 #[test]
-fn a_store_that_returns_shows_no_older_state_than_before_its_disk_was_full() {
+fn a_reopened_store_never_serves_older_state_than_before_the_disk_was_full() {
     let (mut mesh, _upstream) = mesh();
     let full = (mesh.leader() + 1) % 3;
     mesh.nodes[full].stop();
-    // It gets all of these at once, together with the news that they are committed.
+    // The node receives all these entries at once, already committed.
     let written = 40;
     for number in 1..=written {
         mesh.skein(&["put", "count", &format!("{number:1000}")])
@@ -122,10 +123,10 @@ fn a_store_that_returns_shows_no_older_state_than_before_its_disk_was_full() {
             _ => None,
         }
     };
-    until("it feels that its disk is full", || {
+    until("the node notices the full disk", || {
         damaged.log().contains("waits until there is room")
     });
-    let shown = until_some("the store that has stopped is read", count);
+    let shown = until_some("the paused store serves a local read", count);
     first.signal(Signal::STOP);
     second.signal(Signal::STOP);
     let starts = || damaged.log().matches("node started").count();
@@ -142,7 +143,7 @@ fn a_store_that_returns_shows_no_older_state_than_before_its_disk_was_full() {
 }
 
 #[test]
-fn a_node_that_starts_on_a_full_disk_serves_and_returns_when_there_is_room() {
+fn a_node_started_on_a_full_disk_serves_and_recovers_when_space_is_freed() {
     let (mut mesh, _upstream) = mesh();
     mesh.nodes[2].stop();
     mesh.skein(&["put", "k", "v"]).ok();
@@ -150,29 +151,29 @@ fn a_node_that_starts_on_a_full_disk_serves_and_returns_when_there_is_room() {
     let damaged = &mesh.nodes[2];
     until("it serves", || serves(damaged));
     let value = "x".repeat(10_000);
-    until("it feels that its disk is full", || {
+    until("the node notices the full disk", || {
         mesh.nodes[0].skein(&["put", "much", &value]).ok();
         damaged.log().contains("waits until there is room")
     });
     assert!(serves(damaged));
     free_space(damaged);
     mesh.wait_synced();
-    assert!(mesh.nodes[2].stop().success(), "it is whole");
+    assert!(mesh.nodes[2].stop().success(), "the node stops cleanly");
 }
 
 #[test]
-fn a_node_that_cannot_write_its_disk_serves_until_it_can() {
+fn a_node_on_a_read_only_disk_serves_and_recovers_when_it_is_writable() {
     let (mut mesh, _upstream) = mesh();
     mesh.nodes[2].stop();
-    // As file systems are mounted after an error.
+    // File systems are remounted read-only after an error.
     mesh.nodes[2].start_on_small_disk("mount -o remount,ro .");
     let damaged = &mesh.nodes[2];
     until("it serves", || serves(damaged));
-    until("it says why it does no more than that", || {
+    until("the cause is logged", || {
         damaged.log().contains("is not writable")
     });
     damaged.run_on_disk("mount -o remount,rw .");
     mesh.wait_synced();
     assert!(serves(damaged));
-    assert!(mesh.nodes[2].stop().success(), "it is whole");
+    assert!(mesh.nodes[2].stop().success(), "the node stops cleanly");
 }

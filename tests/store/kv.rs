@@ -1,4 +1,4 @@
-//! Keys by the command line, through every node, and what becomes of them when nodes die.
+//! Reads, writes and watches through every node, and under node failures.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +19,7 @@ fn fields(value: &Value) -> Vec<&str> {
     object.keys().map(String::as_str).collect()
 }
 
-/// The kind of an error that was given as JSON, and its message.
+/// Returns the kind and message of a JSON error.
 #[track_caller]
 fn error(result: &CommandOutput) -> (String, String) {
     let error: Value = serde_json::from_str(&result.stderr).expect("one line of JSON");
@@ -78,7 +78,7 @@ fn compact(node: &Node, revision: i64) {
 }
 
 #[test]
-fn leader_and_followers_alike_serve_every_command() {
+fn the_leader_and_followers_serve_every_command() {
     let mesh = Mesh::start(3);
     for writer in &mesh.nodes {
         let value = format!("by {}", writer.name);
@@ -103,7 +103,7 @@ fn leader_and_followers_alike_serve_every_command() {
 }
 
 #[test]
-fn a_read_on_any_node_sees_what_was_acknowledged_on_another() {
+fn a_read_on_any_node_sees_writes_acknowledged_by_another() {
     let mesh = Mesh::start(3);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
@@ -127,7 +127,7 @@ fn a_read_on_any_node_sees_what_was_acknowledged_on_another() {
 }
 
 #[test]
-fn ranges_are_by_prefix_revision_and_limit() {
+fn ranges_support_prefix_revision_and_limit() {
     let mesh = Mesh::start(1);
     let run = |arguments: &[&str]| mesh.skein(arguments).ok().stdout;
     for (key, value) in [("a/1", "one"), ("a/2", "two"), ("a/3", "three"), ("b", "x")] {
@@ -257,7 +257,7 @@ fn every_failure_has_its_exit_code_and_kind() {
 }
 
 #[test]
-fn compacted_history_is_an_error_that_says_so() {
+fn reading_compacted_history_is_a_clear_error() {
     let mesh = Mesh::start(1);
     for value in ["1", "2", "3"] {
         mesh.skein(&["put", "a", value]).ok();
@@ -280,7 +280,7 @@ fn compacted_history_is_an_error_that_says_so() {
 }
 
 #[test]
-fn a_value_that_is_too_large_is_refused_in_clear_words() {
+fn an_oversized_value_is_a_clear_error() {
     let mesh = Mesh::start(3);
     let write = |bytes: usize, node: &Node| {
         let value = vec![b'x'; bytes];
@@ -304,7 +304,7 @@ fn a_value_that_is_too_large_is_refused_in_clear_words() {
 fn a_watch_loses_and_repeats_nothing_when_its_node_is_killed() {
     let mut mesh = Mesh::start(3);
     let leader = mesh.leader();
-    // The watch begins at a follower, so that writing goes on without a pause.
+    // Watch through a follower, so that killing it does not interrupt the writes.
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
     let endpoints: Vec<String> = [first, second, leader]
         .map(|index| mesh.nodes[index].client())
@@ -351,13 +351,13 @@ fn a_watch_loses_and_repeats_nothing_when_its_node_is_killed() {
 }
 
 #[test]
-fn a_write_goes_on_with_the_next_endpoint_only_if_it_surely_was_not_proposed() {
+fn a_write_fails_over_only_if_it_was_certainly_not_proposed() {
     let mesh = Mesh::start(3);
     let leader = mesh.leader();
     let follower = &mesh.nodes[(leader + 1) % 3];
     let nobody = format!("{}:2379", mesh.subnet.ip(99));
 
-    // Nobody listens there: surely nothing was proposed.
+    // The connection is refused, so nothing was proposed.
     let both = format!("{nobody},{}", follower.client());
     skein(&["put", "a", "1", "--endpoints", &both]).ok();
     assert_eq!(
@@ -365,7 +365,7 @@ fn a_write_goes_on_with_the_next_endpoint_only_if_it_surely_was_not_proposed() {
         "1\n"
     );
 
-    // A node that took the write and says nothing may have done it.
+    // A node that received the write but does not respond may have committed it.
     mesh.nodes[leader].signal(Signal::STOP);
     let both = format!("{},{}", mesh.nodes[leader].client(), follower.client());
     let arguments = ["--endpoints", &both, "--timeout", "2s", "-o", "json"];
@@ -373,26 +373,26 @@ fn a_write_goes_on_with_the_next_endpoint_only_if_it_surely_was_not_proposed() {
     let (kind, message) = error(&unknown);
     assert_eq!(kind, "outcome_unknown", "{message}");
     assert!(message.contains("read before trying again"), "{message}");
-    // Reads, and writes elsewhere, go on as soon as there is another leader.
+    // Reads, and writes to other nodes, succeed once there is a new leader.
     until("the others elect a leader and write", || {
         follower.skein(&["put", "a", "3", "--timeout", "2s"]).code == 0
     });
     let read = skein(&["get", "a", "--endpoints", &both, "--timeout", "8s"]).ok();
     assert_eq!(read.stdout, "3\n");
     mesh.nodes[leader].signal(Signal::CONT);
-    // What it had in hand it may only answer as what it is: late.
+    // The old leader must not serve its stale state.
     until("the old leader follows", || {
         mesh.nodes[leader].skein(&["get", "a"]).stdout == "3\n"
     });
 }
 
 #[test]
-fn a_node_that_knows_no_leader_says_that_it_surely_did_not_write() {
+fn a_node_without_a_leader_fails_writes_with_a_definite_error() {
     let mut mesh = Mesh::start(3);
     mesh.skein(&["put", "a", "1"]).ok();
-    // The next write tells everybody that the one before is committed.
+    // The next write tells all members that the previous one is committed.
     mesh.skein(&["put", "next", "1"]).ok();
-    until("all have heard of it", || {
+    until("all nodes have the write", || {
         let local = |node: &Node| node.skein(&["get", "next", "--local"]).code == 0;
         mesh.nodes.iter().all(local)
     });
@@ -414,17 +414,17 @@ fn a_node_that_knows_no_leader_says_that_it_surely_did_not_write() {
     assert_eq!(kind, "unreachable", "{message}");
     assert!(message.contains("etcdserver: no leader"), "{message}");
     assert_eq!(alone.skein(&["get", "a", "--local"]).ok().stdout, "1\n");
-    assert_eq!(alone.status().expect("it answers")["has_quorum"], false);
+    assert_eq!(alone.status().expect("a status")["has_quorum"], false);
     assert!(alone.skein(&["status"]).ok().stdout.contains("NO QUORUM"));
 
-    // Since nothing was proposed, a write goes on to a node that knows a leader.
+    // Nothing was proposed, so the write fails over to a node that has a leader.
     let other = Mesh::start(1);
     let both = format!("{},{}", alone.client(), other.nodes[0].client());
     skein(&["put", "b", "1", "--endpoints", &both]).ok();
 }
 
 #[test]
-fn a_leader_whose_followers_were_slow_for_a_moment_writes_when_they_are_back() {
+fn a_write_waits_for_briefly_stalled_followers() {
     let mesh = Mesh::start(3);
     let leader = mesh.leader();
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
@@ -434,14 +434,14 @@ fn a_leader_whose_followers_were_slow_for_a_moment_writes_when_they_are_back() {
     };
     signal_followers(Signal::STOP);
     let leader = &mesh.nodes[leader];
-    until("the leader hears no quorum", || {
+    until("the leader reports no quorum", || {
         leader
             .status()
             .is_some_and(|status| status["has_quorum"] == false)
     });
     std::thread::scope(|scope| {
         let writing = scope.spawn(|| leader.skein(&["put", "a", "1", "--timeout", "30s"]));
-        // Time for the write to arrive: one that comes later would prove nothing.
+        // Let the write arrive first; a later one would prove nothing.
         std::thread::sleep(Duration::from_millis(500));
         signal_followers(Signal::CONT);
         writing.join().expect("it ends").ok();
@@ -449,7 +449,7 @@ fn a_leader_whose_followers_were_slow_for_a_moment_writes_when_they_are_back() {
     assert_eq!(mesh.skein(&["get", "a"]).ok().stdout, "1\n");
 }
 
-/// Writers that go on until they are told to stop, and what was acknowledged to them.
+/// Background writers, and the writes that were acknowledged to them.
 struct Writers {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<Mutex<BTreeMap<String, i64>>>,
@@ -487,7 +487,7 @@ impl Writers {
         self.acknowledged.lock().unwrap().len()
     }
 
-    /// Stops them; the key and the revision of each acknowledged write.
+    /// Stops the writers and returns the key and revision of each acknowledged write.
     fn stop(self) -> BTreeMap<String, i64> {
         self.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
@@ -554,8 +554,9 @@ fn nothing_acknowledged_is_lost_when_all_nodes_are_killed_at_once() {
     }
 }
 
-/// The thresholds are the product's own, so this writes for minutes; `store-raft` proves the same with
-/// small ones in every run. `cargo test -p skein --test integration -- --ignored far_behind`
+/// Uses the production snapshot thresholds, so it writes for minutes. `store-raft` tests the same
+/// with small thresholds on every run. `cargo test -p skein --test integration -- --ignored
+/// far_behind`
 #[test]
 #[ignore = "writes 10,500 log entries one by one"]
 fn a_node_far_behind_catches_up_by_a_snapshot() {
@@ -579,5 +580,8 @@ fn a_node_far_behind_catches_up_by_a_snapshot() {
         read.code == 0 && read.json()["revision"] == last
     });
     let log = mesh.nodes[late].log();
-    assert!(log.contains("snapshot"), "it came by a snapshot: {log}");
+    assert!(
+        log.contains("snapshot"),
+        "the node installed a snapshot: {log}"
+    );
 }

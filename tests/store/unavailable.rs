@@ -1,4 +1,4 @@
-//! Nodes whose store opens late, or never: traffic goes on, and whoever asks is told at once.
+//! Nodes whose store opens late or never: the proxy keeps serving, and store requests fail fast.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -15,7 +15,7 @@ fn serves(node: &Node) -> bool {
     get(node.address(8080), "any", "/").is_ok_and(|response| response.status == 200)
 }
 
-/// Spoils the head of the oldest segment of a stopped node's log, and returns its path.
+/// Corrupts the oldest log segment of a stopped node, and returns its path.
 fn damage_log(node: &Node) -> PathBuf {
     let segments = std::fs::read_dir(node.data.join("wal")).unwrap();
     let oldest = segments.map(|entry| entry.unwrap().path()).min().unwrap();
@@ -24,7 +24,7 @@ fn damage_log(node: &Node) -> PathBuf {
     oldest
 }
 
-/// The error lines of its log that name `part`.
+/// Counts the error lines in the node's log that contain `part`.
 fn errors_with(node: &Node, part: &str) -> usize {
     let log = node.log();
     let lines = log.lines();
@@ -34,14 +34,14 @@ fn errors_with(node: &Node, part: &str) -> usize {
 }
 
 #[test]
-fn a_damaged_log_costs_one_node_its_store_and_nobody_any_traffic() {
+fn a_damaged_log_disables_the_store_of_one_node_but_no_traffic() {
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
     mesh.skein(&["put", "k", "v"]).ok();
     mesh.nodes[2].stop();
     let path = damage_log(&mesh.nodes[2]).display().to_string();
-    // Without a majority of the others it cannot return.
+    // It cannot rejoin without a quorum of the other members.
     mesh.nodes[1].stop();
     mesh.nodes[2].start();
     let (whole, damaged) = (&mesh.nodes[0], &mesh.nodes[2]);
@@ -55,18 +55,20 @@ fn a_damaged_log_costs_one_node_its_store_and_nobody_any_traffic() {
             detached && error.is_some_and(|error| error.contains(part))
         })
     };
-    until("it tells which file is damaged", || reports(damaged, &path));
-    until("the others tell that it has no store", || {
+    until("the node reports the damaged file", || {
+        reports(damaged, &path)
+    });
+    until("the others report that it has no store", || {
         reports(whole, "the store cannot be opened")
     });
     assert!(damaged.skein(&["status"]).ok().stdout.contains(&path));
     let ready = damaged.admin("/ready").unwrap();
-    assert_eq!(ready.status, 200, "traffic is welcome: {}", ready.body);
+    assert_eq!(ready.status, 200, "the proxy is ready: {}", ready.body);
     assert!(ready.body.contains(&path), "{}", ready.body);
     assert!(damaged.metric("skein_store_fault") > 0.5);
     assert_eq!(errors_with(damaged, &path), 1, "{}", damaged.log());
 
-    // Asked alone, it names the fault; asked first, it hands over to the next one.
+    // As the only endpoint it returns the error; as the first, the client fails over.
     for call in [&["put", "k", "v"][..], &["get", "k"], &["members"]] {
         let refused = damaged.skein(call).exits(1).stderr;
         assert!(refused.contains(&path), "{call:?}: {refused}");
@@ -78,13 +80,13 @@ fn a_damaged_log_costs_one_node_its_store_and_nobody_any_traffic() {
     traffic.wait_for(100);
     traffic.stop_without_failures();
 
-    // It was never whole, and says so at its end.
+    // The store never opened, so the node exits with an error.
     assert_eq!(mesh.nodes[2].stop().code(), Some(1));
     assert!(mesh.nodes[2].log().contains("ran without a store"));
 }
 
 #[test]
-fn a_node_with_a_damaged_log_returns_as_a_new_member_and_its_traffic_goes_on() {
+fn a_node_with_a_damaged_log_rejoins_as_a_new_member_without_losing_traffic() {
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -93,15 +95,15 @@ fn a_node_with_a_damaged_log_returns_as_a_new_member_and_its_traffic_goes_on() {
     let before = id(&mesh.nodes[0]);
     mesh.nodes[2].stop();
     damage_log(&mesh.nodes[2]);
-    // Until there is a majority of the others, it waits.
+    // It waits until the other members have a quorum.
     mesh.nodes[1].stop();
     mesh.nodes[2].start();
     let damaged = &mesh.nodes[2];
-    until("it tells of the damage", || {
+    until("the node reports the damage", || {
         serves(damaged) && damaged.metric("skein_store_fault") > 0.5
     });
     let traffic = Traffic::start(&[mesh.nodes[0].address(8080), damaged.address(8080)], "any");
-    // Somebody who looks at it every few seconds keeps the connection, and must not hold it up.
+    // The keep-alive connections of a metrics scraper must not delay the rejoin.
     let looked = [2379, 9901].map(|port| {
         let mut kept = Connection::open(damaged.address(port)).unwrap();
         let request = "GET /metrics HTTP/1.1\r\nhost: any\r\n\r\n";
@@ -114,7 +116,7 @@ fn a_node_with_a_damaged_log_returns_as_a_new_member_and_its_traffic_goes_on() {
     until("it has the data again", || {
         damaged.skein(&["get", "k", "--local"]).stdout == "v\n"
     });
-    until("it votes, and its old self is gone", || {
+    until("the node is a voter with a new id", || {
         mesh.nodes.iter().all(|node| {
             let output = node.status_of("n3");
             let votes = output
@@ -136,11 +138,11 @@ fn a_node_with_a_damaged_log_returns_as_a_new_member_and_its_traffic_goes_on() {
     let kept = std::fs::read_dir(&damaged.data).unwrap();
     let mut kept = kept.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     assert!(kept.any(|name| name.starts_with("damaged-")));
-    assert!(mesh.nodes[2].stop().success(), "it is whole");
+    assert!(mesh.nodes[2].stop().success(), "the node stops cleanly");
 }
 
 #[test]
-fn a_damaged_log_without_a_config_to_serve_ends_the_node() {
+fn a_node_with_a_damaged_log_and_no_config_exits() {
     let mut mesh = Mesh::start(1);
     mesh.skein(&["put", "k", "v"]).ok();
     assert!(mesh.nodes[0].stop().success());
@@ -154,9 +156,9 @@ fn a_damaged_log_without_a_config_to_serve_ends_the_node() {
     }
 }
 
-/// A snapshot that is a pipe keeps the store from opening until somebody writes into it.
+/// A FIFO in place of a snapshot blocks the store from opening until the test opens it for writing.
 #[test]
-fn while_the_store_opens_its_ports_answer_and_traffic_flows() {
+fn ports_and_traffic_are_served_while_the_store_opens() {
     let mut mesh = Mesh::start(1);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -169,7 +171,7 @@ fn while_the_store_opens_its_ports_answer_and_traffic_flows() {
     let node = &mesh.nodes[0];
 
     until("it serves its last-known-good config", || serves(node));
-    until("it tells its status", || {
+    until("the node reports its status", || {
         let status = node.status();
         status.is_some_and(|status| status["has_quorum"] == false)
     });
@@ -187,7 +189,7 @@ fn while_the_store_opens_its_ports_answer_and_traffic_flows() {
 }
 
 #[test]
-fn a_node_is_told_to_stop_while_its_store_opens() {
+fn a_node_can_be_stopped_while_its_store_opens() {
     let mut mesh = Mesh::start(1);
     assert!(mesh.nodes[0].stop().success());
     let pipe = mesh.nodes[0].data.join("snapshots").join("slow.snap");
@@ -195,15 +197,15 @@ fn a_node_is_told_to_stop_while_its_store_opens() {
     assert!(made.success());
     mesh.nodes[0].start();
     let node = &mut mesh.nodes[0];
-    until("it answers", || node.admin("/ready").is_some());
+    until("the admin port responds", || node.admin("/ready").is_some());
     let ready = node.admin("/ready").unwrap();
     assert_eq!(ready.status, 503, "{}", ready.body);
     assert!(node.stop().success());
 }
 
-/// An older version knows nothing of the file of changes beside it.
+/// An older version does not read the separate changes file.
 #[test]
-fn a_node_that_stops_leaves_its_newest_config_in_one_file() {
+fn a_stopping_node_merges_its_last_known_good_config_into_one_file() {
     let mut mesh = Mesh::start(1);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());

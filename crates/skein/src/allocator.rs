@@ -1,6 +1,4 @@
-//! The allocator of the process, and when it gives memory back.
-//!
-//! Owns both. Never knows what the memory was for.
+//! The global allocator, and returning freed memory to the operating system.
 
 use std::hint::black_box;
 use std::thread;
@@ -9,26 +7,28 @@ use std::time::Duration;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What was freed goes back to the system within so long.
+/// Freed memory is returned to the system within this interval.
 const PURGE_INTERVAL: Duration = Duration::from_secs(5);
-/// Too large for a page that it would share with others.
+/// Large enough to need an allocator page of its own.
 const TRIGGER_BYTES: usize = 4 * 1024 * 1024;
 
-/// Asks the kernel for no huge pages: of each 2 MB page that the allocator touches for a few small
-/// objects, all would count as resident, three times the memory of an idle node. Traffic gains
-/// nothing by them (`bench/README.md`).
+/// Disables transparent huge pages. Each 2 MB page that holds a few small objects would be fully
+/// resident, which triples the memory of an idle node, and traffic gains nothing from them
+/// (`bench/README.md`).
 pub(crate) fn disable_huge_pages() {
-    // A kernel without the call has no such pages either.
+    // A kernel without this call has no transparent huge pages either.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Lets a process that lives long give back what it freed. mimalloc does that a second later, but looks
-/// for it only when it takes or frees a page, and who has nothing to do takes none: after a change of a large
-/// config a node at rest would keep a third more than it needs. So now and then a page is taken and freed;
-/// nobody touches it, and so it is no memory.
+/// Makes an idle process return freed memory.
+///
+/// mimalloc purges memory a second after it is freed, but checks only when a page is allocated or
+/// freed. After a large config change, an idle node would keep a third more than it needs. This
+/// thread periodically allocates and frees one page; it is never touched, so it never becomes
+/// resident.
 pub(crate) fn spawn_purge_thread() {
     let thread = thread::Builder::new().name("memory".into());
-    // Without it memory goes back late, and nothing else is wrong.
+    // If the thread cannot start, memory is merely returned later.
     let _ = thread.spawn(|| {
         loop {
             thread::sleep(PURGE_INTERVAL);

@@ -1,6 +1,6 @@
-//! The command line: which commands there are, what `--help` teaches, and who runs each.
+//! The top-level command line: parsing, dispatch and usage errors.
 //!
-//! Owns names and examples. Never does a command's work.
+//! Each command defines its own flags and help text.
 
 mod access;
 pub(crate) mod completions;
@@ -356,7 +356,7 @@ Example:
 }
 
 impl Command {
-    /// Runs the command to its end.
+    /// Runs the command and returns the exit code.
     pub(crate) fn run(self) -> ExitCode {
         match self {
             Self::Node(command) => command.run(&mut Output::standard(Format::Text)),
@@ -435,18 +435,18 @@ pub(crate) fn run_local(
     output.finish(result)
 }
 
-/// Shows help, or says what is wrong with the command line.
+/// Prints help or a usage error, and returns the exit code.
 pub(crate) fn report_usage_error(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
     if error.use_stderr() && requested_format(arguments) == Format::Json {
         return Output::standard(Format::Json)
             .finish(Err(CommandError::usage(first_paragraph(error))));
     }
-    // Whether anybody reads it changes nothing about how the command ends.
+    // A closed output does not change the exit code.
     let _ = error.print();
     u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
-/// What is wrong, without the usage that follows.
+/// Returns clap's error message without the usage text that follows it.
 fn first_paragraph(error: &clap::Error) -> String {
     let text = error.render().to_string();
     let paragraph = text.split("\n\n").next().unwrap_or_default();
@@ -457,7 +457,7 @@ fn first_paragraph(error: &clap::Error) -> String {
         .to_owned()
 }
 
-/// The format of errors when the command line could not be parsed as a whole.
+/// Finds `-o json` in a command line that failed to parse.
 fn requested_format(arguments: &[OsString]) -> Format {
     let options: Vec<&OsStr> = arguments
         .iter()

@@ -1,7 +1,6 @@
-//! `skein demo`: a whole mesh on this machine, to watch and to break.
+//! `skein demo`: runs a three-node mesh on this machine.
 //!
-//! Owns the run from the folder to the last process. Leaves nothing behind unless `--dir` asks for
-//! it.
+//! All processes and files are removed on exit, unless `--dir` keeps the files.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -27,25 +26,25 @@ mod traffic;
 pub(crate) mod upstream;
 mod writer;
 
-/// How long the mesh may take to form and to apply its first config.
+/// Timeout for forming the mesh and applying its first config.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The flags of `skein demo`.
 #[derive(Debug, Args)]
 pub(crate) struct Demo {
-    /// Keep data, logs and files here; by default a temporary folder that is removed at the end
+    /// Keep data, logs and config in DIR [default: a temporary directory, removed on exit]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 
-    /// Play the whole story unattended and check it; exit 0 only if nothing went wrong
+    /// Run a failure scenario unattended; exit 0 only if every check passes
     #[arg(long)]
     smoke: bool,
 }
 
 impl Demo {
-    /// Runs the demo to its end.
+    /// Runs the demo until it finishes or is interrupted.
     pub(crate) fn run(self, output: &mut Output<'_>) -> Result<(), CommandError> {
-        // The children are bound to the life of the thread that starts them: this one.
+        // The parent-death signal is tied to the spawning thread, so spawn from this one only.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -63,7 +62,7 @@ impl Demo {
                 signal = lifecycle::terminate_signal() => interrupted(self.smoke, signal?),
             };
             let crashed = deployment.crashed_node();
-            output.note("ending the nodes and upstreams");
+            output.note("stopping the nodes and upstreams");
             deployment.stop().await?;
             match (result, crashed) {
                 (Err(_), Some(crashed)) => Err(crashed),
@@ -72,23 +71,28 @@ impl Demo {
         })
     }
 
-    /// The folder of the run, and what removes a temporary one with all it holds when dropped.
+    /// Returns the working directory and, if it is temporary, the guard that removes it.
     fn work_dir(&self) -> Result<(PathBuf, Option<TempDir>), CommandError> {
         let Some(dir) = &self.dir else {
-            // It holds a gossip key and a store: nobody else's business.
+            // Private, because it holds a gossip key and a store.
             let created = tempfile::Builder::new()
                 .prefix("skein-demo-")
                 .permissions(Permissions::from_mode(0o700))
                 .tempdir();
             let temporary = created.map_err(|error| {
-                CommandError::failed(format!("no temporary folder: {error}; give a --dir"))
+                CommandError::failed(format!(
+                    "failed to create a temporary directory: {error}; use --dir"
+                ))
             })?;
             return Ok((temporary.path().to_owned(), Some(temporary)));
         };
-        // The children start elsewhere or later: they need the whole path.
+        // Nodes may be restarted from another working directory, so the path must be absolute.
         let created = std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
         let dir = created.map_err(|error| {
-            CommandError::failed(format!("--dir {}: {error}; give another", dir.display()))
+            CommandError::failed(format!(
+                "--dir {}: {error}; choose another directory",
+                dir.display()
+            ))
         })?;
         Ok((dir, None))
     }
@@ -101,7 +105,7 @@ async fn run_scenario(
 ) -> Result<(), CommandError> {
     if smoke {
         smoke::run(deployment, output).await?;
-        output.note("the story went as it should");
+        output.note("smoke test passed");
         return Ok(());
     }
     let started = Instant::now();
@@ -113,7 +117,7 @@ async fn run_scenario(
     output.raw(
         screen::welcome(deployment.layout(), &deployment.pids(), started.elapsed()).as_bytes(),
     )?;
-    // From here on people play; nodes that they kill are theirs to start again.
+    // The user takes over from here. Nodes that they kill are not restarted.
     std::future::pending().await
 }
 
@@ -128,7 +132,7 @@ async fn wait_until(
         }
         if started.elapsed() > START_TIMEOUT {
             return Err(CommandError::failed(format!(
-                "the mesh is not ready after {} s; the nodes' logs are in {}",
+                "the mesh is not ready after {} s; see the node logs in {}",
                 START_TIMEOUT.as_secs(),
                 deployment.layout().dir.display()
             )));
@@ -139,10 +143,10 @@ async fn wait_until(
 }
 
 fn interrupted(smoke: bool, signal: &str) -> Result<(), CommandError> {
-    // For people, Ctrl-C is how the demo ends; a check that was cut short has shown nothing.
+    // Ctrl-C is the normal way to leave the demo, but an interrupted smoke test has not passed.
     if smoke {
         Err(CommandError::failed(format!(
-            "ended by {signal} before the story did"
+            "smoke test interrupted by {signal}"
         )))
     } else {
         Ok(())

@@ -1,6 +1,4 @@
-//! Why a command did not do its work, in the terms that a script needs.
-//!
-//! Owns the exit codes and the words of `error.kind` (docs/cli.md). Never prints.
+//! Command errors, with the exit codes and `error.kind` values documented in docs/cli.md.
 
 use std::io;
 
@@ -11,25 +9,25 @@ use store_api::errors;
 use store_client::ClientError;
 use tonic::Code;
 
-/// The reasons that callers tell apart.
+/// The error categories that scripts can distinguish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ErrorKind {
-    /// Nothing more specific: the answer, or a file, was not what is needed.
+    /// Any error without a more specific kind.
     Failed,
-    /// No endpoint answered.
+    /// No endpoint responded.
     Unreachable,
-    /// A write may or may not have happened: the connection was lost before the answer.
+    /// The connection was lost before the response, so a write may or may not have happened.
     OutcomeUnknown,
-    /// The config was accepted but is not in force on all live nodes (`apply --wait`).
+    /// The config was committed, but not every live node has applied it (`apply --wait`).
     NotInForce,
-    /// The command line is wrong.
+    /// The command line is invalid.
     Usage,
-    /// The config is not valid, so nothing was changed.
+    /// The request was rejected and nothing was changed, for example because of an invalid config.
     Refused,
-    /// What was named does not exist.
+    /// The key, resource, member or file does not exist.
     NotFound,
-    /// Whoever read our output has gone; nothing is wrong.
+    /// The reader closed our output; the command exits successfully.
     OutputClosed,
 }
 
@@ -46,36 +44,36 @@ impl ErrorKind {
     }
 }
 
-/// One thing that is wrong with a config.
+/// One config diagnostic, as shown in errors and warnings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct DiagnosticLine {
-    /// Everything in one line, place and remedy included: what people read.
+    /// The complete diagnostic on one line, including position and remedy.
     pub(crate) text: String,
     /// The resource as `Kind/name`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) resource: Option<String>,
-    /// The field in the resource.
+    /// The path of the field within the resource.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) path: Option<String>,
-    /// What is wrong.
+    /// The problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) message: Option<String>,
-    /// What to do about it.
+    /// The suggested fix.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) remedy: Option<String>,
-    /// The file, as it was named on the command line (`-` for standard input).
+    /// The file as given on the command line (`-` for standard input).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) file: Option<String>,
-    /// The line in the file, from 1.
+    /// The 1-based line.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) line: Option<usize>,
-    /// The column in the line, from 1.
+    /// The 1-based column.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) column: Option<usize>,
 }
 
 impl DiagnosticLine {
-    /// One of which nothing but its text is known.
+    /// A diagnostic of which only the text is known.
     pub(crate) fn from_text(text: impl Into<String>) -> Self {
         Self {
             text: text.into(),
@@ -101,20 +99,20 @@ impl From<&Diagnostic> for DiagnosticLine {
     }
 }
 
-/// Why a command did not do its work.
+/// The error of a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct CommandError {
-    /// The reason.
+    /// The category, which determines the exit code.
     pub(crate) kind: ErrorKind,
-    /// What happened and what helps; without a final full stop, and without the faults.
+    /// The cause and remedy, without a final full stop or the diagnostics.
     pub(crate) message: String,
-    /// With [`ErrorKind::Refused`]: each thing that is wrong.
+    /// Details, one per line: the diagnostics of a rejected config.
     pub(crate) diagnostics: Vec<DiagnosticLine>,
 }
 
 impl CommandError {
-    /// A failure with nothing but a message.
+    /// An error without diagnostics.
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self {
             kind,
@@ -123,27 +121,27 @@ impl CommandError {
         }
     }
 
-    /// A [`ErrorKind::Failed`].
+    /// An [`ErrorKind::Failed`] error.
     pub(crate) fn failed(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::Failed, message)
     }
 
-    /// A [`ErrorKind::Usage`] that the parser of the command line cannot see.
+    /// An [`ErrorKind::Usage`] error that clap cannot detect.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::Usage, message)
     }
 
-    /// A [`ErrorKind::NotFound`].
+    /// An [`ErrorKind::NotFound`] error.
     pub(crate) fn not_found(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::NotFound, message)
     }
 
-    /// Documents that are not valid; `faults` holds at least one.
+    /// Documents failed local validation. `diagnostics` must not be empty.
     pub(crate) fn invalid(diagnostics: &[Diagnostic]) -> Self {
         Self::invalid_lines(diagnostics.iter().map(DiagnosticLine::from).collect())
     }
 
-    /// As [`Self::invalid`], for what is wrong before there is any document.
+    /// Like [`Self::invalid`], for diagnostics that are already formatted.
     pub(crate) fn invalid_lines(diagnostics: Vec<DiagnosticLine>) -> Self {
         let message = "the config is not valid; nothing was sent".to_owned();
         Self {
@@ -153,7 +151,7 @@ impl CommandError {
         }
     }
 
-    /// A config that the mesh refused; `faults` holds at least one.
+    /// The leader rejected the config. `diagnostics` must not be empty.
     pub(crate) fn refused(diagnostics: Vec<DiagnosticLine>) -> Self {
         Self {
             kind: ErrorKind::Refused,
@@ -178,8 +176,8 @@ impl From<ClientError> for CommandError {
             ClientError::BadEndpoint { .. } | ClientError::NoEndpoint => Self::usage(message),
             ClientError::Answered { code, message } => Self::failed(match code {
                 Code::Unimplemented => format!(
-                    "the endpoint does not know this request ({message}); \
-                     is it a Skein node of the same release?"
+                    "the endpoint does not implement this request ({message}); check that it is \
+                     a Skein node of the same release"
                 ),
                 _ if message.is_empty() => code.description().to_owned(),
                 _ => match remedy(&message) {
@@ -191,15 +189,15 @@ impl From<ClientError> for CommandError {
     }
 }
 
-/// What to do about an answer of etcd's that does not say it itself.
+/// Returns a remedy for etcd's auth errors, whose fixed texts have none.
 fn remedy(message: &str) -> Option<&'static str> {
     let is = |known: fn() -> tonic::Status| known().message() == message;
     if is(errors::user_empty) {
-        Some("callers are asked who they are: name a user with --user or SKEIN_USER")
+        Some("authentication is enabled: specify a user with --user or SKEIN_USER")
     } else if is(errors::permission_denied) {
         Some(
-            "see `skein user get` and `skein role get`, and ask a user with the role root; without --user, the \
-             user is the Common Name of --cert",
+            "check `skein user get` and `skein role get`, or ask a user with the root role for \
+             access; without --user, the user is the Common Name of --cert",
         )
     } else if is(errors::auth_failed) || is(errors::invalid_auth_token) {
         Some("check --user and the password")
@@ -209,11 +207,11 @@ fn remedy(message: &str) -> Option<&'static str> {
 }
 
 impl From<io::Error> for CommandError {
-    /// For errors of writing our own output only: those of files name the file themselves.
+    /// Only for errors writing the command's output. File errors must name their file.
     fn from(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::new(ErrorKind::OutputClosed, "output closed"),
-            _ => Self::failed(format!("cannot write the output: {error}")),
+            _ => Self::failed(format!("failed to write the output: {error}")),
         }
     }
 }
@@ -240,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_of_the_mesh_becomes_one_fault_per_line() {
+    fn a_refusal_has_one_diagnostic_per_line() {
         let message = "skein: config refused: Listener edge: bind: bad; good\nCluster a: x: y; z";
         let error = CommandError::from(ClientError::Refused {
             message: message.into(),
@@ -258,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_errors_of_a_client_keep_their_meaning() {
+    fn client_errors_map_to_error_kinds() {
         let tried = |endpoint: &str| store_client::Tried {
             endpoint: endpoint.into(),
             reason: "connection refused".into(),
@@ -301,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_has_gone_is_no_failure() {
+    fn a_broken_pipe_is_not_an_error() {
         let gone = CommandError::from(io::Error::from(io::ErrorKind::BrokenPipe));
         assert_eq!(gone.kind.exit_code(), 0);
         let full = CommandError::from(io::Error::from(io::ErrorKind::StorageFull));

@@ -1,7 +1,4 @@
-//! The `skein` binary.
-//!
-//! Owns the process: its arguments and its exit code. Never does the work: commands
-//! do, each in a module of its own.
+//! The `skein` binary: the node and its command-line client.
 
 use std::ffi::OsString;
 use std::process::ExitCode;

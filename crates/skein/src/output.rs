@@ -1,7 +1,6 @@
-//! The only way to standard output and standard error.
+//! Command output: results on standard output, progress and errors on standard error.
 //!
-//! Owns the two formats and what a failure looks like in each. Never knows what is reported: each
-//! command brings a [`Report`].
+//! Each command provides a [`Report`], which is written as text or as JSON.
 
 pub(crate) mod age;
 pub(crate) mod escape;
@@ -18,36 +17,34 @@ use serde::Serialize;
 use self::writer::{JsonWriter, TextWriter};
 use crate::error::{CommandError, DiagnosticLine, ErrorKind};
 
-/// How results and errors are written.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// For programs: the fields in docs/cli.md.
+    /// JSON with the fields in docs/cli.md.
     Json,
 }
 
-/// A result that can be shown in both formats; the JSON form is its serialization.
+/// A command result. Its JSON form is its serialization.
 pub(crate) trait Report: Serialize {
-    /// Writes the form for people, whole lines only. `out` escapes unprintable characters: each
-    /// `writeln!` makes exactly one line, and `write_all` keeps the newlines and tabs of a block.
+    /// Writes the text form, in whole lines. `out` escapes unprintable characters: each `writeln!`
+    /// produces exactly one line, while `write_all` keeps the newlines and tabs of a block.
     fn text(&self, out: &mut dyn Write) -> io::Result<()>;
 }
 
-/// Where a command writes.
+/// The output streams of a command.
 pub(crate) struct Output<'a> {
     format: Format,
     out: Box<dyn Write + 'a>,
     err: Box<dyn Write + 'a>,
-    /// Somebody watches the notes, on a terminal.
     err_is_terminal: bool,
-    /// Results go to a terminal.
     out_is_terminal: bool,
 }
 
 impl Output<'static> {
-    /// The process's own standard output and standard error.
+    /// Writes to the process's standard output and standard error.
     pub(crate) fn standard(format: Format) -> Self {
         let notes = io::stderr();
         let watched = notes.is_terminal();
@@ -71,7 +68,7 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// The format asked for.
+    /// The selected format.
     pub(crate) fn format(&self) -> Format {
         self.format
     }
@@ -81,7 +78,7 @@ impl<'a> Output<'a> {
         self.out_is_terminal
     }
 
-    /// Shows a command's one result.
+    /// Writes the result of a command.
     pub(crate) fn show(&mut self, report: &impl Report) -> Result<(), CommandError> {
         match self.format {
             Format::Text => report.text(&mut TextWriter(&mut self.out))?,
@@ -94,7 +91,7 @@ impl<'a> Output<'a> {
         Ok(self.out.flush()?)
     }
 
-    /// Shows one of many results as soon as it is there: in JSON, one object per line.
+    /// Writes and flushes one result of a stream. In JSON, each is one line.
     pub(crate) fn stream(&mut self, report: &impl Report) -> Result<(), CommandError> {
         match self.format {
             Format::Text => report.text(&mut TextWriter(&mut self.out))?,
@@ -107,21 +104,21 @@ impl<'a> Output<'a> {
         Ok(self.out.flush()?)
     }
 
-    /// Writes bytes that have one form only (a schema, a raw value, a completion script).
+    /// Writes bytes unchanged in either format: a schema, a raw value or a completion script.
     pub(crate) fn raw(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         self.out.write_all(bytes)?;
         Ok(self.out.flush()?)
     }
 
-    /// Tells people about progress; programs hear nothing. That nobody listens is no failure.
+    /// Writes a progress message in text mode. Write errors are ignored.
     pub(crate) fn note(&mut self, line: &str) {
         if self.format == Format::Text {
             let _ = writeln!(self.err, "{}", escape::inline(line));
         }
     }
 
-    /// Shows how far something is, in place of what was shown before; `""` removes it. Only on a
-    /// terminal.
+    /// Replaces the progress line, or clears it if `line` is empty. Does nothing unless standard
+    /// error is a terminal.
     pub(crate) fn progress(&mut self, line: &str) {
         if self.format == Format::Text && self.err_is_terminal {
             let _ = write!(self.err, "\r\x1b[K{}", escape::inline(line));
@@ -129,12 +126,12 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// Ends a command: says why it failed, if it did, and gives the exit code.
+    /// Reports the error, if any, and returns the exit code.
     pub(crate) fn finish(&mut self, result: Result<(), CommandError>) -> ExitCode {
         let Err(error) = result else {
             return ExitCode::SUCCESS;
         };
-        // What was written before the failure still belongs to the reader, if there is one.
+        // Deliver any partial output first.
         let _ = self.out.flush();
         if error.kind != ErrorKind::OutputClosed {
             let _ = self.write_error(&error);
@@ -181,7 +178,7 @@ impl<'a> ErrorReport<'a> {
     }
 }
 
-/// What a report looks like in both formats, for the tests of the reports.
+/// Renders a report in both formats, for tests.
 #[cfg(test)]
 pub(crate) fn rendered(report: &impl Report) -> (String, serde_json::Value) {
     let mut text = Vec::new();
@@ -214,7 +211,7 @@ mod tests {
 
     impl Report for Sample {
         fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-            writeln!(out, "the answer is {}", self.value)
+            writeln!(out, "the value is {}", self.value)
         }
     }
 
@@ -241,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_text_or_one_json_line_on_the_notes() {
+    fn errors_go_to_standard_error_as_text_or_one_json_line() {
         let mut notes = Vec::new();
         Output::new(Format::Text, io::sink(), &mut notes).finish(Err(refused()));
         assert_eq!(
@@ -268,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_are_for_people_only() {
+    fn notes_are_written_only_in_text_mode() {
         let mut notes = Vec::new();
         Output::new(Format::Json, io::sink(), &mut notes).note("working");
         assert!(notes.is_empty());

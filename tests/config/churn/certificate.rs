@@ -1,4 +1,4 @@
-//! Which certificate the listeners with TLS show to one who comes for the first time.
+//! Checks which certificate the TLS listeners present to a new client.
 
 use std::error::Error;
 use std::io::Read;
@@ -8,11 +8,11 @@ use ::tls::{ClientContext, ClientSettings, PemSource, Version, xfcc_values};
 
 use crate::harness::{Authority, Mesh, WAIT_TIMEOUT, until};
 
-/// Waits until all nodes show the certificate of this name: from files, and from the Secret.
+/// Waits until all nodes present the certificate `name`, both from files and from the Secret.
 pub(super) fn wait_for_certificate(mesh: &Mesh, ca: &Authority, name: &str) {
     let wanted = format!("CN={name}");
     for address in [mesh.addresses(8443), mesh.addresses(8444)].concat() {
-        until(&format!("{address} shows {wanted}"), || {
+        until(&format!("{address} presents {wanted}"), || {
             let found = subject(address, ca);
             found
                 .inspect_err(|error| eprintln!("no handshake with {address}: {error}"))
@@ -21,9 +21,9 @@ pub(super) fn wait_for_certificate(mesh: &Mesh, ca: &Authority, name: &str) {
     }
 }
 
-/// The subject of the certificate that is shown there, which has to be good for `secure.test`.
+/// Returns the subject of the presented certificate, which must be valid for `secure.test`.
 fn subject(address: SocketAddr, ca: &Authority) -> Result<String, Box<dyn Error>> {
-    // A new one each time: who resumes a session is shown nothing.
+    // Use a new client config each time: a resumed session has no certificate.
     let calling = ClientContext::load(ClientSettings {
         ca: Some(PemSource::new("trusted_ca", ca.ca())),
         names: Vec::new(),

@@ -1,7 +1,7 @@
-//! A listener that moves to another port and back, and callers who keep at both ports meanwhile.
+//! A listener that moves back and forth between two ports while clients keep using both.
 //!
-//! Where it has left, nobody is accepted. Whoever was accepted is answered until an answer says
-//! `connection: close`, or is closed after a second of silence (docs/operations.md, on draining).
+//! The old port accepts no new connections. An accepted connection is served until a response has
+//! `connection: close`, or is closed after one idle second (see draining in docs/operations.md).
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -15,15 +15,15 @@ use serde_json::json;
 use super::{MOVES, client, put, slow_request};
 use crate::harness::{Connection, DRAIN_IDLE, Mesh, get, until};
 
-/// At each port one caller connects anew after so many requests, and one only when it is told to.
+/// On each port, one client reconnects after three requests, and one only when the proxy closes.
 const REQUESTS_PER_CONNECTION: [usize; 2] = [3, usize::MAX];
-/// So many requests of the callers are answered at a port before the listener leaves it.
+/// Responses to wait for on a port before the listener moves again.
 const RESPONSES_PER_MOVE: usize = 10;
-/// The pause between two requests: steady, but the machine is shared.
+/// Pause between requests, to leave CPU for other tests.
 const PAUSE: Duration = Duration::from_millis(3);
 const GET: &[u8] = b"GET / HTTP/1.1\r\nhost: plain.test\r\n\r\n";
 
-/// Who moves a listener to another port and back, over and over.
+/// A background thread that keeps moving the listener.
 pub(super) struct Mover {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<(usize, [usize; 2])>,
@@ -40,15 +40,15 @@ impl Mover {
         Self { stop, thread }
     }
 
-    /// How many moves there were, and how many requests were answered at each port.
+    /// Returns the number of moves, and the number of responses on each port.
     pub(super) fn stop(self) -> (usize, [usize; 2]) {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("every move goes well")
+        self.thread.join().expect("every move succeeds")
     }
 }
 
-/// A request that is under way when its listener moves is answered; whoever comes then is served at
-/// the new port, and refused at the old one.
+/// Moves the listener repeatedly. A request in flight must complete; afterwards the new port must
+/// serve and the old one refuse connections.
 #[tokio::main(flavor = "current_thread")]
 async fn moves(
     endpoints: &str,
@@ -67,7 +67,7 @@ async fn moves(
         client.put(put(&moved)).await.expect("it is written");
         let response = in_flight
             .read_response()
-            .expect("it is answered on the old port");
+            .expect("a response on the old port");
         assert_eq!(response.status, 200, "{response:?}");
         until("the new port serves", || {
             get(to, "plain.test", "/").is_ok_and(|response| response.status == 200)
@@ -81,17 +81,17 @@ async fn moves(
     (made, callers.stop())
 }
 
-/// What the mover and the callers know of each other.
+/// State shared by the mover and the clients.
 #[derive(Default)]
 struct Shared {
-    /// Counts up before and after each move. Of four: 0 at the first port, 2 at the second one.
+    /// Incremented before and after each move. Modulo 4, 0 means the first port and 2 the second.
     phase: AtomicUsize,
-    /// Answers by port.
+    /// Responses per port.
     responses: [AtomicUsize; 2],
     stop: AtomicBool,
 }
 
-/// All who call, at both ports. One to whom something happens that may not, panics.
+/// The client threads of both ports. A thread panics on an unexpected failure.
 struct Callers {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -115,22 +115,22 @@ impl Callers {
         Self { shared, threads }
     }
 
-    /// Waits for more answers at this port; false if a caller has failed.
+    /// Waits for more responses on this port. Returns false if a client has failed.
     fn are_served(&self, index: usize) -> bool {
         let responses = || self.shared.responses[index].load(Ordering::Relaxed);
         let has_failed = || self.threads.iter().any(JoinHandle::is_finished);
         let goal = responses() + RESPONSES_PER_MOVE;
-        until("callers are served where the listener is", || {
+        until("clients are served on the listener's port", || {
             responses() >= goal || has_failed()
         });
         !has_failed()
     }
 
-    /// How many requests were answered at each port.
+    /// Returns the number of responses on each port.
     fn stop(mut self) -> [usize; 2] {
         self.shared.stop.store(true, Ordering::Relaxed);
         for thread in std::mem::take(&mut self.threads) {
-            thread.join().expect("no caller is harmed by a move");
+            thread.join().expect("no client fails during a move");
         }
         [0, 1].map(|index| self.shared.responses[index].load(Ordering::Relaxed))
     }
@@ -142,13 +142,12 @@ impl Drop for Callers {
     }
 }
 
-/// One who calls at one port, whether the listener is there or not.
+/// A client that keeps connecting to one port, whether or not the listener is there.
 struct Caller {
     shared: Arc<Shared>,
-    /// Which of the two ports.
     port_index: usize,
     address: SocketAddr,
-    /// So many at most on one connection.
+    /// Maximum requests per connection.
     requests: usize,
 }
 
@@ -170,29 +169,30 @@ impl Caller {
         }
     }
 
-    /// Whether the listener was not surely at this port for all the time since that phase.
+    /// Whether the listener may have been away from this port at any time since `phase`.
     fn may_have_left(&self, phase: usize) -> bool {
         phase % 4 != self.port_index * 2 || self.shared.phase.load(Ordering::SeqCst) != phase
     }
 
-    /// Uses a connection to its end. The proxy cannot count it as idle from earlier than `since`.
+    /// Sends requests until the connection closes. It cannot have been idle since before `since`.
     fn send_requests(&self, mut connection: Connection, phase: usize, mut since: Instant) {
         for completed in 0..self.requests {
             let started = Instant::now();
             let sent = connection.send(GET);
-            // Only on a machine that holds this thread up.
+            // Happens only if the machine stalls this thread.
             let was_idle = since.elapsed() >= DRAIN_IDLE;
             let response = match sent.and_then(|()| connection.read_response()) {
                 Ok(response) => response,
                 Err(error) => {
-                    // The kernel resets whom it connected between the last accept and the close.
+                    // The kernel resets connections that arrive between the last accept and the
+                    // close.
                     let is_unaccepted = completed == 0 && is_reset(&error);
                     let is_closed = is_reset(&error) || error.kind() == ErrorKind::UnexpectedEof;
                     assert!(
                         connection.is_awaiting_response()
                             && self.may_have_left(phase)
                             && (is_unaccepted || (was_idle && is_closed)),
-                        "a request to {} is lost after {completed} answers: {error}",
+                        "a request to {} was lost after {completed} responses: {error}",
                         self.address
                     );
                     return;
@@ -201,11 +201,11 @@ impl Caller {
             assert_eq!(response.status, 200, "{response:?}");
             self.shared.responses[self.port_index].fetch_add(1, Ordering::Relaxed);
             if !response.is_keep_alive() {
-                assert!(self.may_have_left(phase), "nothing drains: {response:?}");
-                let end = connection.read_response().expect_err("nothing more comes");
+                assert!(self.may_have_left(phase), "unexpected drain: {response:?}");
+                let end = connection.read_response().expect_err("no further response");
                 assert!(
                     end.kind() == ErrorKind::UnexpectedEof && connection.is_awaiting_response(),
-                    "a connection to {} is not closed in order: {end}",
+                    "a connection to {} was not closed cleanly: {end}",
                     self.address
                 );
                 return;

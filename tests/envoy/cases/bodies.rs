@@ -1,4 +1,4 @@
-//! Bodies of requests, and what comes behind a request on its connection.
+//! Cases for request bodies and pipelining.
 
 #![allow(clippy::too_many_lines, reason = "lists of cases are long")]
 
@@ -12,11 +12,11 @@ pub(super) fn framing() -> Vec<Case> {
         post("an empty body", "content-length: 0\r\n", ""),
         post("no length", "", ""),
         Case::new(
-            "a body of a GET",
+            "a GET with a body",
             "GET / HTTP/1.1\r\nhost: h\r\ncontent-length: 3\r\n\r\nabc",
         ),
         Case::new(
-            "a body of a HEAD",
+            "a HEAD request with a body",
             "HEAD / HTTP/1.1\r\nhost: h\r\ncontent-length: 3\r\n\r\nabc",
         ),
         post(
@@ -25,7 +25,7 @@ pub(super) fn framing() -> Vec<Case> {
             smuggled,
         ),
         post(
-            "both framings, the other way",
+            "both framings in reverse order",
             "transfer-encoding: chunked\r\ncontent-length: 6\r\n",
             smuggled,
         ),
@@ -56,7 +56,7 @@ pub(super) fn framing() -> Vec<Case> {
             "abc",
         ),
         post(
-            "chunked in capitals",
+            "uppercase chunked",
             "transfer-encoding: CHUNKED\r\n",
             "3\r\nabc\r\n0\r\n\r\n",
         ),
@@ -114,8 +114,8 @@ pub(super) fn framing() -> Vec<Case> {
             "a chunked GET",
             "GET / HTTP/1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
         ),
-        post("a body that breaks off", "content-length: 10\r\n", "abc").half_closes(),
-        chunks("chunks that break off", "3\r\nabc\r\n").half_closes(),
+        post("a truncated body", "content-length: 10\r\n", "abc").half_closes(),
+        chunks("truncated chunks", "3\r\nabc\r\n").half_closes(),
     ]
 }
 
@@ -123,7 +123,7 @@ pub(super) fn chunked() -> Vec<Case> {
     vec![
         chunks("chunks", "3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n"),
         chunks("no chunk", "0\r\n\r\n"),
-        chunks("a size in capitals", "A\r\n0123456789\r\n0\r\n\r\n"),
+        chunks("an uppercase chunk size", "A\r\n0123456789\r\n0\r\n\r\n"),
         chunks("zeros before a size", "0003\r\nabc\r\n0\r\n\r\n"),
         chunks("an extension", "3;name=value\r\nabc\r\n0\r\n\r\n"),
         chunks(
@@ -131,17 +131,17 @@ pub(super) fn chunked() -> Vec<Case> {
             "3;name=\"a;b\"\r\nabc\r\n0\r\n\r\n",
         ),
         chunks(
-            "an extension with a line end in quotes",
+            "an extension with CRLF in quotes",
             "3;name=\"a\r\nb\"\r\nabc\r\n0\r\n\r\n",
         ),
         chunks(
             "a long extension",
             &format!("3;{}\r\nabc\r\n0\r\n\r\n", "a".repeat(5_000)),
         ),
-        chunks("a space behind a size", "3 \r\nabc\r\n0\r\n\r\n"),
+        chunks("a space after a size", "3 \r\nabc\r\n0\r\n\r\n"),
         chunks("a space before a size", " 3\r\nabc\r\n0\r\n\r\n"),
         chunks("no size", "\r\nabc\r\n0\r\n\r\n"),
-        chunks("a size that is none", "g\r\nabc\r\n0\r\n\r\n"),
+        chunks("an invalid chunk size", "g\r\nabc\r\n0\r\n\r\n"),
         chunks("a size with 0x", "0x3\r\nabc\r\n0\r\n\r\n"),
         chunks("a signed size", "+3\r\nabc\r\n0\r\n\r\n"),
         chunks("a negative size", "-3\r\nabc\r\n0\r\n\r\n"),
@@ -157,9 +157,9 @@ pub(super) fn chunked() -> Vec<Case> {
             "a chunk that is shorter than its size",
             "5\r\nabc\r\n0\r\n\r\n",
         ),
-        chunks("LF behind a size", "3\nabc\r\n0\r\n\r\n"),
-        chunks("LF behind a chunk", "3\r\nabc\n0\r\n\r\n"),
-        chunks("CR behind a size", "3\rabc\r\n0\r\n\r\n"),
+        chunks("LF after a size", "3\nabc\r\n0\r\n\r\n"),
+        chunks("LF after a chunk", "3\r\nabc\n0\r\n\r\n"),
+        chunks("CR after a size", "3\rabc\r\n0\r\n\r\n"),
         chunks("trailers", "3\r\nabc\r\n0\r\nx-a: b\r\n\r\n"),
         chunks(
             "a length in the trailers",
@@ -176,22 +176,22 @@ pub(super) fn chunked() -> Vec<Case> {
 pub(super) fn conversations() -> Vec<Case> {
     let two = "GET /1 HTTP/1.1\r\nhost: h\r\n\r\nGET /2 HTTP/1.1\r\nhost: h\r\n\r\n";
     vec![
-        Case::new("two at once", two).responses(2),
-        Case::new("one after the other", "GET /1 HTTP/1.1\r\nhost: h\r\n\r\n")
+        Case::new("two pipelined requests", two).responses(2),
+        Case::new("sequential requests", "GET /1 HTTP/1.1\r\nhost: h\r\n\r\n")
             .then("GET /2 HTTP/1.1\r\nhost: h\r\n\r\n")
             .responses(2),
-        Case::new("one behind a body", "POST /1 HTTP/1.1\r\nhost: h\r\ncontent-length: 3\r\n\r\nabcGET /2 HTTP/1.1\r\nhost: h\r\n\r\n").responses(2),
-        Case::new("one behind the last", "GET /1 HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\nGET /2 HTTP/1.1\r\nhost: h\r\n\r\n"),
-        Case::new("nonsense behind one", "GET /1 HTTP/1.1\r\nhost: h\r\n\r\n\0\0\0\r\n\r\n").responses(2),
+        Case::new("a request pipelined after a body", "POST /1 HTTP/1.1\r\nhost: h\r\ncontent-length: 3\r\n\r\nabcGET /2 HTTP/1.1\r\nhost: h\r\n\r\n").responses(2),
+        Case::new("a request after connection: close", "GET /1 HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\nGET /2 HTTP/1.1\r\nhost: h\r\n\r\n"),
+        Case::new("garbage after a request", "GET /1 HTTP/1.1\r\nhost: h\r\n\r\n\0\0\0\r\n\r\n").responses(2),
         post("expect", "expect: 100-continue\r\ncontent-length: 3\r\n", "").then("abc"),
         post("expect something else", "expect: 200-ok\r\ncontent-length: 3\r\n", "abc"),
         post("expect, and no body", "expect: 100-continue\r\ncontent-length: 3\r\n", "")
             .early()
             .responding_then(After::Closes, "HTTP/1.1 413 No\r\nx-upstream: 1\r\ncontent-length: 2\r\n\r\nno"),
-        post("an answer before the body has come", "content-length: 6\r\n", "abc").early(),
-        post("an answer before the chunks have come", "transfer-encoding: chunked\r\n", "3\r\nabc\r\n").early(),
-        fields("a client that ends its direction", "").half_closes(),
-        fields("an upgrade that nobody allowed", "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n")
+        post("an early response to a body", "content-length: 6\r\n", "abc").early(),
+        post("an early response to chunks", "transfer-encoding: chunked\r\n", "3\r\nabc\r\n").early(),
+        fields("a client that half-closes", "").half_closes(),
+        fields("an upgrade that the route does not allow", "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n")
             .responding("HTTP/1.1 101 Switching Protocols\r\nx-upstream: 1\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n"),
     ]
 }

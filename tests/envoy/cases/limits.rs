@@ -1,35 +1,35 @@
-//! Clients behind a proxy that is trusted, bodies beyond a limit, and connections that are idle.
+//! Cases for trusted hops, body limits and idle connections.
 
 use super::{Case, chunks, fields, post};
 
 pub(super) fn all() -> Vec<Case> {
     let forwarded = |name, list| fields(name, &format!("x-forwarded-for: {list}\r\n"));
     let mut cases = vec![
-        fields("a trusted hop that names nobody", ""),
+        fields("a trusted hop without x-forwarded-for", ""),
         forwarded("a trusted hop", "203.0.113.7"),
-        forwarded("a trusted hop behind a forged one", "10.0.0.1, 203.0.113.7"),
-        forwarded("a trusted hop that names no address", "unknown"),
+        forwarded("a trusted hop after a forged one", "10.0.0.1, 203.0.113.7"),
+        forwarded("a trusted hop with an invalid address", "unknown"),
         fields(
             "a trusted hop in two fields",
             "x-forwarded-for: 10.0.0.1\r\nx-forwarded-for: 203.0.113.7\r\n",
         ),
         fields(
-            "a trusted hop that was asked by https",
+            "a trusted hop with x-forwarded-proto",
             "x-forwarded-for: 203.0.113.7\r\nx-forwarded-proto: https\r\n",
         ),
         post("a body at its limit", "content-length: 8\r\n", "12345678"),
         post(
-            "a body beyond its limit",
+            "a body over the limit",
             "content-length: 9\r\n",
             "123456789",
         ),
         post(
-            "a body that will be beyond its limit",
+            "a content-length over the limit",
             "content-length: 9\r\n",
             "",
         ),
         chunks(
-            "chunks beyond their limit",
+            "chunks over the limit",
             "5\r\n12345\r\n4\r\n6789\r\n0\r\n\r\n",
         ),
         Case::new("a connection without a request", ""),

@@ -1,4 +1,4 @@
-//! Connections that go over to another protocol, and clients that fall silent in the middle.
+//! Cases for protocol upgrades and for clients that stall mid-request.
 
 use super::{After, Case, OK, post};
 
@@ -16,7 +16,7 @@ fn socket(name: &str, fields: &str) -> Case {
     )
 }
 
-/// An upstream that goes over and says this at once, then whatever it hears.
+/// The upstream accepts the upgrade, sends `first`, and then echoes.
 fn echoed(case: Case, first: &str) -> Case {
     case.responding_then(After::Echoes, format!("{SWITCHING_PROTOCOLS}{first}"))
 }
@@ -26,26 +26,23 @@ pub(super) fn upgrades() -> Vec<Case> {
     vec![
         echoed(socket("a WebSocket", SOCKET), "").then("hello"),
         echoed(
-            Case::new("a WebSocket that does not wait", request + "hello"),
+            Case::new("a WebSocket with early data", request + "hello"),
             "",
         ),
         echoed(
             socket("a WebSocket whose server speaks first", SOCKET),
             "hello",
         ),
-        echoed(
-            socket("a WebSocket whose client ends its direction", SOCKET),
-            "",
-        )
-        .then("hello")
-        .half_closes(),
-        socket("a WebSocket that the server ends", SOCKET)
+        echoed(socket("a WebSocket whose client half-closes", SOCKET), "")
+            .then("hello")
+            .half_closes(),
+        socket("a WebSocket that the server closes", SOCKET)
             .responding_then(After::Closes, format!("{SWITCHING_PROTOCOLS}bye")),
         socket("a WebSocket that the server resets", SOCKET)
             .responding_then(After::Resets, SWITCHING_PROTOCOLS),
         echoed(
             socket(
-                "a WebSocket in capitals",
+                "a mixed-case WebSocket",
                 &SOCKET.replace("websocket\r", "WebSocket\r"),
             ),
             "",
@@ -53,13 +50,13 @@ pub(super) fn upgrades() -> Vec<Case> {
         .then("hello"),
         echoed(
             socket(
-                "a WebSocket named with others",
+                "a WebSocket with other connection options",
                 &SOCKET.replace(": upgrade", ": keep-alive, Upgrade"),
             ),
             "",
         )
         .then("hello"),
-        socket("an upgrade that the server passes over", SOCKET)
+        socket("an upgrade that the server ignores", SOCKET)
             .responses(2)
             .then("GET /2 HTTP/1.1\r\nhost: h\r\n\r\n"),
         socket("an upgrade that the server refuses", SOCKET)
@@ -69,7 +66,7 @@ pub(super) fn upgrades() -> Vec<Case> {
             &SOCKET.replace("websocket\r", "other\r"),
         ),
         socket(
-            "an upgrade to one of two",
+            "an upgrade that offers two protocols",
             &SOCKET.replace("websocket\r", "websocket, other\r"),
         ),
         socket(
@@ -93,20 +90,20 @@ pub(super) fn upgrades() -> Vec<Case> {
 
 pub(super) fn stalls() -> Vec<Case> {
     vec![
-        Case::new("a head that stops", "GET / HTTP/1.1\r\nhos"),
+        Case::new("a head that stalls", "GET / HTTP/1.1\r\nhos"),
         Case::new(
-            "a head that stops behind its first line",
+            "a head that stalls after its first line",
             "GET / HTTP/1.1\r\n",
         ),
-        post("a body that does not begin", "content-length: 10\r\n", ""),
-        post("a body that stops", "content-length: 10\r\n", "abc"),
+        post("a body that never starts", "content-length: 10\r\n", ""),
+        post("a body that stalls", "content-length: 10\r\n", "abc"),
         post(
-            "chunks that stop",
+            "chunks that stall",
             "transfer-encoding: chunked\r\n",
             "3\r\nabc\r\n",
         ),
         post(
-            "a chunk that stops",
+            "a chunk that stalls",
             "transfer-encoding: chunked\r\n",
             "5\r\nabc",
         ),

@@ -1,4 +1,4 @@
-//! What upstreams answer.
+//! Cases for upstream responses.
 
 #![allow(clippy::too_many_lines, reason = "lists of cases are long")]
 
@@ -12,21 +12,21 @@ pub(super) fn whole() -> Vec<Case> {
         case
     };
     vec![
-        response("a status that nobody knows", "HTTP/1.1 299 Fine\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n"),
+        response("an unregistered status", "HTTP/1.1 299 Fine\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n"),
         response("a status of 599", "HTTP/1.1 599 No\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n"),
         response("no reason", "HTTP/1.1 200\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n"),
         response("an empty reason", "HTTP/1.1 200 \r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n"),
-        response("a reason beyond ASCII", "HTTP/1.1 200 \u{e4}\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n"),
-        response("a chunked answer", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"),
-        response("an answer with trailers", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nx-t: 1\r\n\r\n"),
-        final_response("an answer to the end", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\n\r\nabc"),
-        Case::new("an answer to the end, to HTTP/1.0", "GET / HTTP/1.0\r\nhost: h\r\n\r\n")
+        response("a non-ASCII reason phrase", "HTTP/1.1 200 \u{e4}\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n"),
+        response("a chunked response", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"),
+        response("a response with trailers", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nx-t: 1\r\n\r\n"),
+        final_response("a close-delimited response", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\n\r\nabc"),
+        Case::new("a close-delimited response to HTTP/1.0", "GET / HTTP/1.0\r\nhost: h\r\n\r\n")
             .responding_then(After::Closes, "HTTP/1.1 200 OK\r\nx-upstream: 1\r\n\r\nabc"),
-        Case::new("a chunked answer to HTTP/1.0", "GET / HTTP/1.0\r\nhost: h\r\n\r\n")
+        Case::new("a chunked response to HTTP/1.0", "GET / HTTP/1.0\r\nhost: h\r\n\r\n")
             .responding("HTTP/1.1 200 OK\r\nx-upstream: 1\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"),
-        final_response("an answer of HTTP/1.0", "HTTP/1.0 200 OK\r\nx-upstream: 1\r\n\r\nabc"),
-        response("a kept answer of HTTP/1.0", "HTTP/1.0 200 OK\r\nx-upstream: 1\r\nconnection: keep-alive\r\ncontent-length: 3\r\n\r\nabc"),
-        response("an answer that closes", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nconnection: close\r\ncontent-length: 3\r\n\r\nabc"),
+        final_response("an HTTP/1.0 response", "HTTP/1.0 200 OK\r\nx-upstream: 1\r\n\r\nabc"),
+        response("an HTTP/1.0 response with keep-alive", "HTTP/1.0 200 OK\r\nx-upstream: 1\r\nconnection: keep-alive\r\ncontent-length: 3\r\n\r\nabc"),
+        response("a response that closes", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nconnection: close\r\ncontent-length: 3\r\n\r\nabc"),
         head("HEAD", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 10\r\n\r\n"),
         head("HEAD, chunked", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ntransfer-encoding: chunked\r\n\r\n"),
         head("HEAD with a body", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 3\r\n\r\nabc"),
@@ -37,20 +37,20 @@ pub(super) fn whole() -> Vec<Case> {
         response("100 first", "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n"),
         response("103 first", "HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n"),
         response("102 first", "HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n"),
-        response("101 that nobody asked for", "HTTP/1.1 101 Switching Protocols\r\nx-upstream: 1\r\nconnection: upgrade\r\nupgrade: x\r\n\r\n"),
-        response("fields of the hop", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nconnection: x-a\r\nx-a: b\r\nkeep-alive: timeout=5\r\nproxy-authenticate: Basic\r\ntrailer: x-t\r\nupgrade: h2c\r\ncontent-length: 0\r\n\r\n"),
-        response("cookies in an answer", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nset-cookie: a=1\r\nset-cookie: b=2\r\ncontent-length: 0\r\n\r\n"),
+        response("an unsolicited 101", "HTTP/1.1 101 Switching Protocols\r\nx-upstream: 1\r\nconnection: upgrade\r\nupgrade: x\r\n\r\n"),
+        response("hop-by-hop headers", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nconnection: x-a\r\nx-a: b\r\nkeep-alive: timeout=5\r\nproxy-authenticate: Basic\r\ntrailer: x-t\r\nupgrade: h2c\r\ncontent-length: 0\r\n\r\n"),
+        response("cookies in a response", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nset-cookie: a=1\r\nset-cookie: b=2\r\ncontent-length: 0\r\n\r\n"),
         response("a server and a date", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nserver: mine\r\ndate: Thu, 01 Jan 1970 00:00:00 GMT\r\nvia: 1.0 other\r\ncontent-length: 0\r\n\r\n"),
-        response("space behind a value", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nx-a: b  \r\ncontent-length: 0\r\n\r\n"),
-        response("bytes beyond ASCII in an answer", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nx-a: \u{e4}\r\ncontent-length: 0\r\n\r\n"),
-        response("the same length twice in an answer", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 3\r\ncontent-length: 3\r\n\r\nabc"),
+        response("space after a value", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nx-a: b  \r\ncontent-length: 0\r\n\r\n"),
+        response("non-ASCII bytes in a response", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nx-a: \u{e4}\r\ncontent-length: 0\r\n\r\n"),
+        response("the same length twice in a response", "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 3\r\ncontent-length: 3\r\n\r\nabc"),
     ]
 }
 
 pub(super) fn broken() -> Vec<Case> {
     vec![
-        final_response("no answer", ""),
-        final_response("half a head as an answer", "HTTP/1.1 200 OK\r\nx-upst"),
+        final_response("no response", ""),
+        final_response("a truncated response head", "HTTP/1.1 200 OK\r\nx-upst"),
         final_response("no HTTP", "hello\r\n\r\n"),
         final_response(
             "a status of two digits",
@@ -65,63 +65,63 @@ pub(super) fn broken() -> Vec<Case> {
             "HTTP/1.1 700 OK\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n",
         ),
         final_response(
-            "an answer of HTTP/2",
+            "a response with version HTTP/2",
             "HTTP/2 200 OK\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n",
         ),
         final_response(
-            "an answer with bare LF",
+            "a response with bare LF",
             "HTTP/1.1 200 OK\nx-upstream: 1\ncontent-length: 3\n\nabc",
         ),
         final_response(
-            "a folded value in an answer",
+            "a folded value in a response",
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nx-a: b\r\n c\r\ncontent-length: 0\r\n\r\n",
         ),
         final_response(
-            "a NUL in an answer",
+            "a NUL in a response",
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nx-a: b\0c\r\ncontent-length: 0\r\n\r\n",
         ),
         final_response(
-            "a space before the colon in an answer",
+            "a space before the colon in a response",
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nx-a : b\r\ncontent-length: 0\r\n\r\n",
         ),
         final_response(
-            "both framings in an answer",
+            "both framings in a response",
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 6\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
         ),
         final_response(
-            "two lengths in an answer",
+            "two lengths in a response",
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 3\r\ncontent-length: 4\r\n\r\nabcd",
         ),
         final_response(
-            "a length that is none in an answer",
+            "an invalid length in a response",
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: x\r\n\r\nabcd",
         ),
         final_response(
-            "an unknown coding in an answer",
+            "an unknown coding in a response",
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ntransfer-encoding: xchunked\r\n\r\nabcd",
         ),
         final_response(
-            "an answer that breaks off",
+            "a truncated response",
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 10\r\n\r\nabc",
         ),
         final_response(
-            "a chunked answer that breaks off",
+            "a truncated chunked response",
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n",
         ),
         final_response(
-            "a bad chunk in an answer",
+            "a bad chunk in a response",
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\ng\r\n\r\n",
         ),
         response(
-            "more than its length",
+            "a response longer than its length",
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 3\r\n\r\nabcdef",
         ),
         response(
-            "a second answer",
+            "a second response",
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 3\r\n\r\nabcHTTP/1.1 200 OK\r\nx-upstream: 2\r\ncontent-length: 3\r\n\r\ndef",
         ),
         final_response(
-            "a head of 100 kB as an answer",
+            "a response head of 100 kB",
             &format!(
                 "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nx-a: {}\r\ncontent-length: 0\r\n\r\n",
                 "a".repeat(100_000)
@@ -131,21 +131,21 @@ pub(super) fn broken() -> Vec<Case> {
     ]
 }
 
-/// Upstreams that reset the connection, or fall silent. The routes of both proxies give `/stall` half a second.
+/// Upstreams that reset the connection or stall. Both proxies give `/stall` a 500 ms timeout.
 pub(super) fn abandoned() -> Vec<Case> {
     let started = "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 10\r\n\r\nabc";
     let whole = "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 3\r\n\r\nabc";
     let request =
         |name: &str, path: &str| Case::new(name, format!("GET {path} HTTP/1.1\r\nhost: h\r\n\r\n"));
     vec![
-        request("a reset for an answer", "/").responding_then(After::Resets, ""),
+        request("a reset instead of a response", "/").responding_then(After::Resets, ""),
         request("a reset within a head", "/")
             .responding_then(After::Resets, "HTTP/1.1 200 OK\r\nx-up"),
         request("a reset within a body", "/").responding_then(After::Resets, started),
-        request("a reset behind an answer", "/").responding_then(After::Resets, whole),
-        request("silence for an answer", "/stall").responding_then(After::Stalls, ""),
-        request("silence within a head", "/stall")
+        request("a reset after a response", "/").responding_then(After::Resets, whole),
+        request("an upstream that never responds", "/stall").responding_then(After::Stalls, ""),
+        request("a stalled response head", "/stall")
             .responding_then(After::Stalls, "HTTP/1.1 200 OK\r\nx-up"),
-        request("silence within a body", "/stall").responding_then(After::Stalls, started),
+        request("a stalled response body", "/stall").responding_then(After::Stalls, started),
     ]
 }

@@ -1,4 +1,4 @@
-//! Ordinary traffic, and the words in which all cases are written.
+//! Ordinary HTTP/2 cases, and the helpers for building all cases.
 
 #![allow(clippy::too_many_lines, reason = "lists of cases are long")]
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::envoy::cases::SWITCHING_PROTOCOLS;
 use crate::envoy::upstream::After;
 
-/// What an upstream says unless a case says otherwise.
+/// The upstream's default response.
 const OK: &str = "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 2\r\n\r\nok";
 
 pub(super) const GET: [(&str, &str); 4] = [
@@ -18,7 +18,7 @@ pub(super) const GET: [(&str, &str); 4] = [
 pub(super) const POST: [(&str, &str); 4] = [(":method", "POST"), GET[1], GET[2], GET[3]];
 
 impl Case {
-    /// One stream that shall end, from frames that are sent at once.
+    /// A case that sends `frames` at once and expects one stream to end.
     pub(super) fn new(name: &str, frames: &[Vec<u8>]) -> Self {
         Self {
             name: format!("h2: {name}"),
@@ -72,7 +72,7 @@ pub(super) fn ask(stream: u32, fields: &[(&str, &str)]) -> Vec<u8> {
     frame(HEADERS, flags, stream, &hpack::write(fields))
 }
 
-/// The head of a request that goes on.
+/// The HEADERS frame of a request with a body.
 pub(super) fn begin(stream: u32, fields: &[(&str, &str)]) -> Vec<u8> {
     frame(HEADERS, END_HEADERS, stream, &hpack::write(fields))
 }
@@ -85,7 +85,7 @@ pub(super) fn last(stream: u32, data: &[u8]) -> Vec<u8> {
     frame(DATA, END_STREAM, stream, data)
 }
 
-/// A GET with these further fields.
+/// A GET with these additional headers.
 pub(super) fn fields(name: &str, fields: &[(&str, &str)]) -> Case {
     Case::new(name, &[ask(1, &[&GET[..], fields].concat())])
 }
@@ -95,7 +95,7 @@ fn path(name: &str, path: &str) -> Case {
     Case::new(name, &[ask(1, &[GET[0], GET[1], (":path", path), GET[3]])])
 }
 
-/// A POST with these further fields and this body.
+/// A POST with these additional headers and this body.
 pub(super) fn post(name: &str, fields: &[(&str, &str)], body: &[u8]) -> Case {
     let head = begin(1, &[&POST[..], fields].concat());
     Case::new(name, &[head, last(1, body)])
@@ -112,7 +112,7 @@ pub(crate) fn all() -> Vec<Case> {
     .concat()
 }
 
-/// Streams that go over to another protocol, and clients that fall silent in the middle.
+/// Upgraded streams, and clients that stall mid-request.
 fn long_lived() -> Vec<Case> {
     let socket = |fields: &[(&str, &str)]| {
         let head = [
@@ -131,28 +131,25 @@ fn long_lived() -> Vec<Case> {
             .then(&[data(1, b"hello")])
             .echoed(),
         Case::new(
-            "a WebSocket that does not wait",
+            "a WebSocket with early data",
             &[socket(&version), data(1, b"hello")],
         )
         .echoed(),
-        Case::new(
-            "a WebSocket whose client ends its direction",
-            &[socket(&version)],
-        )
-        .then(&[last(1, b"hello")])
-        .echoed(),
+        Case::new("a WebSocket whose client half-closes", &[socket(&version)])
+            .then(&[last(1, b"hello")])
+            .echoed(),
         Case::new("a WebSocket that is refused", &[socket(&version)])
             .responding(&OK.replace("200 OK", "403 No")),
-        Case::new("a body that stops", &[begin(1, &POST), data(1, b"abc")]),
-        Case::new("a body that does not begin", &[begin(1, &POST)]),
+        Case::new("a body that stalls", &[begin(1, &POST), data(1, b"abc")]),
+        Case::new("a body that never starts", &[begin(1, &POST)]),
         Case::new(
-            "a list that stops",
+            "a header block that stalls",
             &[frame(HEADERS, END_STREAM, 1, &half[..10])],
         ),
     ]
 }
 
-/// Requests to an upstream of HTTP/2, gRPC among them.
+/// Requests to an HTTP/2 upstream, including gRPC.
 fn to_http2() -> Vec<Case> {
     let call = |name: &str, path: &str| {
         let head = [POST[0], GET[1], (":path", path), GET[3]];
@@ -171,10 +168,10 @@ fn to_http2() -> Vec<Case> {
     };
     vec![
         call("a call", "/h2/trailers"),
-        call("a call that is answered by trailers alone", "/h2/bare"),
+        call("a trailers-only response", "/h2/bare"),
         call("a call that is refused", "/h2/refused"),
         call("a call that is reset", "/h2/reset"),
-        call("a call that is cut", "/h2/half"),
+        call("a call that is truncated", "/h2/half"),
         call("a call whose connection fails", "/h2/gone"),
         Case::new(
             "to h2: trailers",
@@ -205,16 +202,16 @@ fn ordinary() -> Vec<Case> {
         Case::new("HEAD", &[ask(1, &method("HEAD"))])
             .responding("HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 10\r\n\r\n"),
         Case::new("another method", &[ask(1, &method("PROPFIND"))]),
-        Case::new("a method in small letters", &[ask(1, &method("get"))]),
+        Case::new("a lowercase method", &[ask(1, &method("get"))]),
         Case::new(
-            "OPTIONS of all",
+            "OPTIONS in asterisk form",
             &[ask(1, &[(":method", "OPTIONS"), GET[1], (":path", "*"), GET[3]])],
         ),
         Case::new("CONNECT", &[begin(1, &[(":method", "CONNECT"), (":authority", "h:80")])]),
-        Case::new("three at a time", &[ask(1, &GET), ask(3, &GET), ask(5, &GET)]).ends(3),
-        Case::new("one after the other", &[ask(1, &GET)]).then(&[ask(3, &GET)]).ends(2),
+        Case::new("three concurrent streams", &[ask(1, &GET), ask(3, &GET), ask(5, &GET)]).ends(3),
+        Case::new("sequential requests", &[ask(1, &GET)]).then(&[ask(3, &GET)]).ends(2),
         Case::new(
-            "a list in pieces",
+            "a fragmented header block",
             &[
                 frame(HEADERS, END_STREAM, 1, front),
                 frame(CONTINUATION, 0, 1, &[]),
@@ -245,41 +242,41 @@ fn ordinary() -> Vec<Case> {
         path("an absolute path", "http://other/a"),
         path("a space in the path", "/a b"),
         path("a fragment", "/a#b"),
-        path("a byte beyond ASCII in the path", "/\u{e4}"),
+        path("a non-ASCII byte in the path", "/\u{e4}"),
         Case::new("https over plain text", &[ask(1, &[GET[0], (":scheme", "https"), GET[2], GET[3]])]),
         Case::new("another scheme", &[ask(1, &[GET[0], (":scheme", "ftp"), GET[2], GET[3]])]),
         Case::new("host for authority", &[ask(1, &[GET[0], GET[1], GET[2], ("host", "h")])]),
         Case::new("no host", &[ask(1, &GET[..3])]),
         Case::new("an empty authority", &[ask(1, &[GET[0], GET[1], GET[2], (":authority", "")])]),
         Case::new("a user in authority", &[ask(1, &[GET[0], GET[1], GET[2], (":authority", "u@h")])]),
-        fields("host beside authority", &[("host", "h")]),
-        fields("another host beside authority", &[("host", "other")]),
-        fields("a cookie in pieces", &[("cookie", "a=1"), ("cookie", "b=2")]),
+        fields("host with authority", &[("host", "h")]),
+        fields("another host with authority", &[("host", "other")]),
+        fields("a split cookie", &[("cookie", "a=1"), ("cookie", "b=2")]),
         fields("te: trailers", &[("te", "trailers")]),
         fields("a name twice", &[("x-a", "1"), ("x-a", "2")]),
         fields("an empty value", &[("x-a", "")]),
         fields("forwarded by a client", &[("x-forwarded-for", "9.9.9.9"), ("x-forwarded-proto", "https")]),
         post("expect", &[("expect", "100-continue")], b"hello"),
-        fields("a chunked answer with trailers", &[]).responding(
+        fields("a chunked response with trailers", &[]).responding(
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nx-t: 1\r\n\r\n",
         ),
         fields("204", &[]).responding("HTTP/1.1 204 No Content\r\nx-upstream: 1\r\n\r\n"),
         fields("103 first", &[]).responding(
             "HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\nHTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 0\r\n\r\n",
         ),
-        fields("fields of the hop in an answer", &[]).responding(
+        fields("hop-by-hop headers in a response", &[]).responding(
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\nconnection: x-a\r\nx-a: b\r\nkeep-alive: timeout=5\r\nupgrade: h2c\r\ncontent-length: 0\r\n\r\n",
         ),
-        fields("an answer of 100,000 bytes", &[]).responding(&format!(
+        fields("a response of 100,000 bytes", &[]).responding(&format!(
             "HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 100000\r\n\r\n{}",
             "a".repeat(100_000)
         )),
         Case::new("a reset, and the next request", &[begin(1, &POST)])
             .then(&[frame(RST_STREAM, 0, 1, &[0, 0, 0, 8]), ask(3, &GET)]),
-        Case::new("a farewell with a request under way", &[ask(1, &GET), frame(GOAWAY, 0, 0, &[0; 8])]),
+        Case::new("GOAWAY with a request in flight", &[ask(1, &GET), frame(GOAWAY, 0, 0, &[0; 8])]),
         Case::new("an unknown frame", &[frame(0xfa, 0xff, 0, b"what"), frame(0xfa, 0, 1, b""), ask(1, &GET)]),
         Case::new("an unknown setting", &[frame(SETTINGS, 0, 0, &[0xfa, 0xfa, 0, 0, 0, 1]), ask(1, &GET)]),
-        Case::new("an empty table of fields", &[frame(SETTINGS, 0, 0, &[0, 1, 0, 0, 0, 0]), ask(1, &GET)]),
+        Case::new("an HPACK table of size zero", &[frame(SETTINGS, 0, 0, &[0, 1, 0, 0, 0, 0]), ask(1, &GET)]),
         Case::new("no window at first", &[frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]), ask(1, &GET)])
             .then(&[frame(WINDOW_UPDATE, 0, 1, &[0, 0, 0, 9])]),
     ]

@@ -1,22 +1,22 @@
-//! What RFC 9113 calls an error, section by section.
+//! Protocol errors from RFC 9113, by section.
 
 #![allow(clippy::too_many_lines, reason = "lists of cases are long")]
 
 use super::cases::{GET, POST, ask, begin, data, fields, last, post};
 use super::*;
 
-/// A frame on a fresh connection, and then a request, which tells whether it goes on.
+/// Sends a frame on a new connection, then a request that shows whether the connection survived.
 fn lone(name: &str, kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Case {
     Case::new(name, &[frame(kind, flags, stream, payload), ask(1, &GET)])
 }
 
-/// A frame on a stream that waits for its body, and then the end of this one.
+/// Sends frames between the HEADERS and the final DATA of a request.
 fn within(name: &str, frames: &[Vec<u8>]) -> Case {
     let frames = [&[begin(1, &POST)][..], frames, &[last(1, b"hello")]].concat();
     Case::new(name, &frames)
 }
 
-/// A GET without one of its fields.
+/// A GET without one of its pseudo-headers.
 fn without(name: &str, field: usize) -> Case {
     let mut fields = GET.to_vec();
     fields.remove(field);
@@ -45,21 +45,21 @@ fn frames() -> Vec<Case> {
             &[ask(1, &[&GET[..], &[("a", &*long)]].concat())],
         ),
         lone("SETTINGS of 5 bytes", SETTINGS, 0, 0, &[0; 5]),
-        lone("SETTINGS of a stream", SETTINGS, 0, 1, &[]),
-        lone("a word behind ACK", SETTINGS, ACK, 0, &[0; 6]),
-        settings("push neither on nor off", 2, 2),
+        lone("SETTINGS on a stream", SETTINGS, 0, 1, &[]),
+        lone("SETTINGS ACK with a payload", SETTINGS, ACK, 0, &[0; 6]),
+        settings("an invalid ENABLE_PUSH", 2, 2),
         settings("a window beyond 31 bits", 4, 1 << 31),
         settings("frames too small", 5, 16_383),
         settings("frames too large", 5, 1 << 24),
-        settings("CONNECT protocol neither on nor off", 8, 2),
+        settings("an invalid ENABLE_CONNECT_PROTOCOL", 8, 2),
         lone("PING of 7 bytes", PING, 0, 0, &[0; 7]),
-        lone("PING of a stream", PING, 0, 1, &[0; 8]),
-        lone("GOAWAY of a stream", GOAWAY, 0, 1, &[0; 8]),
+        lone("PING on a stream", PING, 0, 1, &[0; 8]),
+        lone("GOAWAY on a stream", GOAWAY, 0, 1, &[0; 8]),
         lone("GOAWAY of 7 bytes", GOAWAY, 0, 0, &[0; 7]),
         within("RST_STREAM of 3 bytes", &[frame(RST_STREAM, 0, 1, &[0; 3])]),
-        lone("RST_STREAM of no stream", RST_STREAM, 0, 0, &[0; 4]),
+        lone("RST_STREAM on stream 0", RST_STREAM, 0, 0, &[0; 4]),
         lone("PRIORITY of 4 bytes", PRIORITY, 0, 1, &[0; 4]),
-        lone("PRIORITY of no stream", PRIORITY, 0, 0, &[0; 5]),
+        lone("PRIORITY on stream 0", PRIORITY, 0, 0, &[0; 5]),
         lone(
             "a stream that depends on itself",
             PRIORITY,
@@ -68,14 +68,14 @@ fn frames() -> Vec<Case> {
             &[0, 0, 0, 1, 9],
         ),
         lone(
-            "PUSH_PROMISE of a client",
+            "PUSH_PROMISE from a client",
             PUSH_PROMISE,
             END_HEADERS,
             1,
             &[0, 0, 0, 2, 0x82],
         ),
         within(
-            "DATA with nothing but padding too long",
+            "DATA with padding too long",
             &[frame(DATA, PADDED, 1, &[5, 0, 0])],
         ),
         Case::new(
@@ -97,7 +97,7 @@ fn streams() -> Vec<Case> {
     let front = frame(HEADERS, END_STREAM, 1, front);
     let back = |stream| frame(CONTINUATION, END_HEADERS, stream, back);
     vec![
-        lone("DATA of no stream", DATA, END_STREAM, 0, b"a"),
+        lone("DATA on stream 0", DATA, END_STREAM, 0, b"a"),
         lone("DATA before HEADERS", DATA, END_STREAM, 1, b"a"),
         lone("RST_STREAM before HEADERS", RST_STREAM, 0, 1, &[0; 4]),
         lone(
@@ -108,7 +108,7 @@ fn streams() -> Vec<Case> {
             &[0, 0, 0, 1],
         ),
         lone(
-            "HEADERS of no stream",
+            "HEADERS on stream 0",
             HEADERS,
             END_HEADERS | END_STREAM,
             0,
@@ -119,21 +119,21 @@ fn streams() -> Vec<Case> {
             .then(&[ask(3, &GET)])
             .ends(2),
         Case::new(
-            "HEADERS behind the end, at once",
+            "HEADERS right after END_STREAM",
             &[ask(1, &GET), ask(1, &GET)],
         ),
-        Case::new("HEADERS behind the answer", &[ask(1, &GET)])
+        Case::new("HEADERS after the response", &[ask(1, &GET)])
             .then(&[ask(1, &GET)])
             .ends(2),
         Case::new(
-            "DATA behind the end, at once",
+            "DATA right after END_STREAM",
             &[ask(1, &GET), data(1, b"a")],
         ),
-        Case::new("DATA behind the answer", &[ask(1, &GET)])
+        Case::new("DATA after the response", &[ask(1, &GET)])
             .then(&[data(1, b"a")])
             .ends(2),
         Case::new(
-            "DATA behind our own reset",
+            "DATA after a client reset",
             &[
                 begin(1, &POST),
                 frame(RST_STREAM, 0, 1, &[0, 0, 0, 8]),
@@ -145,14 +145,11 @@ fn streams() -> Vec<Case> {
         within("a second head", &[begin(1, &GET)]),
         lone("CONTINUATION alone", CONTINUATION, END_HEADERS, 1, &[0x82]),
         Case::new(
-            "a frame within a list",
+            "a frame within a header block",
             &[front.clone(), frame(PING, 0, 0, &[0; 8]), back(1)],
         ),
-        Case::new(
-            "a list that goes on in another stream",
-            &[front.clone(), back(3)],
-        ),
-        Case::new("a list without end", &[front]).ends(0),
+        Case::new("CONTINUATION on another stream", &[front.clone(), back(3)]),
+        Case::new("a header block without END_HEADERS", &[front]).ends(0),
     ]
 }
 
@@ -160,9 +157,9 @@ fn streams() -> Vec<Case> {
 fn windows() -> Vec<Case> {
     let most = [0x7f, 0xff, 0xff, 0xff];
     vec![
-        lone("WINDOW_UPDATE by none", WINDOW_UPDATE, 0, 0, &[0; 4]),
+        lone("WINDOW_UPDATE of zero", WINDOW_UPDATE, 0, 0, &[0; 4]),
         within(
-            "WINDOW_UPDATE by none, of a stream",
+            "WINDOW_UPDATE of zero on a stream",
             &[frame(WINDOW_UPDATE, 0, 1, &[0; 4])],
         ),
         lone("WINDOW_UPDATE of 3 bytes", WINDOW_UPDATE, 0, 0, &[0; 3]),
@@ -189,11 +186,11 @@ fn lists() -> Vec<Case> {
         [frame(HEADERS, END_STREAM | END_HEADERS, 1, &list)]
     };
     vec![
-        Case::new("field 0 of the tables", &appended(&[0x80])),
-        Case::new("a field that no table has", &appended(&[0xff, 0x20])),
-        Case::new("a list that breaks off", &appended(&[0, 5, b'a'])),
+        Case::new("HPACK index 0", &appended(&[0x80])),
+        Case::new("an HPACK index out of range", &appended(&[0xff, 0x20])),
+        Case::new("a truncated header block", &appended(&[0, 5, b'a'])),
         Case::new(
-            "a table larger than allowed",
+            "an HPACK table larger than allowed",
             &[frame(
                 HEADERS,
                 END_STREAM | END_HEADERS,
@@ -201,13 +198,13 @@ fn lists() -> Vec<Case> {
                 &[&[0x3f, 0xff, 0xff, 0x7f][..], &hpack::write(&GET)].concat(),
             )],
         ),
-        Case::new("a table that changes behind a field", &appended(&[0x20])),
+        Case::new("a table size update after a field", &appended(&[0x20])),
         Case::new(
-            "a value packed with too much padding",
+            "a Huffman value with too much padding",
             &appended(&[0, 1, b'a', 0x82, 0xff, 0xff]),
         ),
         Case::new(
-            "a number without end",
+            "an HPACK integer overflow",
             &appended(&[0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1]),
         ),
     ]
@@ -223,10 +220,10 @@ fn heads() -> Vec<Case> {
         fields("a second :path", &[(":path", "/b")]),
         fields("a second :method", &[(":method", "POST")]),
         fields("a second :authority", &[(":authority", "other")]),
-        fields("an unknown pseudo-field", &[(":x", "1")]),
+        fields("an unknown pseudo-header", &[(":x", "1")]),
         fields("a :status in a request", &[(":status", "200")]),
         Case::new(
-            "a pseudo-field behind a field",
+            "a pseudo-header after a field",
             &[ask(1, &[GET[0], ("a", "b"), GET[1], GET[2], GET[3]])],
         ),
         Case::new(
@@ -242,12 +239,12 @@ fn heads() -> Vec<Case> {
             )],
         ),
         fields("a protocol without CONNECT", &[(":protocol", "websocket")]),
-        Case::new("a pseudo-field in trailers", &trailers(&[(":path", "/b")])),
+        Case::new("a pseudo-header in trailers", &trailers(&[(":path", "/b")])),
         Case::new(
-            "a field of the hop in trailers",
+            "a hop-by-hop header in trailers",
             &trailers(&[("connection", "close")]),
         ),
-        Case::new("a capital in trailers", &trailers(&[("X-T", "1")])),
+        Case::new("an uppercase trailer name", &trailers(&[("X-T", "1")])),
         Case::new(
             "trailers that do not end",
             &[
@@ -256,7 +253,7 @@ fn heads() -> Vec<Case> {
                 begin(1, &[("x-t", "1")]),
             ],
         ),
-        fields("a capital in a name", &[("X-A", "b")]),
+        fields("an uppercase header name", &[("X-A", "b")]),
         fields("connection", &[("connection", "x-a"), ("x-a", "b")]),
         fields("connection: close", &[("connection", "close")]),
         fields("keep-alive", &[("keep-alive", "timeout=5")]),
@@ -268,12 +265,12 @@ fn heads() -> Vec<Case> {
         fields("a name with a colon", &[("x:a", "b")]),
         fields("an empty name", &[("", "b")]),
         fields("a NUL in a value", &[("x-a", "b\0c")]),
-        fields("a line end in a value", &[("x-a", "b\r\nx-b: c")]),
+        fields("CRLF in a value", &[("x-a", "b\r\nx-b: c")]),
         fields("a line feed in a value", &[("x-a", "b\nc")]),
         fields("a space before a value", &[("x-a", " b")]),
-        fields("a space behind a value", &[("x-a", "b ")]),
+        fields("a space after a value", &[("x-a", "b ")]),
         Case::new(
-            "a line end in the path",
+            "CRLF in the path",
             &[ask(
                 1,
                 &[GET[0], GET[1], (":path", "/ HTTP/1.1\r\nx: y"), GET[3]],
@@ -284,7 +281,7 @@ fn heads() -> Vec<Case> {
             &[ask(1, &[(":method", "GET /x"), GET[1], GET[2], GET[3]])],
         ),
         Case::new(
-            "a line end in authority",
+            "CRLF in authority",
             &[ask(
                 1,
                 &[GET[0], GET[1], GET[2], (":authority", "h\r\nx: y")],
@@ -307,7 +304,7 @@ fn lengths() -> Vec<Case> {
             b"hello",
         ),
         fields("a length without a body", &[("content-length", "5")]),
-        fields("a length of none", &[("content-length", "0")]),
+        fields("a zero length", &[("content-length", "0")]),
         post(
             "two lengths",
             &[("content-length", "5"), ("content-length", "6")],
@@ -318,10 +315,6 @@ fn lengths() -> Vec<Case> {
             &[("content-length", "5"), ("content-length", "5")],
             b"hello",
         ),
-        post(
-            "a length that is no number",
-            &[("content-length", "+5")],
-            b"hello",
-        ),
+        post("an invalid length", &[("content-length", "+5")], b"hello"),
     ]
 }

@@ -1,4 +1,4 @@
-//! What is allowed once and an attack a thousand times: whether the connection is borne or ended.
+//! Floods of individually valid frames: whether the proxy tolerates them or closes the connection.
 
 use super::cases::{GET, POST, ask, begin, data};
 use super::*;
@@ -14,7 +14,7 @@ pub(super) fn all() -> Vec<Case> {
         frame(CONTINUATION, 0, 1, &hpack::write(&[("a", "b")]));
         20_000
     ]);
-    // One long field is put into the table, and then named by a byte each time.
+    // Add one large header to the dynamic table, then reference it with one byte each time.
     let mut bomb = hpack::write(&GET);
     bomb.push(0x40);
     bomb.extend(&hpack::write(&[("bomb", &"x".repeat(4000))])[1..]);

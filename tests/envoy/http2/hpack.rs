@@ -1,6 +1,4 @@
-//! Header lists of HTTP/2 (RFC 7541): written as plainly as it goes, and read in every form.
-//!
-//! Owns the static table and the Huffman code. Never judges what a list says.
+//! A minimal HPACK codec (RFC 7541): it encodes only literals, and decodes every representation.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::LazyLock;
@@ -70,7 +68,8 @@ const STATIC: [(&str, &str); 61] = [
     ("www-authenticate", ""),
 ];
 
-/// Appendix B: how many bits each symbol takes, `A` for 5. The code is canonical, so that says all.
+/// Appendix B: the code length of each symbol, with `A` for 5 bits. The code is canonical, so the
+/// lengths define it.
 const BITS: &str = "\
     ISXXXXXXXTZXXZXXXXXXXXZXXXXXXXXXBFFHIBDGFFDGDBBBAAABBBBBBBCDKBHFIBCCCCCCCCCCCCCCCCCCCCCCDCDIOIJB\
     KABABABBBACCBBBABCBAABCCCCCKGJIXPRPPRRRSRSSSSSTSTTRSTSSSSQRSRSSTRQPRRSSQSRRTQRSSQQRQSRSSPRRRSRRS\
@@ -89,7 +88,7 @@ static SYMBOLS: LazyLock<HashMap<(u32, u32), u8>> = LazyLock::new(|| {
     for symbol in order {
         code <<= bits[symbol] - length;
         length = bits[symbol];
-        // The last one is the end of the string, which nobody writes.
+        // The last symbol is EOS, which is never encoded.
         if let Ok(symbol) = u8::try_from(symbol) {
             symbols.insert((length, code), symbol);
         }
@@ -98,7 +97,7 @@ static SYMBOLS: LazyLock<HashMap<(u32, u32), u8>> = LazyLock::new(|| {
     symbols
 });
 
-/// Writes a list without tables and without Huffman's code.
+/// Encodes a header list as literals, without indexing or Huffman coding.
 pub(super) fn write(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut out = Vec::new();
     for (name, value) in fields {
@@ -111,7 +110,7 @@ pub(super) fn write(fields: &[(&str, &str)]) -> Vec<u8> {
     out
 }
 
-/// A number behind a bit that is not set (section 5.1).
+/// Encodes an integer with a 7-bit prefix (section 5.1).
 fn write_number(out: &mut Vec<u8>, number: usize) {
     const FULL: usize = 127;
     if number < FULL {
@@ -128,14 +127,14 @@ fn write_number(out: &mut Vec<u8>, number: usize) {
 
 type Field = (String, String);
 
-/// Reads the lists of one connection.
+/// Decodes the header blocks of one connection.
 #[derive(Default)]
 pub(super) struct Reader {
     table: VecDeque<Field>,
 }
 
 impl Reader {
-    /// Reads a list; `None`: it is none.
+    /// Decodes a header block; `None` if it is malformed.
     pub(super) fn read(&mut self, mut bytes: &[u8]) -> Option<Vec<Field>> {
         let mut fields = Vec::new();
         while let Some(&first) = bytes.first() {
@@ -145,7 +144,7 @@ impl Reader {
                 continue;
             }
             if first & 0xe0 == 0x20 {
-                // The table never gets full here, so its size does not matter, but for none.
+                // The table never fills up in these tests, so only a size of zero matters.
                 if number(&mut bytes, 5)? == 0 {
                     self.table.clear();
                 }
@@ -222,8 +221,8 @@ fn decode_huffman(packed: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn lists_are_read_as_the_rfc_has_them() {
-    // Appendix C.4, one after the other on one connection, and what `write` makes.
+fn decodes_the_rfc_examples() {
+    // Appendix C.4 in order on one connection, then the output of `write`.
     let mut reader = Reader::default();
     let hex = |text: &str| -> Vec<u8> {
         let bytes = (0..text.len()).step_by(2);

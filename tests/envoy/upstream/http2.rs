@@ -1,4 +1,4 @@
-//! The upstream over HTTP/2: what it answers follows from the path.
+//! The HTTP/2 upstream. The request path selects the response.
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use hyper::{HeaderMap, Request, Response};
 
 use super::{Body, Message, Shared};
 
-/// Where it listens. It ends with the process.
+/// Starts the upstream, which lives until the process exits, and returns its address.
 pub(super) fn start(ip: IpAddr, shared: Arc<Shared>) -> SocketAddr {
     let listener = TcpListener::bind((ip, 0)).expect("a free port");
     listener.set_nonblocking(true).expect("a socket");
@@ -58,7 +58,7 @@ async fn serve(request: Request<RecvStream>, respond: SendResponse<Bytes>, share
             });
         }
     }
-    // Whoever asked may be gone.
+    // The proxy may have reset the stream.
     let _ = respond_to(head.uri.path(), respond, read);
 }
 

@@ -1,7 +1,6 @@
-//! The public crate `etcd-client` against a node, and a second one that joins it:
-//! `etcd-client-check PATH-TO-SKEIN`.
+//! Tests the `etcd-client` crate against one node, and then two: `etcd-client-check PATH-TO-SKEIN`.
 //!
-//! Owns the nodes that it starts. Exits with 0 only if every call answered as etcd would.
+//! Exits with 0 only if every call returned what etcd would return.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,7 +19,7 @@ async fn main() -> Validated {
         .nth(1)
         .ok_or("usage: etcd-client-check PATH-TO-SKEIN")?;
     let dir = tempfile::tempdir()?;
-    // An address that nothing else uses, so that the documented ports are free.
+    // Use a private loopback address, so that the default ports are free.
     let subnet = format!("127.97.{}", std::process::id() / 120 % 250,);
     let host = std::process::id() % 120 * 2 + 1;
     let (ip, second) = (format!("{subnet}.{host}"), format!("{subnet}.{}", host + 1));
@@ -38,11 +37,11 @@ async fn main() -> Validated {
         .spawn()?;
     tokio::time::timeout(Duration::from_secs(60), move_leader(client)).await??;
     drop((node, joining));
-    println!("etcd-client: every call answered as etcd would");
+    println!("etcd-client: every call behaved as with etcd");
     Ok(())
 }
 
-/// The command of a node on an address of its own.
+/// Builds the command for a node on its own address.
 fn start(skein: &str, name: &str, ip: &str, data: &Path) -> Command {
     let mut command = Command::new(skein);
     command
@@ -60,7 +59,7 @@ fn start(skein: &str, name: &str, ip: &str, data: &Path) -> Command {
     command
 }
 
-/// A client of the node, once it can write.
+/// Connects to the node and waits until it accepts writes.
 async fn connect(endpoint: &str) -> Result<Client, Box<dyn std::error::Error>> {
     for _ in 0..300 {
         if let Ok(mut client) = Client::connect([endpoint], None).await
@@ -224,7 +223,7 @@ async fn member_refusals(mut client: Client) -> Validated {
     Ok(())
 }
 
-/// Leadership goes to the second node, once it votes.
+/// Transfers leadership to the second node once it is a voter.
 async fn move_leader(mut client: Client) -> Validated {
     for _ in 0..300 {
         let members = client.member_list().await?;
@@ -239,7 +238,7 @@ async fn move_leader(mut client: Client) -> Validated {
             }
             let not_leader = client.move_leader(second.id()).await;
             assert_message(not_leader.err(), "etcdserver: not leader");
-            // A new leader first has to hear from the others, as in etcd.
+            // As in etcd, a new leader must first hear from the other members.
             let mut removed = client.member_remove(second.id()).await;
             while matches!(&removed, Err(Error::GRpcStatus(status))
                 if status.message() == "etcdserver: unhealthy cluster")

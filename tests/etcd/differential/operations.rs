@@ -1,9 +1,9 @@
-//! Random operations, in terms that fit any store: revisions count from the newest one, lease ids
-//! from the sequence's first.
+//! Random store-independent operations. Revisions are relative to the newest one, and lease ids to
+//! the first of the sequence.
 
 use proptest::prelude::*;
 
-/// What a client may ask.
+/// A client request.
 #[derive(Debug, Clone)]
 pub(super) enum Operation {
     Range(Range),
@@ -19,7 +19,8 @@ pub(super) enum Operation {
     Watch(Watch),
 }
 
-/// Keys from `key` up to `end`; an empty `end` means `key` alone, a zero byte everything above.
+/// The keys from `key` up to `end`. An empty `end` means only `key`; a zero byte means no upper
+/// bound.
 #[derive(Debug, Clone)]
 pub(super) struct Keys {
     pub(super) key: &'static str,
@@ -30,9 +31,9 @@ pub(super) struct Keys {
 pub(super) enum Revision {
     /// The field is not set.
     Unset,
-    /// So many before the newest.
+    /// This many revisions before the newest.
     Back(i64),
-    /// So many after it.
+    /// This many revisions after the newest.
     Ahead(i64),
     Negative,
 }
@@ -47,7 +48,7 @@ pub(super) struct Range {
     pub(super) serializable: bool,
     pub(super) keys_only: bool,
     pub(super) count_only: bool,
-    /// Least and greatest mod revision, least and greatest create revision.
+    /// Minimum and maximum mod revision, then minimum and maximum create revision.
     pub(super) bounds: [Revision; 4],
 }
 
@@ -55,7 +56,7 @@ pub(super) struct Range {
 pub(super) struct Put {
     pub(super) key: &'static str,
     pub(super) value: &'static str,
-    /// 0: none
+    /// 0 means no lease.
     pub(super) lease: u8,
     pub(super) prev_kv: bool,
     pub(super) ignore_value: bool,
@@ -169,7 +170,7 @@ fn revision() -> impl Strategy<Value = Revision> {
     ]
 }
 
-/// For fields that are seldom set.
+/// A revision filter, which is usually unset.
 fn bound() -> impl Strategy<Value = Revision> {
     prop_oneof![
         12 => Just(Revision::Unset),
@@ -242,15 +243,15 @@ fn compare() -> impl Strategy<Value = Compare> {
     })
 }
 
-/// Deletes stand in the outermost branches alone, and have an end: of the others, etcd overlooks
-/// some that meet a put of the same transaction, which Skein refuses.
+/// Deletes appear only in the outermost branches and have a bounded range. For other deletes, etcd
+/// misses some overlaps with a put in the same transaction, which Skein rejects.
 fn txn() -> impl Strategy<Value = Txn> {
     let leaf = prop_oneof![
         2 => range().prop_map(TxnOperation::Range),
         4 => put().prop_map(TxnOperation::Put),
     ];
     let nested = leaf.prop_recursive(2, 12, 3, |inner| txn_of(inner).prop_map(TxnOperation::Txn));
-    let bounded = delete().prop_filter("it ends", |delete| {
+    let bounded = delete().prop_filter("the range is bounded", |delete| {
         delete.keys.end != "\0" && delete.keys.key != "\0"
     });
     txn_of(prop_oneof![

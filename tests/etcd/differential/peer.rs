@@ -1,4 +1,4 @@
-//! One of the two stores: how a sequence is played on it, and what its answers are reduced to.
+//! Runs a sequence on one of the two stores and normalizes the responses.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -21,12 +21,12 @@ use super::operations::{
 };
 use crate::harness::{Subnet, WAIT_TIMEOUT};
 
-/// Where answers put the revision that a sequence begins at, so that 0 still means "not set".
+/// The normalized base revision of a sequence. It is nonzero so that 0 still means "not set".
 const ZERO: i64 = 1_000_000;
 
 const ALL_KEYS: [&str; 6] = ["a", "aa", "b", "c", "ca", "d"];
 
-/// Whether there is no etcd to compare with. With `CI=true` that is a failure.
+/// Whether etcd is not installed. With `CI=true`, that fails the test.
 pub(super) fn is_missing() -> bool {
     let found = Command::new("etcd").arg("--version").output();
     if found.is_ok_and(|output| output.status.success()) {
@@ -40,7 +40,7 @@ pub(super) fn is_missing() -> bool {
     true
 }
 
-/// A real etcd of one member, which ends with this.
+/// A single-member etcd, killed when dropped.
 pub(super) struct Etcd {
     pub(super) client: String,
     child: Child,
@@ -79,7 +79,7 @@ impl Drop for Etcd {
     }
 }
 
-/// A store, and where in it the sequence began.
+/// Clients of one store, and the base revision of the current sequence.
 pub(super) struct Peer {
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
@@ -89,7 +89,7 @@ pub(super) struct Peer {
     first_lease: i64,
 }
 
-/// A watch that was asked for.
+/// The result of creating a watch.
 enum Watching {
     Open {
         from: i64,
@@ -101,7 +101,7 @@ enum Watching {
 }
 
 impl Peer {
-    /// Waits until the store takes writes.
+    /// Connects, and waits until the store accepts writes.
     pub(super) async fn connect(address: &str) -> Self {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let channel = endpoint.connect_lazy();
@@ -121,7 +121,8 @@ impl Peer {
         peer
     }
 
-    /// Plays a sequence on what is otherwise empty: an answer per operation, then one per watch.
+    /// Clears the store and runs a sequence. Returns one response per operation, then one per
+    /// watch.
     pub(super) async fn play(&mut self, sequence: &[Operation], number: i64) -> Vec<String> {
         self.clear().await;
         self.first_lease = number * 10;
@@ -256,7 +257,7 @@ impl Peer {
     }
 
     async fn open(&mut self, watch: &Watch) -> Watching {
-        // What emptied the store is not part of the sequence.
+        // Skip the deletion that cleared the store.
         let from = match self.revision(watch.from) {
             ..=0 => 0,
             from => from.max(self.base + 1),
@@ -273,7 +274,10 @@ impl Peer {
         let request = pb::WatchRequest {
             request_union: Some(watch_request::RequestUnion::CreateRequest(create)),
         };
-        requests.send(request).await.expect("it has room");
+        requests
+            .send(request)
+            .await
+            .expect("the channel has capacity");
         let outgoing = tokio_stream::wrappers::ReceiverStream::new(outgoing);
         let mut responses = match self.watch.watch(outgoing).await {
             Ok(responses) => responses.into_inner(),
@@ -293,7 +297,7 @@ impl Peer {
         }
     }
 
-    /// All events of a watch up to a change that is made now, so that its end is known.
+    /// Writes a sentinel change, and collects the watch's events up to it.
     async fn events(&mut self, watching: Watching) -> String {
         let (from, watch, mut responses, _requests) = match watching {
             Watching::Refused(answer) => return answer,
@@ -359,7 +363,7 @@ impl Peer {
     fn revision(&self, revision: Revision) -> i64 {
         match revision {
             Revision::Unset => 0,
-            // Never before the sequence, where the two have different pasts.
+            // The stores have different histories before the sequence.
             Revision::Back(by) => (self.newest - by).max(self.base),
             Revision::Ahead(by) => self.newest + by,
             Revision::Negative => -1,
@@ -435,7 +439,7 @@ impl Peer {
         }
     }
 
-    /// A revision, counted from where the sequence began.
+    /// Makes a revision relative to the start of the sequence.
     fn relative(&self, revision: i64) -> i64 {
         match revision {
             0 => 0,
@@ -443,7 +447,7 @@ impl Peer {
         }
     }
 
-    /// The revision of a header is all that the two have in common.
+    /// Keeps only the revision, the one header field that is comparable.
     fn normalize_header(
         &mut self,
         header: Option<pb::ResponseHeader>,
@@ -516,7 +520,7 @@ impl Peer {
         }
     }
 
-    /// What a watcher hears of its end.
+    /// Normalizes a response that cancels a watch.
     fn normalize_watch(&self, response: pb::WatchResponse) -> pb::WatchResponse {
         pb::WatchResponse {
             header: None,

@@ -1,4 +1,4 @@
-//! Many probed clusters leave the store alone, and cost gossip only what changes.
+//! Health checks of many clusters do not disturb the store, and gossip carries only changes.
 //!
 //! `SKEIN_PROBED_CLUSTERS=10000` runs it at full size.
 

@@ -1,9 +1,9 @@
-//! The two ways back from a lost root password: a data directory, and a snapshot file.
+//! Resetting a lost root password from a data directory or from a snapshot.
 
 use super::{CLUSTER, add_ann, enable, run_as};
 use crate::harness::{Mesh, skein, until};
 
-/// A mesh with a key, config, auth and the user `ann`; and a file with a new root password.
+/// Starts a mesh with a key, config, auth and the user `ann`, and writes a new root password file.
 fn start(count: usize) -> (Mesh, String) {
     let mesh = Mesh::start(count);
     mesh.skein(&["put", "shop/1", "kept"]).ok();
@@ -15,10 +15,10 @@ fn start(count: usize) -> (Mesh, String) {
     (mesh, file.display().to_string())
 }
 
-/// Checks that the node at `at` has everything, and that only root's password has changed.
+/// Checks that the node has all data, and that only root's password has changed.
 fn assert_reset(mesh: &Mesh, index: usize) {
     let node = &mesh.nodes[index];
-    until("root signs in with the new password", || {
+    until("root authenticates with the new password", || {
         let get = ["config", "get", "Cluster/api", "--user", "root:renewed"];
         node.skein(&get).code == 0
     });
@@ -74,7 +74,7 @@ fn restore_resets_the_password() {
     let restore = ["snapshot", "restore", &file, "--data-dir", &dir];
     let restored = skein(&[&restore[..], &["--reset-root-password", &password]].concat()).ok();
     assert!(
-        restored.stdout.contains("new password"),
+        restored.stdout.contains("root password was reset"),
         "{}",
         restored.stdout
     );

@@ -1,12 +1,12 @@
-//! The servers' side of a service: its trait, and what answers its calls by way of the crate `rpc`.
+//! Generates the server side of a service: its trait, and a dispatcher built on the `rpc` crate.
 //!
-//! Owns nothing but the text. The clients' side is tonic's own.
+//! tonic generates the client side.
 
 use std::fmt::Write;
 
 use prost_build::{Method, Service, ServiceGenerator};
 
-/// Writes tonic's client of a service, and our server.
+/// Generates tonic's client and Skein's server for a service.
 pub struct ClientAndServer {
     pub client: Box<dyn ServiceGenerator>,
 }
@@ -40,7 +40,7 @@ pub mod {module}_server {{
     pub trait {name}: Send + Sync + 'static {{
         {items}
     }}
-    /// Answers the calls of the service by a [`{name}`].
+    /// Dispatches the calls of the service to a [`{name}`].
     #[derive(Debug)]
     pub struct {name}Server<T> {{
         inner: Arc<T>,
@@ -53,7 +53,7 @@ pub mod {module}_server {{
         pub fn from_arc(inner: Arc<T>) -> Self {{
             Self {{ inner, limits: rpc::MessageLimits::default() }}
         }}
-        /// With other limits to messages than gRPC's customary ones.
+        /// Overrides the default message size limits.
         #[must_use]
         pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {{
             Self {{ limits, ..self }}
@@ -77,10 +77,10 @@ pub mod {module}_server {{
 }}
 "#
     );
-    written.expect("a string takes everything");
+    written.expect("writing to a String cannot fail");
 }
 
-/// A method of the trait, with the type of its stream if it answers one.
+/// Declares a trait method, and its stream type if the response is a stream.
 fn declaration(method: &Method) -> String {
     let Method {
         name, proto_name, ..
@@ -94,7 +94,7 @@ fn declaration(method: &Method) -> String {
     };
     let (stream, output) = if method.server_streaming {
         let stream = format!(
-            "/// What [`Self::{name}`] answers.\n\
+            "/// The response stream of [`Self::{name}`].\n\
              type {proto_name}Stream: tonic::codegen::tokio_stream::Stream<\
              Item = Result<{output}, tonic::Status>> + Send + 'static;\n"
         );
@@ -108,7 +108,7 @@ fn declaration(method: &Method) -> String {
     )
 }
 
-/// What answers a call of a method.
+/// Generates the match arm that dispatches a method.
 fn arm(method: &Method) -> String {
     let kind = match (method.client_streaming, method.server_streaming) {
         (false, false) => "unary",
@@ -125,7 +125,7 @@ fn arm(method: &Method) -> String {
     )
 }
 
-/// A type of the package, or of another one, as it is called from inside a module.
+/// Qualifies a message type for use inside the server module.
 fn nested(rust_type: &str) -> String {
     format!("super::{rust_type}")
 }

@@ -1,6 +1,4 @@
-//! `skein completions`: a script that makes a shell complete skein's commands.
-//!
-//! Owns nothing but the command; the scripts are made by `clap_complete`.
+//! `skein completions`: generates shell completion scripts.
 
 use clap::CommandFactory;
 use clap_complete::Shell;
@@ -12,7 +10,7 @@ use crate::output::Output;
 /// The options of `skein completions`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Completions {
-    /// The shell
+    /// Shell to generate the script for
     shell: Shell,
 }
 
@@ -33,7 +31,7 @@ mod tests {
     use crate::output::Format;
 
     #[test]
-    fn every_shell_gets_a_script_that_knows_our_commands() {
+    fn every_shell_gets_a_script_with_the_flags() {
         for shell in Shell::value_variants() {
             let mut out = Vec::new();
             let mut output = Output::new(Format::Text, &mut out, std::io::sink());

@@ -1,6 +1,4 @@
-//! `skein man`: the manual pages of all commands.
-//!
-//! Owns nothing but the command; `clap_mangen` makes the pages from the help texts.
+//! `skein man`: generates manual pages from the help texts.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The command line as a whole.
+//! Tests of the complete command tree.
 
 use clap::CommandFactory;
 
@@ -51,7 +51,7 @@ fn the_format_of_usage_errors_is_found_in_every_spelling() {
 }
 
 #[test]
-fn a_usage_error_names_the_fault_only() {
+fn a_usage_error_omits_the_usage_text() {
     let error = Cli::try_parse_from(["skein", "get", "a", "--limit", "0"]).unwrap_err();
     assert_eq!(error.exit_code(), 2);
     let message = first_paragraph(&error);

@@ -1,7 +1,5 @@
-//! The options that every command which talks to a mesh has.
-//!
-//! Owns their names, defaults and text forms, the files of TLS, and where a password comes from.
-//! Never connects.
+//! The options shared by all commands that connect to a mesh: endpoints, TLS, credentials and
+//! output.
 
 use std::io::BufRead;
 use std::path::{Path, PathBuf};
@@ -18,8 +16,8 @@ use crate::output::Format;
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
 pub(crate) struct Options {
-    /// Client addresses of some nodes of the mesh; the next one is asked when one is down.
-    /// `https://HOST:PORT` asks for TLS, as --cacert does for all that do not say `http://`
+    /// Client addresses of nodes, in order of preference. `https://` selects TLS; --cacert selects
+    /// it for every address without `http://`
     #[arg(
         long,
         value_name = "HOST:PORT,…",
@@ -30,7 +28,7 @@ pub(crate) struct Options {
     )]
     pub(crate) endpoints: Vec<String>,
 
-    /// CA that signed the nodes' certificates (PEM) [default for https://: those of this system]
+    /// CA bundle for verifying the nodes' certificates (PEM) [default for https://: the system CAs]
     #[arg(
         long,
         id = "tls_cacert",
@@ -40,7 +38,7 @@ pub(crate) struct Options {
     )]
     pub(crate) cacert: Option<PathBuf>,
 
-    /// Certificate that this command shows to the nodes (PEM); with --key
+    /// Client certificate (PEM); requires --key
     #[arg(
         long,
         id = "tls_cert",
@@ -51,7 +49,7 @@ pub(crate) struct Options {
     )]
     pub(crate) cert: Option<PathBuf>,
 
-    /// Private key of that certificate (PEM); with --cert
+    /// Private key of the client certificate (PEM); requires --cert
     #[arg(
         long,
         id = "tls_key",
@@ -62,12 +60,12 @@ pub(crate) struct Options {
     )]
     pub(crate) key: Option<PathBuf>,
 
-    /// Namespace of config resources that do not say theirs [default: `default`; for `config list`
-    /// and `config export`: all]
+    /// Namespace for resources that do not specify one [default: `default`; all namespaces for
+    /// `config list` and `config export`]
     #[arg(long, value_name = "NAME")]
     pub(crate) namespace: Option<String>,
 
-    /// How to write results and errors; the JSON fields are stable (docs/cli.md)
+    /// Output format for results and errors; JSON fields are stable (docs/cli.md)
     #[arg(
         short,
         long,
@@ -78,7 +76,7 @@ pub(crate) struct Options {
     )]
     pub(crate) output: Format,
 
-    /// How long to wait for an answer, over all endpoints
+    /// Timeout of each request, across all endpoints
     #[arg(
         long,
         value_name = "DURATION",
@@ -88,7 +86,7 @@ pub(crate) struct Options {
     )]
     pub(crate) timeout: Duration,
 
-    /// Who calls, where auth is enabled; with `:PASSWORD` others on this machine can see the password
+    /// User to authenticate as; a password given here is visible to other local users
     #[arg(
         long,
         value_name = "NAME[:PASSWORD]",
@@ -97,17 +95,18 @@ pub(crate) struct Options {
     )]
     pub(crate) user: Option<String>,
 
-    /// The password of --user: rather from the environment, or by --password-file [env: SKEIN_PASSWORD]
+    /// Password for --user; prefer the environment or --password-file [env: SKEIN_PASSWORD]
     #[arg(long, value_name = "TEXT", conflicts_with = "password_file")]
     pub(crate) password: Option<String>,
 
-    /// A file whose first line is the password of --user; `-`: standard input [env: SKEIN_PASSWORD_FILE]
+    /// Read the password for --user from the first line of FILE (`-` for standard input) [env:
+    /// SKEIN_PASSWORD_FILE]
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
 }
 
 impl Options {
-    /// Who calls, if anybody is named.
+    /// Returns the user and password, if a user is specified.
     pub(crate) fn credentials(&self) -> Result<Option<Credentials>, CommandError> {
         let Some(named) = self.user.as_deref().filter(|named| !named.is_empty()) else {
             return Ok(None);
@@ -120,7 +119,7 @@ impl Options {
         Ok(Some(Credentials { user, password }))
     }
 
-    /// What the command line says comes before the environment, which may be of another user.
+    /// Flags take precedence over the environment, which may hold another user's password.
     fn password_for(&self, user: &str) -> Result<String, CommandError> {
         let set = |name| std::env::var_os(name).filter(|value| !value.is_empty());
         if let Some(password) = &self.password {
@@ -131,20 +130,18 @@ impl Options {
         }
         if let Some(password) = set("SKEIN_PASSWORD") {
             let password = password.into_string();
-            return password
-                .map_err(|_| CommandError::usage("SKEIN_PASSWORD is not text in UTF-8"));
+            return password.map_err(|_| CommandError::usage("SKEIN_PASSWORD is not valid UTF-8"));
         }
         if let Some(file) = set("SKEIN_PASSWORD_FILE") {
             return read_password(Path::new(&file));
         }
         Err(CommandError::usage(format!(
-            "the password of `{user}` is missing; set SKEIN_PASSWORD, or name a file with \
-             --password-file"
+            "no password for user `{user}`; set SKEIN_PASSWORD or use --password-file"
         )))
     }
 }
 
-/// The first line of a file, or of standard input (`-`), of which the rest is left to others.
+/// Reads the first line of `file`. For `-`, the rest of standard input stays unread.
 pub(crate) fn read_password(file: &Path) -> Result<String, CommandError> {
     let text = if file == Path::new("-") {
         let mut line = String::new();
@@ -155,19 +152,19 @@ pub(crate) fn read_password(file: &Path) -> Result<String, CommandError> {
     };
     let text = text.map_err(|error| {
         let file = file.display();
-        CommandError::failed(format!("cannot read the password in {file}: {error}"))
+        CommandError::failed(format!("failed to read the password from {file}: {error}"))
     })?;
     match text.lines().next() {
         Some(line) if !line.is_empty() => Ok(line.to_owned()),
         _ => Err(CommandError::failed(format!(
-            "{} has no password in its first line; write it there",
+            "the first line of {} is empty; it must contain the password",
             file.display()
         ))),
     }
 }
 
 impl Options {
-    /// How TLS is spoken, if one of its settings or an endpoint asks for it.
+    /// Returns the TLS settings, if a TLS flag or an `https://` endpoint is given.
     pub(crate) fn tls(&self) -> Result<Option<Dialer>, CommandError> {
         let is_https = |endpoint: &String| endpoint.trim().starts_with("https://");
         let is_requested = self.cacert.is_some() || self.cert.is_some();
@@ -189,12 +186,12 @@ impl Options {
     }
 }
 
-/// Reads a duration above zero, in the grammar of the config.
+/// Parses a positive duration, in the same syntax as config resources.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     match parse_duration(text) {
         Ok(Duration::ZERO) => Err("expected a duration above zero, such as 500ms".to_owned()),
         Ok(duration) => Ok(duration),
-        // Flags have no limit of 365 days, only that of the type.
+        // Flags are not limited to 365 days; this is an overflow.
         Err(UnitError::TimeTooLong(_)) => Err("the duration is too long".to_owned()),
         Err(error) => Err(error.to_string()),
     }
@@ -217,8 +214,8 @@ mod tests {
     }
 
     #[test]
-    fn a_password_comes_with_the_name_or_beside_it_or_from_a_file() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn a_password_comes_from_the_user_flag_its_own_flag_or_a_file() {
+        let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("password");
         std::fs::write(&file, "a:b c\nmore\n").expect("written");
         let name = file.to_str().expect("text");

@@ -1,7 +1,6 @@
-//! A connection to the mesh, as one command uses it.
+//! A command's connection to the mesh, with typed calls of `skein.v1`.
 //!
-//! Owns the runtime that a command runs in and the typed calls of `skein.v1`. Never retries on its
-//! own: fail-over is `store-client`'s.
+//! `store-client` handles failover and retries.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -17,16 +16,16 @@ use crate::client::options::Options;
 use crate::error::CommandError;
 use crate::output::Output;
 
-/// How long one of several endpoints may take to accept a connection, unless the whole deadline is shorter.
+/// Connect timeout per endpoint when there are several, capped by the request timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A command that talks to the mesh.
+/// A command that connects to the mesh.
 pub(crate) trait MeshCommand {
-    /// Does its work and shows the result.
+    /// Runs the command and writes its result.
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError>;
 }
 
-/// What a command needs to talk to the mesh.
+/// The client and the connection settings of one command.
 pub(crate) struct Session {
     client: Client,
     endpoints: Vec<String>,
@@ -36,21 +35,21 @@ pub(crate) struct Session {
     namespace: Option<String>,
 }
 
-/// How long work aside may take to end after a command.
+/// Time that blocking tasks get to finish after a command.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs `command` with a session of its own, to its end.
+/// Runs `command` in a new runtime and session.
 pub(crate) fn run(
     command: impl MeshCommand,
     options: &Options,
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
-    // Everything waits for one connection: a second thread would have nothing to do.
+    // A command waits on one connection, so one thread is enough.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| CommandError::failed(format!("cannot start: {error}")))?;
-    // One type for all commands: each would be built with a runtime of its own otherwise.
+        .map_err(|error| CommandError::failed(format!("failed to start the runtime: {error}")))?;
+    // Boxed, so that `block_on` is not monomorphized for every command.
     let work: Pin<Box<dyn Future<Output = Result<(), CommandError>> + '_>> = Box::pin(async {
         let session = Session::open(options)?;
         let result = command.run(&session, output).await;
@@ -58,13 +57,13 @@ pub(crate) fn run(
         result
     });
     let done = runtime.block_on(work);
-    // Who gives up does not wait for a file that is still read.
+    // An interrupted command must not wait for a file that is still being read.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     done
 }
 
 impl Session {
-    /// A session with the options' endpoints; connects when first used.
+    /// Creates a session, which connects on first use.
     pub(crate) fn open(options: &Options) -> Result<Self, CommandError> {
         let (tls, credentials) = (options.tls()?, options.credentials()?);
         let endpoints = &options.endpoints;
@@ -85,7 +84,7 @@ impl Session {
         if let Some(failover) = self.client.last_failover() {
             let skipped: Vec<_> = failover.skipped.iter().map(ToString::to_string).collect();
             let (endpoint, skipped) = (failover.endpoint, skipped.join("; "));
-            output.note(&format!("answered by {endpoint}; skipped {skipped}"));
+            output.note(&format!("served by {endpoint}; skipped {skipped}"));
         }
     }
 
@@ -94,23 +93,23 @@ impl Session {
         &self.endpoints
     }
 
-    /// The store's client, for etcd's calls.
+    /// The client for etcd's API.
     pub(crate) fn store(&self) -> &Client {
         &self.client
     }
 
-    /// A client of one node only, for what only that node can do.
+    /// Returns a client for one specific node.
     pub(crate) fn client_for(&self, endpoint: &str) -> Result<Client, CommandError> {
         let (tls, credentials) = (self.tls.clone(), self.credentials.clone());
         connect(&[endpoint.to_owned()], self.timeout, tls, credentials)
     }
 
-    /// How long to wait for an answer.
+    /// The request timeout.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// The namespace asked for, if one was.
+    /// The value of `--namespace`.
     pub(crate) fn namespace(&self) -> Option<&str> {
         self.namespace.as_deref()
     }
@@ -129,7 +128,7 @@ impl Session {
                 Ok(client.apply(request).await?.into_inner())
             }
         };
-        // A dry run changes nothing, so that another endpoint may always be asked.
+        // A dry run changes nothing, so it can always be retried on another endpoint.
         let response = if request.dry_run {
             self.client.read(call).await
         } else {
@@ -138,7 +137,7 @@ impl Session {
         Ok(response?)
     }
 
-    /// Makes another data key.
+    /// Starts a rotation of the data key.
     pub(crate) async fn rotate_data_key(&self) -> Result<v1::RotateDataKeyResponse, CommandError> {
         let call = |channel| async move {
             let request = v1::RotateDataKeyRequest {};
@@ -148,7 +147,7 @@ impl Session {
         Ok(self.client.write(call).await?)
     }
 
-    /// Every node, as the node that answers sees it.
+    /// Returns the status of every node, as seen by the node that responds.
     pub(crate) async fn status(&self) -> Result<v1::StatusResponse, CommandError> {
         let call = |channel| async move {
             Ok(mesh(channel)
@@ -159,7 +158,7 @@ impl Session {
         Ok(self.client.read(call).await?)
     }
 
-    /// Everyone that gossip knows.
+    /// Returns every node known to gossip.
     pub(crate) async fn peers(&self) -> Result<v1::PeersResponse, CommandError> {
         let call = |channel| async move {
             Ok(mesh(channel).peers(v1::PeersRequest {}).await?.into_inner())
@@ -167,7 +166,7 @@ impl Session {
         Ok(self.client.read(call).await?)
     }
 
-    /// What `node` (or the first that answers) would do with a request.
+    /// Explains a request on `node`, or on the first endpoint that responds.
     pub(crate) async fn explain(
         &self,
         node: Option<&str>,
@@ -187,7 +186,7 @@ impl Session {
         Ok(response?)
     }
 
-    /// The compiled config of the node that answers.
+    /// Returns the graph of the responding node's active config.
     pub(crate) async fn graph(&self) -> Result<v1::GraphResponse, CommandError> {
         let call = |channel| async move {
             Ok(mesh(channel).graph(v1::GraphRequest {}).await?.into_inner())
@@ -201,13 +200,13 @@ impl Session {
             let names: Vec<_> = nodes.iter().map(|node| &*node.name).collect();
             let known = names.join(", ");
             return Err(CommandError::not_found(format!(
-                "no node is called `{name}`; there are: {known}"
+                "no node is named `{name}`; the nodes are: {known}"
             )));
         };
         match node.addresses.as_ref().map(|addresses| &addresses.client) {
             Some(address) if !address.is_empty() => Ok(address.clone()),
             _ => Err(CommandError::failed(format!(
-                "the client address of node `{name}` is not known; name it with --endpoints"
+                "the client address of node `{name}` is unknown; specify it with --endpoints"
             ))),
         }
     }
@@ -220,7 +219,8 @@ fn connect(
     credentials: Option<Credentials>,
 ) -> Result<Client, CommandError> {
     let connect_timeout = match endpoints {
-        // There is no other to try. Ending early shows that nothing was sent.
+        // With no other endpoint, use most of the timeout. Failing before the deadline proves that
+        // nothing was sent.
         [_] => timeout - timeout / 10,
         _ => timeout.min(CONNECT_TIMEOUT),
     };

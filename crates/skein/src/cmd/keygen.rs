@@ -1,7 +1,6 @@
-//! `skein keygen`: a new gossip key.
+//! `skein keygen`: generates a gossip key, 32 random bytes in base64.
 //!
-//! Owns how the key file is made: 32 random bytes in base64, readable by its owner only. Never
-//! overwrites one.
+//! A key file is readable only by its owner and is never overwritten.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -21,13 +20,13 @@ const KEY_BYTES: usize = 32;
 /// The options of `skein keygen`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Keygen {
-    /// Write the key to a new FILE that only its owner can read, instead of to standard output
+    /// Write the key to a new FILE with mode 0600 instead of standard output
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
 
 impl Keygen {
-    /// Makes a key and writes it where it was asked for.
+    /// Generates a key and writes it to the file or to standard output.
     pub(crate) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
         let line = new_key()?;
         match &self.output {
@@ -39,8 +38,8 @@ impl Keygen {
             {
                 let name = file.display();
                 Err(CommandError::usage(format!(
-                    "keygen has no output formats: -o names the file; \
-                     for a file called `{name}` write ./{name}"
+                    "keygen has no output formats: -o takes a file name; for a file named \
+                     `{name}`, write ./{name}"
                 )))
             }
             Some(file) => write_key(file, &line),
@@ -48,16 +47,18 @@ impl Keygen {
     }
 }
 
-/// A new key, as a line of a key file.
+/// Generates a key, formatted as a line of a key file.
 fn new_key() -> Result<String, CommandError> {
     let mut key = [0; KEY_BYTES];
     SysRng.try_fill_bytes(&mut key).map_err(|error| {
-        CommandError::failed(format!("the system gives no random bytes: {error}"))
+        CommandError::failed(format!(
+            "failed to get random bytes from the system: {error}"
+        ))
     })?;
     Ok(escape::base64(&key) + "\n")
 }
 
-/// Makes a key and writes it to a new file that only its owner can read.
+/// Generates a key and writes it to a new file that only its owner can read.
 pub(crate) fn write_new_key(path: &Path) -> Result<(), CommandError> {
     write_key(path, &new_key()?)
 }
@@ -75,12 +76,12 @@ fn write_key(path: &Path, line: &str) -> Result<(), CommandError> {
     write().map_err(|error: std::io::Error| {
         let remedy = match error.kind() {
             std::io::ErrorKind::AlreadyExists => {
-                "; a key that is in use must not be lost: choose another name"
+                "; key files are never overwritten, so choose another name"
             }
             _ => "",
         };
         CommandError::failed(format!(
-            "cannot write the key to {}: {error}{remedy}",
+            "failed to write the key to {}: {error}{remedy}",
             path.display()
         ))
     })
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_32_bytes_and_never_the_same() {
+    fn keys_are_32_random_bytes() {
         let (first, second) = (keygen(None).1, keygen(None).1);
         assert_eq!(decoded(&first).len(), KEY_BYTES);
         assert_ne!(first, second);

@@ -1,7 +1,6 @@
-//! `skein node`: the flags of a node, merged with its bootstrap file.
+//! `skein node`: resolves the node's options and runs it.
 //!
-//! Owns the defaults and their order (flag, then file, then default). Never starts anything
-//! itself: that is the crate `node`.
+//! Flags override the config file, which overrides the defaults.
 
 mod addresses;
 mod flags;
@@ -24,11 +23,11 @@ use crate::client::options::duration;
 use crate::error::CommandError;
 use crate::output::Output;
 
-/// The default time between two scheduled snapshots, and how many are kept.
+/// Default interval and retention of scheduled snapshots.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(3_600);
 const SNAPSHOT_KEEP: usize = 24;
 
-/// A time; `None` stands for never.
+/// Parses a duration, or `never` as `None`.
 fn duration_or_never(
     flag: &str,
     text: Option<&str>,
@@ -59,7 +58,7 @@ fn default_limits(timings: &Timings) -> Limits {
     }
 }
 
-/// A duration; a bare number counts milliseconds.
+/// Parses a duration; a bare number means milliseconds.
 fn millis(flag: &str, text: Option<&str>) -> Result<Option<Duration>, CommandError> {
     let parse = |text: &str| match text.parse() {
         Ok(millis) => Ok(Duration::from_millis(millis)),
@@ -71,7 +70,7 @@ fn millis(flag: &str, text: Option<&str>) -> Result<Option<Duration>, CommandErr
 }
 
 impl Node {
-    /// Runs the node until it is told to stop.
+    /// Runs the node until it is asked to stop.
     pub(crate) fn run(self, output: &mut Output<'_>) -> ExitCode {
         crate::demo::process::exit_with_parent();
         allocator::disable_huge_pages();
@@ -82,7 +81,7 @@ impl Node {
             node::run(options).map_err(|error| CommandError::failed(error.to_string()))
         });
         if !telemetry::flush_log() {
-            // Writing the error would block, too.
+            // Standard error is blocked, so writing the error would block too.
             return result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
         }
         output.finish(result)
@@ -111,7 +110,7 @@ impl Node {
         let default = NodeOptions::new(name);
         let compare_every = merged.compare_every.as_deref();
         let compare_every = duration_or_never(
-            "--compare-every",
+            "--corruption-check-interval",
             compare_every,
             default.corruption_check_interval,
         )?;
@@ -194,7 +193,7 @@ impl Node {
     fn schedule(&self) -> Result<Option<SnapshotSchedule>, CommandError> {
         let Some(dir) = self.snapshot_dir.clone() else {
             if self.snapshot_every.is_some() || self.snapshot_keep.is_some() {
-                let text = "--snapshot-every and --snapshot-keep need --snapshot-dir";
+                let text = "--snapshot-interval and --snapshot-keep require --snapshot-dir";
                 return Err(CommandError::usage(text));
             }
             return Ok(None);
@@ -220,7 +219,7 @@ impl Node {
                 .map_or(default.lease_ttl_min, |Time(time)| {
                     i64::try_from(time.as_secs()).unwrap_or(i64::MAX)
                 }),
-            // As in etcd, 0 asks for the default.
+            // As in etcd, 0 selects the default.
             quota_bytes: match self.quota {
                 None | Some(Size(0)) => default.quota_bytes,
                 Some(Size(bytes)) => bytes,
@@ -256,7 +255,7 @@ fn host_name() -> Result<NodeName, CommandError> {
     let host = system.nodename().to_string_lossy().into_owned();
     host.parse().map_err(|error| {
         CommandError::usage(format!(
-            "the host name does not serve as a node's name: {error}; give --name"
+            "the host name is not a valid node name: {error}; set --name"
         ))
     })
 }

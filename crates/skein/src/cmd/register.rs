@@ -1,7 +1,6 @@
-//! `skein register`: an endpoint is part of a service for as long as this command runs.
+//! `skein register`: registers an endpoint with a service while the command runs.
 //!
-//! Owns the life of one registration: a lease, a key bound to it, both kept alive, and gone at the
-//! end. Never looks whether the endpoint works: probes do.
+//! The registration is a key bound to a lease. The endpoint's health is left to health checks.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -21,30 +20,31 @@ use crate::output::{Output, Report};
 /// The options of `skein register`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Register {
-    /// The service, as clusters name it
+    /// Service name, as referenced by a Cluster's `service` field
     service: String,
-    /// Where the endpoint listens
+    /// Address of the endpoint
     #[arg(value_name = "IP:PORT")]
     address: String,
-    /// What tells it from others of the service [default: its address]
+    /// Unique id within the service [default: the address]
     #[arg(long)]
     id: Option<String>,
-    /// Its share, relative to the others'
+    /// Load-balancing weight
     #[arg(long, default_value_t = 1)]
     weight: u32,
-    /// The zone that it is in
+    /// Zone of the endpoint
     #[arg(long)]
     zone: Option<String>,
-    /// 0 is the first choice
+    /// Priority level; 0 is the highest
     #[arg(long, default_value_t = 0)]
     priority: u32,
-    /// What subsets know it by; may be given several times
+    /// Label for subset load balancing; repeatable
     #[arg(long = "label", value_name = "NAME=VALUE", value_parser = label)]
     labels: Vec<(String, String)>,
-    /// The name of its host
+    /// Host name of the endpoint
     #[arg(long)]
     hostname: Option<String>,
-    /// It is gone so long after this command was killed, or cut off, at the latest
+    /// Lease TTL: how long the endpoint stays registered after this process dies or loses its
+    /// connection
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = ttl)]
     ttl: Duration,
 }
@@ -59,12 +59,12 @@ fn label(text: &str) -> Result<(String, String), String> {
 fn ttl(text: &str) -> Result<Duration, String> {
     let ttl = duration(text)?;
     if ttl < Duration::from_secs(1) || ttl.subsec_nanos() > 0 {
-        return Err("expected whole seconds: 10s, 1m".to_owned());
+        return Err("expected whole seconds, such as 10s or 1m".to_owned());
     }
     Ok(ttl)
 }
 
-/// The value of a registration.
+/// The JSON value of a registration.
 #[derive(Debug, Serialize)]
 struct Value<'a> {
     address: &'a str,
@@ -92,7 +92,7 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl Register {
-    /// The key and its value, as a mesh takes them.
+    /// Builds and validates the registration's key and value.
     fn key_and_value(&self, namespace: Option<&str>) -> Result<(String, String), CommandError> {
         let namespace = namespace.unwrap_or(proxy_config::DEFAULT_NAMESPACE);
         let id = self.id.as_deref().unwrap_or(&self.address);
@@ -110,16 +110,14 @@ impl Register {
             labels: labels.map(|(name, value)| (&**name, &**value)).collect(),
             hostname: self.hostname.as_deref(),
         };
-        let value = serde_json::to_string(&value)
-            .map_err(|error| CommandError::failed(format!("cannot write the value: {error}")))?;
+        let value = serde_json::to_string(&value).map_err(|error| {
+            CommandError::failed(format!("failed to encode the registration: {error}"))
+        })?;
         match check_registration(key.as_bytes(), value.as_bytes()) {
             None => Ok((key, value)),
             Some(diagnostic) => Err(CommandError {
                 diagnostics: vec![DiagnosticLine::from(&diagnostic)],
-                ..CommandError::new(
-                    ErrorKind::Refused,
-                    "this is no endpoint; nothing was changed",
-                )
+                ..CommandError::new(ErrorKind::Refused, "invalid endpoint; nothing was changed")
             }),
         }
     }
@@ -144,7 +142,7 @@ impl MeshCommand for Register {
             };
             let written = store.put(request).await;
             if let Err(error) = written {
-                // It ends by itself, if this does not reach the mesh either.
+                // If this fails too, the lease expires on its own.
                 let _ = store.lease_revoke(lease.id).await;
                 return Err(error.into());
             }
@@ -157,17 +155,17 @@ impl MeshCommand for Register {
                 lost = store.keep_lease(lease.id) => lost,
                 signal = &mut terminated => {
                     let signal = signal
-                        .map_err(|error| CommandError::failed(format!("cannot hear signals: {error}")))?;
-                    // With the lease the key goes, at once.
+                        .map_err(|error| CommandError::failed(format!("failed to listen for signals: {error}")))?;
+                    // Revoking the lease deletes the key immediately.
                     store.lease_revoke(lease.id).await?;
-                    output.note(&format!("{signal}: no longer registered"));
+                    output.note(&format!("{signal}: deregistered"));
                     return Ok(());
                 }
             };
             match lost {
-                // This process stood still for too long, or somebody ended it.
+                // This process stalled for longer than the TTL, or the lease was revoked.
                 ClientError::NotFound { .. } => {
-                    output.note("the lease was lost; it registers anew")
+                    output.note("the lease was lost; registering again")
                 }
                 other => return Err(other.into()),
             }
@@ -175,7 +173,7 @@ impl MeshCommand for Register {
     }
 }
 
-/// What `register` answers, each time that it registered.
+/// Printed after each successful registration.
 #[derive(Debug, Serialize)]
 struct Registered<'a> {
     key: &'a str,
@@ -209,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_names_the_service_and_the_address_unless_there_is_an_id() {
+    fn the_key_ends_in_the_id_or_the_address() {
         let plain = register("web", "10.0.0.7:8000");
         let (key, value) = plain.key_and_value(None).unwrap();
         assert_eq!(key, "/skein/endpoints/default/web/10.0.0.7:8000");
@@ -230,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_endpoint_is_refused_before_anybody_is_asked() {
+    fn an_invalid_endpoint_is_refused_locally() {
         for bad in [
             register("web", "nowhere"),
             register("a/b", "10.0.0.7:8000"),
@@ -252,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_read_strictly() {
+    fn validates_labels_and_the_ttl() {
         assert_eq!(label("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
         assert!(label("a").is_err() && label("=b").is_err());
         assert_eq!(ttl("1m"), Ok(Duration::from_secs(60)));
@@ -260,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn it_tells_key_and_lease() {
+    fn reports_the_key_and_lease() {
         let (text, json) = rendered(&Registered {
             key: "k",
             lease: 7,

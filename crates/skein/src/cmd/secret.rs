@@ -1,7 +1,7 @@
-//! `skein secret rotate-key`: another data key for the mesh's Secrets.
+//! `skein secret rotate-key`: rotates the data key that seals the private keys of Secrets.
 //!
-//! Owns asking for it, and waiting until the Secrets are sealed under it. Never has a key: the nodes make
-//! it, and go on by themselves when this command ends early.
+//! The command never sees a key. The nodes generate it and reseal the Secrets, even if the command
+//! exits early.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -22,9 +22,8 @@ use crate::client::session::{MeshCommand, Session};
 use crate::error::CommandError;
 use crate::output::{Output, Report};
 
-/// How often the Secrets are looked at.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// A mesh that seals no Secret for so long cannot.
+/// Give up if no Secret is resealed for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Every command about what Secrets are sealed under. They are written as all config, by `skein apply`.
@@ -64,7 +63,8 @@ impl MeshCommand for RotateKey {
             };
             session.store().range(request).await
         };
-        // Not all need to come to the new key: somebody else may make another one meanwhile.
+        // Wait for the old keys to be unused, not for the new one: a concurrent rotation may
+        // replace it.
         let before = sealed_secrets(&config().await?);
         let old: BTreeSet<String> = before.into_iter().map(|(_, under)| under).collect();
         let v1::RotateDataKeyResponse { key_id } = session.rotate_data_key().await?;
@@ -88,22 +88,19 @@ impl MeshCommand for RotateKey {
                 let remaining: Vec<String> =
                     remaining.into_iter().map(|(secret, _)| secret).collect();
                 return Err(CommandError::failed(format!(
-                    "data key {key_id} was made, but these are not sealed under it yet: {}; the mesh goes on \
-                     with it, and the leader's log says what is in the way. One whose key is lost has to be \
-                     applied again, with its private key",
+                    "data key {key_id} was created, but these Secrets are not resealed yet: {}; \
+                     the mesh keeps trying, and the leader's log has the cause. If a Secret's \
+                     data key is lost, apply the Secret again with its private key",
                     remaining.join(", ")
                 )));
             }
-            output.progress(&format!(
-                "{} Secrets are left to be sealed anew",
-                remaining.len()
-            ));
+            output.progress(&format!("{} Secrets left to reseal", remaining.len()));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// The Secrets with a sealed private key, and the id of the data key that each is sealed under.
+/// Returns each Secret that has a sealed private key, with the id of its data key.
 fn sealed_secrets(config: &RangeResponse) -> Vec<(String, String)> {
     let found = config.kvs.iter().filter_map(|entry| {
         let key = String::from_utf8_lossy(&entry.key);
@@ -118,7 +115,7 @@ fn sealed_secrets(config: &RangeResponse) -> Vec<(String, String)> {
     found.collect()
 }
 
-/// What `secret rotate-key` answers.
+/// The result of `secret rotate-key`.
 #[derive(Debug, Serialize)]
 struct RotatedReport {
     key_id: String,
@@ -144,7 +141,7 @@ mod tests {
     use crate::output::rendered;
 
     #[test]
-    fn secrets_are_found_with_their_data_key() {
+    fn finds_secrets_and_their_data_keys() {
         let entry = |kind: &str, name: &str, rest: &str| KeyValue {
             key: format!("{CONFIG_PREFIX}default/{kind}/{name}").into(),
             value: format!(
@@ -172,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_new_key_is_told_by_its_id() {
+    fn reports_the_id_of_the_new_key() {
         let report = RotatedReport {
             key_id: "ab".into(),
             secrets: 2,

@@ -1,6 +1,4 @@
-//! The running demo: its processes, and what is asked of the mesh.
-//!
-//! Owns the children and the connections to the nodes. Never judges: the story does.
+//! The running demo: its processes, and the requests that drive and inspect the mesh.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -19,23 +17,23 @@ use crate::client::session::Session;
 use crate::error::{CommandError, DiagnosticLine};
 use crate::output::Format;
 
-/// How long one question to the mesh may take; a fail-over fits in.
+/// Timeout of one request to the mesh; long enough for a leader election.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Everything that runs, and how to reach it.
+/// The demo's processes and the sessions to reach them.
 pub(crate) struct Deployment {
     layout: Layout,
     exe: PathBuf,
     nodes: Vec<Option<Process>>,
     upstreams: Vec<Option<Process>>,
-    /// To all nodes, with fail-over.
+    /// A session that fails over between all nodes.
     mesh: Session,
-    /// To each node alone.
+    /// One session per node.
     per_node: Vec<Session>,
 }
 
 impl Deployment {
-    /// A stage on which nothing runs yet. Writes the bootstrap files, the gossip key and the config.
+    /// Writes the node config files, the gossip key and the resources. Starts nothing.
     pub(crate) fn prepare(layout: Layout) -> Result<Self, CommandError> {
         let exe = process::current_binary()?;
         for node in &layout.nodes {
@@ -65,7 +63,7 @@ impl Deployment {
         })
     }
 
-    /// Where everything lives.
+    /// The directories and addresses in use.
     pub(crate) fn layout(&self) -> &Layout {
         &self.layout
     }
@@ -94,7 +92,7 @@ impl Deployment {
         self.write_manifest()
     }
 
-    /// `kill -9` of one node.
+    /// Sends SIGKILL to one node.
     pub(crate) async fn kill_node(&mut self, node: usize) -> Result<(), CommandError> {
         if let Some(process) = &mut self.nodes[node] {
             process.kill().await?;
@@ -103,7 +101,7 @@ impl Deployment {
         self.write_manifest()
     }
 
-    /// `kill -9` of one upstream.
+    /// Sends SIGKILL to one upstream.
     pub(crate) async fn kill_upstream(&mut self, upstream: usize) -> Result<(), CommandError> {
         if let Some(process) = &mut self.upstreams[upstream] {
             process.kill().await?;
@@ -112,7 +110,7 @@ impl Deployment {
         self.write_manifest()
     }
 
-    /// Ends everything that still runs, nodes first.
+    /// Stops all running processes, nodes first.
     pub(crate) async fn stop(self) -> Result<(), CommandError> {
         let nodes = self.nodes.into_iter().flatten().map(Process::stop);
         for stopped in futures_util::future::join_all(nodes).await {
@@ -132,7 +130,7 @@ impl Deployment {
             .collect()
     }
 
-    /// The name and log of a node that ended by itself, if one did.
+    /// Returns an error with the end of the log, if a node has exited unexpectedly.
     pub(crate) fn crashed_node(&mut self) -> Option<CommandError> {
         self.nodes
             .iter_mut()
@@ -142,7 +140,7 @@ impl Deployment {
                 let log = std::fs::read_to_string(&node.log).unwrap_or_default();
                 let last: Vec<&str> = log.lines().rev().take(3).collect();
                 let message = format!(
-                    "node {} ended ({status}); the end of its log {}:",
+                    "node {} exited ({status}); last lines of {}:",
                     node.name,
                     node.log.display(),
                 );
@@ -157,7 +155,7 @@ impl Deployment {
             })
     }
 
-    /// `demo.json`: every address and process id.
+    /// Writes every address and process id to `demo.json`.
     fn write_manifest(&self) -> Result<(), CommandError> {
         let pid = |process: &Option<Process>| process.as_ref().map(Process::pid);
         let mut all = json!(self.layout);
@@ -170,7 +168,7 @@ impl Deployment {
         for (index, process) in self.upstreams.iter().enumerate() {
             all["upstreams"][index]["pid"] = json!(pid(process));
         }
-        // Whoever reads it while it changes must find one of the two, whole.
+        // Replace the file atomically, so that readers never see a partial one.
         let next = self.layout.dir.join("demo.json.next");
         write(&next, &format!("{all:#}\n"))?;
         std::fs::rename(&next, self.layout.manifest_path())?;
@@ -178,16 +176,16 @@ impl Deployment {
     }
 }
 
-/// What is asked of the mesh.
+/// Requests to the mesh.
 impl Deployment {
-    /// The http listener of every node.
+    /// The HTTP listener address of every node.
     pub(crate) fn web_addresses(&self) -> Vec<SocketAddr> {
         (0..self.layout.nodes.len())
             .map(|node| self.layout.web(node))
             .collect()
     }
 
-    /// A client of the whole mesh.
+    /// A store client that fails over between all nodes.
     pub(crate) fn client(&self) -> Result<Client, CommandError> {
         let options = ClientOptions {
             deadline: REQUEST_TIMEOUT,
@@ -196,7 +194,7 @@ impl Deployment {
         Ok(Client::new(self.layout.endpoints(), options)?)
     }
 
-    /// Whether all nodes are members of one mesh that can write.
+    /// Whether all nodes belong to the same mesh and it has a quorum.
     pub(crate) async fn is_formed(&self) -> bool {
         let mut meshes = Vec::new();
         for session in &self.per_node {
@@ -211,8 +209,7 @@ impl Deployment {
         meshes.len() == 1 && meshes[0] != 0
     }
 
-    /// Whether `count` nodes live and all of them are SYNCED at one config revision, as each of the
-    /// living sees it.
+    /// Whether every running node sees `count` live nodes, all SYNCED at the same config revision.
     pub(crate) async fn is_synced(&self, count: usize) -> bool {
         let mut seen = 0;
         for (session, _) in self
@@ -239,7 +236,7 @@ impl Deployment {
         seen == count
     }
 
-    /// Whether every living node sees the node called `name` as DOWN.
+    /// Whether every running node reports the node `name` as DOWN.
     pub(crate) async fn is_down(&self, name: &str) -> bool {
         for (session, _) in self
             .per_node
@@ -258,7 +255,7 @@ impl Deployment {
         true
     }
 
-    /// The leader's place among the nodes.
+    /// The index of the leader.
     pub(crate) async fn leader(&self) -> Result<usize, CommandError> {
         let status = self.mesh.status().await?;
         let index = self
@@ -269,7 +266,7 @@ impl Deployment {
         index.ok_or_else(|| CommandError::failed("the mesh has no leader"))
     }
 
-    /// Whether every node's balancers leave this upstream out.
+    /// Whether every node considers this upstream unhealthy.
     pub(crate) async fn unhealthy_everywhere(&self, upstream: usize) -> bool {
         let address = self.layout.upstreams[upstream].address.to_string();
         for session in &self.per_node {
@@ -291,8 +288,7 @@ impl Deployment {
         true
     }
 
-    /// Deletes what an earlier run in the same folder wrote: it must not stand in for a write that
-    /// is lost in this one.
+    /// Deletes the keys of an earlier run in the same directory, which could mask a lost write.
     pub(crate) async fn delete_writes(&self) -> Result<(), CommandError> {
         let request = DeleteRangeRequest {
             key: writer::PREFIX.into(),
@@ -303,7 +299,7 @@ impl Deployment {
         Ok(())
     }
 
-    /// The acknowledged keys that some node does not have.
+    /// Returns the acknowledged keys that are missing on any node.
     pub(crate) async fn missing_writes(
         &self,
         keys: &[String],
@@ -368,9 +364,9 @@ impl Deployment {
     }
 }
 
-/// The host of the story, up to its routes.
+/// The virtual host of the smoke test, without its routes.
 const HOST: &str = "kind: VirtualHost\nname: shop\nlisteners: [web]\ndomains: [\"*\"]\nroutes:\n";
-/// How every route of the story is retried.
+/// The retry policy of every route in the smoke test.
 const RETRY: &str = "    retry: { when: [connect-failure, reset], times: 2 }\n";
 
 fn session(endpoints: Vec<String>) -> Result<Session, CommandError> {
@@ -417,7 +413,7 @@ fn write(path: &Path, text: &str) -> Result<(), CommandError> {
 
 fn write_error(path: &Path, error: &std::io::Error) -> CommandError {
     CommandError::failed(format!(
-        "cannot write {}: {error}; give another --dir",
+        "failed to write {}: {error}; choose another --dir",
         path.display()
     ))
 }

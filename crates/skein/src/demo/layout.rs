@@ -1,7 +1,7 @@
-//! Where everything of the demo lives: folder, addresses, ports, files.
+//! The demo's directories, addresses and files.
 //!
-//! Owns the choice of addresses: free ones in a new folder, in a known one those of its `demo.json`.
-//! Never starts anything.
+//! The first run in a directory picks free addresses and records them in `demo.json`. Later runs
+//! reuse them.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use super::ports::{FreePorts, Ports};
 use crate::error::CommandError;
 
-/// Nodes of the demo.
+/// Number of nodes in the demo.
 pub(crate) const NODES: u8 = 3;
-/// The config that the demo applies: the example of the same name, with the ports of this run.
+/// The example config that the demo applies.
 const QUICKSTART: &str = include_str!("../../../../config-examples/quickstart.yaml");
-/// The addresses in the example that a run replaces by its own.
+/// Addresses in the example that each run replaces.
 const EXAMPLE_WEB: &str = "\":8080\"";
 const EXAMPLE_RAW: &str = "\":9000\"";
 const EXAMPLE_UPSTREAMS: [&str; 2] = ["127.0.0.1:18081", "127.0.0.1:18082"];
@@ -32,10 +32,9 @@ pub(crate) struct NodeLayout {
     pub(crate) peer: SocketAddr,
     pub(crate) gossip: SocketAddr,
     pub(crate) admin: SocketAddr,
-    /// Its bootstrap file: `skein node --config FILE` starts it.
+    /// The file for `skein node --config`.
     #[serde(skip_deserializing)]
     pub(crate) bootstrap: PathBuf,
-    /// Its log.
     #[serde(skip_deserializing)]
     pub(crate) log: PathBuf,
 }
@@ -47,25 +46,25 @@ pub(crate) struct UpstreamLayout {
     pub(crate) address: SocketAddr,
 }
 
-/// Everything of one run. What is read back are the addresses: a folder may have been moved.
+/// The layout of one run. Only addresses are deserialized, because the directory may have moved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Layout {
     #[serde(skip_deserializing)]
     pub(crate) dir: PathBuf,
-    /// The port of the http listener on every node's proxy address.
+    /// Port of the HTTP listener on every node's proxy address.
     pub(crate) web_port: u16,
-    /// The port of the tcp listener.
+    /// Port of the TCP listener.
     pub(crate) raw_port: u16,
     pub(crate) nodes: Vec<NodeLayout>,
     pub(crate) upstreams: Vec<UpstreamLayout>,
-    /// The resources that were applied.
+    /// The file with the applied resources.
     #[serde(skip_deserializing)]
     pub(crate) config: PathBuf,
 }
 
 impl Layout {
-    /// The layout of a run in `dir`, which must exist. Members know each other by the addresses of
-    /// the first run there, so a later one has the same or none.
+    /// Returns the layout for `dir`, which must exist. The store's membership records the addresses
+    /// of the first run, so later runs must use the same ones.
     pub(crate) fn for_dir(dir: &Path, ports: Ports) -> Result<Self, CommandError> {
         let manifest = manifest_path(dir);
         match std::fs::read_to_string(&manifest) {
@@ -77,22 +76,22 @@ impl Layout {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Self::choose(dir, ports)
                 .map_err(|error| {
                     CommandError::failed(format!(
-                        "no ports for the demo: {error}; \
-                         it needs 127.0.0.1 and 127.0.0.11 to 127.0.0.13"
+                        "failed to find free ports: {error}; the demo needs 127.0.0.1 and \
+                         127.0.0.11 to 127.0.0.13"
                     ))
                 }),
             Err(error) => Err(CommandError::failed(format!(
-                "cannot read {}: {error}; give another --dir",
+                "failed to read {}: {error}; choose another --dir",
                 manifest.display()
             ))),
         }
     }
 
-    /// What `demo.json` says of an earlier run in `dir`.
+    /// Parses the `demo.json` of an earlier run in `dir`.
     fn from_manifest(dir: &Path, text: &str) -> Result<Self, CommandError> {
         let invalid = |error: &dyn std::fmt::Display| {
             CommandError::failed(format!(
-                "{} does not describe a demo of this release: {error}; give another --dir",
+                "{} does not describe a demo of this release: {error}; choose another --dir",
                 manifest_path(dir).display()
             ))
         };
@@ -162,15 +161,16 @@ impl Layout {
         self
     }
 
-    /// Names the first address that something else uses, if one is.
+    /// Fails with the first address that is in use.
     fn check_free(&self) -> Result<(), CommandError> {
         let tcp = |address: SocketAddr| TcpListener::bind(address).map(drop);
         let udp = |address: SocketAddr| UdpSocket::bind(address).map(drop);
         let check = |owner: &str, purpose: &str, address, bound: io::Result<()>| {
             bound.map_err(|error| {
                 CommandError::failed(format!(
-                    "{address}, the {purpose} address of {owner} in {}, cannot be used: {error}; \
-                     stop what uses it, perhaps a demo that still runs there, or give another --dir",
+                    "failed to bind {address}, the {purpose} address of {owner} in {}: {error}; \
+                     stop the process that uses it (possibly another demo), or choose another \
+                     --dir",
                     self.manifest_path().display()
                 ))
             })
@@ -190,17 +190,17 @@ impl Layout {
         Ok(())
     }
 
-    /// The file that tells people, and the next run in the same folder, where everything is.
+    /// The path of `demo.json`.
     pub(crate) fn manifest_path(&self) -> PathBuf {
         manifest_path(&self.dir)
     }
 
-    /// The http listener's address on `node`.
+    /// The HTTP listener's address on `node`.
     pub(crate) fn web(&self, node: usize) -> SocketAddr {
         SocketAddr::new(self.nodes[node].proxy_ip, self.web_port)
     }
 
-    /// The tcp listener's address on `node`.
+    /// The TCP listener's address on `node`.
     fn raw(&self, node: usize) -> SocketAddr {
         SocketAddr::new(self.nodes[node].proxy_ip, self.raw_port)
     }
@@ -216,7 +216,7 @@ impl Layout {
         text
     }
 
-    /// The bootstrap file of `node`.
+    /// The contents of the config file of `node`.
     pub(crate) fn bootstrap(&self, node: &NodeLayout) -> String {
         let join: Vec<String> = self
             .nodes
@@ -242,12 +242,12 @@ impl Layout {
         )
     }
 
-    /// The gossip key of this run.
+    /// The path of the gossip key file.
     pub(crate) fn gossip_key(&self) -> PathBuf {
         self.dir.join("gossip.key")
     }
 
-    /// All client addresses, as `--endpoints` takes them.
+    /// The client addresses of all nodes.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.nodes
             .iter()
@@ -264,7 +264,7 @@ fn node_names() -> Vec<String> {
     (1..=NODES).map(|n| format!("n{n}")).collect()
 }
 
-/// A path as a YAML string, whatever is in it.
+/// Quotes a path as a YAML string.
 fn quoted(path: &Path) -> String {
     format!("{:?}", path.display().to_string())
 }
@@ -282,13 +282,16 @@ mod tests {
             .into_iter()
             .chain(EXAMPLE_UPSTREAMS)
         {
-            assert!(QUICKSTART.contains(example), "{example} left the example");
+            assert!(
+                QUICKSTART.contains(example),
+                "{example} is not in the example"
+            );
             assert!(!text.contains(example), "{example} was not replaced");
         }
         assert!(text.contains(&layout.upstreams[0].address.to_string()));
     }
 
-    /// What the first run in `dir` leaves there.
+    /// Creates the `demo.json` of a first run in `dir`.
     fn first_run(dir: &Path) -> Layout {
         let layout = Layout::for_dir(dir, Ports::Any).unwrap();
         std::fs::write(
@@ -300,10 +303,10 @@ mod tests {
     }
 
     #[test]
-    fn a_later_run_has_the_addresses_of_the_first_wherever_the_folder_is() {
+    fn a_later_run_reuses_the_addresses_even_if_the_directory_moved() {
         let (dir, moved) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let first = first_run(dir.path());
-        // Other tests may take a port meanwhile, so this leaves out whether they are free.
+        // Skip the check for free ports: other tests may have taken one.
         let text = std::fs::read_to_string(first.manifest_path()).unwrap();
         assert_eq!(Layout::from_manifest(dir.path(), &text).unwrap(), first);
 
@@ -314,21 +317,24 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_address_is_named_with_the_remedy() {
+    fn an_address_in_use_is_reported_with_a_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let mut layout = first_run(dir.path());
-        // The first that is looked at, so that no port which another test took comes before it.
+        // Occupy the address that is checked first, in case another test has taken a later one.
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         layout.nodes[0].client = taken.local_addr().unwrap();
         let message = layout.check_free().unwrap_err().message;
-        let named = format!("{}, the client address of n1 in", layout.nodes[0].client);
+        let named = format!(
+            "failed to bind {}, the client address of n1 in",
+            layout.nodes[0].client
+        );
         assert!(message.starts_with(&named), "{message}");
-        assert!(message.contains("stop what uses it"), "{message}");
+        assert!(message.contains("stop the process"), "{message}");
         assert!(message.contains("another --dir"), "{message}");
     }
 
     #[test]
-    fn a_record_that_is_not_of_a_demo_is_refused() {
+    fn rejects_an_invalid_manifest() {
         let dir = tempfile::tempdir().unwrap();
         let mut layout = first_run(dir.path());
         layout.nodes.pop();

@@ -1,31 +1,31 @@
-//! Ports for the demo that nothing else uses, now and until its nodes listen there.
+//! Free ports for the demo.
 //!
-//! Never gives one number twice, and none that the system hands out by itself: between the choice
-//! and the listening, any connection on the machine could get such a port.
+//! Ports come from outside the ephemeral range. Otherwise any outgoing connection on the machine
+//! could take one before a node binds it.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 
-/// Below the ports that Linux gives to connections (`net.ipv4.ip_local_port_range`, from 32768).
+/// Below Linux's ephemeral range (`net.ipv4.ip_local_port_range`, from 32768).
 const PORT_RANGE: Range<u16> = 10_000..32_768;
-/// Tries before it is said that no port is free.
+/// Random ports to try before giving up.
 const ATTEMPTS: usize = 100;
 
 /// Whether well-known ports are tried first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ports {
-    /// The documented ports, any free one where one is taken: for people.
+    /// Prefer the documented ports, and fall back to any free one.
     Documented,
-    /// Any free port: many runs at one time do not meet.
+    /// Use any free port, so that concurrent runs do not collide.
     Any,
 }
 
 /// Chooses the ports of one run.
 pub(super) struct FreePorts {
     ports: Ports,
-    /// Given already, on whatever address.
+    /// Ports already handed out, on any address.
     assigned: BTreeSet<u16>,
 }
 
@@ -38,8 +38,8 @@ impl FreePorts {
         }
     }
 
-    /// A port that is free on each of `ips`, for TCP and for UDP: the documented one if this run
-    /// may have it.
+    /// Returns a port that is free for TCP and UDP on all of `ips`, preferring `documented` under
+    /// [`Ports::Documented`].
     pub(super) fn port(&mut self, ips: &[IpAddr], documented: u16) -> io::Result<u16> {
         if self.ports == Ports::Documented && is_free(ips, documented) {
             return Ok(documented);
@@ -47,7 +47,9 @@ impl FreePorts {
         let mut candidates = (0..ATTEMPTS).map(|_| rand::random_range(PORT_RANGE));
         candidates
             .find(|&port| is_free(ips, port) && self.assigned.insert(port))
-            .ok_or_else(|| io::Error::other(format!("none of {ATTEMPTS} was free on {ips:?}")))
+            .ok_or_else(|| {
+                io::Error::other(format!("no free port on {ips:?} after {ATTEMPTS} attempts"))
+            })
     }
 }
 
@@ -65,7 +67,7 @@ mod tests {
     const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
     #[test]
-    fn no_port_is_given_twice_nor_one_that_a_connection_may_get() {
+    fn ports_are_unique_and_not_ephemeral() {
         let mut free = FreePorts::new(Ports::Any);
         let ports: Vec<u16> = (0..2000)
             .map(|_| free.port(&[LOCAL], 80).unwrap())
@@ -78,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_documented_port_that_is_taken_gives_way_to_another() {
+    fn falls_back_when_the_documented_port_is_in_use() {
         let taken = TcpListener::bind((LOCAL, 0)).unwrap();
         let documented = taken.local_addr().unwrap().port();
         let mut free = FreePorts::new(Ports::Documented);

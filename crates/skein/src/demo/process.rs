@@ -1,6 +1,6 @@
 //! The demo's child processes: nodes and upstreams.
 //!
-//! Owns them: whatever way the demo ends, they end too. Never ends a process that it did not start.
+//! Children exit with the demo, however it exits. No other process is ever signalled.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -13,11 +13,11 @@ use super::layout::{NodeLayout, UpstreamLayout};
 
 /// Tells a child which process it must not outlive.
 const PARENT_VARIABLE: &str = "SKEIN_PARENT_PID";
-/// How long a child may take to end before it is killed. A node's own limits, of handing over (1 s),
-/// draining (8 s) and closing what is left, add up to less.
+/// Time a child gets to exit before it is killed. It exceeds a node's own shutdown timeouts:
+/// leadership transfer (1 s), drain (8 s) and closing the remaining connections.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// One running child.
+/// A running child process.
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
@@ -41,7 +41,7 @@ pub(crate) fn exit_with_parent() {
     }
 }
 
-/// Starts a node from its bootstrap file; its log is appended to.
+/// Starts a node from its config file, appending to its log.
 pub(crate) fn start_node(exe: &Path, node: &NodeLayout) -> std::io::Result<Process> {
     let log = std::fs::File::options()
         .create(true)
@@ -64,7 +64,7 @@ impl Process {
     fn start(mut command: Command, log: impl Into<Stdio>) -> std::io::Result<Self> {
         let child = command
             .env(PARENT_VARIABLE, std::process::id().to_string())
-            // A Ctrl-C in the terminal is the demo's to handle: it ends its children in order.
+            // Keep Ctrl-C away from the children, so that the demo can stop them in order.
             .process_group(0)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -73,26 +73,26 @@ impl Process {
             .spawn()?;
         let pid = child
             .id()
-            .ok_or_else(|| std::io::Error::other("the process ended at once"))?;
+            .ok_or_else(|| std::io::Error::other("the process exited immediately"))?;
         Ok(Self { child, pid })
     }
 
-    /// Its process id.
+    /// The process id.
     pub(crate) fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// How it ended, if it did.
+    /// The exit status, if the process has exited.
     pub(crate) fn exit_status(&mut self) -> Option<std::process::ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    /// Kills it at once, as a power cut would, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) async fn kill(&mut self) -> std::io::Result<()> {
         self.child.kill().await
     }
 
-    /// Asks it to end, and kills it if it does not within [`STOP_TIMEOUT`].
+    /// Sends SIGTERM, then SIGKILL after [`STOP_TIMEOUT`].
     pub(crate) async fn stop(mut self) -> std::io::Result<()> {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
         if let Some(pid) = pid.filter(|_| self.exit_status().is_none()) {
@@ -105,7 +105,7 @@ impl Process {
     }
 }
 
-/// This very program, for starting children.
+/// The path of the running binary.
 pub(crate) fn current_binary() -> std::io::Result<PathBuf> {
     std::env::current_exe()
 }

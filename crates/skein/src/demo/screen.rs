@@ -1,6 +1,4 @@
-//! What people see when the demo is ready: where things are, and what to try.
-//!
-//! Owns the text. Every command in it can be copied and pasted as it stands.
+//! The screen shown when the demo is ready. Every command on it can be pasted into a shell.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -15,7 +13,7 @@ pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], elapsed: Duration) 
     let dir = layout.dir.display();
     let web = layout.web(0);
     let mut text = format!(
-        "\nA mesh of three nodes is ready after {:.1} s.\n\n",
+        "\nA three-node mesh is ready ({:.1} s).\n\n",
         elapsed.as_secs_f64()
     );
     let mut line = |args: std::fmt::Arguments<'_>| {
@@ -24,7 +22,7 @@ pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], elapsed: Duration) 
         text.push('\n');
     };
     line(format_args!(
-        "  node  traffic                  admin                          store"
+        "  node  proxy                    admin                          store"
     ));
     for (index, node) in layout.nodes.iter().enumerate() {
         let traffic = format!("http://{}", layout.web(index));
@@ -34,23 +32,23 @@ pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], elapsed: Duration) 
             node.name, node.client
         ));
     }
-    line(format_args!("\nTry, in another terminal:\n"));
+    line(format_args!("\nTry this in another terminal:\n"));
     line(format_args!("  export SKEIN_ENDPOINTS={endpoints}"));
     line(format_args!("  alias skein={skein}\n"));
     line(format_args!(
-        "  curl {web}                 # an upstream names itself"
+        "  curl {web}                 # prints the upstream's name"
     ));
     line(format_args!("  skein status"));
     line(format_args!("  skein explain http://{web}/"));
     line(format_args!(
-        "\n  # move most of the traffic to green, live, on all three nodes"
+        "\n  # shift most traffic to green on all three nodes, without a restart"
     ));
     line(format_args!(
         "  sed 's/blue: [0-9]*, green: [0-9]*/blue: 10, green: 90/' {} | skein apply -f - --wait",
         layout.config.display()
     ));
     line(format_args!(
-        "\n  # kill a node, watch the others carry on, and bring it back"
+        "\n  # kill a node, check that the others keep serving, then restart it"
     ));
     let pid = pids.first().copied().flatten().unwrap_or_default();
     line(format_args!("  kill -9 {pid}; sleep 5; skein status"));
@@ -59,7 +57,8 @@ pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], elapsed: Duration) 
         layout.nodes[0].bootstrap.display()
     ));
     line(format_args!(
-        "\nCtrl-C ends everything but a node that you started yourself. Addresses and process ids: {dir}/demo.json"
+        "\nPress Ctrl-C to stop everything except nodes that you started yourself.\nAddresses \
+         and process ids: {dir}/demo.json"
     ));
     text
 }

@@ -1,7 +1,6 @@
-//! `skein demo --smoke`: the story of the product, played and checked.
+//! `skein demo --smoke`: an unattended failure scenario.
 //!
-//! Owns the steps and what each must show. Never passes a step because it took long enough: each
-//! waits for what it checks, with a deadline.
+//! Each step polls for its condition until a deadline; none relies on a fixed sleep.
 
 use std::time::{Duration, Instant};
 
@@ -11,12 +10,12 @@ use super::writer::Writer;
 use crate::error::CommandError;
 use crate::output::Output;
 
-/// How long any one step may take. A loaded machine is slow, a broken mesh never gets there.
+/// Timeout of each step, generous enough for a loaded machine.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Requests that must agree before a split counts as being in force.
+/// Responses required from each node before a step passes.
 const RESPONSES_MIN: u64 = 40;
 
-/// Plays the story on a stage where nothing runs yet.
+/// Starts the deployment and runs the scenario.
 pub(crate) async fn run(
     deployment: &mut Deployment,
     output: &mut Output<'_>,
@@ -35,7 +34,7 @@ pub(crate) async fn run(
     deployment.apply_quickstart().await?;
     steps
         .until(
-            "the quickstart config is in force on all three",
+            "the quickstart config is applied on all nodes",
             async || deployment.is_synced(3).await,
         )
         .await?;
@@ -55,7 +54,7 @@ pub(crate) async fn run(
     check_totals(deployment, &traffic, writes, &mut steps).await
 }
 
-/// A live change of the split reaches all three nodes.
+/// Changes the traffic split and checks that all nodes follow.
 async fn change_split(
     deployment: &Deployment,
     traffic: &Traffic,
@@ -63,7 +62,7 @@ async fn change_split(
 ) -> Result<(), CommandError> {
     deployment.apply_split(0, 100).await?;
     steps
-        .until("a live split change is in force on all three", async || {
+        .until("a new traffic split is applied on all nodes", async || {
             deployment.is_synced(3).await
         })
         .await?;
@@ -72,24 +71,24 @@ async fn change_split(
         deployment,
         traffic,
         steps,
-        "all three send everything to green",
+        "all nodes send every request to green",
     )
     .await?;
     deployment.apply_split(50, 50).await?;
     steps
-        .until("the split is half and half again", async || {
+        .until("the split is back to 50/50", async || {
             deployment.is_synced(3).await
         })
         .await?;
     traffic.reset_upstream_counts();
     steps
-        .until("both upstreams answer through all three", async || {
+        .until("both upstreams serve through all nodes", async || {
             (0..3).all(|node| traffic.tally(node).by_upstream.len() == 2)
         })
         .await
 }
 
-/// An upstream dies, leaves rotation on all three nodes, and returns.
+/// Kills an upstream, checks that all nodes stop using it, and restarts it.
 async fn lose_upstream(
     deployment: &mut Deployment,
     traffic: &Traffic,
@@ -97,36 +96,36 @@ async fn lose_upstream(
 ) -> Result<(), CommandError> {
     deployment.apply_one_cluster().await?;
     steps
-        .until(
-            "one cluster of both upstreams serves everything",
-            async || deployment.is_synced(3).await,
-        )
+        .until("one cluster holds both upstreams", async || {
+            deployment.is_synced(3).await
+        })
         .await?;
     deployment.kill_upstream(0).await?;
     steps
-        .until(
-            "a killed upstream leaves rotation on all three",
-            async || deployment.unhealthy_everywhere(0).await,
-        )
+        .until("a killed upstream is unhealthy on all nodes", async || {
+            deployment.unhealthy_everywhere(0).await
+        })
         .await?;
     wait_served_only_by(
         "green",
         deployment,
         traffic,
         steps,
-        "only the living upstream answers",
+        "only the remaining upstream serves",
     )
     .await?;
     deployment.start_upstream(0)?;
     traffic.reset_upstream_counts();
     steps
-        .until("it comes back and answers through all three", async || {
-            (0..3).all(|node| traffic.tally(node).by_upstream.contains_key("blue"))
-        })
+        .until(
+            "the restarted upstream serves through all nodes",
+            async || (0..3).all(|node| traffic.tally(node).by_upstream.contains_key("blue")),
+        )
         .await
 }
 
-/// The leader dies under traffic; the others go on, take a config write, and take it back.
+/// Kills the leader under traffic, checks that the others accept writes and config, and restarts
+/// it.
 async fn lose_leader(
     deployment: &mut Deployment,
     traffic: &Traffic,
@@ -140,39 +139,39 @@ async fn lose_leader(
     let acknowledged = writes.acknowledged();
     steps.note(&format!("kill -9 of the leader, {name}"));
     steps
-        .until("the first write after the leader's death", async || {
-            // The dead leader may have answered the one that was under way.
+        .until("writes resume after the leader is killed", async || {
+            // The old leader may have acknowledged the write that was in flight.
             writes.acknowledged() >= acknowledged + 2
         })
         .await?;
     deployment.apply_split(50, 50).await?;
     steps
         .until(
-            "a config write is in force on the two survivors",
+            "a config change is applied on the two remaining nodes",
             async || deployment.is_synced(2).await,
         )
         .await?;
     steps
-        .until("the dead node is seen as DOWN", async || {
+        .until("the killed node is reported as DOWN", async || {
             deployment.is_down(&name).await
         })
         .await?;
     deployment.start_node(leader)?;
     steps
-        .until("the dead node is back and caught up", async || {
+        .until("the restarted node has caught up", async || {
             deployment.is_synced(3).await
         })
         .await?;
     traffic.expect(leader, true);
     let before = traffic.tally(leader).succeeded;
     steps
-        .until("it serves again", async || {
+        .until("the restarted node serves traffic", async || {
             traffic.tally(leader).succeeded >= before + RESPONSES_MIN
         })
         .await
 }
 
-/// The balance: no failed request, no lost write, one config revision.
+/// Checks that no request failed, no write was lost, and all nodes have the same config.
 async fn check_totals(
     deployment: &Deployment,
     traffic: &Traffic,
@@ -197,7 +196,7 @@ async fn check_totals(
         )));
     }
     steps.done(&format!(
-        "{} requests answered, none failed",
+        "{} requests served, none failed",
         traffic.succeeded()
     ));
     let acknowledged = writes.stop().await;
@@ -219,7 +218,7 @@ async fn check_totals(
     steps.done(&format!("{last} acknowledged writes, none missing"));
     steps
         .until(
-            "all nodes end SYNCED at the same config revision",
+            "all nodes are SYNCED at the same config revision",
             async || deployment.is_synced(3).await,
         )
         .await
@@ -241,7 +240,7 @@ async fn wait_served_only_by(
                 .iter()
                 .any(|tally| tally.by_upstream.keys().any(|name| name != upstream))
             {
-                // A request that was under way when the count began anew: count again.
+                // A request was in flight when the counts were reset; reset them again.
                 traffic.reset_upstream_counts();
                 return false;
             }
@@ -262,7 +261,7 @@ struct Steps<'a, 'o> {
 }
 
 impl Steps<'_, '_> {
-    /// Waits until `condition` holds, then tells the step with its time.
+    /// Waits until `condition` holds, then prints the step and its duration.
     async fn until(
         &mut self,
         step: &str,
@@ -272,7 +271,7 @@ impl Steps<'_, '_> {
         while !condition().await {
             if Instant::now() > deadline {
                 return Err(CommandError::failed(format!(
-                    "not so after {} s: {step}",
+                    "timed out after {} s waiting until {step}",
                     STEP_TIMEOUT.as_secs()
                 )));
             }

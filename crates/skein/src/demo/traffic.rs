@@ -1,7 +1,6 @@
-//! Steady traffic through every node, counting what is answered and by whom.
+//! Steady HTTP traffic through every node, with counts of responses per upstream.
 //!
-//! Owns the client connections and the counts. A request that fails while its node is expected to
-//! live is a fault of the story; nothing is retried here, so that nothing is hidden.
+//! Requests are never retried, so every failure at a node that should be up is counted.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,25 +17,25 @@ use tokio::task::JoinSet;
 
 /// Connections per node.
 const CONNECTIONS: usize = 2;
-/// The pause after each request: enough traffic to notice a gap of some milliseconds.
+/// Pause after each request; short enough to notice an outage of a few milliseconds.
 const PAUSE: Duration = Duration::from_millis(4);
-/// A request that takes longer has failed.
+/// Request timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What happened at one node.
+/// Request counts for one node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tally {
-    /// Answers 200.
+    /// Responses with status 200.
     pub(crate) succeeded: u64,
-    /// Requests that failed while the node was expected to live.
+    /// Requests that failed while the node was expected to be up.
     pub(crate) failed: u64,
-    /// The first failure, in words.
+    /// A description of the first failure.
     pub(crate) first_failure: Option<String>,
-    /// Answers by the upstream that named itself, since the last [`Traffic::reset_upstream_counts`].
+    /// Responses per upstream since the last [`Traffic::reset_upstream_counts`].
     pub(crate) by_upstream: BTreeMap<String, u64>,
-    /// Whether failures count.
+    /// Whether the node is expected to be up.
     expected: bool,
-    /// Raised with each change of `expected`, so that a request that was under way does not count.
+    /// Incremented when `expected` changes, so that requests in flight at that moment are ignored.
     epoch: u64,
 }
 
@@ -46,7 +45,8 @@ impl Tally {
         *self.by_upstream.entry(upstream).or_default() += 1;
     }
 
-    /// A request failed that began in `epoch`. It counts if the node was expected to live all along.
+    /// Counts a failed request that started in `epoch`, if the node was expected to be up
+    /// throughout.
     fn record_failure(&mut self, epoch: u64, expected: bool, description: String) {
         if expected && self.expected && self.epoch == epoch {
             self.failed += 1;
@@ -55,14 +55,14 @@ impl Tally {
     }
 }
 
-/// Traffic through all nodes; ends when dropped.
+/// Traffic through all nodes; stops when dropped.
 pub(crate) struct Traffic {
     tallies: Vec<Arc<Mutex<Tally>>>,
     _tasks: JoinSet<()>,
 }
 
 impl Traffic {
-    /// Begins to send to each address.
+    /// Starts sending requests to each address.
     pub(crate) fn start(addresses: &[SocketAddr]) -> Self {
         let mut tasks = JoinSet::new();
         let tallies: Vec<_> = addresses
@@ -84,26 +84,26 @@ impl Traffic {
         }
     }
 
-    /// What happened at `node` so far.
+    /// The counts for `node` so far.
     pub(crate) fn tally(&self, node: usize) -> Tally {
         lock(&self.tallies[node]).clone()
     }
 
-    /// From now on failures at `node` count, or do not.
+    /// Sets whether `node` is expected to be up.
     pub(crate) fn expect(&self, node: usize, expected: bool) {
         let mut tally = lock(&self.tallies[node]);
         tally.expected = expected;
         tally.epoch += 1;
     }
 
-    /// Begins anew to count who answers.
+    /// Resets the per-upstream counts.
     pub(crate) fn reset_upstream_counts(&self) {
         for tally in &self.tallies {
             lock(tally).by_upstream.clear();
         }
     }
 
-    /// Requests answered by all nodes.
+    /// Successful requests across all nodes.
     pub(crate) fn succeeded(&self) -> u64 {
         self.tallies.iter().map(|tally| lock(tally).succeeded).sum()
     }
@@ -122,7 +122,7 @@ async fn send_forever(address: SocketAddr, tally: Arc<Mutex<Tally>>) {
         };
         let started = Instant::now();
         let result = tokio::time::timeout(TIMEOUT, request(address, &mut connection)).await;
-        let result = result.unwrap_or_else(|_| Err(format!("no answer within {TIMEOUT:?}")));
+        let result = result.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")));
         match result {
             Ok(upstream) => lock(&tally).record_success(upstream),
             Err(error) => {
@@ -137,7 +137,7 @@ async fn send_forever(address: SocketAddr, tally: Arc<Mutex<Tally>>) {
 
 type Sender = SendRequest<Empty<Bytes>>;
 
-/// One GET; the answer is the name of the upstream that gave it.
+/// Sends one GET and returns the name of the upstream that served it.
 async fn request(address: SocketAddr, pooled: &mut Option<Sender>) -> Result<String, String> {
     let mut sender = match pooled.take().filter(|sender| !sender.is_closed()) {
         Some(sender) => sender,
@@ -178,7 +178,7 @@ async fn connect(address: SocketAddr) -> Result<Sender, String> {
     let (sender, connection) = handshake(TokioIo::new(stream))
         .await
         .map_err(|error| error.to_string())?;
-    // Its errors reach whoever sends on it.
+    // Connection errors surface through the sender.
     tokio::spawn(connection);
     Ok(sender)
 }

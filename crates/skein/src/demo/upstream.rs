@@ -1,6 +1,5 @@
-//! A tiny upstream that names itself in every answer, as a process of its own so that it can die.
-//!
-//! Owns one HTTP listener. Never proxies.
+//! A minimal HTTP upstream that responds with its name. It runs as a separate process so that the
+//! demo can kill it.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -15,16 +14,16 @@ use tokio::net::TcpListener;
 /// `skein upstream`: what the demo starts; hidden from the help.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Upstream {
-    /// What it calls itself
+    /// Name to include in responses
     #[arg(long)]
     name: String,
-    /// Where it listens
+    /// Address to listen on
     #[arg(long)]
     listen: SocketAddr,
 }
 
 impl Upstream {
-    /// Serves until the process ends.
+    /// Serves until the process is killed.
     pub(crate) fn run(self) -> std::io::Result<()> {
         super::process::exit_with_parent();
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -46,7 +45,7 @@ impl Upstream {
                 });
                 let connection = hyper::server::conn::http1::Builder::new()
                     .serve_connection(TokioIo::new(stream), service);
-                // A client that goes away is no news.
+                // Client disconnects are expected.
                 let _ = connection.await;
             });
         }

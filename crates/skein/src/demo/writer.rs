@@ -1,6 +1,6 @@
-//! A writer that never stops: one key after the other, remembering what was acknowledged.
+//! A background writer that puts sequential keys and records which were acknowledged.
 //!
-//! Owns the record. A write whose outcome is unknown is not counted as acknowledged.
+//! A write with an unknown outcome is not recorded.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,9 +10,9 @@ use store_api::etcdserverpb::PutRequest;
 use store_client::Client;
 use tokio::task::JoinHandle;
 
-/// Where the writes go.
+/// Prefix of the written keys.
 pub(crate) const PREFIX: &str = "demo/writes/";
-/// The pause between two writes.
+/// Pause between writes.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The running writer.
@@ -24,7 +24,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Begins to write through `client`.
+    /// Starts writing through `client`.
     pub(crate) fn start(client: Client) -> Self {
         let acknowledged = Arc::new(Mutex::new(Vec::new()));
         let count = Arc::new(AtomicUsize::new(0));
@@ -48,10 +48,10 @@ impl Writer {
         self.count.load(Ordering::Acquire)
     }
 
-    /// Ends the writer and gives the acknowledged keys.
+    /// Stops the writer and returns the acknowledged keys.
     pub(crate) async fn stop(self) -> Vec<String> {
         self.stopping.store(true, Ordering::Release);
-        // A panic in the writer would show as missing acknowledgements long before this.
+        // A panic in the task would already have failed a step that waits for writes.
         let _ = self.task.await;
         self.acknowledged
             .lock()

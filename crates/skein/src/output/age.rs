@@ -1,6 +1,4 @@
-//! How long ago something was, in few characters.
-//!
-//! Owns the rounding. Never reads a clock: both times come from the caller.
+//! Compact relative times, such as `3s` or `5h`.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,8 +9,8 @@ pub(crate) fn unix_seconds(time: SystemTime) -> u64 {
         .as_secs()
 }
 
-/// The time from `began` to `now` (seconds since the Unix epoch) in its largest whole unit: `3s`,
-/// `2m`, `5h`, `9d`. Empty when it is not known; `0s` when the clocks disagree.
+/// Formats the time from `started` to `now` (Unix seconds) in its largest whole unit: `3s`, `2m`,
+/// `5h`, `9d`. Returns an empty string if `started` is unknown, and `0s` under clock skew.
 pub(crate) fn since(started: Option<u64>, now: u64) -> String {
     let Some(started) = started else {
         return String::new();
@@ -31,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_whole_unit_is_shown() {
+    fn uses_the_largest_whole_unit() {
         let ages = [
             (0, "0s"),
             (59, "59s"),

@@ -1,6 +1,4 @@
-//! How keys and values, which are any bytes, and text from elsewhere are shown.
-//!
-//! Owns the two forms: escaped text for terminals, text and base64 for JSON. Never loses a byte.
+//! Lossless escaping of keys, values and remote text, for terminals and for JSON.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -18,19 +16,20 @@ pub(crate) fn is_unprintable(character: char) -> bool {
         )
 }
 
-/// A name or a message within one line. Unlike [`line()`] it leaves backslashes alone, so that a
-/// regex reads as it was written and escaping twice changes nothing.
+/// Escapes a name or message for use within one line. Unlike [`line()`] it keeps backslashes, so
+/// regexes stay readable and escaping is idempotent.
 pub(crate) fn inline(text: &str) -> Cow<'_, str> {
     replace(text, is_unprintable, push_escaped)
 }
 
-/// As [`inline`], but newlines and tabs stay.
+/// Like [`inline`], but keeps newlines and tabs.
 pub(crate) fn multiline(text: &str) -> Cow<'_, str> {
     let is_escaped = |c| is_unprintable(c) && c != '\n' && c != '\t';
     replace(text, is_escaped, push_escaped)
 }
 
-/// Serialized JSON with its remaining unprintable characters, which are all in strings, as `\uNNNN`.
+/// Escapes the remaining unprintable characters of serialized JSON as `\uNNNN`. They can only occur
+/// inside strings.
 pub(crate) fn json(json: &str) -> Cow<'_, str> {
     let push = |escaped: &mut String, character| {
         write!(escaped, "\\u{:04x}", u32::from(character))
@@ -63,8 +62,8 @@ fn push_escaped(escaped: &mut String, character: char) {
     }
 }
 
-/// `bytes` in one line: printable text as it is, everything else as `\n`, `\t`, `\r`, `\\` or
-/// `\xNN`. Different bytes never look the same.
+/// Formats `bytes` as one line: printable text unchanged, everything else as `\n`, `\t`, `\r`, `\\`
+/// or `\xNN`. Different inputs give different outputs.
 pub(crate) fn line(bytes: &[u8]) -> String {
     let mut escaped = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -80,7 +79,7 @@ pub(crate) fn line(bytes: &[u8]) -> String {
     escaped
 }
 
-/// `bytes` as a text of any number of lines when a terminal can take them so, else as [`line()`].
+/// Returns `bytes` as multi-line text if that is safe on a terminal, otherwise as [`line()`].
 pub(crate) fn block(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text)
@@ -94,7 +93,7 @@ pub(crate) fn block(bytes: &[u8]) -> String {
     }
 }
 
-/// `bytes` as a JSON string: `None` when they are not UTF-8.
+/// Returns `bytes` as a string, or `None` if they are not UTF-8.
 pub(crate) fn text(bytes: &[u8]) -> Option<String> {
     std::str::from_utf8(bytes).ok().map(str::to_owned)
 }
@@ -115,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_shows_every_byte_and_no_control() {
+    fn a_line_keeps_every_byte_and_has_no_control_characters() {
         assert_eq!(line("grüße 1".as_bytes()), "grüße 1");
         assert_eq!(line(b"a\nb\tc\\d"), "a\\nb\\tc\\\\d");
         assert_eq!(line(b"\x1b[31m\xff\xfe!"), "\\x1b[31m\\xff\\xfe!");
@@ -125,14 +124,14 @@ mod tests {
     }
 
     #[test]
-    fn a_block_stays_as_it_is_unless_it_would_harm_the_terminal() {
+    fn a_block_is_unchanged_unless_it_has_control_characters() {
         assert_eq!(block(b"two\nlines\\"), "two\nlines\\");
         assert_eq!(block(b"red: \x1b[31m\n"), "red: \\x1b[31m\\n");
         assert_eq!(block(b"\xff"), "\\xff");
     }
 
     #[test]
-    fn json_has_text_only_where_there_is_text() {
+    fn only_utf8_is_returned_as_text() {
         assert_eq!(text(b"ok"), Some("ok".into()));
         assert_eq!(text(b"\xff"), None);
         assert_eq!(base64(b"\xff\x00"), "/wA=");

@@ -1,6 +1,4 @@
-//! A key with its value, as reports show it.
-//!
-//! Owns the JSON fields of a row (docs/cli.md). Never asks for one.
+//! A key-value pair in the output of `get` and `watch`, with the JSON fields in docs/cli.md.
 
 use serde::Serialize;
 use store_api::mvccpb::KeyValue;
@@ -29,7 +27,7 @@ struct Value {
 }
 
 impl KeyValueReport {
-    /// A row with its value.
+    /// A key-value pair with its value.
     pub(crate) fn new(kv: &KeyValue) -> Self {
         let value = Value {
             value: escape::text(&kv.value),
@@ -41,7 +39,7 @@ impl KeyValueReport {
         }
     }
 
-    /// A row whose value was not asked for, or is gone.
+    /// A key whose value was not requested or was deleted.
     pub(crate) fn without_value(kv: &KeyValue) -> Self {
         Self {
             key: escape::text(&kv.key),
@@ -50,23 +48,23 @@ impl KeyValueReport {
             create_revision: kv.create_revision,
             mod_revision: kv.mod_revision,
             version: kv.version,
-            // As text: JSON numbers lose the low bits of an i64 in most readers.
+            // A string, because most JSON parsers lose the low bits of an i64.
             lease: (kv.lease != 0).then(|| format!("{:016x}", kv.lease)),
             bytes: kv.clone(),
         }
     }
 
-    /// The key in one line.
+    /// The key, escaped to one line.
     pub(crate) fn key_line(&self) -> String {
         escape::line(&self.bytes.key)
     }
 
-    /// The value in one line.
+    /// The value, escaped to one line.
     pub(crate) fn value_line(&self) -> String {
         escape::line(&self.bytes.value)
     }
 
-    /// The value in its own lines, if it is text.
+    /// The value, keeping its line breaks if it is text.
     pub(crate) fn value_block(&self) -> String {
         escape::block(&self.bytes.value)
     }

@@ -1,14 +1,12 @@
-//! What changed between two texts, line by line.
-//!
-//! Owns the form of `diff -u` without line numbers. Never knows what the texts are.
+//! Line diffs in the style of `diff -u`, without line numbers.
 
 use similar::{Algorithm, ChangeTag, capture_diff_slices, group_diff_ops};
 
 /// Unchanged lines shown around a change.
 const CONTEXT: usize = 2;
 
-/// The changed lines with `+ ` and `- ` before them, some unchanged ones with two spaces, and `...`
-/// where lines are left out. Empty when the texts are the same.
+/// Returns changed lines prefixed with `+ ` or `- `, context lines prefixed with two spaces, and
+/// `...` where lines are omitted. Empty if the texts are equal.
 pub(crate) fn changed_lines(before: &str, after: &str) -> Vec<String> {
     let (old, new): (Vec<_>, Vec<_>) = (before.lines().collect(), after.lines().collect());
     let operations = capture_diff_slices(Algorithm::Myers, &old, &new);
@@ -38,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_changed_and_its_surroundings_are_shown() {
+    fn shows_changed_lines_with_context() {
         let before = "kind: Cluster\nname: api\na: 1\nb: 2\nc: 3\nd: 4\n";
         let after = "kind: Cluster\nname: api\na: 1\nb: 2\nc: 30\nd: 4\ne: 5\n";
         let expected = [
@@ -48,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moved_line_is_one_gone_and_one_new() {
+    fn a_moved_line_is_a_deletion_and_an_insertion() {
         assert_eq!(
             changed_lines("a\nb\nc", "b\nc\na"),
             ["- a", "  b", "  c", "+ a"]
@@ -56,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn from_or_to_nothing_is_all_lines() {
+    fn a_diff_against_empty_text_has_all_lines() {
         assert_eq!(changed_lines("", "a\nb"), ["+ a", "+ b"]);
         assert_eq!(changed_lines("a\nb", ""), ["- a", "- b"]);
         assert!(changed_lines("a", "a").is_empty());

@@ -1,6 +1,4 @@
-//! Columns for people.
-//!
-//! Owns the alignment. Never wraps or cuts: a terminal can scroll, a pipe wants all of it.
+//! Aligned text tables. Cells are never wrapped or truncated, so pipes get all the data.
 
 use std::io::{self, Write};
 
@@ -33,7 +31,7 @@ impl Table {
             if cell.is_empty() {
                 "-".to_owned()
             } else {
-                // Before the widths are measured.
+                // Escape before measuring the widths.
                 escape::inline(&cell).into_owned()
             }
         };

@@ -1,7 +1,7 @@
-//! Writers that escape what a terminal would act on.
+//! Writers that escape terminal control characters.
 //!
-//! Every report is written through one of them, so no command has to escape the names and messages
-//! that it gets from a node.
+//! Every report goes through one of them, so commands need not escape the names and messages that
+//! they receive from a node.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -33,7 +33,7 @@ impl<W: Write> Write for TextWriter<W> {
     }
 }
 
-/// Escapes in JSON what `serde_json` leaves as it is. A parser reads the same values.
+/// Escapes the characters that `serde_json` leaves unescaped, without changing the parsed values.
 pub(super) struct JsonWriter<W>(pub(super) W);
 
 impl<W: Write> Write for JsonWriter<W> {

@@ -1,7 +1,7 @@
-//! A node that answers what a test tells it to, on a real socket.
+//! A scripted fake node on a real socket.
 //!
-//! Owns the two services of `skein.v1` and the store's keys in a map. Never replicates, admits or
-//! routes anything: the tests of the whole mesh do that with real nodes.
+//! It implements the `skein.v1` services and keeps keys in a map. Replication, admission and
+//! routing are covered by the integration tests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -22,34 +22,34 @@ use tokio::runtime::Runtime;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
-/// What the node will answer, and what it was asked.
+/// The node's scripted responses and the requests that it received.
 #[derive(Debug, Default)]
 pub(crate) struct Script {
     pub(crate) apply: Option<Result<v1::ApplyResponse, Status>>,
-    /// Answered in turn; the last one again and again.
+    /// Returned in order; the last one repeats.
     pub(crate) statuses: VecDeque<v1::StatusResponse>,
     pub(crate) explain: Bytes,
     pub(crate) graph: Bytes,
     pub(crate) keys: BTreeMap<Bytes, Bytes>,
-    /// The pieces of a snapshot, and how its stream goes on after them.
+    /// The chunks of a snapshot, and what the stream does after them.
     pub(crate) snapshot: (Vec<Bytes>, StreamEnd),
     pub(crate) applied: Vec<ApplyRequest>,
     pub(crate) explained: Vec<ExplainRequest>,
 }
 
-/// How a stream goes on.
+/// What a stream does after its last chunk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum StreamEnd {
-    /// It ends.
+    /// It ends normally.
     #[default]
     End,
-    /// The node stops.
+    /// It fails because the node stops.
     Stop,
-    /// Nothing more comes, ever.
+    /// It stays open without sending anything.
     Stall,
 }
 
-/// A running node; it ends when dropped.
+/// A running fake node; stops when dropped.
 pub(crate) struct FakeNode {
     pub(crate) address: SocketAddr,
     script: Arc<Mutex<Script>>,
@@ -74,7 +74,7 @@ impl FakeNode {
             .with(MaintenanceServer::new(service.clone()))
             .with(KvServer::new(service));
         runtime.spawn(async move {
-            // Nobody asks it to stop: it goes with the runtime.
+            // The server stops when the runtime is dropped.
             let (_stop, shutdown) = ShutdownTrigger::new();
             let port = Port::plain(Protocols::Http2);
             rpc::serve(listener, port, Arc::new(services), shutdown).await;
@@ -112,7 +112,7 @@ impl Config for Service {
     ) -> Result<Response<v1::ApplyResponse>, Status> {
         let mut script = self.0.lock().unwrap();
         script.applied.push(request.into_inner());
-        let unplanned = || Status::internal("no answer to apply was planned");
+        let unplanned = || Status::internal("no response to apply was scripted");
         script
             .apply
             .clone()
@@ -124,7 +124,9 @@ impl Config for Service {
         &self,
         _: Request<v1::RotateDataKeyRequest>,
     ) -> Result<Response<v1::RotateDataKeyResponse>, Status> {
-        Err(Status::internal("no answer to rotate_data_key was planned"))
+        Err(Status::internal(
+            "no response to rotate_data_key was scripted",
+        ))
     }
 }
 
@@ -140,7 +142,7 @@ impl Mesh for Service {
             statuses.front().cloned()
         };
         next.map(Response::new)
-            .ok_or_else(|| Status::internal("no status was planned"))
+            .ok_or_else(|| Status::internal("no status was scripted"))
     }
 
     async fn peers(

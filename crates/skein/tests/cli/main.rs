@@ -1,5 +1,4 @@
-//! The binary as its users meet it: arguments in, standard output, standard error and an exit code
-//! out, with fake nodes at the other end.
+//! Black-box tests of the binary against fake nodes: arguments, output and exit codes.
 
 #![allow(clippy::unwrap_used, reason = "a step that fails here fails its test")]
 
@@ -21,7 +20,7 @@ use tonic::Status;
 
 const CLUSTER: &str = "kind: Cluster\nname: api\nendpoints: [\"10.0.0.1:80\"]\n";
 
-/// What a run of the binary left.
+/// The exit code and output of one run.
 struct CommandOutput {
     code: i32,
     out: Vec<u8>,
@@ -55,7 +54,7 @@ fn skein<A: AsRef<OsStr>>(arguments: &[A]) -> Command {
 fn finish(command: &mut Command) -> CommandOutput {
     let output = command.output().unwrap();
     CommandOutput {
-        code: output.status.code().expect("it ended by itself"),
+        code: output.status.code().expect("the process was not killed"),
         out: output.stdout,
         err: String::from_utf8(output.stderr).unwrap(),
     }
@@ -67,7 +66,7 @@ fn run_against(node: &FakeNode, line: &str) -> CommandOutput {
     finish(skein(&arguments).env("SKEIN_ENDPOINTS", node.address.to_string()))
 }
 
-/// An address where nobody listens.
+/// Returns an address with no listener.
 fn dead_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.local_addr().unwrap().to_string()
@@ -120,15 +119,15 @@ fn created(config_revision: u64) -> v1::ApplyResponse {
 }
 
 #[test]
-fn what_has_no_document_is_no_config() {
+fn input_without_documents_is_an_error() {
     let node = FakeNode::start(Script::default());
-    // Also what a generator wrote that failed.
+    // A failed generator produces input like this.
     let (_dir, file) = with_file("# nothing\n---\n");
     for line in [format!("apply -f {file}"), "apply -f -".to_owned()] {
         let result = run_against(&node, &line);
         assert_eq!(result.code, 1, "{line}");
         assert!(
-            result.err.contains("there is no document in"),
+            result.err.contains("no documents found in"),
             "{}",
             result.err
         );
@@ -170,7 +169,7 @@ fn unreachable_endpoints_are_each_named() {
 }
 
 #[test]
-fn a_dead_endpoint_is_passed_over() {
+fn fails_over_from_a_dead_endpoint() {
     let node = FakeNode::start(Script::default());
     let endpoints = format!("{},{}", dead_address(), node.address);
     let result = finish(&mut skein(&["put", "a", "1", "--endpoints", &endpoints]));
@@ -185,7 +184,7 @@ fn a_dead_endpoint_is_passed_over() {
 }
 
 #[test]
-fn keys_and_values_are_any_bytes() {
+fn keys_and_values_are_arbitrary_bytes() {
     let node = FakeNode::start(Script::default());
     let endpoint = node.address.to_string();
     let key = OsStr::from_bytes(b"k\xff");
@@ -214,7 +213,7 @@ fn keys_and_values_are_any_bytes() {
 }
 
 #[test]
-fn what_does_not_exist_is_code_4() {
+fn a_missing_key_or_resource_exits_with_4() {
     let node = FakeNode::start(Script::default());
     for line in ["get a", "del a", "config get Cluster api"] {
         let result = run_against(&node, line);
@@ -243,7 +242,7 @@ fn what_does_not_exist_is_code_4() {
 }
 
 #[test]
-fn a_resource_may_be_named_as_errors_do() {
+fn accepts_a_resource_as_kind_slash_name() {
     let node = FakeNode::start(Script::default());
     for (line, label) in [
         ("config get cluster/api", "Cluster/api"),
@@ -307,7 +306,7 @@ fn broken_documents_are_refused_before_anything_is_sent() {
 }
 
 #[test]
-fn all_documents_are_one_request() {
+fn all_documents_are_sent_in_one_request() {
     let script = Script {
         apply: Some(Ok(created(5))),
         ..Default::default()
@@ -335,7 +334,7 @@ fn all_documents_are_one_request() {
 }
 
 #[test]
-fn a_refusal_of_the_mesh_is_code_3_with_each_fault() {
+fn a_refused_config_exits_with_3_and_lists_the_diagnostics() {
     let message = "skein: config refused: Cluster/api: a: b; c\nListener/edge: d: e; f";
     let refused = Some(Err(Status::invalid_argument(message)));
     let node = FakeNode::start(Script {
@@ -363,7 +362,7 @@ fn a_refusal_of_the_mesh_is_code_3_with_each_fault() {
 }
 
 #[test]
-fn a_dry_run_says_what_would_change() {
+fn a_dry_run_shows_the_changes() {
     let script = Script {
         apply: Some(Ok(created(5))),
         ..Default::default()
@@ -382,7 +381,7 @@ fn a_dry_run_says_what_would_change() {
 }
 
 #[test]
-fn apply_waits_until_every_live_node_runs_it() {
+fn apply_waits_until_every_live_node_has_applied_the_config() {
     use v1::ConfigState::{Down, Stale, Synced};
     let statuses = [
         status(vec![
@@ -429,7 +428,7 @@ fn apply_waits_until_every_live_node_runs_it() {
 }
 
 #[test]
-fn a_reader_that_has_gone_ends_the_command_quietly() {
+fn a_closed_pipe_ends_the_command_quietly() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let result = finish(skein(&["completions", "bash"]).stdout(writer));
@@ -437,7 +436,7 @@ fn a_reader_that_has_gone_ends_the_command_quietly() {
 }
 
 #[test]
-fn a_wrong_command_line_is_code_2() {
+fn an_invalid_command_line_exits_with_2() {
     for line in [
         "frobnicate",
         "get",
@@ -464,7 +463,7 @@ fn a_wrong_command_line_is_code_2() {
 
 #[test]
 fn the_timeout_may_come_from_the_environment() {
-    // It takes connections, and says nothing.
+    // Accepts connections but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let result = finish(skein(&["get", "a", "--endpoints", &address]).env("SKEIN_TIMEOUT", "70ms"));
@@ -477,7 +476,7 @@ fn the_timeout_may_come_from_the_environment() {
 }
 
 #[test]
-fn help_is_an_answer() {
+fn help_exits_with_0() {
     let result = finish(&mut skein(&["apply", "--help"]));
     assert_eq!(result.code, 0);
     assert!(
@@ -491,7 +490,7 @@ const EXPLANATION: &str = r#"{"config_revision":5,"method":"GET","host":"a.test"
     "listener":null,"virtual_host":null,"tried":[],"untold":0,"chosen":null,"outcome":"404: none"}"#;
 
 #[test]
-fn explain_asks_the_node_that_is_named() {
+fn explain_queries_the_named_node() {
     let second = FakeNode::start(Script {
         explain: EXPLANATION.into(),
         ..Default::default()

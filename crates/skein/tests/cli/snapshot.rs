@@ -1,4 +1,4 @@
-//! `skein snapshot`: what is left behind, and what is refused.
+//! `skein snapshot`: cleanup after failures, and rejection of invalid files.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use store_raft::PendingArchive;
 use crate::fake_node::{FakeNode, Script, StreamEnd};
 use crate::{CommandOutput, finish, skein};
 
-/// What a node would send.
+/// Builds a snapshot as a node would send it.
 fn archive() -> Vec<u8> {
     let mut machine = Machine::new();
     for index in 0..4 {
@@ -39,7 +39,7 @@ fn node(bytes: &[u8], ending: StreamEnd) -> FakeNode {
     })
 }
 
-/// `skein snapshot save FILE`, from these nodes.
+/// Runs `skein snapshot save FILE` against these nodes.
 fn save(file: &Path, nodes: &[&FakeNode], more: &[&str]) -> CommandOutput {
     let endpoints: Vec<_> = nodes.iter().map(|node| node.address.to_string()).collect();
     let file = file.to_str().unwrap();
@@ -58,7 +58,7 @@ fn files(dir: &tempfile::TempDir) -> usize {
 }
 
 #[test]
-fn a_saved_file_is_the_nodes_and_is_never_overwritten_unasked() {
+fn saves_the_snapshot_and_overwrites_only_with_force() {
     let (dir, bytes) = (tempfile::tempdir().unwrap(), archive());
     let file = dir.path().join("a.skein");
     let whole = node(&bytes, StreamEnd::End);
@@ -99,7 +99,7 @@ fn a_saved_file_is_the_nodes_and_is_never_overwritten_unasked() {
 }
 
 #[test]
-fn a_node_that_ends_in_the_middle_leaves_nothing_and_the_next_one_begins_anew() {
+fn a_failed_download_is_removed_and_restarts_on_the_next_node() {
     let (dir, bytes) = (tempfile::tempdir().unwrap(), archive());
     let file = dir.path().join("a.skein");
     let half = node(&bytes[..500_000], StreamEnd::Stop);
@@ -115,7 +115,7 @@ fn a_node_that_ends_in_the_middle_leaves_nothing_and_the_next_one_begins_anew() 
     assert_eq!(fs::read(&file).unwrap(), bytes);
     assert_eq!(files(&dir), 1);
 
-    // One that says nothing any more is given up, too.
+    // A node that stalls is abandoned too.
     let silent = node(&bytes[..500_000], StreamEnd::Stall);
     let file = dir.path().join("b.skein");
     let saved = save(&file, &[&silent, &whole], &["--timeout", "500ms"]);
@@ -124,7 +124,7 @@ fn a_node_that_ends_in_the_middle_leaves_nothing_and_the_next_one_begins_anew() 
 }
 
 #[test]
-fn what_arrives_damaged_or_cut_off_is_not_kept() {
+fn a_corrupt_or_truncated_download_is_discarded() {
     let (dir, bytes) = (tempfile::tempdir().unwrap(), archive());
     let file = dir.path().join("a.skein");
     let mut damaged = bytes.clone();
@@ -151,14 +151,17 @@ fn an_interrupted_save_leaves_nothing() {
     ]);
     command.env("SKEIN_ENDPOINTS", silent.address.to_string());
     let child = command.stderr(Stdio::piped()).spawn().unwrap();
-    // It has begun to write.
+    // Wait until the download has started.
     let started = || {
         let mut found = fs::read_dir(dir.path()).unwrap();
         found.any(|entry| entry.unwrap().metadata().unwrap().len() >= 500_000)
     };
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
     while !started() {
-        assert!(std::time::Instant::now() < deadline, "it never begins");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "the download never started"
+        );
         std::thread::sleep(Duration::from_millis(10));
     }
     let id = rustix::process::Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
@@ -175,7 +178,7 @@ fn a_full_disk_leaves_nothing_and_names_the_file() {
     let (dir, bytes) = (tempfile::tempdir().unwrap(), archive());
     let file = dir.path().join("a.skein");
     let whole = node(&bytes, StreamEnd::End);
-    // A limit on the size of files fails writes as a full disk does.
+    // A file size limit makes writes fail like a full disk.
     let mut shell = std::process::Command::new("sh");
     shell
         .args(["-c", "trap '' XFSZ; ulimit -f 600; exec \"$0\" \"$@\""])
@@ -189,7 +192,7 @@ fn a_full_disk_leaves_nothing_and_names_the_file() {
 }
 
 #[test]
-fn files_that_are_not_whole_are_refused_with_the_damage_named() {
+fn status_rejects_invalid_files_and_names_the_damage() {
     let (dir, bytes) = (tempfile::tempdir().unwrap(), archive());
     let file = dir.path().join("a.skein");
     let mut flipped = bytes.clone();

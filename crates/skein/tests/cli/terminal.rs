@@ -1,4 +1,4 @@
-//! Text from a node never reaches the terminal as control characters or as lines of its own.
+//! Text from a node never reaches the terminal as control characters or as extra lines.
 
 use control_api::v1;
 use serde_json::json;

@@ -1,6 +1,4 @@
-//! `skein role`: what the users who have a role may do with which keys.
-//!
-//! Owns how a range of keys is named on the command line. Never judges who may what.
+//! `skein role`: manages roles and their permissions on key ranges.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -26,7 +24,7 @@ use crate::output::{Output, Report};
 /// The options of `skein role add`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Add {
-    /// The name of the role
+    /// Role name
     name: String,
 }
 
@@ -37,23 +35,23 @@ pub(crate) struct List {}
 /// The options of `skein role get`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Get {
-    /// The name of the role
+    /// Role name
     name: String,
 }
 
 /// The options of `skein role delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Delete {
-    /// The name of the role
+    /// Role name
     name: String,
 }
 
 /// The options of `skein role grant-permission`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct GrantPermission {
-    /// The name of the role
+    /// Role name
     name: String,
-    /// What is allowed
+    /// Access to grant
     #[arg(value_enum)]
     access: Access,
     #[command(flatten)]
@@ -63,7 +61,7 @@ pub(crate) struct GrantPermission {
 /// The options of `skein role revoke-permission`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RevokePermission {
-    /// The name of the role
+    /// Role name
     name: String,
     #[command(flatten)]
     keys: Keys,
@@ -80,21 +78,21 @@ enum Access {
 /// A range of keys.
 #[derive(Debug, clap::Args)]
 struct Keys {
-    /// The key, or with --prefix how the keys begin (`''`: every key)
+    /// Key, or start of the range (`''` with --prefix matches every key)
     key: OsString,
-    /// All keys that begin with KEY
+    /// Match all keys that start with KEY
     #[arg(long)]
     prefix: bool,
-    /// All keys from KEY on
+    /// Match all keys greater than or equal to KEY
     #[arg(long, conflicts_with = "prefix")]
     from_key: bool,
-    /// All keys from KEY on, up to this one, which is not among them
+    /// Match the keys up to this one, exclusive
     #[arg(long, value_name = "KEY", conflicts_with_all = ["prefix", "from_key"])]
     range_end: Option<OsString>,
 }
 
 impl Keys {
-    /// Key and end as etcd spells them.
+    /// Returns etcd's `key` and `range_end`.
     fn to_etcd(&self) -> (Bytes, Bytes) {
         let least = Bytes::from_static(b"\0");
         let key = Bytes::from(self.key.clone().into_vec());
@@ -204,7 +202,7 @@ struct PermissionLine {
     key: Option<String>,
     key_base64: String,
     range_end: Option<String>,
-    /// `None`: the key alone; empty: without an end.
+    /// `None` for a single key; empty for an unbounded range.
     range_end_base64: Option<String>,
     #[serde(skip)]
     shown: [String; 2],
@@ -271,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_spelled_as_etcd_spells_them() {
+    fn ranges_use_the_etcd_encoding() {
         for (arguments, key, end) in [
             (&["a"][..], "a", ""),
             (&["a/", "--prefix"], "a/", "a0"),
@@ -288,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn permissions_are_told_in_both_forms() {
+    fn permissions_render_as_text_and_json() {
         let permission = |kind: Type, key: &'static str, end: &'static str| Permission {
             perm_type: kind.into(),
             key: key.into(),

@@ -1,6 +1,4 @@
-//! `skein auth`: whether callers are asked who they are.
-//!
-//! Owns the words for it. Never sees a password: the session signs in.
+//! `skein auth`: enables, disables and shows authentication.
 
 use std::io::{self, Write};
 
@@ -75,15 +73,15 @@ impl Report for StatusReport {
     }
 }
 
-/// What was done to a user or a role.
+/// The result of a change to a user or a role.
 #[derive(Debug, Serialize)]
 pub(crate) struct ChangeReport<'a> {
-    /// In one word: "added", "deleted", …
+    /// The action, such as "added" or "deleted".
     pub(crate) done: &'static str,
-    /// The user it was done to, if one was.
+    /// The affected user, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) user: Option<&'a str>,
-    /// The role that it was about, if it was.
+    /// The affected role, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) role: Option<&'a str>,
 }
@@ -97,16 +95,16 @@ impl Report for ChangeReport<'_> {
     }
 }
 
-/// Names, one a line.
+/// A list of users or roles, printed one per line.
 #[derive(Debug, Serialize)]
 pub(crate) struct NameList {
-    /// In order.
+    /// The sorted names, for text output.
     #[serde(skip)]
     pub(crate) names: Vec<String>,
-    /// The users, if it is them.
+    /// Set in a list of users.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) users: Option<Vec<String>>,
-    /// The roles, if it is them.
+    /// Set in a list of roles.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) roles: Option<Vec<String>>,
 }
@@ -147,7 +145,7 @@ mod tests {
     use crate::output::rendered;
 
     #[test]
-    fn what_was_done_is_told_in_both_forms() {
+    fn reports_render_as_text_and_json() {
         let done = ChangeReport {
             done: "granted",
             user: Some("ann"),

@@ -1,6 +1,4 @@
-//! `skein user`: who may sign in, and with which roles.
-//!
-//! Owns where a new password comes from. Never shows one.
+//! `skein user`: manages users, their passwords and their roles.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -21,11 +19,11 @@ use crate::output::{Output, Report};
 /// The options of `skein user add`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Add {
-    /// The name of the user
+    /// User name
     name: String,
     #[command(flatten)]
     password: NewPassword,
-    /// The user has no password, so that nobody signs in as it with one
+    /// Create a user without a password, who can authenticate only by client certificate
     #[arg(long, conflicts_with_all = ["new_password", "new_password_file"])]
     no_password: bool,
 }
@@ -33,19 +31,19 @@ pub(crate) struct Add {
 /// The options of `skein user passwd`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Passwd {
-    /// The name of the user
+    /// User name
     name: String,
     #[command(flatten)]
     password: NewPassword,
 }
 
-/// Where a new password is.
+/// The options that supply a new password.
 #[derive(Debug, clap::Args)]
 struct NewPassword {
-    /// The new password; others on this machine can see it here
+    /// New password; visible to other local users when given here
     #[arg(long, value_name = "TEXT", conflicts_with = "new_password_file")]
     new_password: Option<String>,
-    /// A file whose first line is the new password; `-` is standard input
+    /// Read the new password from the first line of FILE (`-` for standard input)
     #[arg(long, value_name = "FILE")]
     new_password_file: Option<PathBuf>,
 }
@@ -57,32 +55,32 @@ pub(crate) struct List {}
 /// The options of `skein user get`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Get {
-    /// The name of the user
+    /// User name
     name: String,
 }
 
 /// The options of `skein user delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Delete {
-    /// The name of the user
+    /// User name
     name: String,
 }
 
 /// The options of `skein user grant-role`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct GrantRole {
-    /// The name of the user
+    /// User name
     name: String,
-    /// The role; `root` may do everything
+    /// Role name; `root` has every permission
     role: String,
 }
 
 /// The options of `skein user revoke-role`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RevokeRole {
-    /// The name of the user
+    /// User name
     name: String,
-    /// The role
+    /// Role name
     role: String,
 }
 
@@ -92,8 +90,7 @@ impl NewPassword {
             (Some(password), _) => Ok(password),
             (None, Some(file)) => read_password(&file),
             (None, None) => Err(CommandError::usage(
-                "the new password is missing; name a file with --new-password-file (`-` is \
-                 standard input)",
+                "no new password given; use --new-password-file (`-` for standard input)",
             )),
         }
     }

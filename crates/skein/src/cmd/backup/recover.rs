@@ -1,7 +1,7 @@
-//! `skein recover`: a new mesh from what one node has left, after the loss of a quorum.
+//! `skein recover`: creates a new mesh from one node's data after a permanent loss of quorum.
 //!
-//! Owns the conversation: what is there, what may be lost, who still answers, and the yes. Never
-//! goes on while the members that live could be a quorum.
+//! It shows what the node has and what may be lost, and asks for confirmation. It refuses to run
+//! while the reachable members could still form a quorum.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -25,30 +25,30 @@ use crate::error::{CommandError, ErrorKind};
 use crate::output::age;
 use crate::output::{Format, Output, Report};
 
-/// Begins the name of the folder with the old content.
+/// Prefix of the directory that keeps the previous contents of the data directory.
 const BACKUP_PREFIX: &str = "before-recovery-";
 
-/// Entries that are listed one by one.
+/// Maximum number of uncertain entries to list individually.
 const LISTED_MAX: usize = 20;
 
 /// The options of `skein recover`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Recover {
-    /// The stopped node's data directory
+    /// Data directory of the stopped node
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Go on without asking
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
     root_password: ResetRootPassword,
-    /// Client addresses of more members to ask, should they have moved
+    /// Additional client addresses to check, for members that have moved
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     endpoints: Vec<String>,
-    /// How long a member may take to answer
+    /// Timeout for reaching each member
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = duration)]
     timeout: Duration,
-    /// How to write the result and errors
+    /// Output format for results and errors
     #[arg(
         short,
         long,
@@ -59,7 +59,7 @@ pub(crate) struct Recover {
     pub(crate) output: Format,
 }
 
-/// What `recover` answers.
+/// The result of `recover`.
 #[derive(Debug, Serialize)]
 pub(super) struct RecoverReport {
     data_dir: String,
@@ -75,7 +75,7 @@ pub(super) struct RecoverReport {
     uncertain_entries: usize,
     uncertain_writes: usize,
     uncertain: Vec<UncertainLine>,
-    /// Why the log does not count: then only what was applied is there.
+    /// Why the log is unusable. If set, only the applied state is recovered.
     log_fault: Option<String>,
     pub(super) voters: Vec<VoterLine>,
     recovered: Option<Recovered>,
@@ -96,15 +96,15 @@ pub(super) struct VoterLine {
     pub(super) answer: Reachability,
 }
 
-/// How a member's address answers.
+/// What was found at a member's address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Reachability {
-    /// It is this node, which is stopped.
+    /// The stopped node that is being recovered.
     This,
-    /// As a member of the mesh.
+    /// A running member of the mesh.
     Member,
-    /// Something is there, and nobody knows what.
+    /// Something that accepts connections but could not be identified.
     Unclear,
     /// Nothing, or a node of another mesh.
     None,
@@ -119,18 +119,20 @@ struct Recovered {
 }
 
 impl Recover {
-    /// Leads through it.
+    /// Checks the other members, asks for confirmation, and recovers.
     pub(crate) fn run(self, output: &mut Output<'_>) -> Result<(), CommandError> {
         let new_password = self.root_password.read()?;
         let mut salvage = SurvivingState::open(&self.data_dir).map_err(command_error)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|error| CommandError::failed(format!("cannot start: {error}")))?;
-        // The interrupted run may have set another password, or none.
+            .map_err(|error| {
+                CommandError::failed(format!("failed to start the runtime: {error}"))
+            })?;
+        // An interrupted run may have set a different password, or none.
         let resumed = salvage.resumed.as_ref().filter(|_| new_password.is_none());
         if let Some(backup) = resumed.filter(|it| it.starts_with(BACKUP_PREFIX)) {
-            // The yes was said then.
+            // The interrupted run was already confirmed.
             let recovered = self.recovered(salvage.mesh_id, salvage.node_id, backup);
             return output.show(&RecoverReport {
                 recovered: Some(recovered),
@@ -142,8 +144,8 @@ impl Recover {
             return Err(CommandError::new(
                 ErrorKind::Refused,
                 format!(
-                    "something at {address} does not say what it is, and may be a member that lives; stop it, or \
-                     leave it out of --endpoints. Nothing was changed"
+                    "failed to identify the server at {address}, which may be a running member; \
+                     stop it, or remove it from --endpoints. Nothing was changed"
                 ),
             ));
         }
@@ -155,7 +157,7 @@ impl Recover {
         if !self.confirm(output, &report)? {
             return Err(CommandError::new(
                 ErrorKind::Refused,
-                "nothing was changed; give --yes to go on",
+                "nothing was changed; pass --yes to proceed",
             ));
         }
         let now = age::unix_seconds(SystemTime::now());
@@ -213,7 +215,7 @@ impl Recover {
         }
     }
 
-    /// How each voter answers, and whether somebody knows a leader.
+    /// Probes the other members.
     async fn survey(&self, salvage: &SurvivingState) -> Survey {
         let addresses: BTreeSet<&String> = salvage
             .voters
@@ -228,7 +230,7 @@ impl Recover {
             let probed = probe(address, self.timeout).await;
             (address.as_str(), probed)
         });
-        // A member's client port may be open to its own machine alone; its peer port is there for others.
+        // A client port may listen on loopback only, but the peer port is always reachable.
         let voters = salvage
             .voters
             .iter()
@@ -255,7 +257,7 @@ impl Recover {
                 .iter()
                 .filter(|(address, _)| *address == voter.client_addr);
             let unclear = match own_probes.next() {
-                // At an address of this machine alone it may be somebody else's.
+                // A loopback address may belong to another node on this machine.
                 Some((address, probed)) if !is_loopback(address) && *probed != Err(false) => {
                     probed.is_err()
                 }
@@ -289,7 +291,7 @@ impl Recover {
         }
     }
 
-    /// Shows what is at stake, and asks.
+    /// Shows what would be lost and asks for confirmation.
     fn confirm(
         &self,
         output: &mut Output<'_>,
@@ -302,24 +304,26 @@ impl Recover {
         if output.format() == Format::Json || !io::stdin().is_terminal() {
             return Ok(false);
         }
-        output.note("Make this a new mesh, for good? Type yes:");
+        output.note("Create a new mesh from this node? This cannot be undone. Type yes:");
         let mut line = String::new();
         let read = io::stdin().lock().read_line(&mut line);
-        read.map_err(|error| CommandError::failed(format!("cannot read the answer: {error}")))?;
+        read.map_err(|error| {
+            CommandError::failed(format!("failed to read the confirmation: {error}"))
+        })?;
         Ok(line.trim() == "yes")
     }
 }
 
-/// What there is to know of the others.
+/// The result of probing the other members.
 struct Survey {
     voters: Vec<VoterLine>,
-    /// Somebody knows a leader.
+    /// Whether any member knows a leader.
     leader: bool,
-    /// Where something answers that is at no voter's address, and does not say what it is.
+    /// An address from `--endpoints`, not a voter's, with a server that could not be identified.
     unclear: Option<String>,
 }
 
-/// What a node says of itself.
+/// The identity that a node reports.
 #[derive(Debug, PartialEq, Eq)]
 struct NodeIdentity {
     mesh: u64,
@@ -327,20 +331,20 @@ struct NodeIdentity {
     leader: bool,
 }
 
-/// Asks the node at `address`. `Err(true)`: something is there that does not say what it is.
+/// Asks the node at `address` to identify itself.
 async fn probe(address: &str, timeout: Duration) -> Result<NodeIdentity, bool> {
     let options = ClientOptions {
         deadline: timeout,
         connect_timeout: timeout,
-        // What speaks TLS or asks for a user is there, and that is enough to know.
+        // It is enough to know that a server which requires TLS or a user is there.
         tls: None,
         credentials: None,
     };
-    // A scheme says how it is spoken to.
+    // Drop the scheme, so that the probe uses plaintext.
     let address = address
         .split_once("://")
         .map_or(address, |(_, plain)| plain);
-    // Of an address that cannot be read nobody knows whether somebody is there.
+    // An unparsable address might still be a running member.
     let client = Client::new([address], options).map_err(|_| true)?;
     if let Ok(status) = client.status().await {
         let header = status.header.unwrap_or_default();
@@ -350,7 +354,7 @@ async fn probe(address: &str, timeout: Duration) -> Result<NodeIdentity, bool> {
             leader: status.leader != 0,
         });
     }
-    // A node lets no client in before it is of a mesh, but says whether it is of one.
+    // A node rejects etcd clients until it has joined a mesh, but it does report its status.
     let status = client.read(async |channel| {
         let mut client = MeshClient::new(channel);
         let status = client.status(v1::StatusRequest {}).await?;
@@ -366,7 +370,7 @@ async fn probe(address: &str, timeout: Duration) -> Result<NodeIdentity, bool> {
     Err(accepts_connections(address, timeout).await)
 }
 
-/// Whether others reach somebody else there.
+/// Whether `address` is a loopback address, which means a different node on each machine.
 fn is_loopback(address: &str) -> bool {
     let address = address
         .split_once("://")
@@ -381,28 +385,28 @@ async fn accepts_connections(address: &str, patience: Duration) -> bool {
     matches!(connected, Ok(Ok(_)))
 }
 
-/// Refuses while the members that live could be a quorum, with this one or without it, and while one
-/// lives that has more than this one.
+/// Fails if the reachable voters could form a quorum, with or without this node, or if this node's
+/// log is damaged and another voter is reachable.
 fn check_quorum_lost(report: &RecoverReport, leader: bool) -> Result<(), CommandError> {
     let live: Vec<&str> = report
         .voters
         .iter()
         .filter(|voter| match voter.answer {
-            // It does not start by itself any more.
+            // A node with a damaged log cannot start, so it does not count.
             Reachability::This => report.log_fault.is_none(),
             reachability => reachability != Reachability::None,
         })
         .map(|voter| match voter.answer {
-            Reachability::This => "this one",
+            Reachability::This => "this node",
             _ => voter.name.as_str(),
         })
         .collect();
     let quorum = report.voters.len() / 2 + 1;
     let reason = if leader {
-        "a member answers that knows a leader".to_owned()
+        "a reachable member knows a leader".to_owned()
     } else if live.len() >= quorum {
         format!(
-            "{} of {} voters are there ({}), and {quorum} are enough",
+            "{} of {} voters are available ({}), and the quorum is {quorum}",
             live.len(),
             report.voters.len(),
             live.join(", ")
@@ -412,18 +416,19 @@ fn check_quorum_lost(report: &RecoverReport, leader: bool) -> Result<(), Command
         return Err(CommandError::new(
             ErrorKind::Refused,
             format!(
-                "this node's log is damaged, and what it lost may be with another voter that is there \
-                 ({others}); stop that one and run `skein recover` on its data directory instead. Nothing \
-                 was changed"
+                "this node's log is damaged, and another reachable voter ({others}) may have the \
+                 lost entries; stop that voter and run `skein recover` on its data directory \
+                 instead. Nothing was changed"
             ),
         ));
     } else {
         return Ok(());
     };
     let remedy = match report.log_fault {
-        None => "start this node instead, and let dead ones come back with empty data directories",
+        None => "start this node instead, and restart failed nodes with empty data directories",
         Some(_) => {
-            "this node's log is damaged: start it, and it returns by itself with the data of the others"
+            "this node's log is damaged: start it, and it rejoins automatically with the data of \
+             the other members"
         }
     };
     Err(CommandError::new(
@@ -448,13 +453,14 @@ impl Report for RecoverReport {
                 "{} is now node {}, the only member of the new mesh {}, at revision {}",
                 self.data_dir, done.node_id, done.mesh_id, self.revision
             )?;
-            writeln!(out, "What was there before is in {}", done.kept)?;
+            writeln!(out, "The previous contents were moved to {}", done.kept)?;
             if done.root_password_reset {
                 writeln!(out, "{}", crate::cmd::backup::root_password::RESET_NOTICE)?;
             }
             return out.write_all(
-                b"Next: start it as before. Then start the others on empty data directories, with --join.\n\
-                 A node of the old mesh that comes back stays apart: empty its data directory, too.\n",
+                b"Next: start this node as before. Then start the others with --join and empty \
+                  data directories.\n\
+                  A node of the old mesh cannot join until its data directory is emptied.\n",
             );
         }
         writeln!(
@@ -469,20 +475,20 @@ impl Report for RecoverReport {
         )?;
         writeln!(
             out,
-            "  log to entry {} of term {}; known to be committed to entry {}",
+            "  the log ends at entry {} of term {}; entries up to {} are known to be committed",
             self.last_index, self.last_term, self.committed_index
         )?;
         if let Some(error) = &self.log_fault {
             writeln!(
                 out,
-                "  the log is damaged ({error}): rows and snapshots tell what was applied, and later entries \
-                 are lost"
+                "  the log is damaged ({error}): the applied state is recovered from the backend \
+                 and snapshots, and later entries are lost"
             )?;
         }
         for entry in &self.uncertain {
             writeln!(
                 out,
-                "  entry {} of term {}, {} writes: perhaps never committed; it will count",
+                "  entry {} of term {}, {} writes: possibly uncommitted; it will be applied",
                 entry.index, entry.term, entry.writes
             )?;
         }
@@ -493,16 +499,16 @@ impl Report for RecoverReport {
         for voter in &self.voters {
             let state = match voter.answer {
                 Reachability::This => "this node",
-                Reachability::Member => "lives",
-                Reachability::Unclear => "something answers at its address",
-                Reachability::None => "does not answer",
+                Reachability::Member => "running",
+                Reachability::Unclear => "an unidentified server is at its address",
+                Reachability::None => "unreachable",
             };
             writeln!(out, "  voter {} at {}: {state}", voter.name, voter.client)?;
         }
         writeln!(
             out,
-            "What others acknowledged after entry {} is lost. The members will be dropped, and the mesh \
-             gets a new id: no node of the old one can join it with its data.",
+            "Writes acknowledged after entry {} will be lost. All other members are removed and \
+             the mesh gets a new id, so nodes of the old mesh cannot join with their data.",
             self.last_index
         )
     }
@@ -544,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_refused_while_those_that_live_could_be_a_quorum() {
+    fn refuses_while_the_reachable_voters_could_form_a_quorum() {
         use Reachability::{Member, None, This, Unclear};
         let refused = |responses: &[Reachability], leader| {
             let checked = check_quorum_lost(&report(responses), leader);
@@ -559,13 +565,16 @@ mod tests {
         assert!(two.contains("2 of 3") && two.contains("n1"), "{two}");
         assert!(refused(&[This, Unclear, None], false).is_some());
         assert!(refused(&[None, Member, Member], false).is_some());
-        assert!(refused(&[This], false).is_some(), "it needs nobody else");
+        assert!(
+            refused(&[This], false).is_some(),
+            "a single voter is a quorum"
+        );
         let led = refused(&[This, None, None], true).unwrap();
         assert!(led.contains("leader"), "{led}");
     }
 
     #[test]
-    fn a_damaged_log_counts_only_where_no_other_voter_lives() {
+    fn recovers_a_damaged_log_only_if_no_other_voter_is_reachable() {
         use Reachability::{Member, None, This, Unclear};
         let refused = |responses: &[Reachability], leader| {
             let report = RecoverReport {
@@ -581,10 +590,10 @@ mod tests {
             let there = refused(&[This, other, None], false).unwrap();
             assert!(there.contains("n1") && there.contains("`skein recover`"));
         }
-        // It cannot start with what it has.
+        // The node cannot start from its own data.
         for (responses, leader) in [([This, Member, Member], false), ([This, None, None], true)] {
             let whole = refused(&responses, leader).unwrap();
-            assert!(whole.contains("not lost") && whole.contains("returns by itself"));
+            assert!(whole.contains("not lost") && whole.contains("rejoins automatically"));
         }
     }
 
@@ -601,11 +610,11 @@ mod tests {
     }
 
     #[test]
-    fn the_report_names_what_is_at_stake() {
+    fn the_report_shows_what_may_be_lost() {
         let report = report(&[Reachability::This, Reachability::None, Reachability::None]);
         let (text, json) = crate::output::rendered(&report);
         assert!(text.contains("entry 9 of term 2, 3 writes"), "{text}");
-        assert!(text.contains("after entry 9 is lost"), "{text}");
+        assert!(text.contains("after entry 9 will be lost"), "{text}");
         assert_eq!(json["uncertain"][0]["writes"], 3);
         assert_eq!(json["voters"][1]["answer"], "none");
         assert!(json["recovered"].is_null());

@@ -1,7 +1,8 @@
-//! `--reset-root-password`: the way back from a lost root password.
+//! `--reset-root-password`: recovery from a lost root password.
 //!
-//! It changes the state from which `recover` or `snapshot restore` makes a new mesh, so it needs a
-//! data directory or a snapshot file. A running node offers nothing like it.
+//! The password is changed in the state from which `recover` or `snapshot restore` creates a new
+//! mesh, so it requires access to a data directory or a snapshot file. A running node has no such
+//! API.
 
 use std::path::PathBuf;
 
@@ -11,15 +12,15 @@ use super::recover::{Reachability, RecoverReport};
 use crate::client::options::read_password;
 use crate::error::{CommandError, ErrorKind};
 
-/// The line of a report after a reset.
+/// The line that reports add after a reset.
 pub(crate) const RESET_NOTICE: &str =
-    "The user root has the new password; all old tokens are invalid.";
+    "The root password was reset; all existing tokens are invalid.";
 
 /// The option that sets a new root password.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ResetRootPassword {
-    /// Set the password of the user `root` to the first line of FILE (`-`: standard input). Keys,
-    /// other users and roles are kept, and auth stays enabled
+    /// Set the password of the user `root` to the first line of FILE (`-` for standard input).
+    /// Keys, other users and roles are kept, and authentication stays enabled
     #[arg(long, value_name = "FILE")]
     reset_root_password: Option<PathBuf>,
 }
@@ -40,7 +41,7 @@ impl ResetRootPassword {
 }
 
 impl NewRootPassword {
-    /// `auth` with this password for root.
+    /// Returns a copy of `auth` with this password for root.
     pub(crate) fn set_in(self, auth: &Auth) -> Auth {
         let mut auth = auth.clone();
         auth.reset_root_password(self.0, TokenKey(rand::random()));
@@ -48,8 +49,8 @@ impl NewRootPassword {
     }
 }
 
-/// Refuses while another voter runs: it could go on with the old mesh and accept writes that the new
-/// one lacks.
+/// Fails while another voter is running: it could keep the old mesh alive and accept writes that
+/// the new one lacks.
 pub(super) fn check_all_stopped(
     report: &RecoverReport,
     has_leader: bool,
@@ -63,7 +64,7 @@ pub(super) fn check_all_stopped(
     let reason = match (running.is_empty(), has_leader) {
         (true, false) => return Ok(()),
         (true, true) => "a member still knows a leader".to_owned(),
-        (false, _) => format!("other voters still run ({})", running.join(", ")),
+        (false, _) => format!("other voters are still running ({})", running.join(", ")),
     };
     Err(CommandError::new(
         ErrorKind::Refused,

@@ -1,6 +1,4 @@
-//! `skein snapshot`: the whole store as one file, and what such a file holds.
-//!
-//! Owns the commands and their forms. Never knows what is in a file: that is `store-raft`'s.
+//! `skein snapshot`: saves, inspects and restores snapshot files. `store-raft` defines the format.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -70,9 +68,9 @@ impl SnapshotCommand {
 /// The options of `skein snapshot status`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Status {
-    /// What `skein snapshot save` wrote
+    /// Snapshot file
     file: PathBuf,
-    /// How to write the result and errors
+    /// Output format for results and errors
     #[arg(
         short,
         long,
@@ -89,7 +87,7 @@ impl Status {
     }
 }
 
-/// What a snapshot file holds.
+/// The metadata of a snapshot file.
 #[derive(Debug, Serialize)]
 struct SnapshotReport {
     file: String,
@@ -109,7 +107,7 @@ struct SnapshotReport {
 }
 
 impl SnapshotReport {
-    /// Checks the file at `path`, which people call `file`.
+    /// Verifies the file at `path`, and reports it under the name `file`.
     fn read(path: &Path, file: &Path) -> Result<Self, CommandError> {
         let read = read_archive(path).map_err(|error| unreadable(file, &error))?;
         let (info, image) = read;
@@ -142,7 +140,7 @@ impl SnapshotReport {
     }
 }
 
-/// What a file that cannot be used means to a caller.
+/// Maps an error reading a snapshot to a command error.
 fn unreadable(file: &Path, error: &ArchiveReadError) -> CommandError {
     use store_disk::ArchiveError::Io;
     let kind = match error {
@@ -159,7 +157,7 @@ impl Report for SnapshotReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let now = age::unix_seconds(SystemTime::now());
         let mesh = self.mesh_id.map(|id| id.to_string());
-        writeln!(out, "{}: whole", self.file)?;
+        writeln!(out, "{}: verified", self.file)?;
         writeln!(
             out,
             "  revision {}, history from {}, config revision {}",

@@ -1,7 +1,6 @@
-//! `skein apply`: documents become the mesh's config, all or none.
+//! `skein apply`: writes config documents to the mesh in one transaction.
 //!
-//! Owns the request, the report of what changed, and waiting until it is in force. Never admits:
-//! the leader does.
+//! The leader validates the change against the rest of the config before it commits.
 
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
@@ -24,10 +23,10 @@ use crate::output::{Output, Report};
 pub(crate) struct Apply {
     #[command(flatten)]
     inputs: Inputs,
-    /// Have it checked by the mesh and show what would change, but change nothing
+    /// Validate on the leader and show the changes without applying them
     #[arg(long)]
     dry_run: bool,
-    /// Wait until every live node is SYNCED, at most for DURATION [default: 30s]
+    /// Wait up to DURATION until every live node is SYNCED [default: 30s]
     #[arg(
         long,
         value_name = "DURATION",
@@ -73,7 +72,7 @@ impl MeshCommand for Apply {
     }
 }
 
-/// Sends a change and tells what it did.
+/// Sends a config change to the mesh and reports its effect.
 pub(crate) async fn send(
     session: &Session,
     request: v1::ApplyRequest,
@@ -86,16 +85,16 @@ pub(crate) async fn send(
     })
 }
 
-/// Whether a change was made.
+/// Whether a change is committed or only validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// It was.
+    /// The change is committed.
     Applied,
-    /// It was only checked.
+    /// The change is only validated.
     DryRun,
 }
 
-/// What `apply` and `config delete` answer.
+/// The result of `apply` and `config delete`.
 #[derive(Debug, Serialize)]
 pub(crate) struct ApplyReport {
     dry_run: bool,
@@ -110,7 +109,7 @@ pub(crate) struct ApplyReport {
 }
 
 impl ApplyReport {
-    /// Whether there was nothing to tell of: what was to be deleted did not exist.
+    /// Whether nothing was affected, as when deleting a resource that does not exist.
     pub(crate) fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
@@ -160,13 +159,13 @@ impl Report for ApplyReport {
         )?;
         if let Some(in_force) = &self.in_force {
             let (nodes, ms) = (in_force.nodes.join(", "), in_force.waited_ms);
-            writeln!(out, "in force on {nodes} after {ms} ms")?;
+            writeln!(out, "applied on {nodes} after {ms} ms")?;
         }
         Ok(())
     }
 }
 
-/// Tells what is odd in what was given.
+/// Writes one line per warning.
 pub(crate) fn write_warnings(warnings: &[DiagnosticLine], out: &mut dyn Write) -> io::Result<()> {
     let mut warnings = warnings.iter();
     warnings.try_for_each(|warning| writeln!(out, "warning: {}", warning.text))
@@ -207,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn an_applied_change_is_a_line_per_resource_and_a_summary() {
+    fn prints_one_line_per_resource_and_a_summary() {
         let mut report = ApplyReport::from_response(response(), Mode::Applied).unwrap();
         report.in_force = Some(Applied {
             nodes: vec!["n1".into(), "n2".into()],
@@ -220,7 +219,7 @@ changed    Cluster/a
 unchanged  Cluster/b
 warning: Secret/s: it is old; renew it
 config revision 4: 1 changed, 1 unchanged
-in force on n1, n2 after 41 ms
+applied on n1, n2 after 41 ms
 ";
         assert_eq!(text, expected);
         assert_eq!(

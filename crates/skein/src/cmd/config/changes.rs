@@ -1,7 +1,4 @@
-//! What a change of the config does to each resource.
-//!
-//! Owns the forms of a change: one line, a diff of the YAML, and the JSON fields. Never decides
-//! what a change is: the leader does, or `config diff` by comparing.
+//! The effect of a config change on each resource, as a line, a YAML diff or JSON.
 
 use std::io::{self, Write};
 
@@ -13,17 +10,13 @@ use crate::cmd::config::manifest;
 use crate::error::CommandError;
 use crate::output::line_diff::changed_lines;
 
-/// What happens to a resource.
+/// The effect of a change on one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Action {
-    /// It is new.
     Created,
-    /// It is replaced.
     Changed,
-    /// It stays as it is.
     Unchanged,
-    /// It is gone.
     Deleted,
 }
 
@@ -38,7 +31,7 @@ impl Action {
     }
 }
 
-/// One resource's change.
+/// The change to one resource.
 #[derive(Debug, Serialize)]
 pub(crate) struct Change {
     kind: String,
@@ -49,7 +42,7 @@ pub(crate) struct Change {
     after: Option<Value>,
 }
 
-/// How many resources had which change.
+/// The number of resources per action.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Summary {
     created: usize,
@@ -59,7 +52,7 @@ pub(crate) struct Summary {
 }
 
 impl Change {
-    /// The change from one canonical JSON to another; `None` where there is none.
+    /// Compares two versions in canonical JSON; `None` means that the resource does not exist.
     pub(crate) fn between(
         resource: v1::ResourceRef,
         before: Option<&[u8]>,
@@ -81,7 +74,7 @@ impl Change {
         })
     }
 
-    /// The change that the leader tells of.
+    /// Converts a change reported by the leader.
     pub(crate) fn from_proto(change: v1::Change) -> Result<Self, CommandError> {
         let present = |bytes: &bytes::Bytes| {
             (!bytes.is_empty())
@@ -109,12 +102,12 @@ impl Change {
         manifest::label(&self.kind, &self.namespace, &self.name)
     }
 
-    /// The change in one line.
+    /// Writes the action and the resource on one line.
     pub(crate) fn write_line(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "{:9}  {}", self.action.as_str(), self.label())
     }
 
-    /// The change in one line, and below it the changed lines of the resource's YAML.
+    /// Writes that line, followed by a diff of the resource's YAML.
     pub(crate) fn write_diff(&self, out: &mut dyn Write) -> io::Result<()> {
         self.write_line(out)?;
         let yaml = |value: &Option<Value>| value.as_ref().map(manifest::yaml).unwrap_or_default();
@@ -140,7 +133,7 @@ impl Summary {
         summary
     }
 
-    /// `1 created, 2 changed`; only what there is.
+    /// Formats the nonzero counts: `1 created, 2 changed`.
     pub(crate) fn line(&self) -> String {
         let counts = [
             (self.created, Action::Created),
@@ -208,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn the_action_follows_from_what_there_was() {
+    fn the_action_follows_from_before_and_after() {
         let action = |before, after| {
             Change::between(resource("default"), before, after)
                 .unwrap()
@@ -220,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_leader_tells_is_shown_the_same() {
+    fn a_change_reported_by_the_leader_renders_the_same() {
         let proto = v1::Change {
             resource: Some(resource("team")),
             action: v1::Action::Deleted.into(),
@@ -235,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_counts_only_what_there_is() {
+    fn the_summary_omits_zero_counts() {
         let change = |before, after| Change::between(resource("default"), before, after).unwrap();
         let changes = [
             change(None, Some(NEW)),

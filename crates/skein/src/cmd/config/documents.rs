@@ -1,7 +1,7 @@
-//! Config documents from files, folders and standard input.
+//! Loads config documents from files, directories and standard input.
 //!
-//! Owns which files are read, that no resource comes twice, and where each field is written. Never sends
-//! anything: what is wrong with a document is told before the mesh hears of it.
+//! Syntax errors and duplicates are reported before anything is sent. The source text is kept so
+//! that later diagnostics can be given a line and column.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -16,46 +16,46 @@ use proxy_config::{
 
 use crate::error::{CommandError, DiagnosticLine};
 
-/// The name that stands for standard input.
+/// The path that means standard input.
 const STDIN: &str = "-";
 
-/// How the names of the files in a folder end.
+/// Extensions of the files that are loaded from a directory.
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 
-/// The deepest folder that is searched below a named one.
+/// Maximum depth of the directory search.
 const DEPTH_MAX: usize = 16;
 
-/// How much of one input is read: just enough to know that it is too large.
+/// One byte more than the input limit, which is enough to detect an oversized input.
 const READ_BYTES_MAX: u64 = INPUT_BYTES_MAX as u64 + 1;
 
-/// The most files of one command; more are refused.
+/// Maximum number of files per command.
 const FILES_MAX: usize = 10_000;
 
-/// Where the documents are.
+/// The `-f` option.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Inputs {
-    /// A file (YAML or JSON, any number of documents), a folder (every .yaml, .yml and .json file
-    /// in it and below, but nothing hidden) or `-` for standard input; may be given several times
+    /// YAML or JSON file, directory (searched recursively for .yaml, .yml and .json files, skipping
+    /// hidden ones), or `-` for standard input; repeatable
     #[arg(short = 'f', long = "file", value_name = "FILE|DIR|-", required = true)]
     inputs: Vec<PathBuf>,
 }
 
-/// What the inputs held.
+/// The parsed inputs.
 #[derive(Debug)]
 pub(crate) struct Documents {
     pub(crate) resources: Vec<Resource>,
-    /// The inputs by name.
+    /// The name and text of each input.
     texts: Vec<(String, String)>,
 }
 
 impl Documents {
-    /// Adds to faults that are known by their text alone the places where their fields are written.
+    /// Adds source positions to the diagnostics of `error` that lack one.
     pub(crate) fn locate(&self, mut error: CommandError) -> CommandError {
         self.locate_lines(&mut error.diagnostics);
         error
     }
 
-    /// What is odd and refused by nobody, as of `now`, in seconds since the Unix epoch.
+    /// Returns non-fatal findings, such as certificates that have expired at `now` (Unix seconds).
     pub(crate) fn warnings(&self, now: u64) -> Vec<DiagnosticLine> {
         let warnings = self.resources.iter();
         let warnings = warnings.filter_map(|resource| secret_warning(resource, now));
@@ -82,7 +82,7 @@ impl Documents {
             let Some(document) = &resource.location else {
                 continue;
             };
-            // Where the fault is of no field, these are words that none is called by.
+            // If the diagnostic has no field path, this is prose that matches no field.
             let path = rest.split_once(": ").map_or("", |(path, _)| path);
             let mut texts = self.texts.iter();
             let field =
@@ -103,8 +103,8 @@ impl Documents {
 }
 
 impl Inputs {
-    /// Reads all documents; no resource comes twice. Resources of the namespace `default`, which is
-    /// also that of those that say none, get `namespace` if it is given.
+    /// Reads all documents and rejects duplicates. If `namespace` is given, it replaces the
+    /// namespace `default`, whether explicit or implied.
     pub(crate) fn load(&self, namespace: Option<&str>) -> Result<Documents, CommandError> {
         let namespace = namespace.map(parse_namespace).transpose()?;
         if self.inputs.iter().filter(|path| is_stdin(path)).count() > 1 {
@@ -140,7 +140,7 @@ impl Inputs {
                 .filter(|(source, _)| !stdin_is_empty || is_stdin(Path::new(source)));
             let all = all.map(|(source, _)| &**source);
             return Err(CommandError::failed(format!(
-                "there is no document in {}; what writes it may have failed",
+                "no documents found in {}; check the command that generates them",
                 all.collect::<Vec<_>>().join(", ")
             )));
         }
@@ -157,7 +157,7 @@ fn is_stdin(path: &Path) -> bool {
     path.as_os_str() == STDIN
 }
 
-/// Adds `path`, or the files in it when it is a folder, in the order of their names.
+/// Adds `path` or, if it is a directory, the files in it in name order.
 fn find_files(path: &Path, files: &mut Vec<PathBuf>) -> Result<(), CommandError> {
     if is_stdin(path) || !path.is_dir() {
         files.push(path.to_owned());
@@ -168,7 +168,7 @@ fn find_files(path: &Path, files: &mut Vec<PathBuf>) -> Result<(), CommandError>
     if files.len() == before {
         let directory = path.display();
         return Err(CommandError::failed(format!(
-            "{directory} holds no .yaml, .yml or .json file"
+            "{directory} contains no .yaml, .yml or .json file"
         )));
     }
     Ok(())
@@ -176,7 +176,7 @@ fn find_files(path: &Path, files: &mut Vec<PathBuf>) -> Result<(), CommandError>
 
 fn search(directory: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), CommandError> {
     let unreadable = |error: io::Error| {
-        CommandError::failed(format!("cannot read {}: {error}", directory.display()))
+        CommandError::failed(format!("failed to read {}: {error}", directory.display()))
     };
     let entries: Result<Vec<_>, _> = fs::read_dir(directory).map_err(unreadable)?.collect();
     let mut entries = entries.map_err(unreadable)?;
@@ -186,11 +186,11 @@ fn search(directory: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<()
         if entry.file_name().as_encoded_bytes().starts_with(b".") {
             continue;
         }
-        // The kind of the entry itself: links to folders are not followed, they may be loops.
+        // `file_type` does not follow symlinks, which could form a loop.
         if entry.file_type().map_err(unreadable)?.is_dir() {
             if depth == 0 {
                 let text = format!(
-                    "{} is nested deeper than {DEPTH_MAX} folders",
+                    "{} is nested deeper than {DEPTH_MAX} directories",
                     path.display()
                 );
                 return Err(CommandError::failed(text));
@@ -204,7 +204,7 @@ fn search(directory: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<()
         }
         if files.len() > FILES_MAX {
             let text = format!(
-                "{} holds more than {FILES_MAX} files; apply it in parts",
+                "{} contains more than {FILES_MAX} files; apply it in parts",
                 directory.display()
             );
             return Err(CommandError::failed(text));
@@ -224,14 +224,14 @@ fn read(path: &Path) -> Result<String, CommandError> {
         File::open(path).and_then(|file| file.take(READ_BYTES_MAX).read_to_end(&mut bytes))
     };
     let name = path.display();
-    result.map_err(|error| CommandError::failed(format!("cannot read {name}: {error}")))?;
+    result.map_err(|error| CommandError::failed(format!("failed to read {name}: {error}")))?;
     match decode_text(&name.to_string(), &bytes) {
         Ok(text) => Ok(text.into_owned()),
         Err(diagnostics) => Err(invalid_file(&diagnostics, path)),
     }
 }
 
-/// A failure whose errors name their file, even those that have no line.
+/// Builds an error whose diagnostics name the file even if they have no line.
 fn invalid_file(diagnostics: &[Diagnostic], path: &Path) -> CommandError {
     let line = |diagnostic| DiagnosticLine {
         file: Some(path.display().to_string()),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_read_in_order_and_without_what_is_hidden() {
+    fn reads_a_directory_in_order_and_skips_hidden_files() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
         fs::create_dir_all(dir.path().join("b/deeper")).unwrap();
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn the_namespace_asked_for_is_given_to_those_that_say_none() {
+    fn the_namespace_flag_replaces_only_the_default_namespace() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.yaml");
         fs::write(&path, format!("{CLUSTER}---\nnamespace: other\n{CLUSTER}")).unwrap();
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_documents_are_refused_with_their_places() {
+    fn invalid_documents_are_refused_with_their_positions() {
         let dir = tempfile::tempdir().unwrap();
         let (item, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
         fs::write(
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_named() {
+    fn unreadable_inputs_are_named_in_the_error() {
         let dir = tempfile::tempdir().unwrap();
         let missing = load(&[&dir.path().join("nothing.yaml")], None).unwrap_err();
         assert_eq!(missing.kind, ErrorKind::Failed);
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_found_without_the_text_is_told_with_the_line_of_its_field() {
+    fn adds_the_field_position_to_a_plain_text_diagnostic() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x.yaml");
         fs::write(
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_out_of_its_time_is_warned_of() {
+    fn warns_about_an_expired_certificate() {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut parameters = rcgen::CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
         parameters.not_before = rcgen::date_time_ymd(1971, 1, 1);
@@ -425,12 +425,12 @@ mod tests {
         let year = 365 * 86_400;
         assert!(loaded.warnings(2 * year).is_empty());
         let [warning] = &*loaded.warnings(4 * year) else {
-            panic!("there is one certificate");
+            panic!("expected one warning");
         };
         let expected =
             "Secret/shop: certificate_chain: the certificate expired on 1973-01-01 00:00 UTC";
         assert!(warning.text.starts_with(expected), "{}", warning.text);
-        // Where the text begins, behind the field's name.
+        // The position of the value, not of the field name.
         assert_eq!((warning.line, warning.column), (Some(4), Some(3)));
     }
 }

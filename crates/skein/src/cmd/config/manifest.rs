@@ -1,6 +1,4 @@
-//! A resource as people write it.
-//!
-//! Owns the YAML form of canonical JSON. Never judges a resource: `proxy-config` does.
+//! Renders stored resources, which are canonical JSON, as YAML manifests.
 
 use proxy_config::DEFAULT_NAMESPACE;
 use serde_json::{Map, Value};
@@ -8,16 +6,14 @@ use serde_json::{Map, Value};
 use crate::error::CommandError;
 use crate::output::escape;
 
-/// The resource in the store's canonical JSON.
+/// Parses a stored resource.
 pub(crate) fn parse(json: &[u8]) -> Result<Value, CommandError> {
     serde_json::from_slice(json).map_err(|error| {
-        CommandError::failed(format!(
-            "the mesh holds a resource that is no JSON: {error}"
-        ))
+        CommandError::failed(format!("a stored resource is not valid JSON: {error}"))
     })
 }
 
-/// How a resource is called: `Cluster/api`, or `Cluster/team/api` outside of `default`.
+/// Formats a resource reference: `Cluster/api`, or `Cluster/team/api` outside `default`.
 pub(crate) fn label(kind: &str, namespace: &str, name: &str) -> String {
     match namespace {
         DEFAULT_NAMESPACE | "" => format!("{kind}/{name}"),
@@ -25,7 +21,7 @@ pub(crate) fn label(kind: &str, namespace: &str, name: &str) -> String {
     }
 }
 
-/// The YAML document for a resource: its name first, and nothing that goes without saying.
+/// Renders a resource as YAML: kind and name first, without `schema` or the default namespace.
 pub(crate) fn yaml(resource: &Value) -> String {
     let Value::Object(fields) = resource else {
         return to_yaml(resource);
@@ -49,11 +45,13 @@ pub(crate) fn yaml(resource: &Value) -> String {
     to_yaml(&Value::Object(ordered))
 }
 
-/// YAML that is safe on a terminal and reads back as `value`. The serializer leaves bidirectional
-/// controls as they are, so it gets a placeholder for each string with an unprintable character, and
-/// the string is then put there in JSON's quoted form, which is YAML too.
+/// Renders YAML that is safe on a terminal and parses back to `value`.
+///
+/// The serializer does not escape bidirectional controls. Strings with unprintable characters are
+/// therefore replaced by placeholders, and substituted afterwards as JSON strings, which are valid
+/// YAML.
 fn to_yaml(value: &Value) -> String {
-    // No string of the resource can be mistaken for a placeholder that is drawn at random.
+    // A random nonce keeps placeholders from colliding with the resource's own strings.
     let nonce: u128 = rand::random();
     let mut quoted = Vec::new();
     let value = map_strings(value.clone(), &mut |text| {
@@ -72,7 +70,7 @@ fn to_yaml(value: &Value) -> String {
     yaml
 }
 
-/// `value` with each string and each field name replaced by `change`.
+/// Applies `change` to every string and field name in `value`.
 pub(crate) fn map_strings(value: Value, change: &mut impl FnMut(String) -> String) -> Value {
     match value {
         Value::String(text) => Value::String(change(text)),
@@ -89,7 +87,7 @@ pub(crate) fn map_strings(value: Value, change: &mut impl FnMut(String) -> Strin
 }
 
 fn serialize(value: &Value) -> String {
-    // A text has the lines that it had (`|`) and no others, so that a diff shows which one changed.
+    // Never fold long lines, so that a diff shows exactly which line of a text changed.
     let options = serde_saphyr::ser_options! { folded_wrap_chars: usize::MAX };
     serde_saphyr::to_string_with_options(value, options).expect("any JSON value has a YAML form")
 }
@@ -101,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_comes_first_and_what_goes_without_saying_is_left_out() {
+    fn puts_the_name_first_and_omits_implied_fields() {
         let resource = json!({
             "schema": 1, "balance": "random", "name": "api",
             "namespace": "default", "kind": "Cluster",
@@ -115,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_yaml_would_read_as_something_else_is_quoted() {
+    fn quotes_strings_that_yaml_would_misread() {
         let resource = json!({"name": "no", "port": ":8080", "n": "1", "long": "x ".repeat(80)});
         let read: Value = serde_saphyr::from_str(&yaml(&resource)).unwrap();
         assert_eq!(read, resource);
@@ -138,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_of_several_lines_is_shown_in_lines() {
+    fn renders_multiline_text_as_a_block() {
         let resource = json!({
             "name": "shop",
             "certificate_chain": "-----BEGIN CERTIFICATE-----\nMIIB+/==\n-----END CERTIFICATE-----\n",

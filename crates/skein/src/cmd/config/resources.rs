@@ -1,7 +1,7 @@
-//! `skein config get`, `list`, `delete`, `diff` and `export`: the resources that the mesh holds.
+//! `skein config get`, `list`, `delete`, `diff` and `export`.
 //!
-//! Owns reading them from the store by their keys. Never parses them: what a newer release wrote is
-//! shown as it is.
+//! Resources are read by key and not decoded, so those written by a newer release are shown
+//! unchanged.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -35,7 +35,7 @@ pub(crate) struct Get {
 /// The options of `skein config list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct List {
-    /// Only this kind
+    /// List only resources of this kind
     kind: Option<Kind>,
 }
 
@@ -59,7 +59,9 @@ pub(crate) struct Export {}
 
 fn not_found(reference: &v1::ResourceRef) -> CommandError {
     let label = manifest::label(&reference.kind, &reference.namespace, &reference.name);
-    CommandError::not_found(format!("no {label}; `skein config list` shows all"))
+    CommandError::not_found(format!(
+        "no {label}; run `skein config list` to see all resources"
+    ))
 }
 
 fn key(reference: &v1::ResourceRef) -> String {
@@ -71,7 +73,7 @@ fn key(reference: &v1::ResourceRef) -> String {
     format!("{CONFIG_PREFIX}{namespace}/{kind}/{name}")
 }
 
-/// All resources of a namespace, or of all.
+/// Reads the resources of the selected namespace, or of all namespaces.
 async fn read_all(session: &Session) -> Result<RangeResponse, CommandError> {
     let prefix = match session.namespace() {
         Some(namespace) => format!("{CONFIG_PREFIX}{namespace}/"),
@@ -153,7 +155,7 @@ impl MeshCommand for Export {
     }
 }
 
-/// Where a resource is, and since when.
+/// The key and revisions of a stored resource.
 #[derive(Debug, Serialize)]
 struct Entry {
     key: String,
@@ -173,7 +175,7 @@ impl Entry {
     }
 }
 
-/// What `config get` answers.
+/// The result of `config get`.
 #[derive(Debug, Serialize)]
 struct GetReport {
     #[serde(flatten)]
@@ -187,7 +189,7 @@ impl Report for GetReport {
     }
 }
 
-/// What `config list` answers.
+/// The result of `config list`.
 #[derive(Debug, Serialize)]
 struct ListReport {
     revision: i64,
@@ -243,7 +245,7 @@ impl Report for ListReport {
     }
 }
 
-/// What `config diff` answers.
+/// The result of `config diff`.
 #[derive(Debug, Serialize)]
 struct DiffReport {
     revision: i64,
@@ -280,8 +282,8 @@ impl DiffReport {
     }
 }
 
-/// A resource as it would be held: nobody is shown a private key, and one that the mesh has for the same
-/// certificate is the same.
+/// Returns the resource as it would be stored, for comparison. Private keys are never shown; a key
+/// counts as unchanged if the stored Secret has the same certificate.
 fn redacted_json(resource: &Resource, before: Option<&[u8]>) -> Vec<u8> {
     let before = before.filter(|_| resource.kind() == Kind::Secret);
     let before = before.and_then(|before| parse_value(&resource.key(), before).ok());
@@ -300,7 +302,7 @@ impl Report for DiffReport {
     }
 }
 
-/// What `config export` answers.
+/// The result of `config export`.
 #[derive(Debug, Serialize)]
 struct ExportReport {
     revision: i64,
@@ -374,7 +376,7 @@ protocol: http
     }
 
     #[test]
-    fn what_is_exported_can_be_applied_as_it_is() {
+    fn an_export_parses_back_to_the_same_resources() {
         let (text, json) = rendered(&ExportReport::new(&stored(&documents())).unwrap());
         assert_eq!(
             parse_documents("export", &text).unwrap(),
@@ -407,7 +409,7 @@ team       Listener  edge  5
     }
 
     #[test]
-    fn one_resource_is_its_yaml() {
+    fn get_prints_the_resource_as_yaml() {
         let response = stored(&documents());
         let kv = &response.kvs[0];
         let report = GetReport {
@@ -424,7 +426,7 @@ team       Listener  edge  5
     }
 
     #[test]
-    fn a_diff_compares_and_leaves_the_rest_alone() {
+    fn a_diff_ignores_resources_that_are_not_in_the_input() {
         let wanted = "\
 kind: Cluster
 name: \"no\"

@@ -1,6 +1,4 @@
-//! One resource, as a command line names it.
-//!
-//! Owns the ways to write it. Never asks whether there is such a one.
+//! Selects one config resource on the command line.
 
 use std::str::FromStr;
 
@@ -10,13 +8,13 @@ use proxy_config::{DEFAULT_NAMESPACE, Kind, ParseKindError};
 use crate::client::session::Session;
 use crate::error::CommandError;
 
-/// Names one resource: `Cluster api`, or as errors do, `Cluster/api`.
+/// A resource given as `Cluster api`, or as `Cluster/api` like in error messages.
 #[derive(Debug, clap::Args)]
 pub(super) struct Selector {
-    /// The kind: Listener, VirtualHost, Cluster, Secret or Defaults, in any case; or kind and name at once, as in
-    /// Cluster/api
+    /// Resource kind (Listener, VirtualHost, Cluster, Secret or Defaults; case-insensitive), or
+    /// KIND/NAME
     kind: Label,
-    /// The name
+    /// Resource name
     name: Option<String>,
 }
 
@@ -25,7 +23,8 @@ impl Selector {
         let Label { kind, path } = self.kind;
         let Some(path) = self.name.xor(path) else {
             return Err(CommandError::usage(format!(
-                "name one {kind}, as in `{kind} api` or `{kind}/api`; `skein config list {kind}` shows all"
+                "expected exactly one name, as in `{kind} api` or `{kind}/api`; run `skein \
+                 config list {kind}` to see all"
             )));
         };
         let (namespace, name) = match path.split_once('/') {
@@ -37,7 +36,8 @@ impl Selector {
             && namespace != asked
         {
             return Err(CommandError::usage(format!(
-                "{kind}/{path} is not in the namespace {asked} of `--namespace`; leave one of them out"
+                "{kind}/{path} conflicts with `--namespace {requested}`; specify the namespace \
+                 only once"
             )));
         }
         Ok(v1::ResourceRef {
@@ -55,7 +55,7 @@ impl Selector {
 #[derive(Debug, Clone)]
 struct Label {
     kind: Kind,
-    /// What follows the kind.
+    /// `name` or `namespace/name`.
     path: Option<String>,
 }
 

@@ -1,6 +1,4 @@
-//! `skein config validate` and `skein config schema`: what can be known without a mesh.
-//!
-//! Owns the two commands. Never connects.
+//! `skein config validate` and `skein config schema`, which work without a mesh.
 
 use std::io::{self, Write};
 use std::time::SystemTime;
@@ -20,10 +18,10 @@ use crate::output::{Format, Output, Report};
 pub(crate) struct Validate {
     #[command(flatten)]
     inputs: Inputs,
-    /// Namespace of resources that do not say theirs
+    /// Namespace for resources that do not specify one
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
-    /// How to write the result and errors
+    /// Output format for results and errors
     #[arg(
         short,
         long,
@@ -34,7 +32,7 @@ pub(crate) struct Validate {
     pub(crate) output: Format,
 }
 
-/// What `config validate` answers.
+/// The result of `config validate`.
 #[derive(Debug, Serialize)]
 struct ValidateReport {
     valid: bool,
@@ -43,12 +41,12 @@ struct ValidateReport {
 }
 
 impl Validate {
-    /// Checks the documents as if they were the whole config.
+    /// Validates the documents as a complete config.
     pub(crate) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
         let loaded = self.inputs.load(self.namespace.as_deref())?;
         let set: ConfigSet = loaded.resources.iter().cloned().collect();
         validate_config(&set).map_err(|mut diagnostics| {
-            // Linking knows where a resource is written, and not its fields.
+            // Link errors point at the resource. Clear that, so that `locate` finds the field.
             diagnostics
                 .iter_mut()
                 .for_each(|diagnostic| diagnostic.location = None);
@@ -85,7 +83,7 @@ impl Report for ValidateReport {
 /// Writes the JSON Schema of all kinds.
 pub(crate) fn write_schema(output: &mut Output<'_>) -> Result<(), CommandError> {
     let schema = serde_json::to_string_pretty(&proxy_config::json_schema())
-        .map_err(|error| CommandError::failed(format!("the schema has no JSON form: {error}")))?;
+        .map_err(|error| CommandError::failed(format!("failed to encode the schema: {error}")))?;
     output.raw(format!("{schema}\n").as_bytes())
 }
 
@@ -97,7 +95,7 @@ mod tests {
     use crate::output::rendered;
 
     #[test]
-    fn what_is_valid_is_counted() {
+    fn reports_the_number_of_valid_resources() {
         let report = ValidateReport {
             valid: true,
             resources: 2,
@@ -113,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_schema_knows_every_kind() {
+    fn the_schema_covers_every_kind() {
         let mut out = Vec::new();
         let mut output = Output::new(Format::Text, &mut out, io::sink());
         write_schema(&mut output).unwrap();

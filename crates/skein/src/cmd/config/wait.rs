@@ -1,7 +1,6 @@
-//! Waiting until an accepted config is in force.
+//! `skein apply --wait`: waits until every live node has applied a committed config.
 //!
-//! Owns the verdict over the nodes' states. Never changes anything: a config that is not in force
-//! in time stays accepted.
+//! A timeout does not roll the config back.
 
 use std::time::{Duration, Instant};
 
@@ -13,26 +12,25 @@ use crate::cmd::inspect::status::state_label;
 use crate::error::{CommandError, DiagnosticLine, ErrorKind};
 use crate::output::Output;
 
-/// How often the mesh is asked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A config that every live node runs.
+/// The outcome of a successful wait.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Applied {
-    /// The live nodes.
+    /// The names of the live nodes.
     pub(crate) nodes: Vec<String>,
-    /// How long it took since the answer to the change.
+    /// Time since the change was acknowledged.
     pub(crate) waited_ms: u64,
 }
 
-/// What the nodes' states say about a config revision.
+/// How far the nodes are in applying a config revision.
 #[derive(Debug, PartialEq, Eq)]
 enum Progress {
-    /// All live nodes run it.
+    /// All live nodes, listed by name, have applied it.
     Applied(Vec<String>),
-    /// Some do not yet: each with its state.
+    /// Some nodes have not applied it yet; `behind` describes each.
     Waiting { behind: Vec<String>, live: usize },
-    /// Some kept a previous version of something: each fault.
+    /// Some nodes rejected a resource and kept its previous version.
     Rejected(Vec<DiagnosticLine>),
 }
 
@@ -57,8 +55,8 @@ pub(crate) async fn wait(
             }
             Ok(Progress::Rejected(diagnostics)) => {
                 let message = format!(
-                    "config revision {config_revision} was accepted, but not every \
-                     node could bring it into force"
+                    "config revision {config_revision} was committed, but not every node could \
+                     apply it"
                 );
                 return Err(CommandError {
                     kind: ErrorKind::NotInForce,
@@ -67,7 +65,7 @@ pub(crate) async fn wait(
                 });
             }
             Ok(Progress::Waiting { behind, live }) => {
-                let note = format!("in force on {} of {live} nodes", live - behind.len());
+                let note = format!("applied on {} of {live} nodes", live - behind.len());
                 if note != last_note {
                     output.note(&note);
                     last_note = note;
@@ -81,9 +79,9 @@ pub(crate) async fn wait(
             return Err(CommandError::new(
                 ErrorKind::NotInForce,
                 format!(
-                    "config revision {config_revision} was accepted, but after {seconds} s \
-                     it is not in force everywhere ({missing}); \
-                     `skein status` shows when it is"
+                    "config revision {config_revision} was committed, but is not applied on \
+                     every node after {seconds} s ({missing}); follow the progress with `skein \
+                     status`"
                 ),
             ));
         }
@@ -98,7 +96,7 @@ fn progress(status: &v1::StatusResponse, config_revision: u64) -> Progress {
             .iter()
             .filter(|node| node.state() != v1::ConfigState::Down)
     };
-    // A node that is still at an older revision may say REFUSED for what this change mends.
+    // A node at an older revision may still report REFUSED for a problem that this change fixes.
     let arrived = |node: &&v1::NodeStatus| node.config_revision >= config_revision;
     let rejected: Vec<_> = live()
         .filter(arrived)
@@ -177,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dead_are_not_waited_for() {
+    fn does_not_wait_for_nodes_that_are_down() {
         let nodes = vec![
             node("a", v1::ConfigState::Synced, 5),
             node("b", v1::ConfigState::Down, 4),
@@ -190,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_has_not_heard_of_it_is_behind_whatever_it_says() {
+    fn a_node_at_an_older_revision_is_behind_in_any_state() {
         let nodes = vec![
             node("a", v1::ConfigState::Synced, 4),
             node("b", v1::ConfigState::Refused, 4),
@@ -202,10 +200,10 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_of_this_revision_ends_the_waiting_with_its_faults() {
+    fn a_refusal_of_this_revision_ends_the_wait() {
         let refusal = v1::Refusal {
             resource: "Cluster/a".into(),
-            fault: "bad; mend it".into(),
+            fault: "bad; fix it".into(),
         };
         let refusing = v1::NodeStatus {
             refused: vec![refusal],
@@ -214,8 +212,8 @@ mod tests {
         let Progress::Rejected(diagnostics) =
             progress_of(vec![node("a", v1::ConfigState::Stale, 4), refusing])
         else {
-            panic!("not kept")
+            panic!("expected a rejection")
         };
-        assert_eq!(diagnostics[0].text, "b: Cluster/a: bad; mend it");
+        assert_eq!(diagnostics[0].text, "b: Cluster/a: bad; fix it");
     }
 }

@@ -1,7 +1,6 @@
-//! `skein explain`: what a node would do with a request, without sending one.
+//! `skein explain`: shows how a node would route a request, without sending it.
 //!
-//! Owns the request as it is written on the command line. Never routes: the node's compiled config
-//! does.
+//! The node evaluates its active config; this module only formats the result.
 
 use std::io::{self, Write};
 
@@ -18,34 +17,35 @@ use crate::output::{Output, Report};
 /// The options of `skein explain`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Explain {
-    /// The URL: http://host:port/path (or https), tcp://host:port, or /path alone for the first http listener
+    /// URL to explain: http[s]://HOST:PORT/PATH, tcp://, udp:// or tls://HOST:PORT, or /PATH for
+    /// the first HTTP listener
     #[arg(value_parser = url)]
     url: String,
-    /// The Host header, when it is not the URL's host
+    /// Host header [default: the host of the URL]
     #[arg(long, value_name = "HOST")]
     host: Option<String>,
-    /// A header; may be given several times
+    /// Request header; repeatable
     #[arg(short = 'H', long = "header", value_name = "NAME: VALUE", value_parser = header)]
     headers: Vec<v1::Header>,
-    /// The method
+    /// Request method
     #[arg(long, value_name = "METHOD", default_value = "GET")]
     method: String,
-    /// The node that is asked, by name [default: the first endpoint that answers]
+    /// Name of the node to query [default: the first endpoint that responds]
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
 }
 
-/// Takes what the node will be able to read.
+/// Validates the URL with the same parser as the node.
 fn url(text: &str) -> Result<String, ExplainRequestError> {
     ExplainRequest::get(text).map(|_| text.to_owned())
 }
 
-/// Reads `name: value`.
+/// Parses `name: value`.
 fn header(text: &str) -> Result<v1::Header, String> {
     let (name, value) = text.split_once(':').ok_or("expected `name: value`")?;
     let (name, value) = (name.trim().to_owned(), value.trim().to_owned());
     if name.is_empty() || name.contains(char::is_whitespace) {
-        return Err("expected `name: value`, the name without spaces".to_owned());
+        return Err("expected `name: value`, with no spaces in the name".to_owned());
     }
     Ok(v1::Header { name, value })
 }
@@ -62,14 +62,15 @@ impl MeshCommand for Explain {
         let node = response.answered_by;
         let explanation = serde_json::from_slice(&response.json).map_err(|error| {
             CommandError::failed(format!(
-                "the answer of {node} cannot be read ({error}); is it of the same release?"
+                "failed to decode the response of {node}: {error}; check that it runs the same \
+                 release"
             ))
         })?;
         output.show(&ExplainReport { node, explanation })
     }
 }
 
-/// What `explain` answers.
+/// The result of `explain`.
 #[derive(Serialize)]
 struct ExplainReport {
     node: String,
@@ -86,11 +87,11 @@ impl Report for ExplainReport {
     }
 }
 
-/// The explanation with every string escaped, so that a newline in one is not taken for its layout.
+/// Escapes every string, so that a newline in a value cannot be mistaken for layout.
 fn escaped(explanation: &Explanation) -> Explanation {
     let mut inline = |text: String| escape::inline(&text).into_owned();
     let escaped = serde_json::to_value(explanation).map(|value| map_strings(value, &mut inline));
-    // A field that validates its text may refuse the backslash of an escape.
+    // A field that validates its text may reject the backslash of an escape sequence.
     let escaped = escaped.and_then(serde_json::from_value);
     escaped.unwrap_or_else(|_| explanation.clone())
 }
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn an_explanation_names_its_node_in_both_forms() {
+    fn the_report_names_the_node_in_text_and_json() {
         let explanation = json!({
             "config_revision": 5, "method": "GET", "host": "a.test", "path": "/x",
             "listener": {"name": "edge", "bind": "0.0.0.0:80", "protocol": "http", "strict_sni": false},

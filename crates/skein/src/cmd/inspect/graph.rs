@@ -1,6 +1,4 @@
-//! `skein graph`: the config in force as a dataflow graph.
-//!
-//! Owns the choice of the form. Never draws: `proxy-config` does.
+//! `skein graph`: prints the active config as a dataflow graph, rendered by `proxy-config`.
 
 use std::io::{self, Write};
 
@@ -15,7 +13,7 @@ use crate::output::{Output, Report};
 /// The options of `skein graph`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct GraphCommand {
-    /// The form of the text; with `-o json` it is ignored
+    /// Graph syntax; ignored with `-o json`
     #[arg(
         long,
         value_name = "text|dot|mermaid",
@@ -25,10 +23,10 @@ pub(crate) struct GraphCommand {
     format: GraphFormat,
 }
 
-/// The forms of the graph's text.
+/// The syntax of the text output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum GraphFormat {
-    /// Indented lines, to read.
+    /// An indented tree.
     Text,
     /// Graphviz: `| dot -Tsvg`.
     Dot,
@@ -42,7 +40,8 @@ impl MeshCommand for GraphCommand {
         let graph = serde_json::from_slice(&response.json).map_err(|error| {
             let node = response.answered_by;
             CommandError::failed(format!(
-                "the graph of {node} cannot be read ({error}); is it of the same release?"
+                "failed to decode the graph of {node}: {error}; check that it runs the same \
+                 release"
             ))
         })?;
         output.show(&GraphReport {
@@ -52,7 +51,7 @@ impl MeshCommand for GraphCommand {
     }
 }
 
-/// What `graph` answers.
+/// The result of `graph`.
 #[derive(Serialize)]
 #[serde(transparent)]
 struct GraphReport {
@@ -73,7 +72,7 @@ impl Report for GraphReport {
     }
 }
 
-/// The graph with printable ids and labels, which each form then quotes in its own way.
+/// Escapes unprintable characters in ids and labels. Each syntax adds its own quoting afterwards.
 fn escaped(mut graph: Graph) -> Graph {
     let nodes = graph
         .nodes
@@ -111,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_is_its_own_language() {
+    fn renders_each_syntax() {
         let text = |form| rendered(&report(form)).0;
         assert!(
             text(GraphFormat::Text).contains("\n  cluster web"),
@@ -131,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_see_nodes_and_edges_whatever_the_form() {
+    fn json_has_nodes_and_edges_for_any_syntax() {
         let json = rendered(&report(GraphFormat::Dot)).1;
         assert_eq!(json["nodes"][1]["id"], "cluster:default/web");
         assert_eq!(json["edges"][0]["to"], "cluster:default/web");

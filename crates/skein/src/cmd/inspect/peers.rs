@@ -1,6 +1,4 @@
-//! `skein peers`: everyone that gossip knows.
-//!
-//! Owns the forms of a peer. Never says who is a member: that is `skein members`.
+//! `skein peers`: every node known to gossip. `skein members` shows the Raft members.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -30,7 +28,7 @@ impl MeshCommand for Peers {
     }
 }
 
-/// What `peers` answers.
+/// The result of `peers`.
 #[derive(Debug, Serialize)]
 struct PeersReport {
     answered_by: String,
@@ -123,7 +121,7 @@ impl Report for PeersReport {
                 .map_or_else(|| "another mesh".to_owned(), |id| format!("mesh {id}"));
             writeln!(
                 out,
-                "{}: belongs to {mesh} and is kept out; give it other --join addresses",
+                "{}: belongs to {mesh} and is excluded; fix its --join addresses",
                 peer.name
             )?;
         }
@@ -171,19 +169,19 @@ mod tests {
     }
 
     #[test]
-    fn people_see_a_table_and_who_is_kept_out() {
+    fn the_table_lists_peers_and_flags_foreign_ones() {
         let (text, _) = rendered(&PeersReport::new(response(), 1_061));
         let expected = "\
 PEER  ID                LIVENESS  SINCE  GOSSIP         VERSION  ZONE  ROLES        CONFIG  LOAD
 n1    0000000000000001  ALIVE     1m     10.0.0.1:7946  0.1.0    west  store,proxy  12      37%
 x     0000000000000002  LEFT      -      -              -        -     -            0       0%
-x: belongs to mesh 000000000000dead and is kept out; give it other --join addresses
+x: belongs to mesh 000000000000dead and is excluded; fix its --join addresses
 ";
         assert_eq!(text, expected);
     }
 
     #[test]
-    fn programs_see_every_field() {
+    fn json_has_every_field() {
         let (_, json) = rendered(&PeersReport::new(response(), 0));
         assert_eq!(
             json["peers"][0],

@@ -1,6 +1,4 @@
-//! `skein status`: every node, its role, and whether it runs the newest config.
-//!
-//! Owns the forms of a node's status. Never judges: the states are those of the node that answers.
+//! `skein status`: the role and config state of every node, as seen by the node that responds.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -17,7 +15,7 @@ use crate::output::age;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
 
-/// From this part of the quota on, the status warns.
+/// Warn when the keys use this percentage of the quota.
 const WARN_PERCENT: u128 = 80;
 
 /// The options of `skein status`.
@@ -54,7 +52,7 @@ async fn voters(session: &Session) -> Vec<u64> {
         .collect()
 }
 
-/// What `status` answers.
+/// The result of `status`.
 #[derive(Debug, Serialize)]
 struct StatusReport {
     mesh_id: Option<MeshId>,
@@ -93,7 +91,7 @@ struct Node {
     load_percent: u32,
 }
 
-/// Where a node can be reached; an address that is not known is empty.
+/// A node's advertised addresses; unknown ones are empty.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Addresses {
     pub(crate) client: String,
@@ -116,14 +114,14 @@ struct Refusal {
     fault: String,
 }
 
-/// What is wrong and refuses nothing.
+/// A problem that does not affect the node's config state.
 #[derive(Debug, Serialize)]
 struct Warning {
     about: String,
     fault: String,
 }
 
-/// How a node's state is spelled.
+/// The name of a config state in text and JSON output.
 pub(crate) fn state_label(state: v1::ConfigState) -> &'static str {
     match state {
         v1::ConfigState::Synced => "SYNCED",
@@ -239,7 +237,7 @@ impl StatusReport {
     fn heading(&self) -> String {
         let Some(mesh_id) = self.mesh_id else {
             return format!(
-                "no mesh yet: {} waits for as many nodes as its --bootstrap-expect says",
+                "no mesh yet: {} is waiting for --bootstrap-expect nodes",
                 self.answered_by
             );
         };
@@ -247,7 +245,8 @@ impl StatusReport {
         let quorum = if self.has_quorum {
             "quorum"
         } else {
-            "NO QUORUM (no writes until a majority of the voters is back; traffic goes on)"
+            "NO QUORUM (writes fail until a majority of the voters is back; the proxy keeps \
+             serving)"
         };
         let version = match &self.cluster_version {
             Some(version) if self.downgrade => format!(", version {version} (downgrade)"),
@@ -275,14 +274,16 @@ impl StatusReport {
                 "warning: with fewer than three voters the store cannot tolerate a failure; {source}"
             ),
             (_, 0) => format!(
-                "warning: the store cannot tolerate another failure: start the missing ones of its \
-                 {voters} voters, or remove them with `skein member remove`; {source}"
+                "warning: the store cannot tolerate another failure: not all of its {voters} \
+                 voters are up; start the missing ones, or remove them with `skein member \
+                 remove`; {source}"
             ),
             _ => format!("{spare} of {voters} voters may fail without losing the quorum; {source}"),
         }
     }
 
-    /// What to do about a store that fills up. History is not counted: it makes way.
+    /// Warns when the store is nearly full. History is not counted, because it is compacted on
+    /// demand.
     fn space_warning(&self) -> Option<String> {
         let (live, quota) = (u128::from(self.live_bytes), u128::from(self.quota_bytes));
         let percent = (live * 100).checked_div(quota)?;
@@ -290,8 +291,9 @@ impl StatusReport {
             return None;
         }
         Some(format!(
-            "the store's keys take {percent} % of its quota ({} of {} bytes): delete some, or raise \
-             --quota on every node; at the quota only what makes room is accepted",
+            "the store's keys use {percent} % of its quota ({} of {} bytes): delete keys, or \
+             raise --quota on every node; at the quota, only requests that free space are \
+             accepted",
             self.live_bytes, self.quota_bytes
         ))
     }

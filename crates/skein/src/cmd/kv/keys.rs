@@ -1,7 +1,4 @@
-//! `skein put`, `get` and `del`: the store's keys.
-//!
-//! Owns how keys are named on the command line and what the commands answer. Never interprets a
-//! value.
+//! `skein put`, `get` and `del`. Keys and values are arbitrary bytes.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read, Write};
@@ -19,15 +16,15 @@ use crate::output::escape;
 use crate::output::key_value::KeyValueReport;
 use crate::output::{Format, Output, Report};
 
-/// The largest value that `put KEY -` reads; the store's own limit is lower and answers for itself.
+/// Maximum value size that `put KEY -` reads. The store enforces its own, lower limit.
 const STDIN_BYTES_MAX: u64 = 16 << 20;
 
 /// The options of `skein put`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Put {
-    /// The key: any bytes
+    /// Key to write
     key: OsString,
-    /// The value: any bytes; `-` reads it from standard input
+    /// Value to write, or `-` to read it from standard input
     #[arg(allow_hyphen_values = true)]
     value: OsString,
 }
@@ -35,24 +32,24 @@ pub(crate) struct Put {
 /// The options of `skein get`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Get {
-    /// The key, or with --prefix how the keys begin (`''`: every key)
+    /// Key to read, or prefix with --prefix (`''` matches every key)
     key: OsString,
-    /// All keys that begin with KEY, in order
+    /// Get all keys that start with KEY, in key order
     #[arg(long)]
     prefix: bool,
-    /// As of this revision, instead of now
+    /// Read at this revision [default: the latest]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     rev: Option<i64>,
-    /// At most so many keys
+    /// Maximum number of keys to return
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(i64).range(1..))]
     limit: Option<i64>,
-    /// Keys without their values
+    /// Print only the keys
     #[arg(long)]
     keys_only: bool,
-    /// Values as they are, byte for byte, each with a line feed after it
+    /// Print only the values, unescaped, each followed by a newline
     #[arg(long, conflicts_with = "keys_only")]
     print_value_only: bool,
-    /// Answer from the copy of the node that is asked: works without a quorum, may be behind
+    /// Serializable read from the contacted node: works without a quorum, but may be stale
     #[arg(long)]
     local: bool,
 }
@@ -60,19 +57,19 @@ pub(crate) struct Get {
 /// The options of `skein del`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Del {
-    /// The key, or with --prefix how the keys begin
+    /// Key to delete, or prefix with --prefix
     key: OsString,
-    /// All keys that begin with KEY
+    /// Delete all keys that start with KEY
     #[arg(long)]
     prefix: bool,
 }
 
-/// The key and `range_end` of etcd's requests.
+/// Returns the `key` and `range_end` of an etcd request.
 pub(crate) fn range(key: &OsStr, prefix: bool) -> (Vec<u8>, Vec<u8>) {
     let key = key.as_bytes().to_vec();
     match (prefix, key.is_empty()) {
         (false, _) => (key, Vec::new()),
-        // A range must have a key: the smallest one stands for "from the beginning".
+        // etcd rejects an empty key; `\0` to `\0` means all keys.
         (true, true) => (vec![0], vec![0]),
         (true, false) => {
             let end = prefix_end(&key).to_vec();
@@ -104,7 +101,7 @@ fn value_from(input: impl Read) -> Result<Vec<u8>, CommandError> {
         .read_to_end(&mut value)
         .map_err(|error| {
             CommandError::failed(format!(
-                "cannot read the value from standard input: {error}"
+                "failed to read the value from standard input: {error}"
             ))
         })?;
     if value.len() as u64 > STDIN_BYTES_MAX {
@@ -119,8 +116,8 @@ fn value_from(input: impl Read) -> Result<Vec<u8>, CommandError> {
 impl MeshCommand for Get {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         if self.print_value_only && output.format() == Format::Json {
-            let text = "--print-value-only and -o json exclude each other: \
-                        JSON holds the bytes in value_base64";
+            let text = "--print-value-only cannot be used with -o json; JSON output has the bytes in \
+                 value_base64";
             return Err(CommandError::usage(text));
         }
         let (key, range_end) = range(&self.key, self.prefix);
@@ -150,7 +147,7 @@ impl MeshCommand for Get {
             && output.format() == Format::Text
             && !output.is_terminal()
         {
-            // A script gets a text value as it is, bidirectional marks included.
+            // Scripts get a text value unchanged, including bidirectional marks.
             return output.raw(format!("{}\n", entry.value_block()).as_bytes());
         }
         output.show(&report)
@@ -174,7 +171,7 @@ impl MeshCommand for Del {
     }
 }
 
-/// What `put` answers.
+/// The result of `put`.
 #[derive(Debug, Serialize)]
 struct PutReport {
     revision: i64,
@@ -194,7 +191,7 @@ impl Report for PutReport {
     }
 }
 
-/// What `del` answers.
+/// The result of `del`.
 #[derive(Debug, Serialize)]
 struct DelReport {
     revision: i64,
@@ -221,7 +218,7 @@ impl Report for DelReport {
     }
 }
 
-/// What `get` answers.
+/// The result of `get`.
 #[derive(Debug, Serialize)]
 struct GetReport {
     revision: i64,
@@ -232,7 +229,7 @@ struct GetReport {
     shape: Shape,
 }
 
-/// What a line of text shows.
+/// The content of each line of text output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Shape {
     Value,
@@ -348,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn one_key_is_its_value_and_keys_only_has_none() {
+    fn prints_only_the_value_or_only_the_keys() {
         let (text, _) = rendered(&GetReport::new(&response(), &options(false, false)));
         assert!(text.starts_with("two\nlines\n"), "{text}");
         let (text, json) = rendered(&GetReport::new(&response(), &options(true, true)));
@@ -357,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn put_and_del_tell_the_revision() {
+    fn put_and_del_report_the_revision() {
         let put = PutReport::new(&PutResponse {
             header: header(),
             ..Default::default()
@@ -386,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_from_standard_input_is_taken_byte_for_byte() {
+    fn reads_a_value_from_standard_input_unchanged() {
         assert_eq!(value_from(&b"\xffa\n"[..]), Ok(b"\xffa\n".to_vec()));
         assert!(value_from(io::repeat(0).take(STDIN_BYTES_MAX + 1)).is_err());
     }

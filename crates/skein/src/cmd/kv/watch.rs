@@ -1,6 +1,4 @@
-//! `skein watch`: changes of keys as they happen.
-//!
-//! Owns the form of an event. Never loses or repeats one: resuming is `store-client`'s.
+//! `skein watch`: streams changes to keys. `store-client` resumes the watch after a failover.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -20,15 +18,15 @@ use crate::output::{Output, Report};
 /// The options of `skein watch`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Watch {
-    /// The key, or with --prefix how the keys begin (`''`: every key)
+    /// Key to watch, or prefix with --prefix (`''` matches every key)
     key: OsString,
-    /// All keys that begin with KEY
+    /// Watch all keys that start with KEY
     #[arg(long)]
     prefix: bool,
-    /// Begin with the changes of this revision, instead of with the next change
+    /// Start at this revision [default: the next change]
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
     rev: Option<i64>,
-    /// End after so many events, instead of never
+    /// Exit after COUNT events
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
 }
@@ -36,7 +34,7 @@ pub(crate) struct Watch {
 impl MeshCommand for Watch {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (key, range_end) = range(&self.key, self.prefix);
-        // A watch by itself would wait for a timeout at each silent endpoint.
+        // Otherwise the watch would wait for a timeout at each unresponsive endpoint.
         session.store().select_endpoint().await;
         let mut watcher = session.store().watch(WatchCreateRequest {
             key: key.into(),
@@ -86,7 +84,8 @@ enum Change {
 }
 
 impl EventReport {
-    /// `None` for an event without a row, which etcd's interface allows and nobody sends.
+    /// Returns `None` for an event without a key-value, which etcd's API allows but no server
+    /// sends.
     fn new(event: &Event) -> Option<Self> {
         let kv = event.kv.as_ref()?;
         Some(match event.r#type() {

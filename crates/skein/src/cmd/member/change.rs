@@ -1,7 +1,7 @@
-//! `skein member`: changes of who belongs to the store, and of who leads it.
+//! `skein member add`, `update`, `remove`, `promote` and `move-leader`.
 //!
-//! Owns the choice of a member by its name or id, and the words for what a change means to the
-//! quorum. Never decides whether a change is safe: the leader does, and refuses.
+//! The leader decides whether a change is safe. This module resolves member names and reports the
+//! effect on the quorum.
 
 use std::io::{self, Write};
 use std::num::NonZeroU16;
@@ -22,13 +22,13 @@ use crate::client::session::{MeshCommand, Session};
 use crate::error::{CommandError, ErrorKind};
 use crate::output::{Output, Report};
 
-/// Between two looks at who leads.
+/// Interval between polls for the new leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The options of `skein member add`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Add {
-    /// The peer address of the running node, by host name or IP address
+    /// Peer address of the running node (host name or IP address)
     #[arg(value_name = "HOST:PORT", value_parser = peer_url)]
     peer: String,
 }
@@ -36,9 +36,9 @@ pub(crate) struct Add {
 /// The options of `skein member update`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Update {
-    /// Its name, or its id
+    /// Member name or id
     member: String,
-    /// Its new peer address, by host name or IP address
+    /// New peer address (host name or IP address)
     #[arg(value_name = "HOST:PORT", value_parser = peer_url)]
     peer: String,
 }
@@ -46,25 +46,26 @@ pub(crate) struct Update {
 /// The options of `skein member remove`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Remove {
-    /// Its name, or its id
+    /// Member name or id
     member: String,
 }
 
 /// The options of `skein member promote`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Promote {
-    /// Its name, or its id
+    /// Member name or id
     member: String,
 }
 
 /// The options of `skein member move-leader`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MoveLeader {
-    /// The name or id of the voter that is to lead
+    /// Name or id of the voter that becomes the leader
     to: String,
 }
 
-/// The URL of `HOST:PORT`, which may have `http://` or `https://` already. The leader checks the host.
+/// Converts `HOST:PORT`, with an optional `http://` or `https://`, to a URL. The leader validates
+/// the host.
 fn peer_url(text: &str) -> Result<String, &'static str> {
     let (scheme, address) = text.split_once("://").unwrap_or(("http", text));
     let address = address.trim_end_matches('/');
@@ -159,13 +160,13 @@ impl MeshCommand for MoveLeader {
     }
 }
 
-/// The members, as the leader knows them: a change must not be decided on old knowledge.
+/// Lists the members with a linearizable read, so that no change is based on stale membership.
 async fn list(session: &Session) -> Result<Vec<Member>, CommandError> {
     let request = MemberListRequest { linearizable: true };
     Ok(session.store().member_list(request).await?.members)
 }
 
-/// The member of this name or id.
+/// Finds a member by name or by its full 16-digit id.
 fn find_member(members: &[Member], name_or_id: &str) -> Result<Member, CommandError> {
     let id = (name_or_id.len() == 16).then(|| name_or_id.parse::<NodeId>().ok());
     let by_id = id
@@ -175,20 +176,20 @@ fn find_member(members: &[Member], name_or_id: &str) -> Result<Member, CommandEr
     match (by_id, by_name.next(), by_name.next()) {
         (Some(member), _, _) | (None, Some(member), None) => Ok(member.clone()),
         (None, Some(_), Some(_)) => Err(CommandError::usage(format!(
-            "several members are called `{name_or_id}`; give the id of one (`skein member list`)"
+            "several members are named `{name_or_id}`; use an id from `skein member list`"
         ))),
         (None, None, _) => {
             let mut names: Vec<_> = members.iter().map(|member| &*member.name).collect();
             names.sort_unstable();
             Err(CommandError::not_found(format!(
-                "no member is called `{name_or_id}`; there are: {}",
+                "no member is named `{name_or_id}`; the members are: {}",
                 names.join(", ")
             )))
         }
     }
 }
 
-/// What the leader turned down, and what to do about it.
+/// Translates etcd's membership errors into messages with a remedy.
 fn map_refusal(error: ClientError, member: &Member) -> CommandError {
     let ClientError::Answered {
         code: Code::FailedPrecondition,
@@ -201,27 +202,27 @@ fn map_refusal(error: ClientError, member: &Member) -> CommandError {
     let is = |known: fn() -> tonic::Status| known().message() == message;
     let text = if is(errors::member_not_enough_started) {
         format!(
-            "{name} stays a member: of the voters that would remain, too few answer to write; start \
-             those that are down (`skein status`), or let others join, before {name} is removed"
+            "cannot remove {name}: too few of the remaining voters are reachable to form a \
+             quorum; first start those that are down (see `skein status`), or add members"
         )
     } else if is(errors::learner_not_ready) {
         format!(
-            "{name} gets no vote yet: it is still catching up, or does not answer; it gets one by \
-             itself when it has caught up"
+            "cannot promote {name}: it is still catching up or is unreachable; it is promoted \
+             automatically once it has caught up"
         )
     } else if is(errors::member_not_learner) {
-        format!("{name} votes already")
+        format!("{name} is already a voter")
     } else if is(errors::bad_leader_transferee) {
-        format!("{name} cannot lead: it has no vote; see `skein member list`")
+        format!("cannot transfer leadership to {name}: it is not a voter; see `skein member list`")
     } else if is(errors::not_leader) {
-        "the leader changed meanwhile; try again".to_owned()
+        "the leader changed during the request; try again".to_owned()
     } else {
         message
     };
     CommandError::new(ErrorKind::Refused, text)
 }
 
-/// Who leads once it is no longer `before`, or already is `to`; and in which term.
+/// Waits for a leader other than `before` (unless that is `to`) and returns it with its term.
 async fn next_leader(session: &Session, before: u64, to: u64) -> Result<(u64, u64), CommandError> {
     let deadline = Instant::now() + session.timeout();
     loop {
@@ -230,8 +231,8 @@ async fn next_leader(session: &Session, before: u64, to: u64) -> Result<(u64, u6
             return Ok((status.leader, status.raft_term));
         }
         if Instant::now() >= deadline {
-            let text = "leadership was handed over, but nobody is known to lead yet; see \
-                        `skein status`";
+            let text =
+                "leadership was transferred, but no new leader is known yet; see `skein status`";
             return Err(CommandError::failed(text));
         }
         sleep(POLL_INTERVAL).await;
@@ -277,15 +278,15 @@ impl Report for ChangeReport {
         match self.change {
             "removed" => writeln!(
                 out,
-                "{name} ({id}) is no longer a member; it serves the config that it has until it is \
-                 stopped, and joins anew only with an empty data directory"
+                "{name} ({id}) is no longer a member; it keeps serving its current config until \
+                 it is stopped, and can rejoin only with an empty data directory"
             )?,
             "added" => writeln!(
                 out,
-                "{name} ({id}) is a learner; it votes once it has caught up"
+                "{name} ({id}) was added as a learner; it becomes a voter once it has caught up"
             )?,
-            "updated" => writeln!(out, "{name} ({id}) has the new peer address")?,
-            _ => writeln!(out, "{name} ({id}) votes now")?,
+            "updated" => writeln!(out, "{name} ({id}) has a new peer address")?,
+            _ => writeln!(out, "{name} ({id}) is now a voter")?,
         }
         let Self {
             voters,
@@ -294,19 +295,16 @@ impl Report for ChangeReport {
             ..
         } = self;
         match may_fail {
-            0 => writeln!(
-                out,
-                "voters: {voters}; a write needs {quorum}: none of them may fail"
-            ),
+            0 => writeln!(out, "voters: {voters}, quorum: {quorum}; no voter may fail"),
             _ => writeln!(
                 out,
-                "voters: {voters}; a write needs {quorum}: {may_fail} of them may fail"
+                "voters: {voters}, quorum: {quorum}; {may_fail} may fail"
             ),
         }
     }
 }
 
-/// What `move-leader` answers.
+/// The result of `move-leader`.
 #[derive(Debug, Serialize)]
 struct LeaderReport {
     leader: MemberRef,
@@ -316,7 +314,7 @@ struct LeaderReport {
 impl Report for LeaderReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let MemberRef { name, id } = &self.leader;
-        writeln!(out, "{name} ({id}) leads, in term {}", self.term)
+        writeln!(out, "{name} ({id}) is the leader in term {}", self.term)
     }
 }
 
@@ -337,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_named_by_host_or_ip_with_or_without_a_scheme() {
+    fn a_peer_address_is_a_host_or_ip_with_an_optional_scheme() {
         for (given, url) in [
             ("n2.example.com:2380", "http://n2.example.com:2380"),
             ("https://n2:2380/", "https://n2:2380"),
@@ -351,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_named_by_its_name_or_its_id() {
+    fn finds_a_member_by_name_or_id() {
         let hex = "00000000000000ff";
         let members = [
             member(1, "n1", false),
@@ -373,7 +371,7 @@ mod tests {
             "{}",
             missing.message
         );
-        // No id is meant by fewer digits: a name may look like some.
+        // Shorter hex strings are not ids, because a name may look like one.
         assert_eq!(
             find_member(&members, "ff").unwrap_err().kind,
             ErrorKind::NotFound
@@ -381,12 +379,12 @@ mod tests {
     }
 
     #[test]
-    fn people_see_what_a_change_means_to_the_quorum() {
+    fn reports_the_effect_on_the_quorum() {
         let left = [member(1, "n1", false), member(2, "n2", false)];
         let report = ChangeReport::new("removed", &member(3, "n3", false), &left);
         let (text, json) = rendered(&report);
         assert!(text.contains("n3 (0000000000000003) is no longer a member"));
-        assert!(text.contains("voters: 2; a write needs 2: none of them may fail"));
+        assert!(text.contains("voters: 2, quorum: 2; no voter may fail"));
         assert_eq!(
             json,
             json!({
@@ -398,13 +396,13 @@ mod tests {
         let report = ChangeReport::new("promoted", &all[2], &all);
         let (text, _) = rendered(&report);
         assert!(
-            text.contains("votes now") && text.contains("1 of them may fail"),
+            text.contains("is now a voter") && text.contains("1 may fail"),
             "{text}"
         );
     }
 
     #[test]
-    fn what_would_cost_the_quorum_is_refused_with_a_remedy() {
+    fn an_unsafe_change_is_refused_with_a_remedy() {
         let refused = |status: tonic::Status| {
             let error = ClientError::Answered {
                 code: status.code(),
@@ -414,7 +412,7 @@ mod tests {
         };
         let failure = refused(errors::member_not_enough_started());
         assert_eq!(failure.kind, ErrorKind::Refused);
-        assert!(failure.message.contains("n3 stays a member"));
+        assert!(failure.message.contains("cannot remove n3"));
         assert_eq!(
             refused(errors::learner_not_ready()).kind,
             ErrorKind::Refused

@@ -1,6 +1,4 @@
-//! `skein downgrade`: back to the minor version before, node by node.
-//!
-//! Owns the commands and their words. Never decides what is possible: the mesh does.
+//! `skein downgrade`: prepares the mesh for a rolling downgrade to the previous minor version.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -47,14 +45,14 @@ Example:
 /// The options of `skein downgrade validate`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Validate {
-    /// The minor version to go back to, such as 0.1
+    /// Target minor version, such as 0.1
     version: String,
 }
 
 /// The options of `skein downgrade enable`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Enable {
-    /// The minor version to go back to, such as 0.1
+    /// Target minor version, such as 0.1
     version: String,
 }
 
@@ -111,7 +109,7 @@ async fn send(
     })
 }
 
-/// What the mesh turned down, and what to do about it.
+/// Translates etcd's downgrade errors into messages with a remedy.
 fn map_refusal(error: ClientError) -> CommandError {
     let ClientError::Answered {
         code: code @ (Code::InvalidArgument | Code::FailedPrecondition),
@@ -122,17 +120,17 @@ fn map_refusal(error: ClientError) -> CommandError {
     };
     let is = |known: fn() -> Status| known().message() == message;
     let text = if is(errors::wrong_downgrade_version_format) {
-        "that is no version; give it as MAJOR.MINOR, such as 0.1".to_owned()
+        "invalid version; use MAJOR.MINOR, such as 0.1".to_owned()
     } else if is(errors::invalid_downgrade_target_version) {
-        "a mesh goes back by one minor version at a time, and not below 0.1; `skein status` shows \
-         the version that it is at"
+        "a mesh can be downgraded by one minor version at a time, and not below 0.1; `skein \
+         status` shows the current version"
             .to_owned()
     } else if is(errors::downgrade_in_process) {
-        "a downgrade is under way already; finish it, or `skein downgrade cancel`".to_owned()
+        "a downgrade is already in progress; finish it, or run `skein downgrade cancel`".to_owned()
     } else if is(errors::no_inflight_downgrade) {
-        "no downgrade is under way".to_owned()
+        "no downgrade is in progress".to_owned()
     } else if is(errors::cluster_version_unavailable) {
-        "the mesh has not agreed on its version yet; try again in a moment".to_owned()
+        "the cluster version is not decided yet; try again in a moment".to_owned()
     } else {
         message
     };
@@ -142,7 +140,7 @@ fn map_refusal(error: ClientError) -> CommandError {
     }
 }
 
-/// How far a downgrade is.
+/// The state of the downgrade after the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Step {
@@ -151,11 +149,11 @@ enum Step {
     Cancelled,
 }
 
-/// What all three answer.
+/// The result of `validate`, `enable` and `cancel`.
 #[derive(Debug, Serialize)]
 struct DowngradeReport {
     downgrade: Step,
-    /// The mesh's version before the command.
+    /// The cluster version before the command.
     from: String,
     target: Option<String>,
 }
@@ -167,16 +165,17 @@ impl Report for DowngradeReport {
         match self.downgrade {
             Step::Possible => writeln!(
                 out,
-                "the mesh can go back from {from} to {target}; nothing was changed"
+                "the mesh can be downgraded from {from} to {target}; nothing was changed"
             ),
             Step::Enabled => writeln!(
                 out,
-                "the mesh went back from {from} to {target}; now stop each node and start it with a \
-                 binary of {target}, one after the other"
+                "downgrade from {from} to {target} enabled; now restart each node with a \
+                 {target} binary, one at a time"
             ),
             Step::Cancelled => writeln!(
                 out,
-                "the downgrade to {from} is cancelled; the version rises again when all nodes are newer"
+                "the downgrade to {from} is cancelled; the cluster version rises again once all \
+                 nodes run the newer binary"
             ),
         }
     }
@@ -190,7 +189,7 @@ mod tests {
     use crate::output::rendered;
 
     #[test]
-    fn people_see_what_comes_next_and_programs_which_step_it_was() {
+    fn reports_the_step_and_what_to_do_next() {
         for (downgrade, target, expected, name) in [
             (
                 Step::Possible,
@@ -201,7 +200,7 @@ mod tests {
             (
                 Step::Enabled,
                 Some("0.1"),
-                "from 0.2 to 0.1; now stop",
+                "from 0.2 to 0.1 enabled; now restart",
                 "enabled",
             ),
             (Step::Cancelled, None, "rises again", "cancelled"),
@@ -219,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_turned_down_comes_with_a_remedy() {
+    fn refusals_include_a_remedy() {
         let refused = |status: Status| {
             map_refusal(ClientError::Answered {
                 code: status.code(),
@@ -245,14 +244,14 @@ mod tests {
             (
                 errors::no_inflight_downgrade(),
                 ErrorKind::Refused,
-                "under way",
+                "in progress",
             ),
             (
                 errors::cluster_version_unavailable(),
                 ErrorKind::Refused,
                 "try again",
             ),
-            // What the mesh says itself is said as it is: it names the nodes.
+            // Skein's own errors name the nodes, and are passed through.
             (
                 Status::failed_precondition("skein: take back n3"),
                 ErrorKind::Refused,

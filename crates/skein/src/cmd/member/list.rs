@@ -1,6 +1,4 @@
-//! `skein members`: the store's Raft members.
-//!
-//! Owns the forms of a member. Never says whether one is alive: that is `skein peers`.
+//! `skein member list`: the Raft members of the store. `skein peers` shows their liveness.
 
 use std::io::{self, Write};
 
@@ -19,7 +17,7 @@ pub(crate) struct Members {}
 
 impl MeshCommand for Members {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        // The asked node's own knowledge: members must show when the quorum is gone, too.
+        // Read the node's local membership, so that this works without a quorum.
         let request = MemberListRequest {
             linearizable: false,
         };
@@ -33,7 +31,7 @@ impl MeshCommand for Members {
     }
 }
 
-/// What `members` answers.
+/// The result of `member list`.
 #[derive(Debug, Serialize)]
 struct MembersReport {
     term: u64,
@@ -109,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_who_leads() {
+    fn the_table_shows_the_leader() {
         let expected = "\
 MEMBER  ID                ROLE     PEER                  CLIENT
 n1      0000000000000001  voter    http://10.0.0.1:2380  -
@@ -120,7 +118,7 @@ n3      0000000000000003  learner  http://10.0.0.3:2380  -
     }
 
     #[test]
-    fn programs_see_every_field() {
+    fn json_has_every_field() {
         let json = rendered(&report()).1;
         assert_eq!(json["term"], 5);
         assert_eq!(

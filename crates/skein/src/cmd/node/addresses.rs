@@ -1,6 +1,4 @@
-//! Lists of listen addresses, as the flags and the config file of `skein node` spell them.
-//!
-//! Owns their syntax. Their defaults are the crate `node`'s.
+//! Parses lists of listen addresses in the flags and config file of `skein node`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,11 +8,11 @@ use node::PortFlags;
 use serde::Deserialize;
 use serde::de::{self, Deserializer, SeqAccess, Visitor};
 
-/// One or more addresses: separated by commas, or in the config file also a list.
+/// One or more addresses, separated by commas. The config file also accepts a YAML list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct AddressList(Vec<HostPort>);
 
-/// The flags of one port.
+/// Combines the listen and advertise flags of one port.
 pub(super) fn port(listen: Option<&AddressList>, advertise: Option<&HostPort>) -> PortFlags {
     PortFlags {
         listen: listen.map(|list| list.0.clone()).unwrap_or_default(),

@@ -1,6 +1,6 @@
 //! The flags of `skein node`, which are also the keys of its config file.
 //!
-//! Owns their names, their help, and the rule that a flag overrides the file. Never applies a default.
+//! Defaults are applied later, when the options are resolved. docs/node-flags.md lists every flag.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,235 +13,237 @@ use serde::Deserialize;
 
 use super::addresses::AddressList;
 
-/// The heading of the addresses in the help.
+/// Headings in `--help`.
 const ADDRESSES: &str = "Addresses (HOST is an IP address or a name)";
-/// The heading of the store's limits in the help.
-const STORE_LIMITS: &str = "Limits of the store";
-/// The heading of the certificates in the help.
-const TLS: &str = "TLS (PEM files; looked at again while the node runs)";
+const STORE_LIMITS: &str = "Store limits";
+const TLS: &str = "TLS (PEM files, reloaded when they change)";
 
-/// The heading of the scheduled snapshots in the help.
 const SNAPSHOTS: &str = "Scheduled snapshots";
 
 /// The flags of `skein node`. In the bootstrap file they have the same names.
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct Node {
-    /// Bootstrap file (YAML) with the same names as these flags; flags win
+    /// YAML file with these flags as keys; flags override the file
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     pub(super) config: Option<PathBuf>,
 
-    /// What people call this node, unique in the mesh [default: the host name]
+    /// Node name, unique in the mesh [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub(super) name: Option<NodeName>,
 
-    /// Where its identity, log, snapshots and last-known-good config live [default: ./skein-data]
+    /// Directory for the node's identity, Raft log, snapshots and last-known-good config [default:
+    /// ./skein-data]
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
 
-    /// How many nodes found the mesh together; the same for all that may, and more than half of them [default: 1]
+    /// Number of nodes to wait for before bootstrapping. Use the same value on all initial nodes;
+    /// it must be a majority of them [default: 1]
     #[arg(long, value_name = "N")]
     pub(super) bootstrap_expect: Option<usize>,
 
-    /// Gossip addresses of other nodes; one that lives is enough
+    /// Gossip addresses of other nodes; one reachable node is enough
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub(super) join: Vec<String>,
 
-    /// File with the gossip key (`skein keygen`), the same on every node
+    /// File with the gossip key from `skein keygen`; the same on every node
     #[arg(long, value_name = "FILE")]
     pub(super) gossip_key_file: Option<PathBuf>,
 
-    /// Accept plain text and the public gossip key off loopback
+    /// Allow plaintext and the public default gossip key on non-loopback addresses
     #[arg(long)]
     pub(super) insecure: bool,
 
-    /// The zone it is in
+    /// Zone of this node, for zone-aware load balancing
     #[arg(long, value_name = "ZONE")]
     pub(super) zone: Option<String>,
 
-    /// A label that resources select nodes by; may be repeated
+    /// Node label, matched by the `nodes` selector of resources; repeatable
     #[arg(long = "label", value_name = "K=V", value_parser = label)]
     #[serde(skip)]
     pub(super) label: Vec<(String, String)>,
 
-    /// The labels in the bootstrap file: a map.
+    /// The config file's form of `--label`: a map.
     #[arg(skip)]
     pub(super) labels: BTreeMap<String, String>,
 
-    /// Proxy worker threads [default: one per core]
+    /// Number of proxy worker threads [default: one per core]
     #[arg(long, value_name = "N")]
     pub(super) workers: Option<usize>,
 
-    /// Threads of the store [default: half the cores, at most 4]
+    /// Number of threads for the store and control plane [default: half the cores, at most 4]
     #[arg(long, value_name = "N")]
     pub(super) control_threads: Option<usize>,
 
-    /// Time between the leader's heartbeats; a bare number is milliseconds, as in etcd [default: 100ms]
+    /// Interval between Raft heartbeats; a bare number is milliseconds, as in etcd [default: 100ms]
     #[arg(long, value_name = "DURATION")]
     pub(super) heartbeat_interval: Option<String>,
 
-    /// How long a follower waits for the leader before it starts an election; the same on all nodes
+    /// Time without a leader before a follower starts an election; use the same value on all nodes
     /// [default: 1s]
     #[arg(long, value_name = "DURATION")]
     pub(super) election_timeout: Option<String>,
 
-    /// Remove a member that has been dead for so long, while this node leads and three voters remain;
-    /// `never`: only by `skein member remove` [default: 72h]
+    /// While this node leads, remove members that have been down this long, keeping at least three
+    /// voters [default: 72h]
     #[arg(long, value_name = "DURATION|never")]
     pub(super) remove_dead_after: Option<String>,
 
-    /// How often the members compare their states while this node leads; `never`: not at all
-    /// [default: 10m]
+    /// Interval between comparisons of the members' state while this node leads [default: 10m]
     #[arg(long, value_name = "DURATION|never")]
     pub(super) compare_every: Option<String>,
 
-    /// How long it serves on when it stops, while `/ready` of the admin port says no: as long as your load balancer
-    /// takes to notice [default: 0s]
+    /// On shutdown, keep accepting connections this long while /ready fails, so that load balancers
+    /// can notice [default: 0s]
     #[arg(long, value_name = "DURATION")]
     pub(super) drain_delay: Option<Time>,
 
-    /// How long requests under way get when it stops; shorter than what kills it then [default: 8s]
+    /// On shutdown, time for requests in flight to finish; keep it below the supervisor's stop
+    /// timeout [default: 8s]
     #[arg(long, value_name = "DURATION")]
     pub(super) drain_time: Option<Time>,
 
-    /// The size of each file of the log. For tests: a small one makes snapshots and purges frequent.
+    /// Size of each write-ahead log segment. Tests use a small one to make snapshots and purges
+    /// frequent
     #[arg(long, value_name = "SIZE", hide = true)]
     pub(super) log_file: Option<Size>,
 
-    /// Where a Listener with `bind: ":8080"` binds [default: 0.0.0.0]
+    /// IP address for Listeners that specify only a port, such as `bind: ":8080"` [default:
+    /// 0.0.0.0]
     #[arg(long, value_name = "IP")]
     pub(super) proxy_ip: Option<IpAddr>,
 
-    /// DNS servers to ask for the names of endpoints [default: those of /etc/resolv.conf]
+    /// DNS servers for resolving endpoint names [default: from /etc/resolv.conf]
     #[arg(long, value_name = "IP:PORT,…", value_delimiter = ',')]
     pub(super) dns_servers: Vec<SocketAddr>,
 
-    /// Where the store listens for clients [default: 127.0.0.1:2379]
+    /// Listen addresses for etcd clients and `skein` commands [default: 127.0.0.1:2379]
     #[arg(long, value_name = "HOST:PORT,…", help_heading = ADDRESSES)]
     pub(super) client_addr: Option<AddressList>,
 
-    /// Where Raft listens for the other members [default: 127.0.0.1:2380]
+    /// Listen addresses for Raft traffic between members [default: 127.0.0.1:2380]
     #[arg(long, value_name = "HOST:PORT,…", help_heading = ADDRESSES)]
     pub(super) peer_addr: Option<AddressList>,
 
-    /// Where gossip listens, on UDP [default: 127.0.0.1:7946]
+    /// Listen address for gossip (UDP) [default: 127.0.0.1:7946]
     #[arg(long, value_name = "HOST:PORT", help_heading = ADDRESSES)]
     pub(super) gossip_addr: Option<AddressList>,
 
-    /// Where metrics and status are served. Clients off loopback get only /ready and /metrics, unless
-    /// --admin-trusted-ca-file or --insecure is given [default: 127.0.0.1:9901]
+    /// Listen addresses for metrics and status. Non-loopback clients get only /ready and /metrics,
+    /// unless --admin-trusted-ca-file or --insecure is set [default: 127.0.0.1:9901]
     #[arg(long, value_name = "HOST:PORT,…", help_heading = ADDRESSES)]
     pub(super) admin_addr: Option<AddressList>,
 
-    /// The host at which others reach every port that listens off loopback [default: the listen
-    /// address; for 0.0.0.0, the host of another port or the address of the default route]
+    /// Host to advertise for every non-loopback port [default: the listen address; for 0.0.0.0, the
+    /// host of another port or the address of the default route]
     #[arg(long, value_name = "HOST", help_heading = ADDRESSES)]
     pub(super) advertise: Option<Host>,
 
-    /// The client address in the member list; overrides --advertise
+    /// Client address to advertise in the member list; overrides --advertise
     #[arg(long, value_name = "HOST:PORT", help_heading = ADDRESSES)]
     pub(super) advertise_client_addr: Option<HostPort>,
 
-    /// Where the other members reach Raft; overrides --advertise
+    /// Peer address to advertise to other members; overrides --advertise
     #[arg(long, value_name = "HOST:PORT", help_heading = ADDRESSES)]
     pub(super) advertise_peer_addr: Option<HostPort>,
 
-    /// Where the other nodes reach gossip; overrides --advertise. A name is resolved once, at the start
+    /// Gossip address to advertise; overrides --advertise. A name is resolved once, at startup
     #[arg(long, value_name = "HOST:PORT", help_heading = ADDRESSES)]
     pub(super) advertise_gossip_addr: Option<HostPort>,
 
-    /// The admin address in the status; overrides --advertise
+    /// Admin address to advertise in the status; overrides --advertise
     #[arg(long, value_name = "HOST:PORT", help_heading = ADDRESSES)]
     pub(super) advertise_admin_addr: Option<HostPort>,
 
-    /// Certificate of the client port, which then speaks TLS only; etcd's --cert-file
+    /// Server certificate of the client port; enables TLS there (etcd: --cert-file)
     #[arg(long, alias = "cert-file", value_name = "FILE", help_heading = TLS)]
     #[serde(alias = "cert-file")]
     pub(super) client_cert_file: Option<PathBuf>,
 
-    /// Private key of that certificate; etcd's --key-file
+    /// Private key for --client-cert-file (etcd: --key-file)
     #[arg(long, alias = "key-file", value_name = "FILE", help_heading = TLS)]
     #[serde(alias = "key-file")]
     pub(super) client_key_file: Option<PathBuf>,
 
-    /// Clients must show a certificate of this CA; etcd's --trusted-ca-file
+    /// Require client certificates signed by this CA (etcd: --trusted-ca-file)
     #[arg(long, alias = "trusted-ca-file", value_name = "FILE", help_heading = TLS)]
     #[serde(alias = "trusted-ca-file")]
     pub(super) client_trusted_ca_file: Option<PathBuf>,
 
-    /// Certificate of the peer port, valid for its advertised host; nodes then speak TLS only
+    /// Certificate of the peer port, valid for the advertised host; enables mutual TLS between
+    /// members
     #[arg(long, value_name = "FILE", help_heading = TLS)]
     pub(super) peer_cert_file: Option<PathBuf>,
 
-    /// Private key of that certificate
+    /// Private key for --peer-cert-file
     #[arg(long, value_name = "FILE", help_heading = TLS)]
     pub(super) peer_key_file: Option<PathBuf>,
 
-    /// CA of all nodes: each shows its certificate, whoever calls
+    /// CA that signs the peer certificates of all members
     #[arg(long, value_name = "FILE", help_heading = TLS)]
     pub(super) peer_trusted_ca_file: Option<PathBuf>,
 
-    /// Certificate of the admin port, which then speaks TLS only
+    /// Server certificate of the admin port; enables TLS there
     #[arg(long, value_name = "FILE", help_heading = TLS)]
     pub(super) admin_cert_file: Option<PathBuf>,
 
-    /// Private key of that certificate
+    /// Private key for --admin-cert-file
     #[arg(long, value_name = "FILE", help_heading = TLS)]
     pub(super) admin_key_file: Option<PathBuf>,
 
-    /// Admin clients must present a certificate of this CA, and may then read every page
+    /// Require admin clients to present a certificate signed by this CA; they may then read every
+    /// page
     #[arg(long, value_name = "FILE", help_heading = TLS)]
     pub(super) admin_trusted_ca_file: Option<PathBuf>,
 
-    /// How often an idle watch that asked for progress notifications gets one [default: 10m]
+    /// Interval between progress notifications on idle watches that request them [default: 10m]
     #[arg(long, alias = "experimental-watch-progress-notify-interval", value_name = "DURATION", help_heading = STORE_LIMITS)]
     pub(super) watch_progress_notify_interval: Option<Time>,
 
-    /// What the store may hold, current and past; 0B: the default [default: 2GiB]
+    /// Maximum size of the keys and their history; 0B selects the default [default: 2GiB]
     ///
-    /// From there on, only what makes room is accepted. Give all nodes the same.
+    /// At the quota, only requests that free space are accepted. Use the same value on all nodes.
     #[arg(long, value_name = "SIZE", help_heading = STORE_LIMITS)]
     pub(super) quota: Option<Size>,
 
-    /// How long the store's history is kept [default: 1h]
+    /// How long to keep history before compacting it [default: 1h]
     #[arg(long, value_name = "DURATION", help_heading = STORE_LIMITS)]
     pub(super) history_keep: Option<Time>,
 
-    /// At least so many revisions of history are kept, however old [default: 10000]
+    /// Minimum number of revisions to keep, regardless of age [default: 10000]
     #[arg(long, value_name = "N", help_heading = STORE_LIMITS)]
     pub(super) history_min_revisions: Option<u64>,
 
-    /// At most so much history is kept, however young [default: 256MiB]
+    /// Maximum size of the history, regardless of age [default: 256MiB]
     #[arg(long, value_name = "SIZE", help_heading = STORE_LIMITS)]
     pub(super) history_max_bytes: Option<Size>,
 
-    /// The largest request of a client [default: 1536KiB]
+    /// Maximum size of a client request [default: 1536KiB]
     #[arg(long, value_name = "SIZE", help_heading = STORE_LIMITS)]
     pub(super) max_request_bytes: Option<Size>,
 
-    /// The most operations of a client's transaction, in each of its lists [default: 128]
+    /// Maximum number of operations in each list of a transaction [default: 128]
     #[arg(long, value_name = "N", help_heading = STORE_LIMITS)]
     pub(super) max_txn_ops: Option<usize>,
 
-    /// The shortest lease: those that ask for less get this much, in whole seconds [default: 2s]
+    /// Minimum lease TTL, in whole seconds; shorter requests are raised to it [default: 2s]
     #[arg(long, value_name = "DURATION", help_heading = STORE_LIMITS)]
     pub(super) min_lease_ttl: Option<Time>,
 
-    /// Save snapshots of the store to this folder, as `skein snapshot save` does; on each node that
-    /// is told to, of its own copy
+    /// Periodically save snapshots of this node's copy of the store to DIR
     #[arg(long, value_name = "DIR", help_heading = SNAPSHOTS)]
     pub(super) snapshot_dir: Option<PathBuf>,
 
-    /// The time between two of them [default: 1h]
+    /// Interval between snapshots [default: 1h]
     #[arg(long, value_name = "DURATION", help_heading = SNAPSHOTS)]
     pub(super) snapshot_every: Option<Time>,
 
-    /// How many of this node's are kept, the newest [default: 24]
+    /// Number of this node's snapshots to keep [default: 24]
     #[arg(long, value_name = "N", help_heading = SNAPSHOTS)]
     pub(super) snapshot_keep: Option<usize>,
 
-    /// What log lines look like: text or json [default: text]
+    /// Log format: text or json [default: text]
     #[arg(long, value_name = "FORMAT")]
     pub(super) log_format: Option<String>,
 }
@@ -254,7 +256,7 @@ fn label(text: &str) -> Result<(String, String), String> {
 }
 
 impl Node {
-    /// These flags where they were given, else what the file says.
+    /// Merges the flags with the config file; flags take precedence.
     pub(super) fn merged_with(self, file: Self) -> Self {
         let mut labels = file.labels;
         labels.extend(self.label);

@@ -1,4 +1,4 @@
-//! Flags and bootstrap file together make the settings.
+//! Tests of merging the flags with the config file.
 
 use super::*;
 use clap::Parser;
@@ -15,7 +15,7 @@ fn resolve(arguments: &[&str]) -> Result<NodeOptions, CommandError> {
 }
 
 #[test]
-fn flags_win_over_the_file_and_the_file_over_the_defaults() {
+fn flags_override_the_file_and_the_file_overrides_defaults() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.yaml");
     std::fs::write(
@@ -42,7 +42,7 @@ fn flags_win_over_the_file_and_the_file_over_the_defaults() {
 }
 
 #[test]
-fn the_stores_limits_come_from_flags_and_file() {
+fn store_limits_come_from_flags_and_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.yaml");
     let text = "quota: 1GiB\nhistory-keep: 2h\nhistory-max-bytes: 64MiB\nmax-txn-ops: 256\nmin-lease-ttl: 5s\n";
@@ -67,7 +67,7 @@ fn the_stores_limits_come_from_flags_and_file() {
 }
 
 #[test]
-fn a_misspelled_name_in_the_file_is_refused_with_its_place() {
+fn an_unknown_key_in_the_file_is_reported_with_its_position() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.yaml");
     std::fs::write(&file, "name: n1\nworker: 3\n").unwrap();
@@ -78,7 +78,7 @@ fn a_misspelled_name_in_the_file_is_refused_with_its_place() {
 }
 
 #[test]
-fn scheduled_snapshots_need_a_folder() {
+fn scheduled_snapshots_require_a_directory() {
     let options = resolve(&["--name", "n", "--snapshot-dir", "/backup"]).unwrap();
     let schedule = options.snapshots.expect("a schedule");
     assert_eq!(
@@ -94,7 +94,7 @@ fn scheduled_snapshots_need_a_folder() {
 }
 
 #[test]
-fn settings_that_cannot_be_meant_are_usage_errors() {
+fn invalid_settings_are_usage_errors() {
     let resolve_dead = |text| resolve(&["--name", "n", "--remove-dead-after", text]);
     let day = Some(Duration::from_secs(24 * 3600));
     assert_eq!(resolve_dead("24h").unwrap().limits.remove_dead_after, day);
@@ -110,7 +110,7 @@ fn settings_that_cannot_be_meant_are_usage_errors() {
     };
     assert_eq!(resolve_compare("24h").unwrap(), day);
     assert_eq!(resolve_compare("never").unwrap(), None);
-    assert!(resolve_compare("0s").is_err(), "it would do nothing else");
+    assert!(resolve_compare("0s").is_err(), "a zero interval is invalid");
     let error = resolve(&["--name", "n", "--client-addr", "192.0.2.7:2379"]).unwrap_err();
     assert_eq!(error.kind.exit_code(), 2);
     assert!(error.message.contains("--insecure"), "{}", error.message);

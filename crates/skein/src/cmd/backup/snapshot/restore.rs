@@ -1,6 +1,6 @@
-//! `skein snapshot restore`: a file becomes the data directory of a new mesh's first node.
+//! `skein snapshot restore`: creates the data directory of a new mesh's first node from a snapshot.
 //!
-//! Owns the command's form. Never touches a directory that holds something.
+//! A non-empty directory is never modified.
 
 use std::io::{self, Write};
 use std::num::NonZeroU32;
@@ -22,22 +22,22 @@ use crate::output::{Format, Output, Report};
 /// The options of `skein snapshot restore`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Restore {
-    /// What `skein snapshot save` wrote
+    /// Snapshot file
     file: PathBuf,
-    /// The data directory to make: absent or empty
+    /// Data directory to create; must be absent or empty
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Begin so many revisions later, without history: nobody who saw what came after the file meets
-    /// a revision that he knows
+    /// Advance the revision by N and compact all history, so that clients of the old mesh never see
+    /// a revision reused
     #[arg(long, value_name = "N")]
     bump_revision: Option<NonZeroU32>,
-    /// The file `data-keys` of any node of the mesh that FILE is from: without it, no private key of a
-    /// Secret in FILE can be opened again
+    /// The `data-keys` file of any node of the original mesh; required to decrypt the private keys
+    /// of Secrets
     #[arg(long, value_name = "FILE")]
     data_key_file: Option<PathBuf>,
     #[command(flatten)]
     root_password: ResetRootPassword,
-    /// How to write the result and errors
+    /// Output format for results and errors
     #[arg(
         short,
         long,
@@ -48,7 +48,7 @@ pub(crate) struct Restore {
     pub(super) output: Format,
 }
 
-/// What `snapshot restore` answers.
+/// The result of `snapshot restore`.
 #[derive(Debug, Serialize)]
 struct RestoreReport {
     file: String,
@@ -64,7 +64,7 @@ struct RestoreReport {
     root_password_reset: bool,
 }
 
-/// The Secrets whose private keys nobody in the new mesh can open.
+/// Returns the Secrets whose private keys the new mesh cannot decrypt.
 fn without_key(image: &Image, keys: Option<&DataKeyFile>) -> Vec<String> {
     let can_open = |id: &str| keys.is_some_and(|keys| keys.has(id));
     let config = KeyRange::prefix(CONFIG_PREFIX);
@@ -88,7 +88,7 @@ impl Restore {
         let keys = keys.transpose();
         let keys =
             keys.map_err(|error| CommandError::failed(format!("--data-key-file: {error}")))?;
-        // Before the directory is one that a node starts on: without its keys it is none.
+        // Runs before the directory is marked complete, so that no node can start without the keys.
         let add = |dir: &Path| match &keys {
             Some(keys) => keys.add_to(dir).map_err(io::Error::other),
             None => Ok(()),
@@ -146,24 +146,27 @@ impl Report for RestoreReport {
         if !self.secrets_without_key.is_empty() {
             writeln!(
                 out,
-                "The private keys of these Secrets cannot be opened, as data keys are in no snapshot: {}.",
+                "Snapshots do not contain data keys, so the private keys of these Secrets cannot \
+                 be decrypted: {}.",
                 self.secrets_without_key.join(", "),
             )?;
             writeln!(
                 out,
-                "Remove {} and restore again with --data-key-file and a node's file `data-keys`, or apply \
-                 these Secrets again.",
+                "Remove {} and restore again with --data-key-file set to a node's `data-keys` \
+                 file, or apply these Secrets again.",
                 self.data_dir
             )?;
         }
         writeln!(
             out,
-            "Next: start it with `skein node --data-dir {} …` and wait until `skein status` knows it.",
+            "Next: start the node with `skein node --data-dir {} …` and wait until it appears in \
+             `skein status`.",
             self.data_dir
         )?;
         out.write_all(
-            b"Then start the others on empty data directories, with --join: they get all of it from here.\n\
-             Restore on this machine only: the same file elsewhere makes another mesh.\n",
+            b"Then start the others with --join and empty data directories; they replicate from \
+              this node.\n\
+              Restore on one machine only: each restore creates a separate mesh.\n",
         )
     }
 }

@@ -1,7 +1,7 @@
-//! `skein snapshot save`: from a node into a file.
+//! `skein snapshot save`: streams a snapshot from one node into a file.
 //!
-//! Owns the order: fetch, sync, check, name. Never overwrites unasked, and never puts together the
-//! bytes of two nodes.
+//! The file is written under a temporary name, synced, verified and then renamed. After a failover
+//! the download restarts, so the data of two nodes is never mixed.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -17,25 +17,24 @@ use crate::client::session::{MeshCommand, Session};
 use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
 
-/// Between two tellings of the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The options of `skein snapshot save`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Save {
-    /// The file; it must not be there yet
+    /// File to create
     file: PathBuf,
-    /// Replace the file if it is there
+    /// Overwrite the file if it exists
     #[arg(long)]
     force: bool,
-    /// Take the copy of the node that is asked: works without a quorum, may be behind
+    /// Save the contacted node's local copy: works without a quorum, but may be stale
     #[arg(long)]
     local: bool,
 }
 
-/// Why nothing was saved from one endpoint.
+/// The error of saving from one endpoint.
 enum SaveError {
-    /// Another one may do better.
+    /// The next endpoint may succeed.
     Unavailable(Vec<Tried>),
     Fatal(CommandError),
 }
@@ -52,7 +51,7 @@ impl From<ClientError> for SaveError {
 impl MeshCommand for Save {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         self.check_target()?;
-        // Dropping the work removes what it left.
+        // Dropping the future removes the temporary file.
         let result = tokio::select! {
             result = self.save(session, output) => result,
             signal = terminate_signal() => Err(interrupted(signal)),
@@ -68,7 +67,7 @@ impl MeshCommand for Save {
 fn interrupted(signal: std::io::Result<&'static str>) -> CommandError {
     match signal {
         Ok(signal) => CommandError::failed(format!("interrupted by {signal}; nothing was saved")),
-        Err(error) => CommandError::failed(format!("cannot listen for signals: {error}")),
+        Err(error) => CommandError::failed(format!("failed to listen for signals: {error}")),
     }
 }
 
@@ -77,23 +76,24 @@ impl Save {
         let shown = self.file.display();
         if self.file.as_os_str() == "-" {
             return Err(CommandError::usage(
-                "a snapshot is checked before it counts, which a pipe cannot be; name a file",
+                "cannot write a snapshot to standard output, because it is verified after \
+                 writing; name a file",
             ));
         }
         let Ok(found) = std::fs::symlink_metadata(&self.file) else {
-            // A folder that is missing shows when the file is made.
+            // A missing directory is reported when the file is created.
             return Ok(());
         };
         if !found.is_file() {
             return Err(CommandError::usage(format!(
-                "{shown} is there and is no plain file; choose another name"
+                "{shown} exists and is not a regular file; choose another name"
             )));
         }
         if self.force {
             return Ok(());
         }
         Err(CommandError::failed(format!(
-            "{shown} is there already; choose another name, or give --force to replace it"
+            "{shown} already exists; choose another name, or use --force to overwrite it"
         )))
     }
 
@@ -104,7 +104,7 @@ impl Save {
     ) -> Result<(SnapshotReport, PartialFile), CommandError> {
         let mut all = Vec::new();
         let mut endpoints = session.endpoints().to_vec();
-        // With --local the order says whose copy is wanted.
+        // With --local, the order of the endpoints selects whose copy is saved.
         if !self.local
             && let Some(first) = session.store().select_endpoint().await
         {
@@ -114,14 +114,14 @@ impl Save {
             let client = session.client_for(endpoint)?;
             match self.save_from(&client, endpoint, output).await {
                 Ok(saved) => return Ok(saved),
-                // From the start: the bytes of two nodes are not of one piece.
+                // Start over: snapshots of two nodes cannot be spliced.
                 Err(SaveError::Unavailable(tried)) => all.extend(tried),
                 Err(SaveError::Fatal(error)) => return Err(error),
             }
         }
         let mut error = CommandError::from(ClientError::Unavailable { tried: all });
         if !self.local && error.kind == ErrorKind::Unreachable {
-            error.message += "; --local saves what a node has that knows no leader";
+            error.message += "; use --local to save the copy of a node that has no leader";
         }
         Err(error)
     }
@@ -133,7 +133,7 @@ impl Save {
         output: &mut Output<'_>,
     ) -> Result<(SnapshotReport, PartialFile), SaveError> {
         if !self.local {
-            // The node then has everything that was acknowledged before.
+            // After a linearizable read, the node has every write acknowledged so far.
             let any = RangeRequest {
                 key: vec![0].into(),
                 count_only: true,
@@ -154,10 +154,10 @@ impl Save {
                 last_report = Some(Instant::now());
             }
         }
-        output.progress("checking it");
+        output.progress("verifying");
         let file = blocking(move || file.sync().map(|()| file)).await;
         let file = file.map_err(fatal)?;
-        // By its name alone, so that the file is gone at once if this is given up.
+        // Pass only the path, so that cancellation drops and removes the file immediately.
         let (unfinished, path) = (file.path().to_owned(), self.file.clone());
         let checked = blocking(move || SnapshotReport::read(&unfinished, &path)).await;
         Ok((checked.map_err(SaveError::Fatal)?, file))
@@ -173,12 +173,12 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 
 fn write_error(path: &Path, error: &std::io::Error) -> CommandError {
     CommandError::failed(format!(
-        "cannot write {}: {error}; make room there, or choose another place",
+        "failed to write {}: {error}; free disk space, or choose another location",
         path.display()
     ))
 }
 
-/// How far it is, in words.
+/// Formats the progress line.
 fn progress(written: u64, all: u64, endpoint: &str) -> String {
     let percent = written.saturating_mul(100) / all.max(1);
     format!(
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_progress_is_never_beyond_its_end() {
+    fn formats_the_progress() {
         assert_eq!(progress(0, 0, "a:1"), "0 of 0 MiB from a:1, 0 %");
         let text = progress(3 << 20, 4 << 20, "a:1");
         assert_eq!(text, "3 of 4 MiB from a:1, 75 %");

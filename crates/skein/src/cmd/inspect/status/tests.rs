@@ -1,4 +1,4 @@
-//! The forms of `skein status` on fixed data.
+//! Tests of the text and JSON output of `skein status`.
 
 use serde_json::json;
 
@@ -69,7 +69,7 @@ fn response() -> v1::StatusResponse {
 }
 
 #[test]
-fn people_see_a_table_and_each_fault_below_it() {
+fn prints_a_table_followed_by_errors_and_warnings() {
     let (text, _) = rendered(&StatusReport::of(response(), &[], 1_125));
     let expected = "\
 mesh 000000000000beef, version 0.1, config revision 12, leader n1, quorum
@@ -86,7 +86,7 @@ n2: the store stopped: no space left on device
 }
 
 #[test]
-fn programs_see_every_field() {
+fn json_has_every_field() {
     let (_, json) = rendered(&StatusReport::of(response(), &[], 0));
     let first = json!({
         "name": "n1", "id": "000000000000000a", "role": "leader", "state": "SYNCED",
@@ -135,7 +135,7 @@ fn programs_see_every_field() {
 }
 
 #[test]
-fn a_node_alone_says_so() {
+fn reports_quorum_bootstrap_quota_and_downgrade_states() {
     let alone = v1::StatusResponse {
         leader: String::new(),
         has_quorum: false,
@@ -150,7 +150,7 @@ fn a_node_alone_says_so() {
         ..response()
     };
     let (text, json) = rendered(&StatusReport::of(unformed, &[], 0));
-    assert!(text.starts_with("no mesh yet: n1 waits"), "{text}");
+    assert!(text.starts_with("no mesh yet: n1 is waiting"), "{text}");
     assert_eq!(json["mesh_id"], json!(null));
 
     let filling = v1::StatusResponse {
@@ -159,7 +159,7 @@ fn a_node_alone_says_so() {
     };
     let (text, _) = rendered(&StatusReport::of(filling, &[], 0));
     assert!(
-        text.contains("take 80 % of its quota (800 of 1000 bytes)"),
+        text.contains("use 80 % of its quota (800 of 1000 bytes)"),
         "{text}"
     );
     let unknown = v1::StatusResponse {
@@ -169,7 +169,7 @@ fn a_node_alone_says_so() {
     let (text, _) = rendered(&StatusReport::of(unknown, &[], 0));
     assert!(
         !text.contains("quota"),
-        "an older node does not tell it: {text}"
+        "an older node does not report it: {text}"
     );
 
     let held = v1::StatusResponse {
