@@ -282,7 +282,7 @@ fn skein_matches_recorded_behaviour() {
         let text = serde_json::to_string_pretty(&now).expect("JSON");
         std::fs::write(&file, text + "\n").expect("written");
     }
-    let recorded = std::fs::read_to_string(&file).expect("the file is there");
+    let recorded = std::fs::read_to_string(&file).expect("the file exists");
     let recorded: BTreeMap<String, Transcript> = serde_json::from_str(&recorded).expect("JSON");
     assert_eq!(
         recorded.len(),
@@ -329,7 +329,7 @@ fn envoy_and_skein_treat_the_same_bytes_alike() {
     let [theirs, ours] = std::thread::scope(|scope| {
         let theirs = scope.spawn(|| play_all(envoy.addresses, &theirs, &cases, &cases2));
         let ours = play_all(addresses_of(&mesh), &ours, &cases, &cases2);
-        [theirs.join().expect("it ends"), ours]
+        [theirs.join().expect("it exits"), ours]
     });
     let listed = listed();
     let mut wrong = BTreeMap::new();

@@ -33,7 +33,7 @@ fn voters(node: &Node) -> usize {
     let members = members["members"].as_array().cloned().unwrap_or_default();
     members
         .iter()
-        .filter(|item| item["role"] != "learner")
+        .filter(|member| member["role"] != "learner")
         .count()
 }
 
@@ -44,7 +44,7 @@ fn recover(node: &Node, more: &[&str]) -> CommandOutput {
 
 fn mesh_id(node: &Node) -> String {
     let status = node.status().expect("a status");
-    status["mesh_id"].as_str().expect("a mesh").to_owned()
+    status["mesh_id"].as_str().expect("a mesh id").to_owned()
 }
 
 #[test]
@@ -87,7 +87,9 @@ fn restores_a_three_node_mesh_from_a_snapshot() {
     });
     mesh.wait_synced();
     for node in &mesh.nodes {
-        until("it has all keys", || rows(node)["rows"] == before["rows"]);
+        until("the node has all keys", || {
+            rows(node)["rows"] == before["rows"]
+        });
         assert_ne!(mesh_id(node), old);
     }
     // Revisions continue, and history is available.
@@ -148,7 +150,7 @@ fn a_member_with_a_damaged_disk_recovers_automatically() {
     mesh.nodes[damaged].start();
     mesh.wait_formed();
     let before = rows(&mesh.nodes[(damaged + 1) % 3]);
-    until("it has all keys", || {
+    until("the node has all keys", || {
         rows(&mesh.nodes[damaged])["rows"] == before["rows"]
     });
     let log = mesh.nodes[damaged].log();
@@ -171,7 +173,7 @@ fn assert_rejoins(mesh: &mut Mesh, damaged: usize) {
         mesh.nodes.iter().all(|node| voters(node) == 3)
     });
     let now = rows(&mesh.nodes[(damaged + 1) % 3]);
-    until("it has all keys", || {
+    until("the node has all keys", || {
         rows(&mesh.nodes[damaged])["rows"] == now["rows"]
     });
 }
@@ -216,7 +218,8 @@ fn a_single_node_with_a_damaged_log_recovers_its_applied_state() {
     // Simulate a start that was interrupted while it read the backend.
     std::fs::write(mesh.nodes[0].data.join("rows.opening"), "").unwrap();
     let recovered = recover(&mesh.nodes[0], &["--yes"]).ok().json();
-    assert!(recovered["log_fault"].is_string(), "{recovered}");
+    assert!(recovered["log_error"].is_string(), "{recovered}");
+    assert_eq!(recovered["log_fault"], recovered["log_error"]);
     mesh.nodes[0].start();
     mesh.wait_formed();
     assert_eq!(rows(&mesh.nodes[0])["rows"], before["rows"]);
@@ -265,6 +268,8 @@ fn a_mesh_that_lost_its_quorum_is_recovered_from_one_disk() {
     let recovered = recover(&mesh.nodes[leader], &["--yes"]).ok().json();
     assert_eq!(recovered["mesh_id"], Value::from(old.clone()));
     assert_ne!(recovered["recovered"]["mesh_id"], Value::from(old.clone()));
+    let backup_dir = &recovered["recovered"]["backup_dir"];
+    assert!(backup_dir.is_string() && *backup_dir == recovered["recovered"]["kept"]);
     for node in &mut mesh.nodes {
         node.start();
     }
@@ -273,7 +278,9 @@ fn a_mesh_that_lost_its_quorum_is_recovered_from_one_disk() {
         mesh.nodes.iter().all(|node| voters(node) == 3)
     });
     for node in &mesh.nodes {
-        until("it has all keys", || rows(node)["rows"] == before["rows"]);
+        until("the node has all keys", || {
+            rows(node)["rows"] == before["rows"]
+        });
         assert_ne!(mesh_id(node), old);
     }
     mesh.skein(&["put", "after", "1", "--timeout", "20s"]).ok();
@@ -291,9 +298,9 @@ fn recover_at_a_terminal(node: &Node, reply: &str) -> Option<CommandOutput> {
     let Ok(mut child) = child else {
         assert!(
             std::env::var("CI").as_deref() != Ok("true"),
-            "there is no script in PATH"
+            "`script` is not in PATH"
         );
-        println!("skipped: there is no script in PATH");
+        println!("skipped: `script` is not in PATH");
         return None;
     };
     let mut typed = child.stdin.take().expect("piped");
@@ -328,7 +335,7 @@ fn recover_asks_for_confirmation_on_a_terminal() {
         "{message}"
     );
     assert!(!kept(&mesh.nodes[0]));
-    let agreed = recover_at_a_terminal(&mesh.nodes[0], "yes").expect("it is there");
+    let agreed = recover_at_a_terminal(&mesh.nodes[0], "yes").expect("it exists");
     let message = agreed.ok().stdout;
     assert!(
         message.contains("the only member of the new mesh"),

@@ -174,7 +174,7 @@ fn client(endpoints: &str) -> Client {
         ..ClientOptions::default()
     };
     let endpoints: Vec<String> = endpoints.split(',').map(str::to_owned).collect();
-    Client::new(&endpoints, options).expect("good endpoints")
+    Client::new(&endpoints, options).expect("valid endpoints")
 }
 
 /// The addresses and certificates that the config refers to.
@@ -336,13 +336,18 @@ async fn write(client: &Client, world: &Topology, writer: u32, stop: &AtomicBool
         ticks.tick().await;
         let (key, value) = world.change(writer, index);
         match value {
-            Some(value) => drop(client.put(put(&value)).await.expect("it is written")),
+            Some(value) => drop(client.put(put(&value)).await.expect("the write succeeds")),
             None => {
                 let request = DeleteRangeRequest {
                     key: key.into(),
                     ..Default::default()
                 };
-                drop(client.delete_range(request).await.expect("it is deleted"));
+                drop(
+                    client
+                        .delete_range(request)
+                        .await
+                        .expect("the delete succeeds"),
+                );
             }
         }
         made += 1;
@@ -352,7 +357,7 @@ async fn write(client: &Client, world: &Topology, writer: u32, stop: &AtomicBool
 
 /// Sends a request whose response takes [`SLOW`].
 fn slow_request(to: SocketAddr) -> Connection {
-    let mut connection = Connection::open(to).expect("it listens there");
+    let mut connection = Connection::open(to).expect("connected");
     let path = format!("/far/{}", SLOW.as_millis());
     let request = format!("GET {path} HTTP/1.1\r\nhost: any\r\n\r\n");
     connection.send(request.as_bytes()).expect("sent");
@@ -443,7 +448,7 @@ struct Session {
 
 impl Session {
     fn tcp(address: SocketAddr) -> Self {
-        let stream = TcpStream::connect(address).expect("it listens");
+        let stream = TcpStream::connect(address).expect("connected");
         stream
             .set_read_timeout(Some(Duration::from_secs(20)))
             .expect("set");
@@ -492,7 +497,7 @@ impl Session {
 
 /// Reads a response that streams for the whole test, and checks that it ends properly.
 fn long_response(address: SocketAddr) -> JoinHandle<()> {
-    let mut stream = TcpStream::connect(address).expect("it listens");
+    let mut stream = TcpStream::connect(address).expect("connected");
     stream
         .write_all(b"GET /far/long HTTP/1.1\r\nhost: any\r\nconnection: close\r\n\r\n")
         .expect("sent");
@@ -506,6 +511,9 @@ fn long_response(address: SocketAddr) -> JoinHandle<()> {
             "{}",
             String::from_utf8_lossy(&all)
         );
-        assert!(all.ends_with("the response was truncated"), "it was cut");
+        assert!(
+            all.ends_with(b"\r\n0\r\n\r\n"),
+            "the response was truncated"
+        );
     })
 }

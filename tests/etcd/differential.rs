@@ -24,8 +24,8 @@ fn etcd_and_skein_return_the_same_responses() {
     if peer::is_missing() {
         return;
     }
-    let asked = std::env::var("SKEIN_SEQUENCES").ok();
-    let cases = asked.map_or(SEQUENCES, |asked| asked.parse().expect("a number"));
+    let requested = std::env::var("SKEIN_SEQUENCES").ok();
+    let cases = requested.map_or(SEQUENCES, |requested| requested.parse().expect("a number"));
     let mesh = Mesh::start(1);
     let etcd = Etcd::start(&mesh.subnet, mesh.dir.path());
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -25,9 +25,9 @@ pub(crate) fn is_missing() -> bool {
     }
     assert!(
         std::env::var("CI").as_deref() != Ok("true"),
-        "there is no etcdctl in PATH; install it (Debian: etcd-client)"
+        "etcdctl is not in PATH; install it (Debian: etcd-client)"
     );
-    println!("skipped: there is no etcdctl in PATH");
+    println!("skipped: etcdctl is not in PATH");
     true
 }
 
@@ -64,7 +64,7 @@ fn txn(mesh: &Mesh, parts: [&str; 3], arguments: &[&str]) -> CommandOutput {
         lines.for_each(|line| writeln!(stdin, "{line}").expect("written"));
     }
     drop(stdin);
-    child.wait_with_output().expect("it ends").into()
+    child.wait_with_output().expect("it exits").into()
 }
 
 /// The lines of standard output.
@@ -223,14 +223,17 @@ fn lists_members_and_endpoint_status() {
         .ok()
         .json();
     let members = members["members"].as_array().expect("members");
-    let mut names: Vec<_> = members.iter().map(|item| item["name"].as_str()).collect();
+    let mut names: Vec<_> = members
+        .iter()
+        .map(|member| member["name"].as_str())
+        .collect();
     names.sort();
     assert_eq!(names, [Some("n1"), Some("n2"), Some("n3")]);
     let urls = |index: usize| format!("http://{}", mesh.nodes[index].client());
     assert!(
         members
             .iter()
-            .any(|item| item["clientURLs"] == json!([urls(0)])),
+            .any(|member| member["clientURLs"] == json!([urls(0)])),
         "{members:?}"
     );
     let table = etcdctl(&mesh, &["member", "list", "-w", "table"]).ok();
@@ -244,7 +247,7 @@ fn lists_members_and_endpoint_status() {
         let endpoints = status.as_array().expect("endpoints");
         assert_eq!(endpoints.len(), 3, "{status}");
         let leads =
-            |item: &&Value| item["Status"]["leader"] == item["Status"]["header"]["member_id"];
+            |member: &&Value| member["Status"]["leader"] == member["Status"]["header"]["member_id"];
         let leaders: Vec<&Value> = endpoints.iter().filter(leads).collect();
         assert_eq!(leaders.len(), 1, "{status}");
         let address = leaders[0]["Endpoint"].as_str().expect("an address");
@@ -260,7 +263,7 @@ fn member(mesh: &Mesh, via: usize, name: &str) -> Option<(String, String)> {
     let members = mesh.nodes[via].skein(&["member", "list", "-o", "json"]);
     let members = members.ok().json();
     let members = members["members"].as_array().expect("members").clone();
-    let member = members.into_iter().find(|item| item["name"] == name)?;
+    let member = members.into_iter().find(|member| member["name"] == name)?;
     let id = member["id"].as_str()?.trim_start_matches('0').to_owned();
     Some((id, member["role"].as_str()?.to_owned()))
 }
@@ -402,7 +405,7 @@ fn valid_config_is_applied_and_referenced_resources_cannot_be_deleted() {
         until("every node proxies", || {
             get(node.address(8080), "any", "/x").is_ok_and(|response| response.body == "one /x 0\n")
         });
-        let revision = &node.status().expect("it answers")["a status"];
+        let revision = &node.status().expect("a status")["config_revision"];
         assert_eq!(revision, 2, "one for each accepted change");
     }
     let in_use = etcdctl(&mesh, &["del", "/skein/config/default/Cluster/web"]).exits(1);

@@ -64,14 +64,14 @@ impl Lines {
         let pid = i32::try_from(self.child.id()).ok();
         let pid = pid
             .and_then(rustix::process::Pid::from_raw)
-            .expect("it runs");
+            .expect("the process is running");
         rustix::process::kill_process(pid, rustix::process::Signal::TERM)
             .expect("the signal is sent");
     }
 
     /// Waits for the exit status.
     pub(crate) fn ended(&mut self) -> ExitStatus {
-        self.child.wait().expect("it ends")
+        self.child.wait().expect("it exits")
     }
 
     /// The next `count` lines.

@@ -336,19 +336,24 @@ impl Node {
 
     /// Waits for the exit status.
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        self.child.take().expect("it runs").wait().expect("it ends")
+        self.child
+            .take()
+            .expect("the process is running")
+            .wait()
+            .expect("it exits")
     }
 
     /// Sends a signal.
     pub(crate) fn signal(&self, signal: rustix::process::Signal) {
-        let id = i32::try_from(self.child.as_ref().expect("it runs").id()).expect("a pid");
+        let id = i32::try_from(self.child.as_ref().expect("the process is running").id())
+            .expect("a pid");
         let pid = rustix::process::Pid::from_raw(id).expect("a pid");
         rustix::process::kill_process(pid, signal).expect("signalled");
     }
 
     /// Its process id.
     pub(crate) fn pid(&self) -> u32 {
-        self.child.as_ref().expect("it runs").id()
+        self.child.as_ref().expect("the process is running").id()
     }
 
     /// Its client address.

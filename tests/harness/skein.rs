@@ -93,7 +93,7 @@ pub(crate) fn skein_with_input(arguments: &[&str], input: &[u8]) -> CommandOutpu
         // A command that refuses its input early closes the pipe.
         let _ = pipe.write_all(&input);
     });
-    let output = child.wait_with_output().expect("it ends");
+    let output = child.wait_with_output().expect("it exits");
     writing.join().expect("written");
     output.into()
 }

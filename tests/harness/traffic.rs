@@ -233,7 +233,7 @@ impl Sender {
 
     async fn get_http2(&self, mut connection: http2::SendRequest<Empty<Bytes>>) -> Outcome {
         let request = hyper::Request::get(format!("http://{}/", self.host));
-        let request = request.body(Empty::new()).expect("a good request");
+        let request = request.body(Empty::new()).expect("a valid request");
         let response = match connection.send_request(request).await {
             Ok(response) => response,
             Err(error) if is_unprocessed(&error) => {

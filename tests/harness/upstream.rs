@@ -151,7 +151,7 @@ fn serve(mut stream: TcpStream, shared: &Shared, name: &str) {
             shared.requests.fetch_add(1, Ordering::Relaxed);
         }
         let status = match is_probe && shared.sick.load(Ordering::Relaxed) {
-            true => "503 Sick",
+            true => "503 Service Unavailable",
             false => "200 OK",
         };
         let text = format!("{name} {path} {}\n", body.len());

@@ -96,7 +96,7 @@ fn client(endpoints: &[String]) -> Client {
         deadline: Duration::from_secs(20),
         ..ClientOptions::default()
     };
-    Client::new(endpoints, options).expect("good endpoints")
+    Client::new(endpoints, options).expect("valid endpoints")
 }
 
 /// Writes sequential keys and returns those that were acknowledged.

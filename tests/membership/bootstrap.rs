@@ -237,7 +237,7 @@ fn members_that_all_moved_at_once_find_each_other_by_gossip() {
         let url = format!("http://{}:2390", mesh.nodes[index].ip);
         let name = mesh.nodes[index].name.clone();
         until("every node records every address", || {
-            (0..3).all(|asked| recorded(&mesh, asked, &name).is_some_and(|(peer, _)| peer == url))
+            (0..3).all(|via| recorded(&mesh, via, &name).is_some_and(|(peer, _)| peer == url))
         });
     }
     assert_eq!(mesh_ids(&mesh), before);
@@ -258,8 +258,11 @@ fn a_replaced_member_that_returns_reports_it_and_stays_out() {
     let settled = |mesh: &Mesh| {
         let members = mesh.nodes[1].skein(&["members", "-o", "json"]).json();
         let members = members["members"].as_array().expect("members").clone();
-        let ids: Vec<_> = members.iter().map(|item| item["id"].to_string()).collect();
-        (ids.len() == 3 && members.iter().all(|item| item["role"] != "learner")).then_some(ids)
+        let ids: Vec<_> = members
+            .iter()
+            .map(|member| member["id"].to_string())
+            .collect();
+        (ids.len() == 3 && members.iter().all(|member| member["role"] != "learner")).then_some(ids)
     };
     let founders = settled(&mesh);
     mesh.nodes[0].kill();

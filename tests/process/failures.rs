@@ -214,7 +214,7 @@ fn without_quorum_a_damaged_last_known_good_file_falls_back_to_the_local_store()
     let file = mesh.nodes[1].data.join("last-known-good.json");
     std::fs::write(&file, "nonsense").unwrap();
     mesh.nodes[1].start();
-    until("it serves", || serves(&mesh.nodes[1]));
+    until("the node serves traffic", || serves(&mesh.nodes[1]));
     let path = file.display().to_string();
     assert!(mesh.nodes[1].log().contains(&path));
 }

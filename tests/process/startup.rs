@@ -233,7 +233,7 @@ fn flags_override_the_config_file() {
     std::fs::write(&file, settings).unwrap();
     let mut node = lone("n1", &subnet, 1, dir.path()).with(&["--config", file.to_str().unwrap()]);
     node.start();
-    until("it leads", || {
+    until("the node leads", || {
         node.status_of("n1").is_some_and(|own| {
             own["role"] == "leader" && own["zone"] == "z1" && own["labels"]["tier"] == "edge"
         })
@@ -268,7 +268,7 @@ fn a_stopped_node_leaves_gracefully_and_resumes_after_a_restart() {
 
         mesh.nodes[index].start();
         mesh.wait_formed();
-        until("it has caught up", || {
+        until("the node has caught up", || {
             mesh.nodes[index].skein(&["get", "a", "--local"]).stdout == format!("{name}\n")
         });
         assert_eq!(mesh.nodes[index].status_of(&name).unwrap()["id"], id);

@@ -102,7 +102,7 @@ fn a_dns_failure_is_a_warning_and_does_not_block_config_changes() {
     until("the log reports that the name has no endpoints", || {
         let log = mesh.nodes[0].log();
         let mut lines = log.lines().filter(|line| line.contains("none.test"));
-        lines.any(|line| line.contains("it has no endpoints of before"))
+        lines.any(|line| line.contains("it has no endpoints"))
     });
     let response = get(mesh.nodes[1].address(8080), "any", "/").unwrap();
     assert!(response.body.starts_with("blue "), "{response:?}");

@@ -10,7 +10,10 @@ use crate::harness::{Mesh, Upstream, get, until, until_some};
 /// Routes everything to these endpoints, with frequent health checks. Retries are off, so responses
 /// show which endpoints are in rotation.
 fn config(endpoints: &[SocketAddr]) -> String {
-    let endpoints: Vec<_> = endpoints.iter().map(|item| format!("\"{item}\"")).collect();
+    let endpoints: Vec<_> = endpoints
+        .iter()
+        .map(|endpoint| format!("\"{endpoint}\""))
+        .collect();
     format!(
         "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
          kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{{ to: all, retry: {{ times: 0 }} }}]\n---\n\
@@ -139,7 +142,7 @@ fn a_cluster_on_one_node_has_all_its_endpoints_checked() {
             .unwrap();
         let found = endpoints
             .iter()
-            .filter(|item| item["health"]["verdict"] == "unhealthy");
+            .filter(|endpoint| endpoint["health"]["verdict"] == "unhealthy");
         found.count() == dead.len()
     });
 }

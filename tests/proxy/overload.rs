@@ -31,7 +31,7 @@ fn excess_clients_get_a_quick_503_and_leave_descriptors_for_the_node() {
     let upstream = Upstream::start("up", (mesh.subnet.ip(100), 8000));
     mesh.apply(&upstream.config());
     let node = &mesh.nodes[0];
-    until("it serves", || status(node) == Some(200));
+    until("the node serves traffic", || status(node) == Some(200));
     // Open more connections than the descriptor limit. Admitted ones stay idle and keep their
     // slots.
     let mut clients: Vec<TcpStream> = Vec::new();
@@ -64,7 +64,7 @@ fn descriptor_exhaustion_does_not_spin_the_cpu() {
     let upstream = Upstream::start("up", (mesh.subnet.ip(100), 8000));
     mesh.apply(&upstream.config());
     let node = &mesh.nodes[0];
-    until("it serves", || status(node) == Some(200));
+    until("the node serves traffic", || status(node) == Some(200));
     let open = std::fs::read_dir(format!("/proc/{}/fd", node.pid())).unwrap();
     let few = Rlimit {
         current: Some(open.count() as u64 + 5),

@@ -36,7 +36,7 @@ fn after_a_stall_a_response_does_not_queue_behind_all_new_requests() {
     old.send(b"GET /old HTTP/1.1\r\nhost: any\r\n\r\n").unwrap();
     let (mut accepted, _) = upstream.accept().unwrap();
     let mut head = BufReader::new(&accepted).lines().map(Result::unwrap);
-    head.find(String::is_empty).expect("a whole request");
+    head.find(String::is_empty).expect("a complete request");
     let mut burst: Vec<Connection> = (0..BURST).map(|_| connect()).collect();
     until("all are accepted", || {
         node.metric("http_downstream_cx_active") > BURST as f64

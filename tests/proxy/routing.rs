@@ -9,7 +9,10 @@ use crate::harness::{Connection, Mesh, Traffic, Upstream, get, request, send_raw
 const WEB: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n";
 
 fn cluster(name: &str, endpoints: &[SocketAddr]) -> String {
-    let endpoints: Vec<_> = endpoints.iter().map(|item| format!("\"{item}\"")).collect();
+    let endpoints: Vec<_> = endpoints
+        .iter()
+        .map(|endpoint| format!("\"{endpoint}\""))
+        .collect();
     let endpoints = endpoints.join(", ");
     format!("---\nkind: Cluster\nname: {name}\nendpoints: [{endpoints}]\n")
 }
@@ -214,7 +217,7 @@ fn a_listener_that_moves_finishes_requests_in_flight() {
     assert_eq!((response.status, &*response.body), (200, "late"));
     assert!(!response.is_keep_alive(), "{response:?}");
     // The new port serves.
-    let answering = std::thread::spawn(move || {
+    let responder = std::thread::spawn(move || {
         // The node may reuse its upstream connection.
         let response = b"HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nnew";
         let mut rest = [0; 1024];
@@ -228,7 +231,7 @@ fn a_listener_that_moves_finishes_requests_in_flight() {
         }
     });
     assert_eq!(get(node.address(8081), "any", "/new").unwrap().body, "new");
-    answering.join().unwrap();
+    responder.join().unwrap();
     let listeners = node.status_of("n1").unwrap()["listeners"].clone();
     assert_eq!(listeners.as_array().unwrap().len(), 1, "{listeners}");
 }

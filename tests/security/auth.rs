@@ -94,7 +94,7 @@ fn commands_authenticate_and_are_limited_by_roles() {
     putting.args(both).env("SKEIN_PASSWORD", "another password");
     let mut putting = putting.stdin(Stdio::piped()).spawn().expect("it starts");
     let mut input = putting.stdin.take().expect("a pipe");
-    input.write_all(b"geheim\nw").expect("written");
+    input.write_all(b"s3cret\nw").expect("written");
     drop(input);
     assert!(putting.wait().expect("an end").success());
     assert_eq!(ann(&mesh, &["get", "shop/1"]).ok().stdout, "w\n");
@@ -116,7 +116,7 @@ fn commands_authenticate_and_are_limited_by_roles() {
 /// Adds `ann` with the role `shop`, which may read and write `shop/`. Returns her password file.
 fn add_ann(mesh: &Mesh) -> String {
     let file = mesh.dir.path().join("ann.password");
-    std::fs::write(&file, "geheim\n").expect("written");
+    std::fs::write(&file, "s3cret\n").expect("written");
     let file = file.to_str().expect("UTF-8").to_owned();
     let prefix = ["readwrite", "shop/", "--prefix"];
     for arguments in [
@@ -272,13 +272,13 @@ fn a_restore_with_a_bumped_revision_keeps_the_users() {
     let bump = ["--bump-revision", "1000", "--data-dir", &data];
     harness::skein(&[&["snapshot", "restore", file], &bump[..]].concat()).ok();
     later.nodes[0].start();
-    until("it serves", || {
+    until("the node serves traffic", || {
         run_as(&later, "root:r00t", &["get", "shop/1"]).code == 0
     });
-    let got = run_as(&later, "ann:geheim", &["get", "shop/1", "-o", "json"]);
+    let got = run_as(&later, "ann:s3cret", &["get", "shop/1", "-o", "json"]);
     let revision = got.ok().json()["revision"].as_i64();
     assert!(revision > Some(1000), "{revision:?}");
-    run_as(&later, "ann:geheim", &["get", "x"]).exits(1);
+    run_as(&later, "ann:s3cret", &["get", "x"]).exits(1);
     run_as(&later, "ann:wrong", &["get", "shop/1"]).exits(1);
     later.skein(&["get", "shop/1"]).exits(1);
 }
@@ -306,7 +306,7 @@ fn etcdctl_manages_users_and_authenticates() {
         role.contains("shop/") && role.contains("KV Write"),
         "{role}"
     );
-    run(&["user", "add", "ann:geheim"]);
+    run(&["user", "add", "ann:s3cret"]);
     run(&["user", "grant-role", "ann", "shop"]);
     // etcdctl creates and grants the role root if necessary.
     assert_eq!(run(&["auth", "enable"]), "Authentication Enabled\n");
@@ -323,18 +323,18 @@ fn etcdctl_manages_users_and_authenticates() {
     assert_ne!(wrong.code, 0, "etcdctl uses its own exit codes for this");
     let text = "etcdserver: authentication failed, invalid user ID or password";
     assert!(wrong.stderr.contains(text), "{}", wrong.stderr);
-    run_as("ann:geheim", &["put", "shop/1", "v"]).ok();
-    run_as("ann:geheim", &["get", "a"]).ok();
-    let denied = run_as("ann:geheim", &["put", "a", "v"]).exits(1);
+    run_as("ann:s3cret", &["put", "shop/1", "v"]).ok();
+    run_as("ann:s3cret", &["get", "a"]).ok();
+    let denied = run_as("ann:s3cret", &["put", "a", "v"]).exits(1);
     assert!(
         denied.stderr.contains("etcdserver: permission denied"),
         "{}",
         denied.stderr
     );
-    run_as("ann:geheim", &["get", "shop/", "--from-key"]).exits(1);
-    run_as("ann:geheim", &["user", "list"]).exits(1);
-    run_as("ann:geheim", &["member", "list"]).ok();
-    run_as("ann:geheim", &["endpoint", "health"]).ok();
+    run_as("ann:s3cret", &["get", "shop/", "--from-key"]).exits(1);
+    run_as("ann:s3cret", &["user", "list"]).exits(1);
+    run_as("ann:s3cret", &["member", "list"]).ok();
+    run_as("ann:s3cret", &["endpoint", "health"]).ok();
 }
 
 #[test]
@@ -347,7 +347,7 @@ fn etcdctl_lists_and_deletes_users_and_roles() {
     add_ann(&mesh);
     let run_as =
         |user: &str, arguments: &[&str]| etcdctl(&mesh, &[arguments, &["--user", user]].concat());
-    run_as("ann:geheim", &["get", "shop/1"]).ok();
+    run_as("ann:s3cret", &["get", "shop/1"]).ok();
     let users = run_as("root:r00t", &["user", "list"]).ok().stdout;
     assert_eq!(users, "ann\nroot\n");
     let user = run_as("root:r00t", &["user", "get", "ann", "--detail"])
@@ -356,10 +356,10 @@ fn etcdctl_lists_and_deletes_users_and_roles() {
     assert!(user.contains("Role shop"), "{user}");
     run_as("root:r00t", &["user", "delete", "root"]).exits(1);
     run_as("root:r00t", &["user", "revoke-role", "ann", "shop"]).ok();
-    run_as("ann:geheim", &["get", "shop/1"]).exits(1);
+    run_as("ann:s3cret", &["get", "shop/1"]).exits(1);
     run_as("root:r00t", &["role", "delete", "shop"]).ok();
     run_as("root:r00t", &["user", "delete", "ann"]).ok();
-    assert_ne!(run_as("ann:geheim", &["get", "a"]).code, 0);
+    assert_ne!(run_as("ann:s3cret", &["get", "a"]).code, 0);
     assert_eq!(
         run_as("root:r00t", &["auth", "disable"]).ok().stdout,
         "Authentication Disabled\n"

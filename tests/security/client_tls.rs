@@ -90,9 +90,9 @@ fn etcdctl(mesh: &Mesh, arguments: &[&str], tls: &[String]) -> Option<CommandOut
     if result.is_err() {
         assert!(
             std::env::var("CI").as_deref() != Ok("true"),
-            "there is no etcdctl in PATH"
+            "etcdctl is not in PATH"
         );
-        println!("skipped in part: there is no etcdctl in PATH");
+        println!("skipped in part: etcdctl is not in PATH");
     }
     result.ok().map(CommandOutput::from)
 }
@@ -145,12 +145,12 @@ fn the_client_port_accepts_only_trusted_certificates() {
         ca,
     ]);
     for (result, part) in [
-        (none, "give --cert and --key"),
+        (none, "set --cert and --key"),
         (with(&foreign), "does not trust"),
     ] {
         let message = result.exits(1).stderr;
         assert!(
-            message.contains("not let in") && message.contains(part),
+            message.contains("TLS handshake rejected") && message.contains(part),
             "{message}"
         );
         assert!(!message.contains("outcome is unknown"), "{message}");
@@ -162,7 +162,7 @@ fn the_client_port_accepts_only_trusted_certificates() {
     // The server's certificate is checked, too.
     let message = guarded.get_with(&["--cacert", other.ca()]).exits(1).stderr;
     assert!(
-        message.contains("not trusted here") && message.contains("--cacert"),
+        message.contains("a CA that is not trusted") && message.contains("--cacert"),
         "{message}"
     );
 
@@ -174,7 +174,7 @@ fn the_client_port_accepts_only_trusted_certificates() {
     let trusting: Vec<String> = vec!["--cacert".into(), ca.into()];
     let foreign = foreign.arguments(&guarded.ca);
     for tls in [trusting, foreign, expired.arguments(&guarded.ca)] {
-        let refused = etcdctl(mesh, &["get", "a"], &tls).expect("it is there");
+        let refused = etcdctl(mesh, &["get", "a"], &tls).expect("it exists");
         assert_ne!(refused.code, 0, "{tls:?}: {}", refused.stdout);
     }
 }
@@ -225,11 +225,11 @@ fn tls_with_auth_requires_both_a_certificate_and_a_password() {
     let wrong = wrong.exits(1).stderr;
     assert!(wrong.contains("authentication failed"), "{wrong}");
     // A password alone is not enough, nor is a certificate for the other port.
-    let peer = peer_ca.issue("stranger", &[]);
+    let peer = peer_ca.issue("outsider", &[]);
     let address = mesh.nodes[0].client();
     let fixed = ["get", "n1", "--endpoints", &address, "--cacert", ca.ca()];
     let bare = skein(&[&fixed[..], &root].concat()).exits(1).stderr;
-    assert!(bare.contains("not let in"), "{bare}");
+    assert!(bare.contains("TLS handshake rejected"), "{bare}");
     let pair = ["--cert", &peer.cert, "--key", &peer.key];
     let foreign = skein(&[&fixed[..], &root, &pair].concat());
     let foreign = foreign.exits(1).stderr;
@@ -307,7 +307,7 @@ fn a_protocol_mismatch_gets_an_error_and_does_not_affect_other_clients() {
         message.contains(&format!("use http://{address}")),
         "{message}"
     );
-    until("it is counted there", || {
+    until("the mismatch is counted", || {
         plain.nodes[0].metric("skein_port_strangers_total{port=\"client\"}") > 0.5
     });
     plain.skein(&["put", "a", "1"]).ok();
@@ -354,7 +354,7 @@ fn valid_certificate_files_are_reloaded_and_invalid_ones_ignored() {
     });
     // The CA file now holds the new CA: the server is trusted, but the old client is not.
     let old = node.skein(&["get", "a"]).exits(1).stderr;
-    assert!(old.contains("not let in"), "{old}");
+    assert!(old.contains("TLS handshake rejected"), "{old}");
     assert!(node.metric("skein_tls_reloads{port=\"client\"}") > 0.5);
 }
 
@@ -380,7 +380,7 @@ fn a_node_that_starts_with_an_expired_certificate_still_proxies() {
     guarded.mesh.apply(&upstream.config());
     let ip = guarded.mesh.nodes[0].ip;
     let serves = || get((ip, 8080).into(), "any", "/").is_ok_and(|response| response.status == 200);
-    until("it serves", serves);
+    until("the node serves traffic", serves);
     guarded.mesh.nodes[0].stop();
     let renewed = guarded.ca.issue("renewed", &[ip]);
     let expired = guarded.ca.issue_expired("expired", &[ip]);
@@ -426,7 +426,7 @@ fn unusable_tls_files_fail_at_startup() {
     refused(
         1,
         &[cert, &good.cert, key, &other.key],
-        &[&other.key, &good.cert, "not the key"],
+        &[&other.key, &good.cert, "does not match"],
     );
     refused(
         1,
@@ -461,6 +461,6 @@ fn unusable_tls_files_fail_at_startup() {
     refused(
         1,
         &["--cert-file", &good.cert, "--key-file", &other.key],
-        &["not the key"],
+        &["does not match"],
     );
 }

@@ -57,7 +57,10 @@ fn nodes_replicate_and_forward_over_tls_and_reject_untrusted_peers() {
     let foreign = other.issue("foreign", &[]);
     let node = &mesh.nodes[0];
     let message = call(node, &["--cacert", ca.ca()]);
-    assert!(message.contains("asks for a certificate"), "{message}");
+    assert!(
+        message.contains("requires a client certificate"),
+        "{message}"
+    );
     let with = |pair: &Pair| {
         call(
             node,
@@ -73,12 +76,12 @@ fn nodes_replicate_and_forward_over_tls_and_reject_untrusted_peers() {
     };
     let message = with(&foreign);
     assert!(
-        message.contains("not let in") && message.contains("does not trust"),
+        message.contains("TLS handshake rejected") && message.contains("does not trust"),
         "{message}"
     );
     let message = with(&pairs[1]);
     assert!(
-        !message.contains("not let in"),
+        !message.contains("TLS handshake rejected"),
         "a certificate of the CA passes the handshake: {message}"
     );
     let mismatches = || node.metric("skein_port_strangers_total{port=\"peer\"}");

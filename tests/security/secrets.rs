@@ -229,7 +229,7 @@ fn bad(good: &str, first: &Pair, second: &Pair) -> Vec<(String, &'static str)> {
     vec![
         (
             key(other),
-            "private_key: it is not the key of the certificate",
+            "private_key: the key does not match the certificate",
         ),
         (
             key(pem.replace('\n', "\\n")),
@@ -313,7 +313,7 @@ fn a_node_that_lost_its_data_keys_gets_them_again() {
     });
     let made = keys(0).expect("read");
     for node in &mesh.nodes {
-        let file = std::fs::metadata(node.data.join("data-keys")).expect("it is there");
+        let file = std::fs::metadata(node.data.join("data-keys")).expect("it exists");
         assert_eq!(file.permissions().mode() & 0o777, 0o600);
     }
 
@@ -363,16 +363,16 @@ fn a_key_rotation_completes_despite_node_failures() {
 
     // Rotate through a follower while one node is down, then kill the leader.
     let leader = mesh.leader();
-    let (asked, away) = ((leader + 1) % 3, (leader + 2) % 3);
-    mesh.nodes[away].stop();
-    let rotated = mesh.nodes[asked].skein(&["secret", "rotate-key", "-o", "json"]);
+    let (follower, stopped) = ((leader + 1) % 3, (leader + 2) % 3);
+    mesh.nodes[stopped].stop();
+    let rotated = mesh.nodes[follower].skein(&["secret", "rotate-key", "-o", "json"]);
     let rotated = rotated.ok().json();
     assert_eq!(rotated["secrets"], 1);
     let id = rotated["key_id"].as_str().expect("an id").to_owned();
     mesh.nodes[leader].kill();
-    mesh.nodes[away].start();
+    mesh.nodes[stopped].start();
     until("two nodes have deleted the old key", || {
-        [asked, away]
+        [follower, stopped]
             .iter()
             .all(|index| !file(&mesh, *index).contains(&old))
     });
@@ -382,7 +382,7 @@ fn a_key_rotation_completes_despite_node_failures() {
         !file(&mesh, leader).contains(&old)
     });
     until("all nodes still serve TLS", || {
-        (0..3).all(|of| serves_tls(&mesh, asked, of))
+        (0..3).all(|of| serves_tls(&mesh, follower, of))
     });
     let kept = mesh.skein(&["get", PATH]).ok().stdout;
     assert!(kept.contains(&format!("sealed:{id}:")), "{kept}");

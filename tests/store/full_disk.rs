@@ -139,7 +139,7 @@ fn a_reopened_store_never_serves_older_state_than_before_the_disk_was_full() {
     }
     first.signal(Signal::CONT);
     second.signal(Signal::CONT);
-    until("it has caught up", || count() == Some(written));
+    until("the node has caught up", || count() == Some(written));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn a_node_started_on_a_full_disk_serves_and_recovers_when_space_is_freed() {
     mesh.skein(&["put", "k", "v"]).ok();
     mesh.nodes[2].start_on_small_disk("dd if=/dev/zero of=ballast bs=4k");
     let damaged = &mesh.nodes[2];
-    until("it serves", || serves(damaged));
+    until("the node serves traffic", || serves(damaged));
     let value = "x".repeat(10_000);
     until("the node notices the full disk", || {
         mesh.nodes[0].skein(&["put", "much", &value]).ok();
@@ -168,7 +168,7 @@ fn a_node_on_a_read_only_disk_serves_and_recovers_when_it_is_writable() {
     // File systems are remounted read-only after an error.
     mesh.nodes[2].start_on_small_disk("mount -o remount,ro .");
     let damaged = &mesh.nodes[2];
-    until("it serves", || serves(damaged));
+    until("the node serves traffic", || serves(damaged));
     until("the cause is logged", || {
         damaged.log().contains("is not writable")
     });

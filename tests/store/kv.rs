@@ -26,7 +26,14 @@ fn error(result: &CommandOutput) -> (String, String) {
     let error = &error["error"];
     assert_eq!(
         fields(error),
-        ["kind", "exit_code", "message", "faults"],
+        [
+            "kind",
+            "reason",
+            "exit_code",
+            "message",
+            "diagnostics",
+            "faults"
+        ],
         "{error}"
     );
     assert_eq!(error["exit_code"], result.code);
@@ -46,7 +53,7 @@ fn client(endpoints: &[String]) -> Client {
         deadline: Duration::from_secs(20),
         ..ClientOptions::default()
     };
-    Client::new(endpoints, options).expect("good endpoints")
+    Client::new(endpoints, options).expect("valid endpoints")
 }
 
 fn put(key: impl Into<String>, value: impl Into<String>) -> pb::PutRequest {
@@ -244,12 +251,12 @@ fn every_failure_has_its_exit_code_and_kind() {
     assert_eq!(kind(reserved), "refused");
     let garbage = run(&["put", "/skein/config/default/Cluster/x", "garbage"]);
     assert_eq!(kind(garbage.exits(3)), "refused");
-    let nobody = format!("{}:2379", mesh.subnet.ip(99));
-    let unreachable = skein(&["get", "a", "-o", "json", "--endpoints", &nobody]).exits(1);
+    let closed = format!("{}:2379", mesh.subnet.ip(99));
+    let unreachable = skein(&["get", "a", "-o", "json", "--endpoints", &closed]).exits(1);
     let (kind, message) = error(&unreachable);
     assert_eq!(kind, "unreachable");
     assert!(
-        message.contains(&nobody) && message.contains("refused"),
+        message.contains(&closed) && message.contains("refused"),
         "{message}"
     );
     let unreadable = skein(&["get", "a", "-o", "json", "--endpoints", "a b"]).exits(2);
@@ -274,9 +281,9 @@ fn reading_compacted_history_is_a_clear_error() {
     assert_eq!(mesh.skein(&["get", "a"]).ok().stdout, "3\n");
 
     let watch = mesh.skein(&["watch", "a", "--rev", "2", "--limit", "1"]);
-    let said = watch.exits(1).stderr;
-    assert!(said.contains("history begins at revision 3"), "{said}");
-    assert!(said.contains("read the keys again"), "{said}");
+    let text = watch.exits(1).stderr;
+    assert!(text.contains("history begins at revision 3"), "{text}");
+    assert!(text.contains("read the keys again"), "{text}");
 }
 
 #[test]
@@ -290,10 +297,10 @@ fn an_oversized_value_is_a_clear_error() {
     let fits = 1_500_000;
     for node in &mesh.nodes {
         write(fits, node).ok();
-        for (bytes, said) in [(3 << 19, "too large"), (8 << 20, "larger than max")] {
+        for (bytes, text) in [(3 << 19, "too large"), (8 << 20, "larger than max")] {
             let (kind, message) = error(&write(bytes, node).exits(1));
             assert_eq!(kind, "failed", "{message}");
-            assert!(message.contains(said), "{message}");
+            assert!(message.contains(text), "{message}");
         }
         let read = node.skein(&["get", "big", "--print-value-only"]).ok();
         assert_eq!(read.stdout.len(), fits + 1);
@@ -355,10 +362,10 @@ fn a_write_fails_over_only_if_it_was_certainly_not_proposed() {
     let mesh = Mesh::start(3);
     let leader = mesh.leader();
     let follower = &mesh.nodes[(leader + 1) % 3];
-    let nobody = format!("{}:2379", mesh.subnet.ip(99));
+    let closed = format!("{}:2379", mesh.subnet.ip(99));
 
     // The connection is refused, so nothing was proposed.
-    let both = format!("{nobody},{}", follower.client());
+    let both = format!("{closed},{}", follower.client());
     skein(&["put", "a", "1", "--endpoints", &both]).ok();
     assert_eq!(
         skein(&["get", "a", "--endpoints", &both]).ok().stdout,
@@ -444,7 +451,7 @@ fn a_write_waits_for_briefly_stalled_followers() {
         // Let the write arrive first; a later one would prove nothing.
         std::thread::sleep(Duration::from_millis(500));
         signal_followers(Signal::CONT);
-        writing.join().expect("it ends").ok();
+        writing.join().expect("it exits").ok();
     });
     assert_eq!(mesh.skein(&["get", "a"]).ok().stdout, "1\n");
 }
@@ -575,7 +582,7 @@ fn a_node_far_behind_catches_up_by_a_snapshot() {
         revision
     });
     mesh.nodes[late].start();
-    until("it has caught up", || {
+    until("the node has caught up", || {
         let read = mesh.nodes[late].skein(&["get", "k/", "--prefix", "--local", "-o", "json"]);
         read.code == 0 && read.json()["revision"] == last
     });

@@ -1,11 +1,16 @@
-//! The commands, one folder per group.
+//! The commands, one module per command or group of commands.
+//!
+//! The doc comment of a command's struct is its summary in `--help`, and `after_help` holds its
+//! examples.
 
 pub(crate) mod auth;
 pub(crate) mod backup;
+pub(crate) mod completions;
 pub(crate) mod config;
 pub(crate) mod inspect;
 pub(crate) mod keygen;
 pub(crate) mod kv;
+pub(crate) mod man;
 pub(crate) mod member;
 pub(crate) mod node;
 pub(crate) mod register;

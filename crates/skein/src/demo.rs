@@ -19,7 +19,7 @@ use ports::Ports;
 mod deployment;
 mod layout;
 mod ports;
-pub(crate) mod process;
+mod process;
 mod screen;
 mod smoke;
 mod traffic;
@@ -29,8 +29,13 @@ mod writer;
 /// Timeout for forming the mesh and applying its first config.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The flags of `skein demo`.
+/// Run a three-node demo mesh on this machine
 #[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  skein demo                   # follow the instructions; Ctrl-C stops and removes everything
+  skein demo --dir /tmp/mesh   # keep the data, logs and demo.json
+  skein demo --smoke           # run and check a failure scenario unattended")]
 pub(crate) struct Demo {
     /// Keep data, logs and config in DIR [default: a temporary directory, removed on exit]
     #[arg(long, value_name = "DIR")]

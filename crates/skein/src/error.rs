@@ -1,4 +1,4 @@
-//! Command errors, with the exit codes and `error.kind` values documented in docs/cli.md.
+//! Command errors, with the exit codes and `error.reason` values documented in docs/cli.md.
 
 use std::io;
 
@@ -10,8 +10,7 @@ use store_client::ClientError;
 use tonic::Code;
 
 /// The error categories that scripts can distinguish.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ErrorKind {
     /// Any error without a more specific kind.
     Failed,
@@ -20,7 +19,7 @@ pub(crate) enum ErrorKind {
     /// The connection was lost before the response, so a write may or may not have happened.
     OutcomeUnknown,
     /// The config was committed, but not every live node has applied it (`apply --wait`).
-    NotInForce,
+    NotApplied,
     /// The command line is invalid.
     Usage,
     /// The request was rejected and nothing was changed, for example because of an invalid config.
@@ -32,11 +31,33 @@ pub(crate) enum ErrorKind {
 }
 
 impl ErrorKind {
+    /// The value of `error.reason` in JSON.
+    pub(crate) fn reason(self) -> &'static str {
+        match self {
+            Self::Failed => "failed",
+            Self::Unreachable => "unreachable",
+            Self::OutcomeUnknown => "outcome_unknown",
+            Self::NotApplied => "not_applied",
+            Self::Usage => "usage",
+            Self::Refused => "refused",
+            Self::NotFound => "not_found",
+            Self::OutputClosed => "output_closed",
+        }
+    }
+
+    /// The value of `error.kind` in JSON, which keeps the spelling of 0.1.
+    pub(crate) fn released_name(self) -> &'static str {
+        match self {
+            Self::NotApplied => "not_in_force",
+            other => other.reason(),
+        }
+    }
+
     /// The process's exit code.
     pub(crate) fn exit_code(self) -> u8 {
         match self {
             Self::OutputClosed => 0,
-            Self::Failed | Self::Unreachable | Self::OutcomeUnknown | Self::NotInForce => 1,
+            Self::Failed | Self::Unreachable | Self::OutcomeUnknown | Self::NotApplied => 1,
             Self::Usage => 2,
             Self::Refused => 3,
             Self::NotFound => 4,
@@ -227,7 +248,7 @@ mod tests {
             (ErrorKind::Failed, 1),
             (ErrorKind::Unreachable, 1),
             (ErrorKind::OutcomeUnknown, 1),
-            (ErrorKind::NotInForce, 1),
+            (ErrorKind::NotApplied, 1),
             (ErrorKind::Usage, 2),
             (ErrorKind::Refused, 3),
             (ErrorKind::NotFound, 4),

@@ -12,6 +12,7 @@ mod cmd;
 mod demo;
 mod error;
 mod output;
+mod parent;
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();

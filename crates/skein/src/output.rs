@@ -159,9 +159,12 @@ struct ErrorReport<'a> {
 
 #[derive(Serialize)]
 struct ErrorBody<'a> {
-    kind: ErrorKind,
+    kind: &'static str,
+    reason: &'static str,
     exit_code: u8,
     message: &'a str,
+    diagnostics: &'a [DiagnosticLine],
+    /// The 0.1 name of `diagnostics`.
     faults: &'a [DiagnosticLine],
 }
 
@@ -169,9 +172,11 @@ impl<'a> ErrorReport<'a> {
     fn new(error: &'a CommandError) -> Self {
         Self {
             error: ErrorBody {
-                kind: error.kind,
+                kind: error.kind.released_name(),
+                reason: error.kind.reason(),
                 exit_code: error.kind.exit_code(),
                 message: &error.message,
+                diagnostics: &error.diagnostics,
                 faults: &error.diagnostics,
             },
         }
@@ -249,16 +254,19 @@ mod tests {
         let mut notes = Vec::new();
         Output::new(Format::Json, io::sink(), &mut notes).finish(Err(refused()));
         let line: serde_json::Value = serde_json::from_slice(&notes).unwrap();
+        let diagnostics = serde_json::json!([{
+            "text": "a.yaml:3:1: Listener edge: bind: bad; good",
+            "file": "a.yaml", "line": 3, "column": 1,
+        }]);
         assert_eq!(
             line,
             serde_json::json!({"error": {
                 "kind": "refused",
+                "reason": "refused",
                 "exit_code": 3,
                 "message": "config refused; nothing was changed",
-                "faults": [{
-                    "text": "a.yaml:3:1: Listener edge: bind: bad; good",
-                    "file": "a.yaml", "line": 3, "column": 1,
-                }],
+                "diagnostics": diagnostics,
+                "faults": diagnostics,
             }})
         );
         assert_eq!(notes.iter().filter(|byte| **byte == b'\n').count(), 1);

@@ -32,9 +32,9 @@ fn subject(address: SocketAddr, ca: &Authority) -> Result<String, Box<dyn Error>
         min_version: Version::V12,
         alpn: Vec::new(),
     });
-    let calling = calling.expect("a good CA");
+    let calling = calling.expect("a valid CA");
     let session = calling.session(Some("secure.test"), address.ip());
-    let mut session = session.expect("a good name");
+    let mut session = session.expect("a valid name");
     let mut stream = TcpStream::connect_timeout(&address, WAIT_TIMEOUT)?;
     stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     let mut bytes = [0; 4096];

@@ -64,7 +64,7 @@ async fn moves(
         let bind = format!(":{}", to.port());
         let moved = json!({"kind": "Listener", "name": "moves", "bind": bind, "protocol": "http"});
         callers.shared.phase.fetch_add(1, Ordering::SeqCst);
-        client.put(put(&moved)).await.expect("it is written");
+        client.put(put(&moved)).await.expect("the write succeeds");
         let response = in_flight
             .read_response()
             .expect("a response on the old port");

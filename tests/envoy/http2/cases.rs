@@ -67,7 +67,7 @@ impl Case {
 }
 
 /// A request without a body.
-pub(super) fn ask(stream: u32, fields: &[(&str, &str)]) -> Vec<u8> {
+pub(super) fn request(stream: u32, fields: &[(&str, &str)]) -> Vec<u8> {
     let flags = END_STREAM | END_HEADERS;
     frame(HEADERS, flags, stream, &hpack::write(fields))
 }
@@ -87,12 +87,15 @@ pub(super) fn last(stream: u32, data: &[u8]) -> Vec<u8> {
 
 /// A GET with these additional headers.
 pub(super) fn fields(name: &str, fields: &[(&str, &str)]) -> Case {
-    Case::new(name, &[ask(1, &[&GET[..], fields].concat())])
+    Case::new(name, &[request(1, &[&GET[..], fields].concat())])
 }
 
 /// A GET of this path.
 fn path(name: &str, path: &str) -> Case {
-    Case::new(name, &[ask(1, &[GET[0], GET[1], (":path", path), GET[3]])])
+    Case::new(
+        name,
+        &[request(1, &[GET[0], GET[1], (":path", path), GET[3]])],
+    )
 }
 
 /// A POST with these additional headers and this body.
@@ -178,7 +181,7 @@ fn to_http2() -> Vec<Case> {
             &[
                 begin(1, &[POST[0], GET[1], (":path", "/h2/echo"), GET[3]]),
                 data(1, b"hello"),
-                ask(1, &[("x-t", "1")]),
+                request(1, &[("x-t", "1")]),
             ],
         ),
         path("to h2: a request", "/h2/echo?a=b"),
@@ -198,18 +201,18 @@ fn ordinary() -> Vec<Case> {
         Case::new("a body in frames of 16 KiB", &[begin(1, &POST)])
             .then(&[data(1, &[b'a'; 16_384]), data(1, &[b'a'; 16_384])])
             .then(&[data(1, &[b'a'; 16_384]), last(1, &[b'a'; 10_000])]),
-        Case::new("trailers", &[begin(1, &POST), data(1, b"hello"), ask(1, &[("x-t", "1")])]),
-        Case::new("HEAD", &[ask(1, &method("HEAD"))])
+        Case::new("trailers", &[begin(1, &POST), data(1, b"hello"), request(1, &[("x-t", "1")])]),
+        Case::new("HEAD", &[request(1, &method("HEAD"))])
             .responding("HTTP/1.1 200 OK\r\nx-upstream: 1\r\ncontent-length: 10\r\n\r\n"),
-        Case::new("another method", &[ask(1, &method("PROPFIND"))]),
-        Case::new("a lowercase method", &[ask(1, &method("get"))]),
+        Case::new("another method", &[request(1, &method("PROPFIND"))]),
+        Case::new("a lowercase method", &[request(1, &method("get"))]),
         Case::new(
             "OPTIONS in asterisk form",
-            &[ask(1, &[(":method", "OPTIONS"), GET[1], (":path", "*"), GET[3]])],
+            &[request(1, &[(":method", "OPTIONS"), GET[1], (":path", "*"), GET[3]])],
         ),
         Case::new("CONNECT", &[begin(1, &[(":method", "CONNECT"), (":authority", "h:80")])]),
-        Case::new("three concurrent streams", &[ask(1, &GET), ask(3, &GET), ask(5, &GET)]).ends(3),
-        Case::new("sequential requests", &[ask(1, &GET)]).then(&[ask(3, &GET)]).ends(2),
+        Case::new("three concurrent streams", &[request(1, &GET), request(3, &GET), request(5, &GET)]).ends(3),
+        Case::new("sequential requests", &[request(1, &GET)]).then(&[request(3, &GET)]).ends(2),
         Case::new(
             "a fragmented header block",
             &[
@@ -243,12 +246,12 @@ fn ordinary() -> Vec<Case> {
         path("a space in the path", "/a b"),
         path("a fragment", "/a#b"),
         path("a non-ASCII byte in the path", "/\u{e4}"),
-        Case::new("https over plain text", &[ask(1, &[GET[0], (":scheme", "https"), GET[2], GET[3]])]),
-        Case::new("another scheme", &[ask(1, &[GET[0], (":scheme", "ftp"), GET[2], GET[3]])]),
-        Case::new("host for authority", &[ask(1, &[GET[0], GET[1], GET[2], ("host", "h")])]),
-        Case::new("no host", &[ask(1, &GET[..3])]),
-        Case::new("an empty authority", &[ask(1, &[GET[0], GET[1], GET[2], (":authority", "")])]),
-        Case::new("a user in authority", &[ask(1, &[GET[0], GET[1], GET[2], (":authority", "u@h")])]),
+        Case::new("https over plain text", &[request(1, &[GET[0], (":scheme", "https"), GET[2], GET[3]])]),
+        Case::new("another scheme", &[request(1, &[GET[0], (":scheme", "ftp"), GET[2], GET[3]])]),
+        Case::new("host for authority", &[request(1, &[GET[0], GET[1], GET[2], ("host", "h")])]),
+        Case::new("no host", &[request(1, &GET[..3])]),
+        Case::new("an empty authority", &[request(1, &[GET[0], GET[1], GET[2], (":authority", "")])]),
+        Case::new("a user in authority", &[request(1, &[GET[0], GET[1], GET[2], (":authority", "u@h")])]),
         fields("host with authority", &[("host", "h")]),
         fields("another host with authority", &[("host", "other")]),
         fields("a split cookie", &[("cookie", "a=1"), ("cookie", "b=2")]),
@@ -272,12 +275,12 @@ fn ordinary() -> Vec<Case> {
             "a".repeat(100_000)
         )),
         Case::new("a reset, and the next request", &[begin(1, &POST)])
-            .then(&[frame(RST_STREAM, 0, 1, &[0, 0, 0, 8]), ask(3, &GET)]),
-        Case::new("GOAWAY with a request in flight", &[ask(1, &GET), frame(GOAWAY, 0, 0, &[0; 8])]),
-        Case::new("an unknown frame", &[frame(0xfa, 0xff, 0, b"what"), frame(0xfa, 0, 1, b""), ask(1, &GET)]),
-        Case::new("an unknown setting", &[frame(SETTINGS, 0, 0, &[0xfa, 0xfa, 0, 0, 0, 1]), ask(1, &GET)]),
-        Case::new("an HPACK table of size zero", &[frame(SETTINGS, 0, 0, &[0, 1, 0, 0, 0, 0]), ask(1, &GET)]),
-        Case::new("no window at first", &[frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]), ask(1, &GET)])
+            .then(&[frame(RST_STREAM, 0, 1, &[0, 0, 0, 8]), request(3, &GET)]),
+        Case::new("GOAWAY with a request in flight", &[request(1, &GET), frame(GOAWAY, 0, 0, &[0; 8])]),
+        Case::new("an unknown frame", &[frame(0xfa, 0xff, 0, b"what"), frame(0xfa, 0, 1, b""), request(1, &GET)]),
+        Case::new("an unknown setting", &[frame(SETTINGS, 0, 0, &[0xfa, 0xfa, 0, 0, 0, 1]), request(1, &GET)]),
+        Case::new("an HPACK table of size zero", &[frame(SETTINGS, 0, 0, &[0, 1, 0, 0, 0, 0]), request(1, &GET)]),
+        Case::new("no window at first", &[frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]), request(1, &GET)])
             .then(&[frame(WINDOW_UPDATE, 0, 1, &[0, 0, 0, 9])]),
     ]
 }

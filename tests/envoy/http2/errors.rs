@@ -2,12 +2,15 @@
 
 #![allow(clippy::too_many_lines, reason = "lists of cases are long")]
 
-use super::cases::{GET, POST, ask, begin, data, fields, last, post};
+use super::cases::{GET, POST, begin, data, fields, last, post, request};
 use super::*;
 
 /// Sends a frame on a new connection, then a request that shows whether the connection survived.
 fn lone(name: &str, kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Case {
-    Case::new(name, &[frame(kind, flags, stream, payload), ask(1, &GET)])
+    Case::new(
+        name,
+        &[frame(kind, flags, stream, payload), request(1, &GET)],
+    )
 }
 
 /// Sends frames between the HEADERS and the final DATA of a request.
@@ -20,7 +23,7 @@ fn within(name: &str, frames: &[Vec<u8>]) -> Case {
 fn without(name: &str, field: usize) -> Case {
     let mut fields = GET.to_vec();
     fields.remove(field);
-    Case::new(name, &[ask(1, &fields)])
+    Case::new(name, &[request(1, &fields)])
 }
 
 fn settings(name: &str, id: u8, value: u32) -> Case {
@@ -34,15 +37,15 @@ pub(super) fn all() -> Vec<Case> {
 
 /// Sections 3.4, 4.2 and 6.
 fn frames() -> Vec<Case> {
-    let request = ask(1, &GET);
+    let get = request(1, &GET);
     let long = "v".repeat(17_000);
     vec![
-        Case::new("no settings", std::slice::from_ref(&request)).opens_with(PREFACE),
-        Case::new("another preface", &[request]).opens_with(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\r"),
+        Case::new("no settings", std::slice::from_ref(&get)).opens_with(PREFACE),
+        Case::new("another preface", &[get]).opens_with(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\r"),
         within("DATA of more than 16 KiB", &[data(1, &[0; 16_385])]),
         Case::new(
             "HEADERS of more than 16 KiB",
-            &[ask(1, &[&GET[..], &[("a", &*long)]].concat())],
+            &[request(1, &[&GET[..], &[("a", &*long)]].concat())],
         ),
         lone("SETTINGS of 5 bytes", SETTINGS, 0, 0, &[0; 5]),
         lone("SETTINGS on a stream", SETTINGS, 0, 1, &[]),
@@ -114,22 +117,22 @@ fn streams() -> Vec<Case> {
             0,
             &hpack::write(&GET),
         ),
-        Case::new("a stream with an even number", &[ask(2, &GET)]),
-        Case::new("a stream below an earlier one", &[ask(5, &GET)])
-            .then(&[ask(3, &GET)])
+        Case::new("a stream with an even number", &[request(2, &GET)]),
+        Case::new("a stream below an earlier one", &[request(5, &GET)])
+            .then(&[request(3, &GET)])
             .ends(2),
         Case::new(
             "HEADERS right after END_STREAM",
-            &[ask(1, &GET), ask(1, &GET)],
+            &[request(1, &GET), request(1, &GET)],
         ),
-        Case::new("HEADERS after the response", &[ask(1, &GET)])
-            .then(&[ask(1, &GET)])
+        Case::new("HEADERS after the response", &[request(1, &GET)])
+            .then(&[request(1, &GET)])
             .ends(2),
         Case::new(
             "DATA right after END_STREAM",
-            &[ask(1, &GET), data(1, b"a")],
+            &[request(1, &GET), data(1, b"a")],
         ),
-        Case::new("DATA after the response", &[ask(1, &GET)])
+        Case::new("DATA after the response", &[request(1, &GET)])
             .then(&[data(1, b"a")])
             .ends(2),
         Case::new(
@@ -138,7 +141,7 @@ fn streams() -> Vec<Case> {
                 begin(1, &POST),
                 frame(RST_STREAM, 0, 1, &[0, 0, 0, 8]),
                 data(1, b"a"),
-                ask(3, &GET),
+                request(3, &GET),
             ],
         )
         .ends(2),
@@ -212,7 +215,8 @@ fn lists() -> Vec<Case> {
 
 /// Sections 8.1 to 8.5.
 fn heads() -> Vec<Case> {
-    let trailers = |fields: &[(&str, &str)]| [begin(1, &POST), data(1, b"hello"), ask(1, fields)];
+    let trailers =
+        |fields: &[(&str, &str)]| [begin(1, &POST), data(1, b"hello"), request(1, fields)];
     vec![
         without("no :method", 0),
         without("no :scheme", 1),
@@ -224,7 +228,7 @@ fn heads() -> Vec<Case> {
         fields("a :status in a request", &[(":status", "200")]),
         Case::new(
             "a pseudo-header after a field",
-            &[ask(1, &[GET[0], ("a", "b"), GET[1], GET[2], GET[3]])],
+            &[request(1, &[GET[0], ("a", "b"), GET[1], GET[2], GET[3]])],
         ),
         Case::new(
             "CONNECT with a path",
@@ -271,18 +275,18 @@ fn heads() -> Vec<Case> {
         fields("a space after a value", &[("x-a", "b ")]),
         Case::new(
             "CRLF in the path",
-            &[ask(
+            &[request(
                 1,
                 &[GET[0], GET[1], (":path", "/ HTTP/1.1\r\nx: y"), GET[3]],
             )],
         ),
         Case::new(
             "a space in the method",
-            &[ask(1, &[(":method", "GET /x"), GET[1], GET[2], GET[3]])],
+            &[request(1, &[(":method", "GET /x"), GET[1], GET[2], GET[3]])],
         ),
         Case::new(
             "CRLF in authority",
-            &[ask(
+            &[request(
                 1,
                 &[GET[0], GET[1], GET[2], (":authority", "h\r\nx: y")],
             )],

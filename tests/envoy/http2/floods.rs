@@ -1,6 +1,6 @@
 //! Floods of individually valid frames: whether the proxy tolerates them or closes the connection.
 
-use super::cases::{GET, POST, ask, begin, data};
+use super::cases::{GET, POST, begin, data, request};
 use super::*;
 
 fn many(name: &str, count: u32, frames: impl Fn(u32) -> Vec<u8>) -> Case {
@@ -36,7 +36,7 @@ pub(super) fn all() -> Vec<Case> {
         }),
         many("2,000 requests that are reset", 2000, |index| {
             let reset = frame(RST_STREAM, 0, 2 * index + 1, &[0, 0, 0, 8]);
-            [ask(2 * index + 1, &GET), reset].concat()
+            [request(2 * index + 1, &GET), reset].concat()
         }),
     ]
 }

@@ -91,7 +91,7 @@ fn respond_to(
         for (name, value) in fields {
             head = head.header(*name, *value);
         }
-        head.body(()).expect("a good head")
+        head.body(()).expect("a valid head")
     };
     let trailers = || HeaderMap::from_iter([(named("grpc-status"), "0".parse().expect("a value"))]);
     match path {

@@ -159,12 +159,12 @@ async fn leases(mut client: Client) -> Validated {
     let leased = PutOptions::new().with_lease(id);
     client.put("leased", "x", Some(leased.clone())).await?;
     let keys = LeaseTimeToLiveOptions::new().with_keys();
-    let told = client.lease_time_to_live(id, Some(keys)).await?;
+    let ttl = client.lease_time_to_live(id, Some(keys)).await?;
     assert_eq!(
-        (told.granted_ttl(), told.keys()),
+        (ttl.granted_ttl(), ttl.keys()),
         (60, &[b"leased".to_vec()][..])
     );
-    assert!((1..=60).contains(&told.ttl()), "{}", told.ttl());
+    assert!((1..=60).contains(&ttl.ttl()), "{}", ttl.ttl());
     assert!(
         client
             .leases()
@@ -173,11 +173,11 @@ async fn leases(mut client: Client) -> Validated {
             .iter()
             .any(|lease| lease.id() == id)
     );
-    let (mut keeper, mut kept) = client.lease_keep_alive(id).await?;
+    let (mut keeper, mut responses) = client.lease_keep_alive(id).await?;
     for _ in 0..2 {
         keeper.keep_alive().await?;
-        let answer = kept.message().await?.ok_or("the stream ended")?;
-        assert_eq!((answer.id(), answer.ttl()), (id, 60));
+        let response = responses.message().await?.ok_or("the stream ended")?;
+        assert_eq!((response.id(), response.ttl()), (id, 60));
     }
     client.lease_revoke(id).await?;
     assert_eq!(client.get("leased", None).await?.count(), 0);
@@ -217,8 +217,8 @@ async fn member_refusals(mut client: Client) -> Validated {
         .member_update(1, ["http://127.0.0.1:1".to_owned()])
         .await;
     assert_message(unknown.err(), "etcdserver: member not found");
-    let nobody = client.move_leader(1).await;
-    assert_message(nobody.err(), "etcdserver: bad leader transferee");
+    let unknown = client.move_leader(1).await;
+    assert_message(unknown.err(), "etcdserver: bad leader transferee");
     client.move_leader(own).await?;
     Ok(())
 }

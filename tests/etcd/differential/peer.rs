@@ -34,9 +34,9 @@ pub(super) fn is_missing() -> bool {
     }
     assert!(
         std::env::var("CI").as_deref() != Ok("true"),
-        "there is no etcd in PATH; install it (Debian: etcd-server)"
+        "etcd is not in PATH; install it (Debian: etcd-server)"
     );
-    println!("skipped: there is no etcd in PATH");
+    println!("skipped: etcd is not in PATH");
     true
 }
 
@@ -300,7 +300,7 @@ impl Peer {
     /// Writes a sentinel change, and collects the watch's events up to it.
     async fn events(&mut self, watching: Watching) -> String {
         let (from, watch, mut responses, _requests) = match watching {
-            Watching::Refused(answer) => return answer,
+            Watching::Refused(refusal) => return refusal,
             Watching::Open {
                 from,
                 watch,

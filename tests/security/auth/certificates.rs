@@ -72,7 +72,10 @@ fn a_root_without_password_administers_the_mesh_by_certificate() {
         let mut etcdctl = Command::new("etcdctl");
         etcdctl.env("ETCDCTL_API", "3").args(&mesh.nodes[0].tls);
         etcdctl.arg(format!("--endpoints=https://{}", mesh.nodes[0].client()));
-        let users = etcdctl.args(["user", "list"]).output().expect("it runs");
+        let users = etcdctl
+            .args(["user", "list"])
+            .output()
+            .expect("the process is running");
         assert_eq!(CommandOutput::from(users).ok().stdout, "ann\nroot\n");
     }
     mesh.skein(&["auth", "disable"]).ok();

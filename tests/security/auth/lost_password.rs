@@ -23,7 +23,7 @@ fn assert_reset(mesh: &Mesh, index: usize) {
         node.skein(&get).code == 0
     });
     let get = |user| node.skein(&["get", "shop/1", "--user", user]);
-    assert_eq!(get("ann:geheim").ok().stdout, "kept\n");
+    assert_eq!(get("ann:s3cret").ok().stdout, "kept\n");
     assert!(
         get("root:r00t")
             .exits(1)

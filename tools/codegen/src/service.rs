@@ -137,11 +137,11 @@ fn docs(comment: &[String]) -> String {
 
 fn snake(name: &str) -> String {
     let mut snake = String::new();
-    for letter in name.chars() {
-        if letter.is_uppercase() && !snake.is_empty() && !snake.ends_with(char::is_uppercase) {
+    for character in name.chars() {
+        if character.is_uppercase() && !snake.is_empty() && !snake.ends_with(char::is_uppercase) {
             snake.push('_');
         }
-        snake.push(letter);
+        snake.push(character);
     }
     snake.to_lowercase()
 }

@@ -12,7 +12,7 @@ use tls::{Dialer, PemSource, TlsFiles};
 use crate::error::CommandError;
 use crate::output::Format;
 
-/// How to reach the mesh, and how to answer.
+// Not a doc comment, because clap would show it in place of each command's summary.
 #[derive(Debug, Clone, clap::Args)]
 #[command(next_help_heading = "Connection and output")]
 pub(crate) struct Options {

@@ -17,8 +17,11 @@ use crate::output::escape;
 /// The length of a gossip key.
 const KEY_BYTES: usize = 32;
 
-/// The options of `skein keygen`.
+/// Generate a gossip key
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein keygen -o gossip.key           # copy it to every node and pass --gossip-key-file")]
 pub(crate) struct Keygen {
     /// Write the key to a new FILE with mode 0600 instead of standard output
     #[arg(short, long, value_name = "FILE")]

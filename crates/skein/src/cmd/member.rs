@@ -1,5 +1,33 @@
 //! Commands that manage the members of the store cluster.
 
-pub(crate) mod change;
+mod change;
 pub(crate) mod downgrade;
 pub(crate) mod list;
+
+use std::process::ExitCode;
+
+use crate::client::runner::Remote;
+
+/// Manage the members of the store cluster
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum MemberCommand {
+    List(Remote<list::Members>),
+    Add(Remote<change::Add>),
+    Update(Remote<change::Update>),
+    Remove(Remote<change::Remove>),
+    Promote(Remote<change::Promote>),
+    MoveLeader(Remote<change::MoveLeader>),
+}
+
+impl MemberCommand {
+    pub(crate) fn run(self) -> ExitCode {
+        match self {
+            Self::List(command) => command.run(),
+            Self::Add(command) => command.run(),
+            Self::Update(command) => command.run(),
+            Self::Remove(command) => command.run(),
+            Self::Promote(command) => command.run(),
+            Self::MoveLeader(command) => command.run(),
+        }
+    }
+}

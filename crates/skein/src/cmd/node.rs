@@ -72,7 +72,7 @@ fn millis(flag: &str, text: Option<&str>) -> Result<Option<Duration>, CommandErr
 impl Node {
     /// Runs the node until it is asked to stop.
     pub(crate) fn run(self, output: &mut Output<'_>) -> ExitCode {
-        crate::demo::process::exit_with_parent();
+        crate::parent::exit_with_parent();
         allocator::disable_huge_pages();
         allocator::spawn_purge_thread();
         let result = self.resolve().and_then(|(options, log_format)| {
@@ -108,10 +108,10 @@ impl Node {
             .parse()
             .map_err(|error: telemetry::LoggingError| CommandError::usage(error.to_string()))?;
         let default = NodeOptions::new(name);
-        let compare_every = merged.compare_every.as_deref();
-        let compare_every = duration_or_never(
+        let corruption_check_interval = merged.corruption_check_interval.as_deref();
+        let corruption_check_interval = duration_or_never(
             "--corruption-check-interval",
-            compare_every,
+            corruption_check_interval,
             default.corruption_check_interval,
         )?;
         let options = NodeOptions {
@@ -129,12 +129,12 @@ impl Node {
             control_threads: merged.control_threads.unwrap_or(default.control_threads),
             proxy_ip: merged.proxy_ip.unwrap_or(default.proxy_ip),
             dns_servers: merged.dns_servers,
-            corruption_check_interval: compare_every,
+            corruption_check_interval,
             drain_delay: merged
                 .drain_delay
                 .map_or(default.drain_delay, |time| time.0),
             drain_time: merged.drain_time.map_or(default.drain_time, |time| time.0),
-            wal_segment_bytes: merged.log_file.map(|size| size.0),
+            wal_segment_bytes: merged.wal_segment_size.map(|size| size.0),
             limits,
             client_tls: TlsFiles {
                 cert: merged.client_cert_file,
@@ -192,7 +192,7 @@ impl Node {
 
     fn schedule(&self) -> Result<Option<SnapshotSchedule>, CommandError> {
         let Some(dir) = self.snapshot_dir.clone() else {
-            if self.snapshot_every.is_some() || self.snapshot_keep.is_some() {
+            if self.snapshot_interval.is_some() || self.snapshot_keep.is_some() {
                 let text = "--snapshot-interval and --snapshot-keep require --snapshot-dir";
                 return Err(CommandError::usage(text));
             }
@@ -200,7 +200,9 @@ impl Node {
         };
         Ok(Some(SnapshotSchedule {
             dir,
-            interval: self.snapshot_every.map_or(SNAPSHOT_INTERVAL, |time| time.0),
+            interval: self
+                .snapshot_interval
+                .map_or(SNAPSHOT_INTERVAL, |time| time.0),
             keep: self.snapshot_keep.unwrap_or(SNAPSHOT_KEEP),
         }))
     }
@@ -225,7 +227,9 @@ impl Node {
                 Some(Size(bytes)) => bytes,
             },
             history: HistoryLimits {
-                retention: self.history_keep.map_or(history.retention, |time| time.0),
+                retention: self
+                    .history_retention
+                    .map_or(history.retention, |time| time.0),
                 min_revisions: self.history_min_revisions.unwrap_or(history.min_revisions),
                 max_bytes: self.history_max_bytes.map_or(history.max_bytes, |it| it.0),
             },

@@ -17,8 +17,15 @@ use crate::client::session::{MeshCommand, Session};
 use crate::error::{CommandError, DiagnosticLine, ErrorKind};
 use crate::output::{Output, Report};
 
-/// The options of `skein register`.
+/// Register a service endpoint for as long as this command runs
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein register web 10.0.0.7:8000     # Ctrl-C or SIGTERM deregisters it immediately
+  skein register web 10.0.0.7:8000 --weight 2 --zone b --label version=v2 --ttl 30s
+
+Every Cluster with `service: web` uses the endpoint. The registration is a key bound to a lease, so
+it expires if this machine fails. Any etcd client can register an endpoint in the same way.")]
 pub(crate) struct Register {
     /// Service name, as referenced by a Cluster's `service` field
     service: String,

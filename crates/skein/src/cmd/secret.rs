@@ -8,7 +8,6 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use clap::Subcommand;
 use control_api::v1;
 use model::CONFIG_PREFIX;
 use proxy_config::resource::Spec;
@@ -17,7 +16,7 @@ use serde::Serialize;
 use store_api::etcdserverpb::{RangeRequest, RangeResponse};
 use store_client::prefix_end;
 
-use crate::cli::Remote;
+use crate::client::runner::Remote;
 use crate::client::session::{MeshCommand, Session};
 use crate::error::CommandError;
 use crate::output::{Output, Report};
@@ -26,24 +25,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Give up if no Secret is resealed for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Every command about what Secrets are sealed under. They are written as all config, by `skein apply`.
-#[derive(Debug, Subcommand)]
+/// Manage the data key that seals the private keys of Secrets
+#[derive(Debug, clap::Subcommand)]
 pub(crate) enum SecretCommand {
-    /// Make a new data key, seal all Secrets under it, and forget the old one
-    #[command(after_help = "\
-Example:
-  skein secret rotate-key              # then copy `data-keys` of a node's data directory anew
-
-For whenever somebody may have read the file `data-keys`, or a disk with it. Traffic and certificates go
-on as they are. The mesh goes on by itself when this command or a node ends half-way. Every node forgets
-the old key some 15 s after nothing that it has is sealed under it; snapshots from before can be restored
-with a copy of `data-keys` from before only.")]
     RotateKey(Remote<RotateKey>),
 }
-
-/// The options of `skein secret rotate-key`: none.
-#[derive(Debug, clap::Args)]
-pub(crate) struct RotateKey {}
 
 impl SecretCommand {
     pub(crate) fn run(self) -> ExitCode {
@@ -52,6 +38,18 @@ impl SecretCommand {
         }
     }
 }
+
+/// Generate a new data key, reseal all Secrets, and delete the old key
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein secret rotate-key              # then back up a node's `data-keys` file again
+
+Rotate the key if the `data-keys` file, or a disk that holds it, may have been exposed. Traffic and
+certificates are unaffected, and the rotation continues if this command or a node stops halfway.
+Each node deletes the old key about 15 s after it last needs it. Restoring an older snapshot then
+requires a copy of `data-keys` from that time.")]
+pub(crate) struct RotateKey {}
 
 impl MeshCommand for RotateKey {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
@@ -66,7 +64,7 @@ impl MeshCommand for RotateKey {
         // Wait for the old keys to be unused, not for the new one: a concurrent rotation may
         // replace it.
         let before = sealed_secrets(&config().await?);
-        let old: BTreeSet<String> = before.into_iter().map(|(_, under)| under).collect();
+        let old: BTreeSet<String> = before.into_iter().map(|(_, sealed_by)| sealed_by).collect();
         let v1::RotateDataKeyResponse { key_id } = session.rotate_data_key().await?;
         let (mut last, mut last_progress) = (usize::MAX, Instant::now());
         loop {

@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use super::layout::{NodeLayout, UpstreamLayout};
+use crate::parent::PARENT_VARIABLE;
 
-/// Tells a child which process it must not outlive.
-const PARENT_VARIABLE: &str = "SKEIN_PARENT_PID";
 /// Time a child gets to exit before it is killed. It exceeds a node's own shutdown timeouts:
 /// leadership transfer (1 s), drain (8 s) and closing the remaining connections.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -22,23 +21,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct Process {
     child: Child,
     pid: u32,
-}
-
-/// Makes this process end when the demo that started it ends, even by `kill -9`. Without a demo
-/// above it, nothing changes.
-pub(crate) fn exit_with_parent() {
-    let Some(parent) = std::env::var(PARENT_VARIABLE)
-        .ok()
-        .and_then(|pid| pid.parse().ok())
-    else {
-        return;
-    };
-    // Where the system cannot promise it, Ctrl-C in the demo still ends the children.
-    let _ = set_parent_process_death_signal(Some(Signal::TERM));
-    let orphaned = getppid().map(Pid::as_raw_pid) != Some(parent);
-    if orphaned {
-        std::process::exit(1);
-    }
 }
 
 /// Starts a node from its config file, appending to its log.

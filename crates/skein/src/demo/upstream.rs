@@ -11,8 +11,11 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 
-/// `skein upstream`: what the demo starts; hidden from the help.
+/// Run one of the demo's upstream servers
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein upstream --name blue --listen 127.0.0.1:18081")]
 pub(crate) struct Upstream {
     /// Name to include in responses
     #[arg(long)]
@@ -25,7 +28,7 @@ pub(crate) struct Upstream {
 impl Upstream {
     /// Serves until the process is killed.
     pub(crate) fn run(self) -> std::io::Result<()> {
-        super::process::exit_with_parent();
+        crate::parent::exit_with_parent();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;

@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
 
 /// Whether a terminal would act on the character instead of showing it: control characters, Unicode's
 /// line and paragraph separators, and its bidirectional controls (UAX #9), which reorder a line.
@@ -101,6 +102,22 @@ pub(crate) fn text(bytes: &[u8]) -> Option<String> {
 /// `bytes` in base64 (standard alphabet, padded).
 pub(crate) fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
+}
+
+/// Applies `change` to every string and field name in `value`.
+pub(crate) fn map_strings(value: Value, change: &mut impl FnMut(String) -> String) -> Value {
+    match value {
+        Value::String(text) => Value::String(change(text)),
+        Value::Array(items) => items
+            .into_iter()
+            .map(|item| map_strings(item, change))
+            .collect(),
+        Value::Object(fields) => fields
+            .into_iter()
+            .map(|(name, value)| (change(name), map_strings(value, change)))
+            .collect(),
+        other => other,
+    }
 }
 
 fn push_hex(escaped: &mut String, bytes: &[u8]) {

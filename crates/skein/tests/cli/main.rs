@@ -293,7 +293,7 @@ fn broken_documents_are_refused_before_anything_is_sent() {
     }
     let result = run_against(&node, &format!("apply -f {file} -o json"));
     assert_eq!(result.code, 3);
-    let diagnostic = &result.error()["faults"][0];
+    let diagnostic = &result.error()["diagnostics"][0];
     assert_eq!(
         (&diagnostic["resource"], &diagnostic["path"]),
         (&json!("Cluster/api"), &json!("colour"))
@@ -350,7 +350,7 @@ fn a_refused_config_exits_with_3_and_lists_the_diagnostics() {
     assert_eq!(
         (
             result.code,
-            result.error()["faults"].as_array().map(Vec::len)
+            result.error()["diagnostics"].as_array().map(Vec::len)
         ),
         (3, Some(2))
     );
@@ -409,7 +409,7 @@ fn apply_waits_until_every_live_node_has_applied_the_config() {
     let (_dir, file) = with_file(CLUSTER);
     let result = run_against(&fake, &format!("apply -f {file} --wait -o json"));
     assert_eq!(result.code, 0, "{}", result.err);
-    assert_eq!(result.json()["in_force"]["nodes"], json!(["a", "b"]));
+    assert_eq!(result.json()["applied"]["nodes"], json!(["a", "b"]));
 
     fake.script(|script| script.statuses = [status(vec![node("b", Stale, 4)])].into());
     let result = run_against(&fake, &format!("apply -f {file} --wait=300ms -o json"));
@@ -417,6 +417,7 @@ fn apply_waits_until_every_live_node_has_applied_the_config() {
         (result.code, &result.error()["kind"]),
         (1, &json!("not_in_force"))
     );
+    assert_eq!(result.error()["reason"], "not_applied");
     assert!(
         result.error()["message"]
             .as_str()
@@ -577,12 +578,16 @@ fn validation_needs_no_mesh() {
     assert_eq!(validate(&good).code, 0);
     let (_dir, bad) = secret(&other.signing_key);
     let result = validate(&bad);
-    let diagnostic = &result.error()["faults"][0];
+    let diagnostic = &result.error()["diagnostics"][0];
     assert_eq!(
         (result.code, &diagnostic["resource"]),
         (3, &json!("Secret/shop")),
         "{}",
         result.err
     );
-    assert!(result.err.contains("it is not the key"), "{}", result.err);
+    assert!(
+        result.err.contains("the key does not match"),
+        "{}",
+        result.err
+    );
 }

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
+use std::process::ExitCode;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -14,40 +15,82 @@ use store_api::etcdserverpb::{
 };
 use store_client::prefix_end;
 
+use crate::client::runner::Remote;
 use crate::client::session::{MeshCommand, Session};
-use crate::cmd::auth::toggle::{ChangeReport, NameList};
+use crate::cmd::auth::report::{ChangeReport, NameList};
 use crate::error::CommandError;
 use crate::output::escape;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
 
-/// The options of `skein role add`.
+/// Manage roles and their permissions
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum RoleCommand {
+    Add(Remote<Add>),
+    List(Remote<List>),
+    Get(Remote<Get>),
+    Delete(Remote<Delete>),
+    GrantPermission(Remote<GrantPermission>),
+    RevokePermission(Remote<RevokePermission>),
+}
+
+impl RoleCommand {
+    pub(crate) fn run(self) -> ExitCode {
+        match self {
+            Self::Add(command) => command.run(),
+            Self::List(command) => command.run(),
+            Self::Get(command) => command.run(),
+            Self::Delete(command) => command.run(),
+            Self::GrantPermission(command) => command.run(),
+            Self::RevokePermission(command) => command.run(),
+        }
+    }
+}
+
+/// Create a role with no permissions
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein role add shop")]
 pub(crate) struct Add {
     /// Role name
     name: String,
 }
 
-/// The options of `skein role list`.
+/// List roles
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein role list")]
 pub(crate) struct List {}
 
-/// The options of `skein role get`.
+/// Show the permissions of a role
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein role get shop -o json")]
 pub(crate) struct Get {
     /// Role name
     name: String,
 }
 
-/// The options of `skein role delete`.
+/// Delete a role and revoke it from all users
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein role delete shop")]
 pub(crate) struct Delete {
     /// Role name
     name: String,
 }
 
-/// The options of `skein role grant-permission`.
+/// Grant a role read or write access to a key or range
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein role grant-permission shop readwrite shop/ --prefix
+  skein role grant-permission ops readwrite /skein/config/ --prefix   # needed for `skein apply`
+  skein role grant-permission audit read '' --prefix                  # all keys")]
 pub(crate) struct GrantPermission {
     /// Role name
     name: String,
@@ -58,8 +101,11 @@ pub(crate) struct GrantPermission {
     keys: Keys,
 }
 
-/// The options of `skein role revoke-permission`.
+/// Revoke a permission; specify the range exactly as it was granted
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein role revoke-permission shop shop/ --prefix")]
 pub(crate) struct RevokePermission {
     /// Role name
     name: String,

@@ -1,24 +1,62 @@
 //! `skein auth`: enables, disables and shows authentication.
 
 use std::io::{self, Write};
+use std::process::ExitCode;
 
 use serde::Serialize;
 use store_api::etcdserverpb::{AuthDisableRequest, AuthEnableRequest, AuthStatusRequest};
 
+use crate::client::runner::Remote;
 use crate::client::session::{MeshCommand, Session};
 use crate::error::CommandError;
 use crate::output::{Output, Report};
 
-/// The options of `skein auth enable`.
+/// Enable, disable or show authentication
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum AuthCommand {
+    Enable(Remote<Enable>),
+    Disable(Remote<Disable>),
+    Status(Remote<Status>),
+}
+
+impl AuthCommand {
+    pub(crate) fn run(self) -> ExitCode {
+        match self {
+            Self::Enable(command) => command.run(),
+            Self::Disable(command) => command.run(),
+            Self::Status(command) => command.run(),
+        }
+    }
+}
+
+/// Enable authentication
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein user add root --new-password-file root.password
+  skein user grant-role root root
+  skein auth enable
+  export SKEIN_USER=root SKEIN_PASSWORD_FILE=root.password
+
+The user `root` must exist and have the role `root`. To prevent a lockout, a user with that role
+must have a password, or --cert must be the certificate of such a user.
+
+Afterwards every command needs a user: --user, SKEIN_USER, or a client certificate (--cert) whose
+Common Name is the user name. To reset a lost root password, see `skein recover --help`.")]
 pub(crate) struct Enable {}
 
-/// The options of `skein auth disable`.
+/// Disable authentication
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein auth disable --user root --password-file root.password")]
 pub(crate) struct Disable {}
 
-/// The options of `skein auth status`.
+/// Show whether authentication is enabled
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein auth status -o json")]
 pub(crate) struct Status {}
 
 impl MeshCommand for Enable {
@@ -73,70 +111,6 @@ impl Report for StatusReport {
     }
 }
 
-/// The result of a change to a user or a role.
-#[derive(Debug, Serialize)]
-pub(crate) struct ChangeReport<'a> {
-    /// The action, such as "added" or "deleted".
-    pub(crate) done: &'static str,
-    /// The affected user, if any.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) user: Option<&'a str>,
-    /// The affected role, if any.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) role: Option<&'a str>,
-}
-
-impl Report for ChangeReport<'_> {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let user = self.user.map(|user| format!("user {user}"));
-        let role = self.role.map(|role| format!("role {role}"));
-        let both: Vec<String> = user.into_iter().chain(role).collect();
-        writeln!(out, "{}: {}", both.join(", "), self.done)
-    }
-}
-
-/// A list of users or roles, printed one per line.
-#[derive(Debug, Serialize)]
-pub(crate) struct NameList {
-    /// The sorted names, for text output.
-    #[serde(skip)]
-    pub(crate) names: Vec<String>,
-    /// Set in a list of users.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) users: Option<Vec<String>>,
-    /// Set in a list of roles.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) roles: Option<Vec<String>>,
-}
-
-impl NameList {
-    /// A list of users.
-    pub(crate) fn users(names: Vec<String>) -> Self {
-        Self {
-            users: Some(names.clone()),
-            roles: None,
-            names,
-        }
-    }
-
-    /// A list of roles.
-    pub(crate) fn roles(names: Vec<String>) -> Self {
-        Self {
-            users: None,
-            roles: Some(names.clone()),
-            names,
-        }
-    }
-}
-
-impl Report for NameList {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        self.names
-            .iter()
-            .try_for_each(|name| writeln!(out, "{name}"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -145,21 +119,7 @@ mod tests {
     use crate::output::rendered;
 
     #[test]
-    fn reports_render_as_text_and_json() {
-        let done = ChangeReport {
-            done: "granted",
-            user: Some("ann"),
-            role: Some("shop"),
-        };
-        let (text, value) = rendered(&done);
-        assert_eq!(text, "user ann, role shop: granted\n");
-        assert_eq!(
-            value,
-            json!({"done": "granted", "user": "ann", "role": "shop"})
-        );
-        let (text, value) = rendered(&NameList::users(vec!["ann".into(), "bob".into()]));
-        assert_eq!(text, "ann\nbob\n");
-        assert_eq!(value, json!({"users": ["ann", "bob"]}));
+    fn the_status_renders_as_text_and_json() {
         let report = StatusReport {
             enabled: true,
             auth_revision: 7,

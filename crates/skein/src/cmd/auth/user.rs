@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::process::ExitCode;
 
 use serde::Serialize;
 use store_api::authpb::UserAddOptions;
@@ -11,13 +12,44 @@ use store_api::etcdserverpb::{
 };
 
 use crate::client::options::read_password;
+use crate::client::runner::Remote;
 use crate::client::session::{MeshCommand, Session};
-use crate::cmd::auth::toggle::{ChangeReport, NameList};
+use crate::cmd::auth::report::{ChangeReport, NameList};
 use crate::error::CommandError;
 use crate::output::{Output, Report};
 
-/// The options of `skein user add`.
+/// Manage users
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum UserCommand {
+    Add(Remote<Add>),
+    List(Remote<List>),
+    Get(Remote<Get>),
+    Delete(Remote<Delete>),
+    Passwd(Remote<Passwd>),
+    GrantRole(Remote<GrantRole>),
+    RevokeRole(Remote<RevokeRole>),
+}
+
+impl UserCommand {
+    pub(crate) fn run(self) -> ExitCode {
+        match self {
+            Self::Add(command) => command.run(),
+            Self::List(command) => command.run(),
+            Self::Get(command) => command.run(),
+            Self::Delete(command) => command.run(),
+            Self::Passwd(command) => command.run(),
+            Self::GrantRole(command) => command.run(),
+            Self::RevokeRole(command) => command.run(),
+        }
+    }
+}
+
+/// Create a user with no roles
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein user add ann --new-password-file ann.password
+  pwgen 20 1 | tee ann.password | skein user add ann --new-password-file -")]
 pub(crate) struct Add {
     /// User name
     name: String,
@@ -28,8 +60,11 @@ pub(crate) struct Add {
     no_password: bool,
 }
 
-/// The options of `skein user passwd`.
+/// Change a user's password and invalidate its tokens
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein user passwd ann --new-password-file ann.password")]
 pub(crate) struct Passwd {
     /// User name
     name: String,
@@ -48,26 +83,39 @@ struct NewPassword {
     new_password_file: Option<PathBuf>,
 }
 
-/// The options of `skein user list`.
+/// List users
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein user list")]
 pub(crate) struct List {}
 
-/// The options of `skein user get`.
+/// Show the roles of a user
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein user get ann")]
 pub(crate) struct Get {
     /// User name
     name: String,
 }
 
-/// The options of `skein user delete`.
+/// Delete a user and invalidate its tokens
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein user delete ann")]
 pub(crate) struct Delete {
     /// User name
     name: String,
 }
 
-/// The options of `skein user grant-role`.
+/// Grant a role to a user
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein user grant-role ann shop
+  skein user grant-role bob root       # grants every permission")]
 pub(crate) struct GrantRole {
     /// User name
     name: String,
@@ -75,8 +123,11 @@ pub(crate) struct GrantRole {
     role: String,
 }
 
-/// The options of `skein user revoke-role`.
+/// Revoke a role from a user, cancelling watches that depend on it
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein user revoke-role ann shop")]
 pub(crate) struct RevokeRole {
     /// User name
     name: String,

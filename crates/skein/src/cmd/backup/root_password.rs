@@ -8,9 +8,8 @@ use std::path::PathBuf;
 
 use store_mvcc::{Auth, PasswordHash, TokenKey};
 
-use super::recover::{Reachability, RecoverReport};
 use crate::client::options::read_password;
-use crate::error::{CommandError, ErrorKind};
+use crate::error::CommandError;
 
 /// The line that reports add after a reset.
 pub(crate) const RESET_NOTICE: &str =
@@ -47,27 +46,4 @@ impl NewRootPassword {
         auth.reset_root_password(self.0, TokenKey(rand::random()));
         auth
     }
-}
-
-/// Fails while another voter is running: it could keep the old mesh alive and accept writes that
-/// the new one lacks.
-pub(super) fn check_all_stopped(
-    report: &RecoverReport,
-    has_leader: bool,
-) -> Result<(), CommandError> {
-    let running: Vec<&str> = report
-        .voters
-        .iter()
-        .filter(|voter| matches!(voter.answer, Reachability::Member | Reachability::Unclear))
-        .map(|voter| voter.name.as_str())
-        .collect();
-    let reason = match (running.is_empty(), has_leader) {
-        (true, false) => return Ok(()),
-        (true, true) => "a member still knows a leader".to_owned(),
-        (false, _) => format!("other voters are still running ({})", running.join(", ")),
-    };
-    Err(CommandError::new(
-        ErrorKind::Refused,
-        format!("{reason}; stop every node before --reset-root-password. Nothing was changed"),
-    ))
 }

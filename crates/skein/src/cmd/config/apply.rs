@@ -18,8 +18,17 @@ use crate::error::{CommandError, DiagnosticLine};
 use crate::output::age;
 use crate::output::{Output, Report};
 
-/// The options of `skein apply`.
+/// Create or update config resources in one transaction
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein apply -f shop.yaml
+  skein apply -f config/ --dry-run     # validate on the leader and show the changes
+  skein apply -f config/ --wait        # wait until every live node has applied it
+  sed s/v1/v2/ shop.yaml | skein apply -f -
+
+Resources that are not in the input are left unchanged. If the config is invalid, nothing is
+applied: every error is listed with its position and a remedy, and the exit code is 3.")]
 pub(crate) struct Apply {
     #[command(flatten)]
     inputs: Inputs,
@@ -66,7 +75,7 @@ impl MeshCommand for Apply {
         report.warnings = loaded.warnings(age::unix_seconds(SystemTime::now()));
         if let Some(timeout) = self.wait {
             let revision = report.config_revision;
-            report.in_force = Some(wait::wait(session, revision, timeout, output).await?);
+            report.set_applied(wait::wait(session, revision, timeout, output).await?);
         }
         output.show(&report)
     }
@@ -103,6 +112,8 @@ pub(crate) struct ApplyReport {
     summary: Summary,
     changes: Vec<Change>,
     warnings: Vec<DiagnosticLine>,
+    applied: Option<Applied>,
+    /// The 0.1 name of `applied`.
     in_force: Option<Applied>,
     /// The endpoint that responded.
     endpoint: String,
@@ -112,6 +123,11 @@ impl ApplyReport {
     /// Whether nothing was affected, as when deleting a resource that does not exist.
     pub(crate) fn is_empty(&self) -> bool {
         self.changes.is_empty()
+    }
+
+    fn set_applied(&mut self, applied: Applied) {
+        self.in_force = Some(applied.clone());
+        self.applied = Some(applied);
     }
 
     fn from_response(response: v1::ApplyResponse, mode: Mode) -> Result<Self, CommandError> {
@@ -127,6 +143,7 @@ impl ApplyReport {
             summary: Summary::count(&changes),
             changes,
             warnings: Vec::new(),
+            applied: None,
             in_force: None,
             endpoint: String::new(),
         })
@@ -157,8 +174,8 @@ impl Report for ApplyReport {
             self.config_revision,
             self.summary.line()
         )?;
-        if let Some(in_force) = &self.in_force {
-            let (nodes, ms) = (in_force.nodes.join(", "), in_force.waited_ms);
+        if let Some(applied) = &self.applied {
+            let (nodes, ms) = (applied.nodes.join(", "), applied.waited_ms);
             writeln!(out, "applied on {nodes} after {ms} ms")?;
         }
         Ok(())
@@ -208,7 +225,7 @@ mod tests {
     #[test]
     fn prints_one_line_per_resource_and_a_summary() {
         let mut report = ApplyReport::from_response(response(), Mode::Applied).unwrap();
-        report.in_force = Some(Applied {
+        report.set_applied(Applied {
             nodes: vec!["n1".into(), "n2".into()],
             waited_ms: 41,
         });
@@ -236,8 +253,9 @@ applied on n1, n2 after 41 ms
             json["warnings"],
             json!([{"text": "Secret/s: it is old; renew it"}])
         );
+        assert_eq!(json["in_force"], json["applied"]);
         assert_eq!(
-            json["in_force"],
+            json["applied"],
             json!({"nodes": ["n1", "n2"], "waited_ms": 41})
         );
     }

@@ -298,14 +298,14 @@ mod tests {
     #[test]
     fn invalid_documents_are_refused_with_their_positions() {
         let dir = tempfile::tempdir().unwrap();
-        let (item, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
+        let (one, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
         fs::write(
-            &item,
+            &one,
             "kind: Cluster\nname: api\nendpoints: []\ncolour: red\n",
         )
         .unwrap();
         fs::write(&two, "kind: [\n").unwrap();
-        let error = load(&[&item, &two], None).unwrap_err();
+        let error = load(&[&one, &two], None).unwrap_err();
         assert_eq!(error.kind, ErrorKind::Refused);
         let colour = error
             .diagnostics
@@ -313,7 +313,7 @@ mod tests {
             .find(|diagnostic| diagnostic.text.contains("colour"))
             .unwrap();
         assert_eq!((colour.line, colour.column), (Some(4), Some(1)));
-        assert_eq!(colour.file.as_deref(), item.to_str());
+        assert_eq!(colour.file.as_deref(), one.to_str());
         assert!(
             error
                 .diagnostics
@@ -325,10 +325,10 @@ mod tests {
     #[test]
     fn one_resource_in_two_files_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let (item, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
-        fs::write(&item, CLUSTER).unwrap();
+        let (one, two) = (dir.path().join("one.yaml"), dir.path().join("two.yaml"));
+        fs::write(&one, CLUSTER).unwrap();
         fs::write(&two, CLUSTER).unwrap();
-        let error = load(&[&item, &two], None).unwrap_err();
+        let error = load(&[&one, &two], None).unwrap_err();
         assert_eq!(
             (error.kind, error.diagnostics.len()),
             (ErrorKind::Refused, 1)

@@ -54,7 +54,7 @@ fn to_yaml(value: &Value) -> String {
     // A random nonce keeps placeholders from colliding with the resource's own strings.
     let nonce: u128 = rand::random();
     let mut quoted = Vec::new();
-    let value = map_strings(value.clone(), &mut |text| {
+    let value = escape::map_strings(value.clone(), &mut |text| {
         if escape::multiline(&text) == text {
             return text;
         }
@@ -68,22 +68,6 @@ fn to_yaml(value: &Value) -> String {
         yaml = yaml.replacen(&placeholder, &json, 1);
     }
     yaml
-}
-
-/// Applies `change` to every string and field name in `value`.
-pub(crate) fn map_strings(value: Value, change: &mut impl FnMut(String) -> String) -> Value {
-    match value {
-        Value::String(text) => Value::String(change(text)),
-        Value::Array(items) => items
-            .into_iter()
-            .map(|item| map_strings(item, change))
-            .collect(),
-        Value::Object(fields) => fields
-            .into_iter()
-            .map(|(name, value)| (change(name), map_strings(value, change)))
-            .collect(),
-        other => other,
-    }
 }
 
 fn serialize(value: &Value) -> String {

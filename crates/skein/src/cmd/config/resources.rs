@@ -25,36 +25,57 @@ use crate::error::CommandError;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
 
-/// The options of `skein config get`.
+/// Print one resource as YAML
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein config get VirtualHost shop
+  skein config get Cluster/api
+  skein config get cluster api --namespace team-a -o json")]
 pub(crate) struct Get {
     #[command(flatten)]
-    which: Selector,
+    selector: Selector,
 }
 
-/// The options of `skein config list`.
+/// List resources
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein config list
+  skein config list cluster --namespace team-a")]
 pub(crate) struct List {
     /// List only resources of this kind
     kind: Option<Kind>,
 }
 
-/// The options of `skein config delete`.
+/// Delete a resource that no other resource references
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein config delete Cluster api")]
 pub(crate) struct Delete {
     #[command(flatten)]
-    which: Selector,
+    selector: Selector,
 }
 
-/// The options of `skein config diff`.
+/// Compare documents with the stored config
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein config diff -f config/
+
+To also validate the documents against the rest of the config, use `skein apply --dry-run`.")]
 pub(crate) struct Diff {
     #[command(flatten)]
     inputs: Inputs,
 }
 
-/// The options of `skein config export`.
+/// Print all resources as YAML, in a form that `skein apply` accepts
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein config export > mesh.yaml
+  skein config export --namespace team-a > team-a.yaml")]
 pub(crate) struct Export {}
 
 fn not_found(reference: &v1::ResourceRef) -> CommandError {
@@ -94,7 +115,7 @@ fn revision(response: &RangeResponse) -> i64 {
 
 impl MeshCommand for Get {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let reference = self.which.reference(session)?;
+        let reference = self.selector.reference(session)?;
         let request = RangeRequest {
             key: key(&reference).into(),
             ..Default::default()
@@ -118,7 +139,7 @@ impl MeshCommand for List {
 
 impl MeshCommand for Delete {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let reference = self.which.reference(session)?;
+        let reference = self.selector.reference(session)?;
         let missing = not_found(&reference);
         let request = v1::ApplyRequest {
             deletes: vec![reference],

@@ -32,8 +32,8 @@ impl Selector {
             None => (None, &*path),
         };
         let requested = session.namespace();
-        if let (Some(namespace), Some(asked)) = (namespace, requested)
-            && namespace != asked
+        if let (Some(namespace), Some(requested)) = (namespace, requested)
+            && namespace != requested
         {
             return Err(CommandError::usage(format!(
                 "{kind}/{path} conflicts with `--namespace {requested}`; specify the namespace \

@@ -13,8 +13,11 @@ use crate::error::{CommandError, DiagnosticLine};
 use crate::output::age;
 use crate::output::{Format, Output, Report};
 
-/// The options of `skein config validate`.
+/// Validate documents offline, as a complete config
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein config validate -f config/     # lists every error and exits with 3 if invalid")]
 pub(crate) struct Validate {
     #[command(flatten)]
     inputs: Inputs,
@@ -30,6 +33,19 @@ pub(crate) struct Validate {
         default_value = "text"
     )]
     pub(crate) output: Format,
+}
+
+/// Print the JSON Schema of all resource kinds, for editors
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein config schema > skein.schema.json
+
+Then start a document with: # yaml-language-server: $schema=skein.schema.json")]
+pub(crate) struct Schema {
+    /// Ignored: the output is always JSON
+    #[arg(short, long, hide = true)]
+    output: Option<Format>,
 }
 
 /// The result of `config validate`.

@@ -15,7 +15,7 @@ use crate::output::Output;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The outcome of a successful wait.
-#[derive(Debug, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Applied {
     /// The names of the live nodes.
     pub(crate) nodes: Vec<String>,
@@ -59,7 +59,7 @@ pub(crate) async fn wait(
                      apply it"
                 );
                 return Err(CommandError {
-                    kind: ErrorKind::NotInForce,
+                    kind: ErrorKind::NotApplied,
                     message,
                     diagnostics,
                 });
@@ -77,7 +77,7 @@ pub(crate) async fn wait(
         if started.elapsed() + POLL_INTERVAL > timeout {
             let seconds = timeout.as_secs_f32();
             return Err(CommandError::new(
-                ErrorKind::NotInForce,
+                ErrorKind::NotApplied,
                 format!(
                     "config revision {config_revision} was committed, but is not applied on \
                      every node after {seconds} s ({missing}); follow the progress with `skein \

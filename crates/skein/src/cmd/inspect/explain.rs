@@ -9,13 +9,16 @@ use proxy_config::{ExplainRequest, ExplainRequestError, Explanation};
 use serde::Serialize;
 
 use crate::client::session::{MeshCommand, Session};
-use crate::cmd::config::manifest::map_strings;
 use crate::error::CommandError;
 use crate::output::escape;
 use crate::output::{Output, Report};
 
-/// The options of `skein explain`.
+/// Show how a request would be routed, without sending it
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein explain http://shop.example.com:8080/api/items
+  skein explain http://127.0.0.1:8080/api --host shop.example.com -H 'x-tenant: blue' --node n2")]
 pub(crate) struct Explain {
     /// URL to explain: http[s]://HOST:PORT/PATH, tcp://, udp:// or tls://HOST:PORT, or /PATH for
     /// the first HTTP listener
@@ -90,7 +93,8 @@ impl Report for ExplainReport {
 /// Escapes every string, so that a newline in a value cannot be mistaken for layout.
 fn escaped(explanation: &Explanation) -> Explanation {
     let mut inline = |text: String| escape::inline(&text).into_owned();
-    let escaped = serde_json::to_value(explanation).map(|value| map_strings(value, &mut inline));
+    let escaped =
+        serde_json::to_value(explanation).map(|value| escape::map_strings(value, &mut inline));
     // A field that validates its text may reject the backslash of an escape sequence.
     let escaped = escaped.and_then(serde_json::from_value);
     escaped.unwrap_or_else(|_| explanation.clone())

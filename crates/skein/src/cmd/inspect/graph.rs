@@ -10,8 +10,12 @@ use crate::error::CommandError;
 use crate::output::escape;
 use crate::output::{Output, Report};
 
-/// The options of `skein graph`.
+/// Show the active config as a dataflow graph
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein graph
+  skein graph --format dot | dot -Tsvg > mesh.svg")]
 pub(crate) struct GraphCommand {
     /// Graph syntax; ignored with `-o json`
     #[arg(

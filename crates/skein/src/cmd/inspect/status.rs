@@ -18,8 +18,18 @@ use crate::output::{Output, Report};
 /// Warn when the keys use this percentage of the quota.
 const WARN_PERCENT: u128 = 80;
 
-/// The options of `skein status`.
+/// Show the role, config state, listeners and errors of every node
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein status
+  skein status -o json | jq '.nodes[] | select(.state != \"SYNCED\")'
+
+States:
+  SYNCED   runs the latest config
+  STALE    has been behind for more than 2 s, or its store has stopped
+  REFUSED  could not apply a resource and kept its previous version; the errors are listed
+  DOWN     has failed or left")]
 pub(crate) struct Status {}
 
 impl MeshCommand for Status {
@@ -35,7 +45,7 @@ impl MeshCommand for Status {
             false => Vec::new(),
         };
         let now = age::unix_seconds(SystemTime::now());
-        output.show(&StatusReport::of(status, &voters, now))
+        output.show(&StatusReport::new(status, &voters, now))
     }
 }
 
@@ -61,6 +71,8 @@ struct StatusReport {
     voters: Option<usize>,
     failure_tolerance: Option<usize>,
     config_revision: u64,
+    reported_by: String,
+    /// The 0.1 name of `reported_by`.
     answered_by: String,
     cluster_version: Option<String>,
     downgrade: bool,
@@ -86,6 +98,8 @@ struct Node {
     listeners: Vec<Listener>,
     refused: Vec<Refusal>,
     warnings: Vec<Warning>,
+    store_error: Option<String>,
+    /// The 0.1 name of `store_error`.
     store_fault: Option<String>,
     since_unix: Option<u64>,
     load_percent: u32,
@@ -105,19 +119,27 @@ struct Listener {
     name: String,
     bind: String,
     state: &'static str,
+    error: Option<String>,
+    /// The 0.1 name of `error`.
     fault: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
 struct Refusal {
     resource: String,
+    error: String,
+    /// The 0.1 name of `error`.
     fault: String,
 }
 
 /// A problem that does not affect the node's config state.
 #[derive(Debug, Serialize)]
 struct Warning {
+    subject: String,
+    /// The 0.1 name of `subject`.
     about: String,
+    message: String,
+    /// The 0.1 name of `message`.
     fault: String,
 }
 
@@ -179,6 +201,7 @@ impl From<v1::ListenerStatus> for Listener {
             name: listener.name,
             bind: listener.bind,
             state,
+            error: present(listener.fault.clone()),
             fault: present(listener.fault),
         }
     }
@@ -188,10 +211,13 @@ impl From<v1::NodeStatus> for Node {
     fn from(node: v1::NodeStatus) -> Self {
         let refusal = |refusal: v1::Refusal| Refusal {
             resource: refusal.resource,
+            error: refusal.fault.clone(),
             fault: refusal.fault,
         };
         let warning = |warning: v1::Warning| Warning {
+            subject: warning.about.clone(),
             about: warning.about,
+            message: warning.fault.clone(),
             fault: warning.fault,
         };
         Self {
@@ -207,6 +233,7 @@ impl From<v1::NodeStatus> for Node {
             listeners: node.listeners.into_iter().map(Listener::from).collect(),
             refused: node.refused.into_iter().map(refusal).collect(),
             warnings: node.warnings.into_iter().map(warning).collect(),
+            store_error: present(node.store_fault.clone()),
             store_fault: present(node.store_fault),
             since_unix: (node.since != 0).then_some(node.since),
             load_percent: node.load_percent,
@@ -215,7 +242,7 @@ impl From<v1::NodeStatus> for Node {
 }
 
 impl StatusReport {
-    fn of(response: v1::StatusResponse, voters: &[u64], now: u64) -> Self {
+    fn new(response: v1::StatusResponse, voters: &[u64], now: u64) -> Self {
         Self {
             voters: (!voters.is_empty()).then_some(voters.len()),
             failure_tolerance: control_api::failure_tolerance(&response, voters),
@@ -223,6 +250,7 @@ impl StatusReport {
             leader: present(response.leader),
             has_quorum: response.has_quorum,
             config_revision: response.config_revision,
+            reported_by: response.answered_by.clone(),
             answered_by: response.answered_by,
             cluster_version: present(response.cluster_version),
             downgrade: response.downgrade,
@@ -238,7 +266,7 @@ impl StatusReport {
         let Some(mesh_id) = self.mesh_id else {
             return format!(
                 "no mesh yet: {} is waiting for --bootstrap-expect nodes",
-                self.answered_by
+                self.reported_by
             );
         };
         let leader = self.leader.as_deref().unwrap_or("none");
@@ -263,7 +291,7 @@ impl StatusReport {
 impl StatusReport {
     /// How many more failures the store survives, and which node reported all this.
     fn tolerance(&self) -> String {
-        let source = format!("reported by {}", self.answered_by);
+        let source = format!("reported by {}", self.reported_by);
         let (Some(voters), Some(spare), true) =
             (self.voters, self.failure_tolerance, self.has_quorum)
         else {
@@ -314,18 +342,18 @@ impl Node {
 
     fn problems(&self) -> impl Iterator<Item = String> {
         let listeners = self.listeners.iter().filter_map(|listener| {
-            let error = listener.fault.as_ref()?;
+            let error = listener.error.as_ref()?;
             Some(format!("Listener {}: {error}", listener.name))
         });
         let refused = self
             .refused
             .iter()
-            .map(|refusal| format!("{}: {}", refusal.resource, refusal.fault));
+            .map(|refusal| format!("{}: {}", refusal.resource, refusal.error));
         let warnings = self
             .warnings
             .iter()
-            .map(|warning| format!("warning: {}: {}", warning.about, warning.fault));
-        let errors = listeners.chain(refused).chain(self.store_fault.clone());
+            .map(|warning| format!("warning: {}: {}", warning.subject, warning.message));
+        let errors = listeners.chain(refused).chain(self.store_error.clone());
         errors.chain(warnings)
     }
 }

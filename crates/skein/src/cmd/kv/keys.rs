@@ -19,8 +19,12 @@ use crate::output::{Format, Output, Report};
 /// Maximum value size that `put KEY -` reads. The store enforces its own, lower limit.
 const STDIN_BYTES_MAX: u64 = 16 << 20;
 
-/// The options of `skein put`.
+/// Write a key
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein put greeting hello
+  skein put app/logo - < logo.png      # read the value from standard input")]
 pub(crate) struct Put {
     /// Key to write
     key: OsString,
@@ -29,8 +33,16 @@ pub(crate) struct Put {
     value: OsString,
 }
 
-/// The options of `skein get`.
+/// Read a key, or all keys with a prefix
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein get greeting
+  skein get app/ --prefix --keys-only
+  skein get greeting --rev 12          # the value at revision 12
+
+For one key, the value is printed; for a prefix, one KEY<tab>VALUE line per key. Unprintable bytes
+are escaped as \\xNN, except with --print-value-only.")]
 pub(crate) struct Get {
     /// Key to read, or prefix with --prefix (`''` matches every key)
     key: OsString,
@@ -54,8 +66,12 @@ pub(crate) struct Get {
     local: bool,
 }
 
-/// The options of `skein del`.
+/// Delete a key, or all keys with a prefix
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein del greeting
+  skein del app/ --prefix")]
 pub(crate) struct Del {
     /// Key to delete, or prefix with --prefix
     key: OsString,

@@ -15,8 +15,12 @@ use crate::error::CommandError;
 use crate::output::key_value::KeyValueReport;
 use crate::output::{Output, Report};
 
-/// The options of `skein watch`.
+/// Watch a key or prefix for changes
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein watch app/ --prefix
+  skein watch greeting --rev 12 -o json    # replay from revision 12, one JSON object per line")]
 pub(crate) struct Watch {
     /// Key to watch, or prefix with --prefix (`''` matches every key)
     key: OsString,
@@ -73,7 +77,7 @@ struct EventReport {
     #[serde(rename = "type")]
     change: Change,
     #[serde(flatten)]
-    row: KeyValueReport,
+    kv: KeyValueReport,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -91,11 +95,11 @@ impl EventReport {
         Some(match event.r#type() {
             EventType::Put => Self {
                 change: Change::Put,
-                row: KeyValueReport::new(kv),
+                kv: KeyValueReport::new(kv),
             },
             EventType::Delete => Self {
                 change: Change::Delete,
-                row: KeyValueReport::without_value(kv),
+                kv: KeyValueReport::without_value(kv),
             },
         })
     }
@@ -103,9 +107,9 @@ impl EventReport {
 
 impl Report for EventReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let key = self.row.key_line();
+        let key = self.kv.key_line();
         let line = match self.change {
-            Change::Put => format!("put\t{key}\t{}\n", self.row.value_line()),
+            Change::Put => format!("put\t{key}\t{}\n", self.kv.value_line()),
             Change::Delete => format!("delete\t{key}\n"),
         };
         out.write_all(line.as_bytes())

@@ -25,16 +25,24 @@ use crate::output::{Output, Report};
 /// Interval between polls for the new leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The options of `skein member add`.
+/// Add a running node as a learner
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein member add n4.example.com:2380
+
+Nodes that are started with --join are added automatically.")]
 pub(crate) struct Add {
     /// Peer address of the running node (host name or IP address)
     #[arg(value_name = "HOST:PORT", value_parser = peer_url)]
     peer: String,
 }
 
-/// The options of `skein member update`.
+/// Change the peer address of a member
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein member update n2 n2.example.com:2380")]
 pub(crate) struct Update {
     /// Member name or id
     member: String,
@@ -43,22 +51,41 @@ pub(crate) struct Update {
     peer: String,
 }
 
-/// The options of `skein member remove`.
+/// Remove a member permanently
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein member remove n3
+  skein member remove 3f2a90c1d4e5b677 -o json
+
+The removal is refused if the remaining voters could not form a quorum. A leader transfers
+leadership first. A removed node that is still running keeps serving its current config. Its id is
+never accepted again; with an empty data directory it joins as a new member.
+
+To replace a failed node, no removal is needed: start it under its old name with an empty data
+directory.")]
 pub(crate) struct Remove {
     /// Member name or id
     member: String,
 }
 
-/// The options of `skein member promote`.
+/// Promote a learner to a voter
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein member promote n4
+
+Learners that have caught up are promoted automatically.")]
 pub(crate) struct Promote {
     /// Member name or id
     member: String,
 }
 
-/// The options of `skein member move-leader`.
+/// Transfer leadership to another voter
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein member move-leader n2          # before maintenance on the current leader")]
 pub(crate) struct MoveLeader {
     /// Name or id of the voter that becomes the leader
     to: String,

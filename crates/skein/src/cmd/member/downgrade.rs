@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use clap::Subcommand;
 use serde::Serialize;
 use store_api::errors;
 use store_api::etcdserverpb::DowngradeRequest;
@@ -11,54 +10,18 @@ use store_api::etcdserverpb::downgrade_request::DowngradeAction;
 use store_client::ClientError;
 use tonic::{Code, Status};
 
-use crate::cli::Remote;
+use crate::client::runner::Remote;
 use crate::client::session::{MeshCommand, Session};
 use crate::error::{CommandError, ErrorKind};
 use crate::output::{Output, Report};
 
-/// Every command about going back to an older version. Going forward needs none.
-#[derive(Debug, Subcommand)]
+/// Manage a rolling downgrade to the previous minor version
+#[derive(Debug, clap::Subcommand)]
 pub(crate) enum DowngradeCommand {
-    /// Ask whether the mesh could go back to a version, and change nothing
-    #[command(after_help = "\
-Example:
-  skein downgrade validate 0.1")]
     Validate(Remote<Validate>),
-
-    /// Make the mesh ready for nodes of the minor version before
-    #[command(after_help = "\
-Examples:
-  skein downgrade enable 0.1           # then, node by node: stop it, start the older binary
-  skein status                         # the version of each node, and of the mesh
-
-From then on what the older version does not know is refused. It ends by itself when every node runs
-the older version. Nodes stop (SIGTERM) before their binary changes; one at a time keeps the quorum.")]
     Enable(Remote<Enable>),
-
-    /// Stay at the newer version after all
-    #[command(after_help = "\
-Example:
-  skein downgrade cancel               # nodes that run the older version already go forward again")]
     Cancel(Remote<Cancel>),
 }
-
-/// The options of `skein downgrade validate`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Validate {
-    /// Target minor version, such as 0.1
-    version: String,
-}
-
-/// The options of `skein downgrade enable`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Enable {
-    /// Target minor version, such as 0.1
-    version: String,
-}
-
-/// The options of `skein downgrade cancel`: none.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Cancel {}
 
 impl DowngradeCommand {
     pub(crate) fn run(self) -> ExitCode {
@@ -69,6 +32,38 @@ impl DowngradeCommand {
         }
     }
 }
+
+/// Check whether the mesh can be downgraded, without changing anything
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein downgrade validate 0.1")]
+pub(crate) struct Validate {
+    /// Target minor version, such as 0.1
+    version: String,
+}
+
+/// Start a downgrade to the previous minor version
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein downgrade enable 0.1           # then restart each node with the older binary
+  skein status                         # shows the version of each node and of the cluster
+
+From then on, features that the older version lacks are refused. The downgrade completes when every
+node runs the older version. Stop each node with SIGTERM before replacing its binary, one at a time
+to keep the quorum.")]
+pub(crate) struct Enable {
+    /// Target minor version, such as 0.1
+    version: String,
+}
+
+/// Cancel a downgrade
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein downgrade cancel               # then upgrade the nodes that were already downgraded")]
+pub(crate) struct Cancel {}
 
 impl MeshCommand for Validate {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {

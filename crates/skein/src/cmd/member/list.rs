@@ -11,8 +11,12 @@ use crate::error::CommandError;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
 
-/// The options of `skein members`.
+/// List the members of the store cluster
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein member list
+  skein members -o json                # the same command")]
 pub(crate) struct Members {}
 
 impl MeshCommand for Members {

@@ -20,9 +20,26 @@ const TLS: &str = "TLS (PEM files, reloaded when they change)";
 
 const SNAPSHOTS: &str = "Scheduled snapshots";
 
-/// The flags of `skein node`. In the bootstrap file they have the same names.
+/// Run a node: store, gossip and proxy in one process
 #[derive(Debug, Clone, Default, Args, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[command(after_help = "\
+Examples:
+  # A single-node mesh on this machine
+  skein node
+
+  # A three-node mesh: run this on each machine, with its addresses and TLS flags
+  skein node --bootstrap-expect 3 --join 10.0.0.1:7946,10.0.0.2:7946,10.0.0.3:7946 \\
+      --gossip-key-file gossip.key …
+
+  # Add a node to an existing mesh
+  skein node --join 10.0.0.1:7946 --gossip-key-file gossip.key …
+
+  # Read the flags from a file
+  skein node --config node.yaml
+
+A node that is restarted on its data directory resumes where it stopped. SIGTERM starts a graceful
+shutdown. Logs go to standard error; set SKEIN_LOG to filter them (`info,openraft=debug`).")]
 pub(crate) struct Node {
     /// YAML file with these flags as keys; flags override the file
     #[arg(long, value_name = "FILE")]
@@ -91,8 +108,9 @@ pub(crate) struct Node {
     pub(super) remove_dead_after: Option<String>,
 
     /// Interval between comparisons of the members' state while this node leads [default: 10m]
-    #[arg(long, value_name = "DURATION|never")]
-    pub(super) compare_every: Option<String>,
+    #[arg(long, visible_alias = "compare-every", value_name = "DURATION|never")]
+    #[serde(alias = "compare-every")]
+    pub(super) corruption_check_interval: Option<String>,
 
     /// On shutdown, keep accepting connections this long while /ready fails, so that load balancers
     /// can notice [default: 0s]
@@ -106,8 +124,9 @@ pub(crate) struct Node {
 
     /// Size of each write-ahead log segment. Tests use a small one to make snapshots and purges
     /// frequent
-    #[arg(long, value_name = "SIZE", hide = true)]
-    pub(super) log_file: Option<Size>,
+    #[arg(long, alias = "log-file", value_name = "SIZE", hide = true)]
+    #[serde(alias = "log-file")]
+    pub(super) wal_segment_size: Option<Size>,
 
     /// IP address for Listeners that specify only a port, such as `bind: ":8080"` [default:
     /// 0.0.0.0]
@@ -208,8 +227,9 @@ pub(crate) struct Node {
     pub(super) quota: Option<Size>,
 
     /// How long to keep history before compacting it [default: 1h]
-    #[arg(long, value_name = "DURATION", help_heading = STORE_LIMITS)]
-    pub(super) history_keep: Option<Time>,
+    #[arg(long, visible_alias = "history-keep", value_name = "DURATION", help_heading = STORE_LIMITS)]
+    #[serde(alias = "history-keep")]
+    pub(super) history_retention: Option<Time>,
 
     /// Minimum number of revisions to keep, regardless of age [default: 10000]
     #[arg(long, value_name = "N", help_heading = STORE_LIMITS)]
@@ -236,8 +256,9 @@ pub(crate) struct Node {
     pub(super) snapshot_dir: Option<PathBuf>,
 
     /// Interval between snapshots [default: 1h]
-    #[arg(long, value_name = "DURATION", help_heading = SNAPSHOTS)]
-    pub(super) snapshot_every: Option<Time>,
+    #[arg(long, visible_alias = "snapshot-every", value_name = "DURATION", help_heading = SNAPSHOTS)]
+    #[serde(alias = "snapshot-every")]
+    pub(super) snapshot_interval: Option<Time>,
 
     /// Number of this node's snapshots to keep [default: 24]
     #[arg(long, value_name = "N", help_heading = SNAPSHOTS)]
@@ -295,10 +316,12 @@ impl Node {
             workers: self.workers.or(file.workers),
             control_threads: self.control_threads.or(file.control_threads),
             remove_dead_after: self.remove_dead_after.or(file.remove_dead_after),
-            compare_every: self.compare_every.or(file.compare_every),
+            corruption_check_interval: self
+                .corruption_check_interval
+                .or(file.corruption_check_interval),
             drain_delay: self.drain_delay.or(file.drain_delay),
             drain_time: self.drain_time.or(file.drain_time),
-            log_file: self.log_file.or(file.log_file),
+            wal_segment_size: self.wal_segment_size.or(file.wal_segment_size),
             proxy_ip: self.proxy_ip.or(file.proxy_ip),
             dns_servers: if self.dns_servers.is_empty() {
                 file.dns_servers
@@ -312,14 +335,14 @@ impl Node {
             peer_key_file: self.peer_key_file.or(file.peer_key_file),
             peer_trusted_ca_file: self.peer_trusted_ca_file.or(file.peer_trusted_ca_file),
             quota: self.quota.or(file.quota),
-            history_keep: self.history_keep.or(file.history_keep),
+            history_retention: self.history_retention.or(file.history_retention),
             history_min_revisions: self.history_min_revisions.or(file.history_min_revisions),
             history_max_bytes: self.history_max_bytes.or(file.history_max_bytes),
             max_request_bytes: self.max_request_bytes.or(file.max_request_bytes),
             max_txn_ops: self.max_txn_ops.or(file.max_txn_ops),
             min_lease_ttl: self.min_lease_ttl.or(file.min_lease_ttl),
             snapshot_dir: self.snapshot_dir.or(file.snapshot_dir),
-            snapshot_every: self.snapshot_every.or(file.snapshot_every),
+            snapshot_interval: self.snapshot_interval.or(file.snapshot_interval),
             snapshot_keep: self.snapshot_keep.or(file.snapshot_keep),
             log_format: self.log_format.or(file.log_format),
         }

@@ -45,7 +45,7 @@ fn flags_override_the_file_and_the_file_overrides_defaults() {
 fn store_limits_come_from_flags_and_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.yaml");
-    let text = "quota: 1GiB\nhistory-keep: 2h\nhistory-max-bytes: 64MiB\nmax-txn-ops: 256\nmin-lease-ttl: 5s\n";
+    let text = "quota: 1GiB\nhistory-retention: 2h\nhistory-max-bytes: 64MiB\nmax-txn-ops: 256\nmin-lease-ttl: 5s\n";
     std::fs::write(&file, text).unwrap();
     let file = file.to_str().unwrap();
     let from = |more: &[&str]| {
@@ -105,7 +105,7 @@ fn invalid_settings_are_usage_errors() {
     let error = resolve_dead("soon").unwrap_err();
     assert!(error.message.contains("never"), "{}", error.message);
     let resolve_compare = |text| {
-        let resolved = resolve(&["--name", "n", "--compare-every", text]);
+        let resolved = resolve(&["--name", "n", "--corruption-check-interval", text]);
         resolved.map(|options| options.corruption_check_interval)
     };
     assert_eq!(resolve_compare("24h").unwrap(), day);
@@ -155,4 +155,39 @@ fn the_example_config_is_valid_with_every_setting_uncommented() {
     let options = resolve(&["--config", file.path().to_str().unwrap()]).unwrap();
     let peer = options.addresses.peer.advertise;
     assert_eq!(peer.to_string(), "node1.example.com:2380");
+}
+
+#[test]
+fn renamed_flags_keep_their_old_names_on_the_command_line_and_in_the_file() {
+    let new = [
+        "corruption-check-interval",
+        "history-retention",
+        "snapshot-interval",
+        "wal-segment-size",
+    ];
+    let old = [
+        "compare-every",
+        "history-keep",
+        "snapshot-every",
+        "log-file",
+    ];
+    let common = ["--name", "n", "--snapshot-dir", "/backup"];
+    for names in [new, old] {
+        let settings = names.into_iter().zip(["1m", "2m", "3m", "16KiB"]);
+        let (flags, lines): (Vec<_>, Vec<_>) = settings
+            .map(|(name, value)| (format!("--{name}={value}"), format!("{name}: {value}")))
+            .unzip();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, lines.join("\n")).unwrap();
+        let from_flags = flags.iter().map(String::as_str).collect();
+        let from_file = vec!["--config", file.path().to_str().unwrap()];
+        for arguments in [from_flags, from_file] {
+            let options = resolve(&[&common[..], &arguments].concat()).unwrap();
+            let minutes = Duration::from_mins;
+            assert_eq!(options.corruption_check_interval, Some(minutes(1)));
+            assert_eq!(options.limits.history.retention, minutes(2));
+            assert_eq!(options.snapshots.unwrap().interval, minutes(3));
+            assert_eq!(options.wal_segment_bytes, Some(16 << 10));
+        }
+    }
 }

@@ -14,13 +14,23 @@ use serde::Serialize;
 use store_mvcc::{Image, KeyRange};
 use store_raft::{RestoreError, restore_with};
 
-use super::unreadable;
+use super::status::unreadable;
 use crate::cmd::backup::root_password::{self, ResetRootPassword};
 use crate::error::{CommandError, ErrorKind};
 use crate::output::{Format, Output, Report};
 
-/// The options of `skein snapshot restore`.
+/// Create the first node of a new mesh from a snapshot file
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein snapshot restore nightly.skein --data-dir /var/lib/skein
+  skein snapshot restore nightly.skein --data-dir /var/lib/skein --bump-revision 1000000
+  skein node --data-dir /var/lib/skein …    # then start the restored node
+  skein node --join 10.0.0.1:7946 …         # and the others, with empty data directories
+
+Restore on one machine only; the others replicate from it. Revisions, history, config and leases
+with their remaining TTL are restored; the membership is not. An invalid file is refused with exit
+code 3 before the directory is touched, and a non-empty directory is never modified.")]
 pub(crate) struct Restore {
     /// Snapshot file
     file: PathBuf,

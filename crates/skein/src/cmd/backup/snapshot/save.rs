@@ -12,15 +12,23 @@ use store_api::etcdserverpb::RangeRequest;
 use store_client::{Client, ClientError, Tried};
 use store_disk::PartialFile;
 
-use super::SnapshotReport;
+use super::status::SnapshotReport;
 use crate::client::session::{MeshCommand, Session};
 use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The options of `skein snapshot save`.
+/// Save a snapshot of the running store to a file
 #[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein snapshot save nightly.skein
+  skein snapshot save nightly.skein --force --endpoints 10.0.0.2:2379
+  skein snapshot save last.skein --local   # one node's copy, when there is no quorum
+
+The snapshot contains everything except the membership, so protect it like the store itself. The
+file appears under its name only after it is complete and verified.")]
 pub(crate) struct Save {
     /// File to create
     file: PathBuf,

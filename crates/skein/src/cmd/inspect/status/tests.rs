@@ -29,7 +29,7 @@ fn response() -> v1::StatusResponse {
         }],
         warnings: vec![v1::Warning {
             about: "name api.test:80".into(),
-            fault: "timed out; it leads nowhere".into(),
+            fault: "timed out; no addresses".into(),
         }],
         since: 1_000,
         load_percent: 37,
@@ -70,14 +70,14 @@ fn response() -> v1::StatusResponse {
 
 #[test]
 fn prints_a_table_followed_by_errors_and_warnings() {
-    let (text, _) = rendered(&StatusReport::of(response(), &[], 1_125));
+    let (text, _) = rendered(&StatusReport::new(response(), &[], 1_125));
     let expected = "\
 mesh 000000000000beef, version 0.1, config revision 12, leader n1, quorum
 NODE  ROLE      STATE    SINCE  CONFIG  VERSION  ZONE  CLIENT         LISTENERS
 n1    leader    SYNCED   2m     12      0.1.0    west  10.0.0.1:2379  edge 0.0.0.0:8080
 n2    follower  REFUSED  -      12      -        -     -              edge 0.0.0.0:8080 (failed)
 reported by n1
-n1: warning: name api.test:80: timed out; it leads nowhere
+n1: warning: name api.test:80: timed out; no addresses
 n2: Listener edge: address in use; stop the other process
 n2: Cluster api: endpoints: no such host; correct it
 n2: the store stopped: no space left on device
@@ -87,7 +87,7 @@ n2: the store stopped: no space left on device
 
 #[test]
 fn json_has_every_field() {
-    let (_, json) = rendered(&StatusReport::of(response(), &[], 0));
+    let (_, json) = rendered(&StatusReport::new(response(), &[], 0));
     let first = json!({
         "name": "n1", "id": "000000000000000a", "role": "leader", "state": "SYNCED",
         "config_revision": 12, "version": "0.1.0", "zone": "west", "labels": {"tier": "edge"},
@@ -96,11 +96,14 @@ fn json_has_every_field() {
             "gossip": "10.0.0.1:7946", "admin": "10.0.0.1:9901",
         },
         "listeners": [
-            {"name": "edge", "bind": "0.0.0.0:8080", "state": "listening", "fault": null},
+            {"name": "edge", "bind": "0.0.0.0:8080", "state": "listening", "error": null, "fault": null},
         ],
         "refused": [],
-        "warnings": [{"about": "name api.test:80", "fault": "timed out; it leads nowhere"}],
-        "store_fault": null, "since_unix": 1_000, "load_percent": 37,
+        "warnings": [{
+            "subject": "name api.test:80", "message": "timed out; no addresses",
+            "about": "name api.test:80", "fault": "timed out; no addresses",
+        }],
+        "store_error": null, "store_fault": null, "since_unix": 1_000, "load_percent": 37,
     });
     assert_eq!(json["nodes"][0], first);
     assert_eq!(json["nodes"][1]["id"], json!(null));
@@ -108,8 +111,13 @@ fn json_has_every_field() {
         json["nodes"][1]["store_fault"],
         "the store stopped: no space left on device"
     );
-    let refused =
-        json!([{"resource": "Cluster api", "fault": "endpoints: no such host; correct it"}]);
+    assert_eq!(
+        json["nodes"][1]["store_error"],
+        json["nodes"][1]["store_fault"]
+    );
+    assert_eq!(json["reported_by"], json["answered_by"]);
+    let error = "endpoints: no such host; correct it";
+    let refused = json!([{"resource": "Cluster api", "error": error, "fault": error}]);
     assert_eq!(json["nodes"][1]["refused"], refused);
     assert_eq!(json["mesh_id"], "000000000000beef");
     assert_eq!(
@@ -141,7 +149,7 @@ fn reports_quorum_bootstrap_quota_and_downgrade_states() {
         has_quorum: false,
         ..response()
     };
-    let (text, json) = rendered(&StatusReport::of(alone, &[], 0));
+    let (text, json) = rendered(&StatusReport::new(alone, &[], 0));
     assert!(text.contains("leader none, NO QUORUM"), "{text}");
     assert_eq!(json["leader"], json!(null));
 
@@ -149,7 +157,7 @@ fn reports_quorum_bootstrap_quota_and_downgrade_states() {
         mesh_id: 0,
         ..response()
     };
-    let (text, json) = rendered(&StatusReport::of(unformed, &[], 0));
+    let (text, json) = rendered(&StatusReport::new(unformed, &[], 0));
     assert!(text.starts_with("no mesh yet: n1 is waiting"), "{text}");
     assert_eq!(json["mesh_id"], json!(null));
 
@@ -157,7 +165,7 @@ fn reports_quorum_bootstrap_quota_and_downgrade_states() {
         live_bytes: 800,
         ..response()
     };
-    let (text, _) = rendered(&StatusReport::of(filling, &[], 0));
+    let (text, _) = rendered(&StatusReport::new(filling, &[], 0));
     assert!(
         text.contains("use 80 % of its quota (800 of 1000 bytes)"),
         "{text}"
@@ -166,7 +174,7 @@ fn reports_quorum_bootstrap_quota_and_downgrade_states() {
         quota_bytes: 0,
         ..response()
     };
-    let (text, _) = rendered(&StatusReport::of(unknown, &[], 0));
+    let (text, _) = rendered(&StatusReport::new(unknown, &[], 0));
     assert!(
         !text.contains("quota"),
         "an older node does not report it: {text}"
@@ -176,13 +184,13 @@ fn reports_quorum_bootstrap_quota_and_downgrade_states() {
         downgrade: true,
         ..response()
     };
-    let (text, _) = rendered(&StatusReport::of(held, &[], 0));
+    let (text, _) = rendered(&StatusReport::new(held, &[], 0));
     assert!(text.contains(", version 0.1 (downgrade), "), "{text}");
     let unagreed = v1::StatusResponse {
         cluster_version: String::new(),
         ..response()
     };
-    let (_, json) = rendered(&StatusReport::of(unagreed, &[], 0));
+    let (_, json) = rendered(&StatusReport::new(unagreed, &[], 0));
     assert_eq!(json["cluster_version"], json!(null));
 }
 
@@ -190,7 +198,7 @@ fn reports_quorum_bootstrap_quota_and_downgrade_states() {
 fn the_failure_tolerance_is_shown_and_zero_is_a_warning() {
     let mut status = response();
     status.nodes[1].id = 0x0b;
-    let (text, json) = rendered(&StatusReport::of(status.clone(), &[0x0a, 0x0b, 0x0c], 0));
+    let (text, json) = rendered(&StatusReport::new(status.clone(), &[0x0a, 0x0b, 0x0c], 0));
     assert!(
         text.contains("warning: the store cannot tolerate"),
         "{text}"
@@ -202,6 +210,6 @@ fn the_failure_tolerance_is_shown_and_zero_is_a_warning() {
         ..status.nodes[1].clone()
     };
     status.nodes.push(third);
-    let (text, _) = rendered(&StatusReport::of(status, &[0x0a, 0x0b, 0x0c], 0));
+    let (text, _) = rendered(&StatusReport::new(status, &[0x0a, 0x0b, 0x0c], 0));
     assert!(text.contains("\n1 of 3 voters may fail"), "{text}");
 }

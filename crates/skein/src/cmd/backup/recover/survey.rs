@@ -1,0 +1,209 @@
+//! Finds out which other members are still running.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use control_api::v1;
+use control_api::v1::mesh_client::MeshClient;
+use futures_util::future::{join, join_all};
+use model::NodeId;
+use serde::Serialize;
+use store_client::{Client, ClientOptions};
+use store_raft::{Member, SurvivingState};
+use tokio::net::TcpStream;
+
+/// The result of probing the other members.
+pub(super) struct Survey {
+    pub(super) voters: Vec<VoterLine>,
+    /// Whether any member knows a leader.
+    pub(super) leader: bool,
+    /// An address from `--endpoints`, not a voter's, with a server that could not be identified.
+    pub(super) unclear: Option<String>,
+}
+
+/// A voter, and what was found at its address.
+#[derive(Debug, Serialize)]
+pub(super) struct VoterLine {
+    pub(super) name: String,
+    pub(super) id: NodeId,
+    pub(super) client: String,
+    pub(super) reachability: Reachability,
+    /// The 0.1 name of `reachability`.
+    pub(super) answer: Reachability,
+}
+
+impl VoterLine {
+    fn new(voter: &Member, reachability: Reachability) -> Self {
+        Self {
+            name: voter.name.clone(),
+            id: voter.id,
+            client: voter.client_addr.clone(),
+            reachability,
+            answer: reachability,
+        }
+    }
+}
+
+/// What was found at a member's address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Reachability {
+    /// The stopped node that is being recovered.
+    This,
+    /// A running member of the mesh.
+    Member,
+    /// Something that accepts connections but could not be identified.
+    Unclear,
+    /// Nothing, or a node of another mesh.
+    None,
+}
+
+/// The identity that a node reports.
+#[derive(Debug, PartialEq, Eq)]
+struct NodeIdentity {
+    mesh: u64,
+    member: u64,
+    leader: bool,
+}
+
+/// Why a probe returned no identity.
+#[derive(Debug, PartialEq, Eq)]
+enum ProbeError {
+    /// Nothing accepts connections at the address.
+    Unreachable,
+    /// A server may be there, but it did not identify itself.
+    Unidentified,
+}
+
+/// Probes the other members, at their recorded addresses and at `endpoints`.
+pub(super) async fn survey(
+    state: &SurvivingState,
+    endpoints: &[String],
+    timeout: Duration,
+) -> Survey {
+    let addresses: BTreeSet<&String> = state
+        .voters
+        .iter()
+        .chain(state.learners.iter())
+        .filter(|member| member.id != state.node_id)
+        .map(|member| &member.client_addr)
+        .chain(endpoints)
+        .filter(|address| !address.is_empty())
+        .collect();
+    let probes = addresses.into_iter().map(async |address| {
+        let probed = probe(address, timeout).await;
+        (address.as_str(), probed)
+    });
+    // A client port may listen on loopback only, but the peer port is always reachable.
+    let voters = state
+        .voters
+        .iter()
+        .filter(|voter| voter.id != state.node_id);
+    let peer_ports = voters.map(async |voter| {
+        (
+            voter.id,
+            accepts_connections(&voter.peer_addr, timeout).await,
+        )
+    });
+    let (probes, peer_ports) = join(join_all(probes), join_all(peer_ports)).await;
+    let in_mesh = |identity: &NodeIdentity| identity.mesh == state.mesh_id.0;
+    let known = probes.iter().filter_map(|(_, probed)| probed.as_ref().ok());
+    let leader = known
+        .clone()
+        .any(|identity| in_mesh(identity) && identity.leader);
+    let line = |voter: &Member| {
+        let is_live = known
+            .clone()
+            .any(|identity| in_mesh(identity) && identity.member == voter.id.0);
+        let mut own_probes = probes
+            .iter()
+            .filter(|(address, _)| *address == voter.client_addr);
+        let unclear = match own_probes.next() {
+            // A loopback address may belong to another node on this machine.
+            Some((address, probed))
+                if !is_loopback(address) && *probed != Err(ProbeError::Unreachable) =>
+            {
+                probed.is_err()
+            }
+            _ => peer_ports.contains(&(voter.id, true)),
+        };
+        let reachability = match (voter.id == state.node_id, is_live, unclear) {
+            (true, _, _) => Reachability::This,
+            (_, true, _) => Reachability::Member,
+            (_, _, true) => Reachability::Unclear,
+            _ => Reachability::None,
+        };
+        VoterLine::new(voter, reachability)
+    };
+    let is_voter_address = |address: &str| state.voters.iter().any(|it| it.client_addr == address);
+    let is_given = |address: &str| endpoints.iter().any(|given| given == address);
+    let mut unclear = probes
+        .iter()
+        .filter(|(_, probed)| *probed == Err(ProbeError::Unidentified));
+    Survey {
+        voters: state.voters.iter().map(line).collect(),
+        leader,
+        unclear: unclear
+            .find(|(address, _)| is_given(address) && !is_voter_address(address))
+            .map(|(address, _)| (*address).to_owned()),
+    }
+}
+
+/// Asks the node at `address` to identify itself.
+async fn probe(address: &str, timeout: Duration) -> Result<NodeIdentity, ProbeError> {
+    let options = ClientOptions {
+        deadline: timeout,
+        connect_timeout: timeout,
+        // It is enough to know that a server which requires TLS or a user is there.
+        tls: None,
+        credentials: None,
+    };
+    // Drop the scheme, so that the probe uses plaintext.
+    let address = address
+        .split_once("://")
+        .map_or(address, |(_, plain)| plain);
+    // An unparsable address might still be a running member.
+    let client = Client::new([address], options).map_err(|_| ProbeError::Unidentified)?;
+    if let Ok(status) = client.status().await {
+        let header = status.header.unwrap_or_default();
+        return Ok(NodeIdentity {
+            mesh: header.cluster_id,
+            member: header.member_id,
+            leader: status.leader != 0,
+        });
+    }
+    // A node rejects etcd clients until it has joined a mesh, but it does report its status.
+    let status = client.read(async |channel| {
+        let mut client = MeshClient::new(channel);
+        let status = client.status(v1::StatusRequest {}).await?;
+        Ok(status.into_inner())
+    });
+    if status.await.is_ok_and(|status| status.mesh_id == 0) {
+        return Ok(NodeIdentity {
+            mesh: 0,
+            member: 0,
+            leader: false,
+        });
+    }
+    if accepts_connections(address, timeout).await {
+        Err(ProbeError::Unidentified)
+    } else {
+        Err(ProbeError::Unreachable)
+    }
+}
+
+/// Whether `address` is a loopback address, which means a different node on each machine.
+fn is_loopback(address: &str) -> bool {
+    let address = address
+        .split_once("://")
+        .map_or(address, |(_, plain)| plain);
+    address
+        .parse()
+        .is_ok_and(|it: SocketAddr| it.ip().is_loopback())
+}
+
+async fn accepts_connections(address: &str, timeout: Duration) -> bool {
+    let connected = tokio::time::timeout(timeout, TcpStream::connect(address)).await;
+    matches!(connected, Ok(Ok(_)))
+}
