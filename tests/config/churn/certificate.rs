@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io::Read;
 use std::net::{SocketAddr, TcpStream};
 
-use ::tls::{ClientContext, ClientSettings, PemSource, Version, xfcc_values};
+use ::tls::{ClientContext, ClientSettings, PemSource, Version};
 
 use crate::harness::{Authority, Mesh, WAIT_TIMEOUT, until};
 
@@ -52,9 +52,6 @@ fn subject(address: SocketAddr, ca: &Authority) -> Result<String, Box<dyn Error>
         let opened = session.open(&bytes[..read], |_| {});
         opened.map_err(|error| error.to_string())?;
     }
-    let identity = session.peer_identity().ok_or("no certificate")?;
-    let subject = xfcc_values(&identity, "Subject")
-        .next()
-        .ok_or("no subject")?;
-    Ok(subject.to_owned())
+    let peer = session.peer().ok_or("no certificate")?;
+    Ok(peer.subject.ok_or("no subject")?)
 }
