@@ -40,8 +40,8 @@ pub(crate) struct Arguments {
 
     /// A steady round-trip time between the nodes, such as 150ms or 350ms
     ///
-    /// It lasts for the whole run, and faults add to it. With `--faults none`, any election after the
-    /// start fails the run.
+    /// It lasts for the whole run, and faults add to it. With `--faults none`, any election after
+    /// the start fails the run.
     #[arg(long, value_name = "ROUND_TRIP", value_parser = duration)]
     pub(crate) latency: Option<Duration>,
 

@@ -127,7 +127,8 @@ fn step(host: Host) -> u128 {
     STEP / u128::from(host.weight)
 }
 
-/// The finalizer of SplitMix64 (Steele, Lea and Flood, 2014): every input bit moves every output bit.
+/// The finalizer of SplitMix64 (Steele, Lea and Flood, 2014): every input bit moves every output
+/// bit.
 fn mix(seed: u64) -> u64 {
     let mut bits = seed.wrapping_add(GOLDEN);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -34,7 +34,8 @@ fn surviving_files(disk: &Disk, loss: Loss) -> BTreeMap<PathBuf, Vec<u8>> {
     files(&temp.path().join("disk"))
 }
 
-/// Writes, syncs and renames as the store does. Returns before `b` and the last bytes of `a` are synced.
+/// Writes, syncs and renames as the store does. Returns before `b` and the last bytes of `a` are
+/// synced.
 fn write_files(root: &Path) {
     let dir = root.join("dir");
     fs::create_dir(&dir).unwrap();

@@ -49,7 +49,8 @@ pub(super) struct Switch {
 type DelayedPacket = (Instant, usize, Vec<u8>);
 
 impl Switch {
-    /// Starts the threads; they end with the process. The last port is the clients', which has no latency.
+    /// Starts the threads; they end with the process. The last port is the clients', which has no
+    /// latency.
     pub(super) fn start(
         ports: Vec<(Ipv4Addr, SyncDevice)>,
         seed: u64,

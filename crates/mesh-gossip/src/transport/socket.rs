@@ -29,8 +29,8 @@ const REJECTS_MAX: usize = 8;
 /// A reject must match one of this many most recently sent datagrams.
 const REJECT_WINDOW: u64 = 4096;
 
-/// Until a peer is heard, the destinations of this many recent datagrams are remembered. A reject of
-/// an older one is attributed to its source address.
+/// Until a peer is heard, the destinations of this many recent datagrams are remembered. A reject
+/// of an older one is attributed to its source address.
 const DESTINATIONS_MAX: usize = 256;
 
 /// Rate limit for rejects: a burst of this many, then one per [`REJECT_INTERVAL`].

@@ -1,7 +1,7 @@
 //! Splits a PEM file into its blocks, and names the cause when it is not PEM.
 //!
-//! Every BEGIN line yields a block or an error; only lines that start with `#` are comments. No error
-//! quotes the input, which may be a private key.
+//! Every BEGIN line yields a block or an error; only lines that start with `#` are comments. No
+//! error quotes the input, which may be a private key.
 
 use x509_parser::asn1_rs::{Any, FromBer, Header, Tag};
 
@@ -112,8 +112,8 @@ fn decode(piece: &str) -> Result<Block, PemError> {
     let lines: Vec<_> = block.lines().filter(|line| !is_header(line)).collect();
     let lines = lines.join("\n");
     let unpadded = lines.trim_end_matches(['=', '\n', ' ']);
-    // Padding is optional, as it is for rustls: complete the last group with zero bits, and drop the
-    // bytes that this adds.
+    // Padding is optional, as it is for rustls: complete the last group with zero bits, and drop
+    // the bytes that this adds.
     let attempt = |fill: &str| {
         let parsed = pem::parse(format!("{BEGIN}{unpadded}{fill}{END}{end}"))?;
         let length = parsed.contents().len().saturating_sub(fill.len());

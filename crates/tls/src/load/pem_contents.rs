@@ -57,7 +57,8 @@ pub(crate) fn certificates(
     Ok(found.into_iter().map(Entry::new).collect())
 }
 
-/// The certificates in a bundle that the operator does not maintain: damaged blocks are only logged.
+/// The certificates in a bundle that the operator does not maintain: damaged blocks are only
+/// logged.
 pub(crate) fn readable_certificates(file: &PemSource, read: &[u8]) -> Vec<Entry> {
     let readable = blocks(read).into_iter().filter_map(|block| {
         let log =
@@ -117,7 +118,8 @@ fn missing(expected: &str, found: &[Block]) -> String {
     }
 }
 
-/// Whether a block has no effect although its author probably expects one, as for a revocation list.
+/// Whether a block has no effect although its author probably expects one, as for a revocation
+/// list.
 fn is_ignored(block: &Block) -> bool {
     !is_certificate(block) && !is_key(block) && !block.label.ends_with(" PARAMETERS")
 }
@@ -142,14 +144,15 @@ impl Entry {
         }
     }
 
-    /// Whether its trust settings allow it as a CA for this purpose. Malformed settings allow nothing.
+    /// Whether its trust settings allow it as a CA for this purpose. Malformed settings allow
+    /// nothing.
     pub(crate) fn allows(&self, purpose: Purpose) -> bool {
         self.settings.is_empty() || settings_allow(&self.settings, purpose) == Some(true)
     }
 }
 
-/// The settings are a sequence of optional fields: first a SEQUENCE of the purposes that are trusted,
-/// then under tag `[0]` those that are rejected.
+/// The settings are a sequence of optional fields: first a SEQUENCE of the purposes that are
+/// trusted, then under tag `[0]` those that are rejected.
 fn settings_allow(settings: &[u8], purpose: Purpose) -> Option<bool> {
     /// `anyExtendedKeyUsage`.
     const ANY: &[u8] = &[0x55, 0x1d, 0x25, 0];

@@ -1,7 +1,8 @@
 //! The identity that a client proved with its certificate.
 //!
-//! A handshake runs when its connection is first read, after the stream was handed to a server. So the
-//! identity is a handle, taken before that and filled by the handshake. Never authorizes anything.
+//! A handshake runs when its connection is first read, after the stream was handed to a server. So
+//! the identity is a handle, taken before that and filled by the handshake. Never authorizes
+//! anything.
 
 use std::sync::{Arc, OnceLock};
 
@@ -18,9 +19,9 @@ impl ClientIdentity {
         Self(Some(Arc::new(OnceLock::from(name.to_owned()))))
     }
 
-    /// The Common Name in the subject of the verified client certificate; of several, the last. `None`
-    /// without TLS, before the handshake has completed, without a certificate, and if the name is
-    /// missing or empty.
+    /// The Common Name in the subject of the verified client certificate; of several, the last.
+    /// `None` without TLS, before the handshake has completed, without a certificate, and if the
+    /// name is missing or empty.
     pub fn common_name(&self) -> Option<&str> {
         self.0.as_ref()?.get().map(String::as_str)
     }

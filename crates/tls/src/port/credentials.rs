@@ -358,7 +358,8 @@ mod tests {
         assert!(shown.contains("a.key") && !shown.contains(line), "{shown}");
     }
 
-    /// Files with a self-signed certificate for `localhost` and the user `root`, which is its own CA.
+    /// Files with a self-signed certificate for `localhost` and the user `root`, which is its own
+    /// CA.
     fn self_trusting(dir: &Path) -> TlsFiles {
         let mut parameters = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         parameters

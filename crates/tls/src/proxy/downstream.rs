@@ -121,8 +121,8 @@ impl ServerContext {
         Session::server(Arc::clone(&self.0.current().config))
     }
 
-    /// Whether a failed handshake should be logged as a warning: the operator can fix its cause, and no
-    /// similar one was logged recently.
+    /// Whether a failed handshake should be logged as a warning: the operator can fix its cause,
+    /// and no similar one was logged recently.
     pub fn should_warn(&self, failure: &TlsError) -> bool {
         failure.has_advice() && self.1.allows(failure.kind())
     }

@@ -147,8 +147,8 @@ impl Session {
         self.peer_closed
     }
 
-    /// Whether it is an orderly end if the transport closes now, without `close_notify`. Many servers
-    /// close that way, so a client accepts it between two records; a server never does.
+    /// Whether it is an orderly end if the transport closes now, without `close_notify`. Many
+    /// servers close that way, so a client accepts it between two records; a server never does.
     pub fn accepts_eof(&self) -> bool {
         let position = self.position.as_ref();
         position.is_some_and(RecordPosition::is_between_records) && !self.is_handshaking()

@@ -32,8 +32,8 @@ pub struct ClientSettings {
     pub ca: Option<PemSource>,
     /// An endpoint's certificate must have one of these names; if empty, the server name.
     pub names: Vec<Box<str>>,
-    /// SHA-256 fingerprints in lower-case hexadecimal. If there are any, exactly these certificates are
-    /// trusted, and `ca` and `names` are not used.
+    /// SHA-256 fingerprints in lower-case hexadecimal. If there are any, exactly these certificates
+    /// are trusted, and `ca` and `names` are not used.
     pub pinned_sha256: Vec<Box<str>>,
     /// The client certificate and its key, if any.
     pub identity: Option<(PemSource, PemSource)>,

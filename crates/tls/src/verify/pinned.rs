@@ -1,7 +1,7 @@
 //! Trusts a server by the SHA-256 fingerprint of its certificate.
 //!
-//! The issuer, names and dates of a pinned certificate are never checked, and it may be of any X.509
-//! version. The server must still prove that it has the private key.
+//! The issuer, names and dates of a pinned certificate are never checked, and it may be of any
+//! X.509 version. The server must still prove that it has the private key.
 
 use std::sync::Arc;
 

@@ -70,8 +70,8 @@ fn format_name(der: &[u8]) -> Option<String> {
     Some(sets.join(","))
 }
 
-/// The attributes of a name, grouped by relative distinguished name. The iterators of `X509Name` are
-/// not used, because they stop at a malformed attribute without reporting it.
+/// The attributes of a name, grouped by relative distinguished name. The iterators of `X509Name`
+/// are not used, because they stop at a malformed attribute without reporting it.
 fn relative_names(der: &[u8]) -> Option<Vec<Vec<Attribute<'_>>>> {
     let (_, name) = Any::from_der(der).ok()?;
     let sets = elements(name.data)?.into_iter();

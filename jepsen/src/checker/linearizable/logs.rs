@@ -146,7 +146,8 @@ impl Simulation {
         }
     }
 
-    /// Overlapping calls, some of which time out before or after they take effect, or are never completed.
+    /// Overlapping calls, some of which time out before or after they take effect, or are never
+    /// completed.
     fn concurrent_calls(&mut self, steps: usize) {
         let mut clients = [(); 5].map(|()| (self.process(), Client::Idle));
         for _ in 0..steps {
