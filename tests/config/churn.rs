@@ -41,46 +41,32 @@ fn no_request_fails_under_config_churn() {
     let seconds = requested.unwrap_or(SECONDS);
     let duration = Duration::from_secs(seconds);
     let mut mesh = Mesh::start(3);
-    let upstreams = [("one", 101), ("two", 102)];
-    let upstreams =
-        upstreams.map(|(name, index)| Upstream::start(name, (mesh.subnet.ip(index), 8000)));
+    let start = |name, last| Upstream::start(name, (mesh.subnet.ip(last), 8000));
+    let upstreams = [start("one", 101), start("two", 102)];
     let long_lived = LongLivedUpstream::start((mesh.subnet.ip(103), 8000).into());
     let ca = Authority::new(mesh.dir.path(), "ca");
     let pair = issue(&ca, "serving");
-    let world = Topology {
+    let topology = Topology {
         upstreams: upstreams.each_ref().map(|upstream| upstream.address),
-        far: long_lived.address,
+        long_lived: long_lived.address,
         // These routes have no retries, so they use only the nodes that are not restarted.
         secure: [&mesh.addresses(8443)[..2], &mesh.addresses(8444)[..2]].concat(),
         pair: pair.clone(),
         ca: ca.ca().to_owned(),
     };
-    mesh.apply(&[world.yaml(), pair.secret("serving")].join("\n---\n"));
+    mesh.apply(&[topology.yaml(), pair.secret("serving")].join("\n---\n"));
 
-    let stable: Vec<SocketAddr> = mesh.nodes[..2]
-        .iter()
-        .map(|node| node.address(8080))
-        .collect();
+    let stable = mesh.addresses(8080)[..2].to_vec();
     let plain = Traffic::start(&stable, "plain.test");
     let over_tls = Traffic::start(&stable, "secure.test");
     let http2 = Traffic::start_http2(&stable, "plain.test");
     let restarting = mesh.nodes[2].address(8080);
     let restarting_traffic = Traffic::start_at_restarting_node(restarting, "plain.test");
-    let mut sessions: Vec<Session> = stable
-        .iter()
-        .map(|&index| Session::websocket(index))
-        .collect();
-    sessions.extend(
-        mesh.addresses(9000)[..2]
-            .iter()
-            .map(|&index| Session::tcp(index)),
-    );
-    let long = stable
-        .iter()
-        .map(|&index| long_response(index))
-        .collect::<Vec<_>>();
+    let mut sessions: Vec<_> = stable.iter().copied().map(Session::websocket).collect();
+    sessions.extend(mesh.addresses(9000)[..2].iter().copied().map(Session::tcp));
+    let long: Vec<_> = stable.iter().copied().map(long_response).collect();
 
-    let changes = Changes::start(&mesh, world);
+    let changes = Changes::start(&mesh, topology);
     let mover = Mover::start(&mesh, Arc::clone(&changes.stop));
     let deadline = Instant::now() + duration;
     let mut rounds = 0;
@@ -180,7 +166,7 @@ fn client(endpoints: &str) -> Client {
 /// The addresses and certificates that the config refers to.
 struct Topology {
     upstreams: [SocketAddr; 2],
-    far: SocketAddr,
+    long_lived: SocketAddr,
     secure: Vec<SocketAddr>,
     pair: Pair,
     ca: String,
@@ -215,7 +201,7 @@ impl Topology {
                 "routes": [{"to": "all"}]
             }),
             self.all(0, "all"),
-            json!({"kind": "Cluster", "name": "far", "endpoints": [self.far.to_string()]}),
+            json!({"kind": "Cluster", "name": "far", "endpoints": [self.long_lived.to_string()]}),
             json!({
                 "kind": "Cluster", "name": "secure",
                 "endpoints": self.secure.iter().map(ToString::to_string).collect::<Vec<_>>(),
@@ -272,7 +258,7 @@ impl Topology {
                 "headers": {"response": {"set": {"x-change": index.to_string()}}}
             })),
             _ => written(json!({
-                "kind": "Cluster", "name": "far", "endpoints": [self.far.to_string()],
+                "kind": "Cluster", "name": "far", "endpoints": [self.long_lived.to_string()],
                 "limits": {"connections": 1000 + index % 5}
             })),
         }
@@ -302,12 +288,12 @@ struct Changes {
 }
 
 impl Changes {
-    fn start(mesh: &Mesh, world: Topology) -> Self {
+    fn start(mesh: &Mesh, topology: Topology) -> Self {
         let stop = Arc::<AtomicBool>::default();
         let endpoints = mesh.endpoints();
         let thread = std::thread::spawn({
             let stop = Arc::clone(&stop);
-            move || change(&endpoints, &world, &stop)
+            move || change(&endpoints, &topology, &stop)
         });
         Self { stop, thread }
     }
@@ -320,13 +306,13 @@ impl Changes {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn change(endpoints: &str, world: &Topology, stop: &AtomicBool) -> usize {
+async fn change(endpoints: &str, topology: &Topology, stop: &AtomicBool) -> usize {
     let client = client(endpoints);
-    let writers = (0..WRITERS).map(|writer| write(&client, world, writer, stop));
+    let writers = (0..WRITERS).map(|writer| write(&client, topology, writer, stop));
     join_all(writers).await.into_iter().sum()
 }
 
-async fn write(client: &Client, world: &Topology, writer: u32, stop: &AtomicBool) -> usize {
+async fn write(client: &Client, topology: &Topology, writer: u32, stop: &AtomicBool) -> usize {
     let mut ticks = tokio::time::interval(Duration::from_secs(1) * WRITERS / CHANGES_PER_SECOND);
     let mut made = 0;
     for index in 0.. {
@@ -334,7 +320,7 @@ async fn write(client: &Client, world: &Topology, writer: u32, stop: &AtomicBool
             break;
         }
         ticks.tick().await;
-        let (key, value) = world.change(writer, index);
+        let (key, value) = topology.change(writer, index);
         match value {
             Some(value) => drop(client.put(put(&value)).await.expect("the write succeeds")),
             None => {

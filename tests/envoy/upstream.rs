@@ -30,7 +30,7 @@ impl Script {
         let index = self
             .response
             .windows(6)
-            .position(|index| index == b"ACCEPT");
+            .position(|window| window == b"ACCEPT");
         if let Some(index) = index {
             let proof = Sha1::digest(format!("{key}258EAFA5-E914-47DA-95CA-C5AB0DC85B11"));
             self.response

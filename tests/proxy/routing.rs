@@ -379,9 +379,7 @@ fn attacks() -> Vec<(&'static str, Vec<u8>)> {
         ),
         (
             "noise",
-            (0..4096_u32)
-                .map(|index| (index * 7919 % 251) as u8)
-                .collect(),
+            (0..4096_u32).map(|n| (n * 7919 % 251) as u8).collect(),
         ),
     ]
 }

@@ -99,8 +99,8 @@ fn etcdctl(mesh: &Mesh, arguments: &[&str], tls: &[String]) -> Option<CommandOut
 
 #[test]
 fn the_client_port_accepts_only_trusted_certificates() {
-    let guarded = TlsMesh::start(3);
-    let mesh = &guarded.mesh;
+    let secured = TlsMesh::start(3);
+    let mesh = &secured.mesh;
     mesh.skein(&["put", "a", "one"]).ok();
     for node in &mesh.nodes {
         assert_eq!(node.skein(&["get", "a"]).ok().stdout, "one\n");
@@ -119,31 +119,17 @@ fn the_client_port_accepts_only_trusted_certificates() {
     );
 
     // A missing, untrusted or expired certificate each gets its own error, and nothing is written.
-    let ca = guarded.ca.ca();
+    let ca = secured.ca.ca();
     let other = Authority::new(mesh.dir.path(), "other");
     let foreign = other.issue("foreign", &[]);
-    let expired = guarded.ca.issue_expired("expired", &[]);
+    let expired = secured.ca.issue_expired("expired", &[]);
+    let endpoint = secured.node().client();
+    let put = ["put", "a", "two", "--endpoints", &endpoint, "--cacert", ca];
     let with = |pair: &Pair| {
-        let arguments = [
-            "put",
-            "a",
-            "two",
-            "--endpoints",
-            &guarded.node().client(),
-            "--cacert",
-            ca,
-        ];
-        skein(&[&arguments[..], &["--cert", &pair.cert, "--key", &pair.key]].concat())
+        let certificate = ["--cert", &pair.cert, "--key", &pair.key];
+        skein(&[&put[..], &certificate].concat())
     };
-    let none = skein(&[
-        "put",
-        "a",
-        "two",
-        "--endpoints",
-        &guarded.node().client(),
-        "--cacert",
-        ca,
-    ]);
+    let none = skein(&put);
     for (result, part) in [
         (none, "set --cert and --key"),
         (with(&foreign), "does not trust"),
@@ -160,20 +146,20 @@ fn the_client_port_accepts_only_trusted_certificates() {
     assert_eq!(mesh.skein(&["get", "a"]).ok().stdout, "one\n");
 
     // The server's certificate is checked, too.
-    let message = guarded.get_with(&["--cacert", other.ca()]).exits(1).stderr;
+    let message = secured.get_with(&["--cacert", other.ca()]).exits(1).stderr;
     assert!(
         message.contains("a CA that is not trusted") && message.contains("--cacert"),
         "{message}"
     );
 
-    let tls = guarded.client.arguments(&guarded.ca);
+    let tls = secured.client.arguments(&secured.ca);
     let Some(got) = etcdctl(mesh, &["get", "a", "--print-value-only"], &tls) else {
         return;
     };
     assert_eq!(got.ok().stdout, "one\n");
     let trusting: Vec<String> = vec!["--cacert".into(), ca.into()];
-    let foreign = foreign.arguments(&guarded.ca);
-    for tls in [trusting, foreign, expired.arguments(&guarded.ca)] {
+    let foreign = foreign.arguments(&secured.ca);
+    for tls in [trusting, foreign, expired.arguments(&secured.ca)] {
         let refused = etcdctl(mesh, &["get", "a"], &tls).expect("it exists");
         assert_ne!(refused.code, 0, "{tls:?}: {}", refused.stdout);
     }
@@ -248,8 +234,8 @@ fn tls_with_auth_requires_both_a_certificate_and_a_password() {
 
 #[test]
 fn a_protocol_mismatch_gets_an_error_and_does_not_affect_other_clients() {
-    let guarded = TlsMesh::start(1);
-    let node = guarded.node();
+    let secured = TlsMesh::start(1);
+    let node = secured.node();
     let address = node.address(2379);
     let mismatches = || node.metric("skein_port_strangers_total{port=\"client\"}");
     assert!(mismatches() < 1.0, "no mismatch yet");
@@ -286,7 +272,7 @@ fn a_protocol_mismatch_gets_an_error_and_does_not_affect_other_clients() {
         mismatches() > 53.5
     });
 
-    let message = guarded.get_with(&[]).exits(1).stderr;
+    let message = secured.get_with(&[]).exits(1).stderr;
     assert!(
         message.contains(&format!("use https://{}", node.client())),
         "{message}"
@@ -300,7 +286,7 @@ fn a_protocol_mismatch_gets_an_error_and_does_not_affect_other_clients() {
         "--endpoints",
         &address,
         "--cacert",
-        guarded.ca.ca(),
+        secured.ca.ca(),
     ]);
     let message = message.exits(1).stderr;
     assert!(
@@ -315,8 +301,8 @@ fn a_protocol_mismatch_gets_an_error_and_does_not_affect_other_clients() {
 
 #[test]
 fn valid_certificate_files_are_reloaded_and_invalid_ones_ignored() {
-    let guarded = TlsMesh::start(1);
-    let (node, dir) = (guarded.node(), guarded.mesh.dir.path());
+    let secured = TlsMesh::start(1);
+    let (node, dir) = (secured.node(), secured.mesh.dir.path());
     node.skein(&["put", "a", "one"]).ok();
     let expiry = || node.metric("skein_tls_certificate_expiry_seconds{port=\"client\"}");
     let now = SystemTime::now()
@@ -326,7 +312,7 @@ fn valid_certificate_files_are_reloaded_and_invalid_ones_ignored() {
     assert!(expiry() > now, "{}", expiry());
 
     // An invalid file is reported, and the old certificate stays in use.
-    let (cert, kept) = (&guarded.servers[0].cert, dir.join("kept"));
+    let (cert, kept) = (&secured.servers[0].cert, dir.join("kept"));
     std::fs::copy(cert, &kept).unwrap();
     std::fs::write(cert, "no certificate").unwrap();
     let refused = || node.metric("skein_tls_files_refused{port=\"client\"}") > 0.5;
@@ -345,12 +331,12 @@ fn valid_certificate_files_are_reloaded_and_invalid_ones_ignored() {
     let new = Authority::new(dir, "new");
     let server = new.issue("new-server", &[node.ip]);
     let client = new.issue("new-client", &[]);
-    server.replace(&guarded.servers[0]);
-    std::fs::copy(&new.pem, &guarded.ca.pem).unwrap();
+    server.replace(&secured.servers[0]);
+    std::fs::copy(&new.pem, &secured.ca.pem).unwrap();
     let arguments = client.arguments(&new);
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     until("the new files are loaded", || {
-        guarded.get_with(&arguments).code == 0
+        secured.get_with(&arguments).code == 0
     });
     // The CA file now holds the new CA: the server is trusted, but the old client is not.
     let old = node.skein(&["get", "a"]).exits(1).stderr;
@@ -361,10 +347,10 @@ fn valid_certificate_files_are_reloaded_and_invalid_ones_ignored() {
 /// The members have `https://` addresses, and `recover` has no certificate for them.
 #[test]
 fn recover_detects_live_members_that_require_tls() {
-    let mut guarded = TlsMesh::start(3);
-    guarded.mesh.skein(&["put", "a", "one"]).ok();
-    guarded.mesh.nodes[0].stop();
-    let dir = guarded.mesh.nodes[0].data.display().to_string();
+    let mut secured = TlsMesh::start(3);
+    secured.mesh.skein(&["put", "a", "one"]).ok();
+    secured.mesh.nodes[0].stop();
+    let dir = secured.mesh.nodes[0].data.display().to_string();
     let refused = skein(&["recover", "--data-dir", &dir, "--yes"]).exits(3);
     assert!(
         refused.stderr.contains("quorum is not lost"),
@@ -375,24 +361,24 @@ fn recover_detects_live_members_that_require_tls() {
 
 #[test]
 fn a_node_that_starts_with_an_expired_certificate_still_proxies() {
-    let mut guarded = TlsMesh::start(1);
-    let upstream = Upstream::start("up", (guarded.mesh.subnet.ip(100), 8000));
-    guarded.mesh.apply(&upstream.config());
-    let ip = guarded.mesh.nodes[0].ip;
+    let mut secured = TlsMesh::start(1);
+    let upstream = Upstream::start("up", (secured.mesh.subnet.ip(100), 8000));
+    secured.mesh.apply(&upstream.config());
+    let ip = secured.mesh.nodes[0].ip;
     let serves = || get((ip, 8080).into(), "any", "/").is_ok_and(|response| response.status == 200);
     until("the node serves traffic", serves);
-    guarded.mesh.nodes[0].stop();
-    let renewed = guarded.ca.issue("renewed", &[ip]);
-    let expired = guarded.ca.issue_expired("expired", &[ip]);
-    expired.replace(&guarded.servers[0]);
-    guarded.mesh.nodes[0].start();
+    secured.mesh.nodes[0].stop();
+    let renewed = secured.ca.issue("renewed", &[ip]);
+    let expired = secured.ca.issue_expired("expired", &[ip]);
+    expired.replace(&secured.servers[0]);
+    secured.mesh.nodes[0].start();
     until("it serves its last-known-good config", serves);
     until("the error is logged", || {
-        guarded.node().log().contains("expired on 2021-01-01")
+        secured.node().log().contains("expired on 2021-01-01")
     });
-    renewed.replace(&guarded.servers[0]);
+    renewed.replace(&secured.servers[0]);
     until("the store starts with the renewed certificate", || {
-        guarded.node().skein(&["put", "a", "one"]).code == 0
+        secured.node().skein(&["put", "a", "one"]).code == 0
     });
 }
 
