@@ -14,10 +14,10 @@ use crate::http::{check_client_identity, check_target_round_trip};
 use crate::net::client_hello::ClientHelloParser;
 use crate::net::proxy_protocol::{ProxyHeader, parse_header};
 use crate::protocol::http1::{
-    BodyDecoder, BodyError, FIELDS_MAX, Framing, HeadLimits, LineEnds, RequestHead, ResponseHead,
-    Step, parse_request, parse_response, request_framing, response_framing, take_head,
-    write_chunk_end, write_chunk_start, write_trailers,
+    BodyDecoder, HeadLimits, LineEnds, parse_request, parse_response, request_framing,
+    response_framing, take_head, write_chunk_end, write_chunk_start, write_trailers,
 };
+use crate::protocol::message::{BodyError, FIELDS_MAX, Framing, RequestHead, ResponseHead, Step};
 
 type FuzzFn = fn(&[u8]);
 

@@ -1,7 +1,8 @@
-//! One client's connection: its requests, one after the other, and its end.
+//! A downstream HTTP/1 connection: reads requests one after another, and passes each to the
+//! pipeline.
 //!
-//! Owns keep-alive, the limits on waiting for a request, and lingering at the end, so that the last
-//! answer arrives. Never lets a connection go on whose next request could be misread.
+//! Handles keep-alive, the timeouts for request heads, and parking. A connection is never kept open
+//! if its next request could be misread. One that starts with the HTTP/2 preface moves to `http2`.
 
 mod close;
 mod local_reply;
@@ -17,407 +18,369 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use http::{HeaderValue, Version, header};
-use proxy_config::compiled::{AccessLog, Defaults, Protocol};
-use tls::Session;
+use proxy_config::compiled::{Defaults, Protocol};
 use tokio::time::Instant;
 
-use super::http2::Sniffed;
+use super::linger::DRAIN_IDLE_TIMEOUT;
 use crate::cluster::ClientSession;
 use crate::context::{ConnectionPermit, Routing, Worker, WorkerListener};
-use crate::http::forward::attempt::Client;
-use crate::http::pipeline::{Outcome, Scene, exchange, flag_of};
-use crate::http::reply::reason::ReplyReason;
-use crate::http::request::forwarded::Vouched;
-use crate::http::request::record::{Record, log};
-use crate::http::request::upload::{Standing, Upload};
+use crate::http::forward::outcome::Outcome;
+use crate::http::pipeline;
+use crate::http::reply::ReplyReason;
+use crate::http::request::client::Client;
+use crate::http::request::connection::ConnectionInfo;
+use crate::http::request::context::IncomingRequest;
+use crate::http::request::forwarded::ClientCertPolicy;
+use crate::http::request::record::RequestRecord;
 use crate::net::io::{ReadSize, Reader, Stream, Writer, reunite};
-use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::{Elapsed, Timer, earlier};
-use crate::protocol::http1::{
-    Framing, HeadLimits, LineEnds, RequestHead, ResponseHead, is_proxy_controlled, parse_request,
-    remove_lookalikes, request_framing, take_head,
-};
-use crate::protocol::io::Http1BodyReader;
+use crate::protocol::http1::io::Http1BodyReader;
+use crate::protocol::http1::{HeadLimits, LineEnds, parse_request, request_framing, take_head};
+use crate::protocol::http2::preface::Sniffed;
+use crate::protocol::lookalikes::{is_proxy_controlled, remove_lookalikes};
+use crate::protocol::message::{RequestHead, ResponseHead};
 use crate::stats::counters::GaugeGuard;
 
-/// While a listener drains, a connection that is idle for so long is closed; one with requests ends
-/// with its next answer.
-pub(crate) const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// After the last answer the client gets so long to stop sending and read it.
-pub(crate) const LINGER: Duration = Duration::from_secs(2);
-/// A connection without a request for so long gives back the room that a request takes; at once where
-/// many have it.
+pub(super) use local_reply::write_local_reply;
+
+/// A connection that is idle for this long is parked, which frees its buffers and its future. On a
+/// worker with many connections it is parked at once.
 const PARK_AFTER: Duration = Duration::from_secs(1);
 
-/// A client's connection.
-struct Downstream {
-    worker: Rc<Worker>,
-    slot: Rc<WorkerListener>,
+/// A connection that is not parked.
+struct Http1Connection {
+    info: ConnectionInfo,
     reader: Reader,
     writer: Writer,
-    is_tls: bool,
     timer: Timer,
-    peer: SocketAddr,
-    peer_text: String,
-    /// Who the client is by its certificate, if it showed one.
-    identity: Option<String>,
-    session: ClientSession,
-    /// Room for heads, used again for each request.
+    /// The heads are reused for each request.
     head: RequestHead,
-    answer: ResponseHead,
+    response: ResponseHead,
 }
 
-/// What comes after a request.
+/// What a connection does next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
+    /// Read another request.
     Request,
-    /// Streams: the client speaks HTTP/2.
-    Streams,
-    /// Nothing, for a while; the last one ended then.
-    Rest(Instant),
-    /// The connection ends; everything that the client sent was read.
+    /// Continue as an HTTP/2 connection.
+    Http2,
+    /// Park. The connection has been idle since this time.
+    Park(Instant),
+    /// Close. Everything that the client sent has been read.
     Close,
-    /// The connection ends, and the client may still be sending.
+    /// Close, but linger, because the client may still be sending.
     Linger,
-    /// The connection ends so that the client notices that its answer is not whole.
+    /// Close with a TCP reset, so that the client notices that its response is incomplete.
     Reset,
 }
 
-/// What arrived.
-enum Arrival {
-    Head(Instant),
-    /// The preface of HTTP/2, which is still to be read.
+/// The result of waiting for a request head.
+enum HeadEvent {
+    /// A head was parsed at this time.
+    Parsed(Instant),
+    /// The HTTP/2 preface is in the buffer.
     Preface,
-    /// Nothing, for a while.
-    Nothing,
-    Refused(ReplyReason),
-    /// The connection ends without a word.
-    End,
+    /// Nothing has arrived, and the connection can be parked.
+    Idle,
+    Rejected(ReplyReason),
+    /// The connection is to be closed without a response.
+    Closed,
 }
 
-/// A connection, and since when it waits for what comes next.
-struct Waiting {
+/// All that a connection keeps while it is parked.
+struct IdleConnection {
     stream: Stream,
     session: ClientSession,
     since: Instant,
-    /// Whether there was a request before.
-    served: bool,
-    /// Whether it ends, for another client needs its place.
-    leaves: bool,
+    has_served: bool,
+    /// It is to be closed: it timed out, or another client needs its permit.
+    is_evicted: bool,
 }
 
-/// Serves a connection to its end. Only while there are requests does it take the room that they
-/// need: most connections are idle most of the time.
+/// Serves a connection until it closes. Most connections are idle most of the time, so the memory
+/// for serving requests is allocated only while there are any.
 pub(crate) fn serve(
     worker: ConnectionPermit,
-    slot: Rc<WorkerListener>,
+    listener: Rc<WorkerListener>,
     stream: Stream,
     peer: SocketAddr,
 ) -> impl Future<Output = ()> {
     let accepted = Instant::now();
-    let mut waiting = Waiting {
+    let mut idle = IdleConnection {
         stream,
         session: ClientSession::default(),
         since: accepted,
-        served: false,
-        leaves: false,
+        has_served: false,
+        is_evicted: false,
     };
-    // What an `async fn` is given has its place twice: as that, and as a variable.
+    // An `async fn` would store its arguments twice.
     async move {
-        let serving = slot.active();
-        let counters = serving.counters(slot.worker);
+        let active = listener.active();
+        let counters = active.counters(listener.worker);
         counters.connections.increment();
         let _active = GaugeGuard::new(&counters.connections_active);
         loop {
-            let from = (worker.clone(), slot.clone(), peer);
-            match Box::pin(attend(from, waiting, accepted)).await {
-                Some(idle) => waiting = idle,
+            let serving = serve_until_idle(&worker, &listener, peer, idle, accepted);
+            match Box::pin(serving).await {
+                Some(parked) => idle = parked,
                 None => return,
             }
-            let _resting = GaugeGuard::new(&counters.connections_parked);
-            waiting.leaves = rest(&worker, &slot, &waiting).await;
+            let _parked = GaugeGuard::new(&counters.connections_parked);
+            idle.is_evicted = park(&worker, &listener, &idle).await;
         }
     }
 }
 
-/// Waits until something comes, a drain begins, or the connection is to go: true.
-fn rest<'a>(
+/// Waits until data arrives, a drain starts, or the connection is evicted. Returns whether it was.
+fn park<'a>(
     worker: &'a Worker,
-    slot: &'a WorkerListener,
-    idle: &'a Waiting,
+    listener: &'a WorkerListener,
+    idle: &'a IdleConnection,
 ) -> impl Future<Output = bool> + 'a {
-    let rest = worker.park(slot, idle.since);
+    let parked = worker.park(listener, idle.since);
     poll_fn(move |cx| {
-        if idle.stream.poll_readable(cx).is_ready() || slot.is_draining() {
+        if idle.stream.poll_readable(cx).is_ready() || listener.is_draining() {
             return Poll::Ready(false);
         }
-        rest.poll_evicted(cx).map(|()| true)
+        parked.poll_evicted(cx).map(|()| true)
     })
 }
 
-/// Serves a connection until it ends, or waits for long: then what is left of it.
-async fn attend(
-    (worker, slot, peer): (Rc<Worker>, Rc<WorkerListener>, SocketAddr),
-    Waiting {
-        stream,
-        session,
-        since,
-        served,
-        leaves,
-    }: Waiting,
+/// Serves requests until the connection closes or can be parked. In that case it is returned.
+async fn serve_until_idle(
+    worker: &Rc<Worker>,
+    listener: &Rc<WorkerListener>,
+    peer: SocketAddr,
+    idle: IdleConnection,
     accepted: Instant,
-) -> Option<Waiting> {
-    let is_tls = stream.is_tls();
-    let identity = stream.session().and_then(Session::peer_identity);
+) -> Option<IdleConnection> {
+    let (stream, session) = (idle.stream, idle.session);
+    let info = ConnectionInfo::new(worker.clone(), listener.clone(), &stream, peer, session);
     let (reader, writer) = stream.split();
-    let mut downstream = Downstream {
-        worker,
-        slot: slot.clone(),
+    let mut connection = Http1Connection {
+        info,
         reader,
         writer,
-        is_tls,
         timer: Timer::new(Instant::now()),
-        peer,
-        peer_text: peer.ip().to_canonical().to_string(),
-        identity,
-        session,
         head: RequestHead::default(),
-        answer: ResponseHead::default(),
+        response: ResponseHead::default(),
     };
-    let last = match leaves {
-        true => Next::Close,
-        false => {
-            slot.wake_on_drain(pin!(downstream.serve(since, served)))
-                .await
-        }
+    let next = if idle.is_evicted {
+        Next::Close
+    } else {
+        let serving = pin!(connection.serve_requests(idle.since, idle.has_served));
+        listener.wake_on_drain(serving).await
     };
-    match last {
-        Next::Rest(since) => Some(Waiting {
-            stream: reunite(downstream.reader, downstream.writer),
-            session: downstream.session,
+    if let Next::Park(since) = next {
+        return Some(IdleConnection {
+            stream: reunite(connection.reader, connection.writer),
+            session: connection.info.session,
             since,
-            served: true,
-            leaves: false,
-        }),
-        last => {
-            slot.wake_on_drain(pin!(downstream.end(last, accepted)))
-                .await;
-            None
-        }
+            has_served: true,
+            is_evicted: false,
+        });
     }
+    let closing = pin!(connection.finish(next, accepted));
+    listener.wake_on_drain(closing).await;
+    None
 }
 
-impl Downstream {
-    async fn serve(&mut self, mut idle_since: Instant, mut served: bool) -> Next {
+impl Http1Connection {
+    async fn serve_requests(&mut self, mut idle_since: Instant, mut has_served: bool) -> Next {
         loop {
-            let routing = self.worker.routing();
-            let started = match self
-                .arrival(&routing.config.defaults, idle_since, served)
-                .await
-            {
-                Arrival::Head(started) => started,
-                Arrival::Preface => return Next::Streams,
-                Arrival::Nothing => return Next::Rest(idle_since),
-                Arrival::End => return Next::Close,
-                Arrival::Refused(reason) => {
-                    self.refuse(reason).await;
+            let routing = self.info.worker.routing();
+            let defaults = &routing.config.defaults;
+            let started = match self.read_head(defaults, idle_since, has_served).await {
+                HeadEvent::Parsed(started) => started,
+                HeadEvent::Preface => return Next::Http2,
+                HeadEvent::Idle => return Next::Park(idle_since),
+                HeadEvent::Closed => return Next::Close,
+                HeadEvent::Rejected(reason) => {
+                    self.reject_head(reason).await;
                     return Next::Linger;
                 }
             };
-            self.worker.pacer.admit().await;
-            // The newest config decides, whatever it was when the connection was made.
-            let routing = self.worker.routing_of(&self.slot);
-            let (next, ended) = self.request(&routing, started).await;
+            self.info.worker.pacer.admit().await;
+            // Each request uses the newest config, however old its connection is.
+            let routing = self.info.worker.routing_of(&self.info.listener);
+            let (next, ended) = self.serve_request(&routing, started).await;
             if next != Next::Request {
                 return next;
             }
             idle_since = ended;
-            served = true;
+            has_served = true;
         }
     }
 
     /// Waits for the next request head, and parses it.
-    async fn arrival(&mut self, defaults: &Defaults, since: Instant, served: bool) -> Arrival {
+    async fn read_head(
+        &mut self,
+        defaults: &Defaults,
+        since: Instant,
+        has_served: bool,
+    ) -> HeadEvent {
         let limits = HeadLimits {
             bytes_max: defaults.max_head_bytes,
             line_ends: LineEnds::Strict,
         };
         let mut scanned = 0;
         let mut first_byte = None;
-        let rests_from = Instant::now() + PARK_AFTER;
-        let times = self.slot.timeouts(defaults);
+        let park_at = Instant::now() + PARK_AFTER;
+        let timeouts = self.info.listener.timeouts(defaults);
         loop {
-            let speaks = if served {
-                Sniffed::Http1
-            } else {
-                Sniffed::from_prefix(&self.reader.buffer)
+            let sniffed = match has_served {
+                true => Sniffed::Http1,
+                false => Sniffed::from_prefix(&self.reader.buffer),
             };
-            let taken = match speaks {
+            let taken = match sniffed {
                 Sniffed::Http1 => take_head(&mut self.reader.buffer, &mut scanned, limits),
                 Sniffed::Incomplete => Ok(None),
-                Sniffed::Http2 => return Arrival::Preface,
+                Sniffed::Http2 => return HeadEvent::Preface,
             };
             match taken {
-                Ok(Some(bytes)) => return self.parsed(bytes),
+                Ok(Some(bytes)) => return self.parse_head(bytes),
                 Ok(None) if first_byte.is_none() && !self.reader.buffer.is_empty() => {
                     first_byte = Some(Instant::now());
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    let error = error.refine_for_request(&self.reader.buffer, limits);
-                    return Arrival::Refused(ReplyReason::Head(error));
+                    let error = error.refine_for_request(&self.reader.buffer, limits.bytes_max);
+                    return HeadEvent::Rejected(ReplyReason::InvalidHead(error));
                 }
             }
-            let slot = &self.slot;
-            let idle = if served { times.idle } else { times.head };
-            let limit = || match first_byte {
-                Some(first) => Some(first + times.head),
+            let listener = &self.info.listener;
+            let idle_timeout = match has_served {
+                true => timeouts.idle,
+                false => timeouts.head,
+            };
+            let deadline = || match first_byte {
+                Some(first) => Some(first + timeouts.head),
                 None => {
-                    let drained = slot
-                        .drain_started()
-                        .map(|began| began.max(since) + DRAIN_IDLE_TIMEOUT);
-                    earlier(Some(since + idle), drained)
+                    let drain = listener.drain_started();
+                    let drain = drain.map(|started| started.max(since) + DRAIN_IDLE_TIMEOUT);
+                    earlier(Some(since + idle_timeout), drain)
                 }
             };
-            // Where little is left to wait for, it is waited for here.
-            let may_rest = served && first_byte.is_none() && !slot.is_draining();
-            let rest = (may_rest && rests_from < since + idle).then_some(rests_from);
+            // Parking does not pay off if the idle timeout is about to expire.
+            let may_park = has_served && first_byte.is_none() && !listener.is_draining();
+            let park_at = (may_park && park_at < since + idle_timeout).then_some(park_at);
             let fill = self.reader.fill(ReadSize::Small);
-            let filled = match rest.is_some() && self.worker.is_crowded() {
+            let filled = match park_at.is_some() && self.info.worker.is_crowded() {
                 true => fill.now_or_never().ok_or(Elapsed),
-                false => self.timer.until(|| earlier(limit(), rest), fill).await,
+                false => {
+                    self.timer
+                        .until(|| earlier(deadline(), park_at), fill)
+                        .await
+                }
             };
             match filled {
-                Ok(Ok(0) | Err(_)) => return Arrival::End,
+                Ok(Ok(0) | Err(_)) => return HeadEvent::Closed,
                 Ok(Ok(_)) => {}
-                Err(_) if rest.is_some_and(|rest| limit().is_none_or(|limit| rest < limit)) => {
-                    return Arrival::Nothing;
+                Err(_) if park_at.is_some_and(|at| deadline().is_none_or(|end| at < end)) => {
+                    return HeadEvent::Idle;
                 }
-                Err(_) if first_byte.is_none() => return Arrival::End,
-                Err(_) => return Arrival::Refused(ReplyReason::RequestTimeout),
+                Err(_) if first_byte.is_none() => return HeadEvent::Closed,
+                Err(_) => return HeadEvent::Rejected(ReplyReason::RequestTimeout),
             }
         }
     }
 
-    fn parsed(&mut self, bytes: Bytes) -> Arrival {
-        match parse_request(&bytes, &mut self.head) {
-            Ok(()) => {
-                self.head.raw = bytes;
-                remove_lookalikes(&mut self.head.headers, is_proxy_controlled);
-                let is_old = self.head.version == Version::HTTP_10;
-                if is_old && !self.head.headers.contains_key(header::HOST) {
-                    self.name_host();
-                }
-                Arrival::Head(Instant::now())
-            }
-            Err(error) => {
-                self.head.headers.clear();
-                Arrival::Refused(ReplyReason::Head(error))
-            }
+    fn parse_head(&mut self, bytes: Bytes) -> HeadEvent {
+        if let Err(error) = parse_request(&bytes, &mut self.head) {
+            self.head.headers.clear();
+            return HeadEvent::Rejected(ReplyReason::InvalidHead(error));
         }
+        self.head.raw = bytes;
+        remove_lookalikes(&mut self.head.headers, is_proxy_controlled);
+        if self.head.version == Version::HTTP_10 && !self.head.headers.contains_key(header::HOST) {
+            self.add_default_host();
+        }
+        HeadEvent::Parsed(Instant::now())
     }
 
-    /// A client of HTTP/1.0 need not say whom it asks, and probes of load balancers do not: it is who has
-    /// this address.
+    /// HTTP/1.0 clients may omit `Host`, and load balancers' health checks do. The local address
+    /// stands in for it.
     #[cold]
-    fn name_host(&mut self) {
-        let address = self.reader.local_address(self.slot.active().address);
+    fn add_default_host(&mut self) {
+        let address = self
+            .reader
+            .local_address(self.info.listener.active().address);
         let host = HeaderValue::from_str(&address.to_string());
         let host = host.expect("an address is visible ASCII");
         self.head.headers.insert(header::HOST, host);
     }
 
-    /// The ends of the connection; the one here is only asked for where somebody is told.
-    fn ends(&self, is_told: bool, bound: SocketAddr) -> AddressPair {
-        let local = match is_told {
-            true => self.reader.local_address(bound),
-            false => bound,
-        };
-        AddressPair {
-            client: self.peer,
-            local,
-        }
-    }
-
-    /// Handles the request whose head was parsed; what comes next, and when it ended.
-    async fn request(&mut self, routing: &Routing, started: Instant) -> (Next, Instant) {
-        let slot = self.slot.clone();
-        let serving = slot.active();
-        let Protocol::Http(http) = &serving.config.protocol else {
-            // The listener became another one; its old clients come again.
+    /// Serves the request in `self.head`. Returns what to do next, and when the request ended.
+    async fn serve_request(&mut self, routing: &Routing, started: Instant) -> (Next, Instant) {
+        let active = self.info.listener.active();
+        let Protocol::Http(listener) = &active.config.protocol else {
+            // The listener has changed its protocol, so its clients must reconnect.
             return (Next::Close, started);
         };
-        let ends = self.ends(routing.sends_proxy_protocol(), serving.address);
-        let counters = serving.counters(slot.worker);
+        if routing.sends_proxy_protocol() {
+            self.info.addresses.local = self.reader.local_address(active.address);
+        }
+        let counters = active.counters(self.info.listener.worker);
         counters.requests.increment();
         let _active = GaugeGuard::new(&counters.requests_active);
-        let mut record = Record::new(started);
+        let mut record = RequestRecord::new(started);
 
-        let checked = request_framing(&self.head);
-        let framing = *checked.as_ref().unwrap_or(&Framing::Empty);
-        let standing = Standing::new(framing, started).in_session(take(&mut self.session));
-        let mut upload = Upload::new(Http1BodyReader::new(&mut self.reader, framing), &standing);
-        let mut client = Client {
-            to: &mut self.writer,
-            timer: &mut self.timer,
-            answer: &mut self.answer,
-        };
-        let outcome = match checked {
-            Err(error) => Outcome::Answer(ReplyReason::Head(error)),
-            Ok(_) => {
-                let scene = Scene {
-                    worker: &self.worker,
-                    slot: &slot,
+        let (outcome, is_body_read) = match request_framing(&self.head) {
+            Ok(framing) => {
+                let has_certificate = self.info.certificate.is_some();
+                let request = IncomingRequest {
+                    connection: &self.info,
                     routing,
+                    listener,
+                    client_cert: ClientCertPolicy::new(&active.config, has_certificate),
                     head: &self.head,
-                    peer: &self.peer_text,
-                    ends,
-                    is_tls: self.is_tls,
-                    vouched: Vouched::new(&serving.config, self.identity.as_deref()),
                     framing,
-                    standing: &standing,
+                    started,
                 };
-                exchange(&scene, http, &mut client, &mut upload, &mut record).await
+                let mut client = Client {
+                    writer: &mut self.writer,
+                    timer: &mut self.timer,
+                    response: &mut self.response,
+                };
+                let mut body = Http1BodyReader::new(&mut self.reader, framing);
+                let outcome = pipeline::handle(&request, &mut client, &mut body, &mut record).await;
+                (outcome, body.discard_rest())
+            }
+            Err(error) => {
+                let reason = ReplyReason::InvalidHead(error);
+                let reply = pipeline::reject(reason, &self.info.worker, &self.head, &mut record);
+                (Outcome::Reply(reply), false)
             }
         };
-        let received = checked.is_ok() && upload.body.discard_rest();
-        record.received = standing.received.get();
-        self.session = standing.session;
-        if let Some((flag, details)) = flag_of(outcome) {
-            record.blame(flag, details);
-        }
         let next = match outcome {
-            // Of a drain the client knew nothing when it sent further requests.
-            Outcome::Answered => close::after(&record, !received || slot.is_draining()),
-            Outcome::Gone => Next::Close,
-            Outcome::Answer(reason) => self.answer(reason, received, &mut record).await,
-            Outcome::Own => self.answer_own(received, &mut record).await,
+            Outcome::Relayed => {
+                // During a drain, the client may have pipelined requests before it could know.
+                let may_be_sending = !is_body_read || self.info.listener.is_draining();
+                close::after_response(&record, may_be_sending)
+            }
+            Outcome::Reply(reply) => {
+                self.send_local_reply(reply, is_body_read, &mut record)
+                    .await
+            }
+            Outcome::Disconnected => {
+                record.fail_with_disconnect();
+                Next::Close
+            }
         };
-        record.sent = take(&mut self.writer.body_bytes);
-        let ended = match (outcome, record.ended) {
-            (Outcome::Answered, Some(ended)) => ended,
-            _ => Instant::now(),
-        };
-        record.count(counters, ended);
-        if routing.config.defaults.access_log == AccessLog::Json {
-            log(
-                &self.worker,
-                &self.slot,
-                self.peer,
-                (&self.head, &record, ended),
-            );
-        }
+        record.bytes_sent = take(&mut self.writer.body_bytes);
+        let ended = pipeline::log(&self.info, routing, counters, &self.head, &record);
         self.release_heads();
         (next, ended)
     }
 
-    /// The heads share the bytes of the buffers that they came in; those can be used again now.
+    /// The heads point into the read buffers. Releasing them lets those buffers be reused.
     fn release_heads(&mut self) {
         self.head.headers.clear();
         self.head.target = Bytes::new();
         self.head.raw = Bytes::new();
-        self.answer.raw = None;
-        self.answer.headers.clear();
-        self.answer.reason = Bytes::new();
+        self.response.raw = None;
+        self.response.headers.clear();
+        self.response.reason = Bytes::new();
     }
 }

@@ -6,41 +6,37 @@
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-pub(crate) mod stream;
-pub(crate) mod stream_set;
+mod local_reply;
+mod stream;
+mod stream_set;
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use h2::server::{Builder, Connection};
+use h2::server::{Builder, Connection, SendResponse};
 use h2::{Reason, RecvStream};
 use http::Request;
+use proxy_config::compiled::ClientTimeouts;
 use tokio::time::Instant;
 
 use self::stream_set::StreamSet;
-use super::http1::{DRAIN_IDLE_TIMEOUT, LINGER};
-use super::linger::linger;
-use crate::cluster::ClientSession;
-use crate::context::{Parked, Worker, WorkerListener};
+use super::linger::{DRAIN_IDLE_TIMEOUT, LINGER, linger};
+use crate::context::Parked;
+use crate::http::request::connection::ConnectionInfo;
 use crate::net::io::Stream;
-use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::{Elapsed, Timer, earlier};
 use crate::protocol::http2::keepalive::{IoActivity, MonitoredStream, ping_timeout};
 use crate::protocol::http2::{
-    Body, DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded, PREFACE, Rejection, Role,
-    TokenBucket, decoder_limit,
+    Body, DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded, Rejection, Role, TokenBucket,
+    decoder_limit,
 };
 use crate::stats::rejection::RejectReason;
-
-/// The type of the frame that follows the preface (RFC 9113, 3.4).
-const SETTINGS: u8 = 4;
-/// The size of the length field, which precedes the type in a frame header.
-const LENGTH_BYTES: usize = 3;
 
 /// The limit of concurrent streams per connection (Envoy's recommendation for edge proxies).
 const CONCURRENT_STREAMS_MAX: u32 = 100;
@@ -55,48 +51,16 @@ const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 /// The limit of unsent data per stream, however large the client's window is.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
-/// A stream that the client resets within this time, before its response has begun, was wasted work.
+/// A stream that the client resets within this time, before its response starts, is wasted work.
 const RAPID_RESET_WINDOW: Duration = Duration::from_secs(1);
 /// How long a closed connection lingers for a client that is still reading (nginx's
 /// `lingering_time`).
 const LINGER_MAX: Duration = Duration::from_secs(30);
 
-/// The protocol that a client's first bytes indicate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sniffed {
-    Http1,
-    Http2,
-    /// More bytes are needed.
-    Incomplete,
-}
-
-impl Sniffed {
-    pub(crate) fn from_prefix(prefix: &[u8]) -> Self {
-        let count = prefix.len().min(PREFACE.len());
-        if prefix[..count] != PREFACE[..count] {
-            return Self::Http1;
-        }
-        match prefix.get(PREFACE.len() + LENGTH_BYTES) {
-            None => Self::Incomplete,
-            Some(&SETTINGS) => Self::Http2,
-            Some(_) => Self::Http1,
-        }
-    }
-}
-
 /// The connection state that all streams share.
 #[derive(Debug)]
-pub(crate) struct Http2Connection {
-    pub(crate) worker: Rc<Worker>,
-    pub(crate) slot: Rc<WorkerListener>,
-    pub(crate) ends: AddressPair,
-    /// Its address as text, without the port.
-    pub(crate) text: String,
-    /// Whether it came by TLS.
-    pub(crate) is_tls: bool,
-    /// Who it is by its certificate, if it showed one.
-    pub(crate) identity: Option<String>,
-    pub(crate) session: ClientSession,
+pub(super) struct Http2Connection {
+    info: ConnectionInfo,
     /// When the connection was ready for its first request.
     accepted: Instant,
     state: ConnectionState,
@@ -119,20 +83,9 @@ struct ConnectionState {
 }
 
 impl Http2Connection {
-    /// One whose connection was accepted then.
-    pub(crate) fn new(
-        (worker, slot): (Rc<Worker>, Rc<WorkerListener>),
-        (ends, text, is_tls, identity): (AddressPair, String, bool, Option<String>),
-        accepted: Instant,
-    ) -> Self {
+    pub(super) fn new(info: ConnectionInfo, accepted: Instant) -> Self {
         Self {
-            worker,
-            slot,
-            ends,
-            text,
-            is_tls,
-            identity,
-            session: ClientSession::default(),
+            info,
             accepted,
             state: ConnectionState {
                 idle_since: Cell::new(Some(accepted)),
@@ -145,35 +98,37 @@ impl Http2Connection {
         }
     }
 
+    fn timeouts(&self) -> ClientTimeouts {
+        let routing = self.info.worker.routing();
+        self.info.listener.timeouts(&routing.config.defaults)
+    }
+
+    fn peer(&self) -> SocketAddr {
+        self.info.addresses.client
+    }
+
     /// When the idle timeout expires; `None` while there are streams.
     fn idle_deadline(&self) -> Option<Instant> {
         let since = self.state.idle_since.get()?;
-        let routing = self.worker.routing();
-        let times = self.slot.timeouts(&routing.config.defaults);
-        let is_unsent = self.state.has_unsent.get();
-        let idle = if is_unsent {
-            times.stream_idle
+        let timeouts = self.timeouts();
+        let has_unsent = self.state.has_unsent.get();
+        let idle = if has_unsent {
+            timeouts.stream_idle
         } else if self.state.has_served.get() {
-            times.idle
+            timeouts.idle
         } else {
-            times.head
+            timeouts.head
         };
         // A client that still has data to read is not idle: only the drain deadline may cut it off.
-        let drained = self.slot.drain_started().filter(|_| !is_unsent);
-        let drained = drained.map(|began| began.max(since) + DRAIN_IDLE_TIMEOUT);
+        let drained = self.info.listener.drain_started().filter(|_| !has_unsent);
+        let drained = drained.map(|started| started.max(since) + DRAIN_IDLE_TIMEOUT);
         earlier(Some(since + idle), drained)
     }
 
     /// When the head timeout expires for the partly received header block.
     fn head_deadline(&self) -> Option<Instant> {
         let (_, since) = self.state.partial_block.get()?;
-        Some(
-            since
-                + self
-                    .slot
-                    .timeouts(&self.worker.routing().config.defaults)
-                    .head,
-        )
+        Some(since + self.timeouts().head)
     }
 
     /// Starts or stops the head timeout as header blocks begin and complete.
@@ -184,16 +139,11 @@ impl Http2Connection {
         }
     }
 
-    fn count_refusal(&self, refusal: RejectReason) {
-        let serving = self.slot.active();
-        serving.counters(self.slot.worker).rejected[refusal.index()].increment();
-    }
-
     /// Counts the requests that `h2` rejected without handing them over.
     fn count_rejections(&self, guard: &Guard) {
         guard.take_rejections(|rejection| {
-            tracing::debug!(peer = %self.ends.client, ?rejection, "rejected an HTTP/2 request head");
-            self.count_refusal(match rejection {
+            tracing::debug!(peer = %self.peer(), ?rejection, "rejected an HTTP/2 request head");
+            self.info.count_rejection(match rejection {
                 Rejection::Malformed => RejectReason::MalformedHead,
                 Rejection::TooLarge => RejectReason::HeadTooLarge,
             });
@@ -277,17 +227,17 @@ struct Transport<'a> {
 }
 
 /// Serves an HTTP/2 connection until it closes.
-pub(crate) async fn serve(peer: Rc<Http2Connection>, io: Stream, timer: &mut Timer) {
-    let head_bytes_max = peer.worker.routing().config.defaults.max_head_bytes;
+pub(super) async fn serve(client: Rc<Http2Connection>, io: Stream, timer: &mut Timer) {
+    let head_bytes_max = client.info.worker.routing().config.defaults.max_head_bytes;
     let (mut io, activity) = MonitoredStream::new(io);
     let guard = Guard::new(Role::Server, head_bytes_max);
     let handshake = builder(head_bytes_max).handshake(Guarded::new(&mut io, guard.clone()));
-    let Ok(Ok(mut connection)) = timer.until(|| peer.idle_deadline(), handshake).await else {
+    let Ok(Ok(mut connection)) = timer.until(|| client.idle_deadline(), handshake).await else {
         return;
     };
-    let silent = ping_timeout(
+    let keepalive = ping_timeout(
         connection.ping_pong(),
-        peer.slot.keepalive(),
+        client.info.listener.keepalive(),
         activity.clone(),
     );
     let mut transport = Transport {
@@ -299,31 +249,31 @@ pub(crate) async fn serve(peer: Rc<Http2Connection>, io: Stream, timer: &mut Tim
     let mut stats = StreamStats::default();
     let mut parked = None;
     let driving = poll_fn(|cx| {
-        let start = |(request, respond): AcceptedStream| {
+        let start = |request: Request<RecvStream>, respond| {
             let request = request.map(|stream| Body::new(guard.clone(), stream));
             // The future takes several KiB, so construct it directly on the heap.
             let memory = Box::new_uninit();
             Box::into_pin(Box::write(
                 memory,
-                stream::serve(peer.clone(), request, respond),
+                stream::serve(client.clone(), request, respond),
             ))
         };
-        match poll_connection(cx, &peer, &mut transport, &mut streams, start, &mut stats) {
-            Poll::Pending => poll_eviction(cx, &peer, &mut parked),
-            end => end,
+        match poll_connection(cx, &client, &mut transport, &mut streams, start, &mut stats) {
+            Poll::Pending => poll_eviction(cx, &client, &mut parked),
+            closed => closed,
         }
     });
     let closing = async {
         tokio::select! {
             biased;
-            end = driving => end,
-            () = silent => CloseReason::PingTimeout,
+            reason = driving => reason,
+            () = keepalive => CloseReason::PingTimeout,
         }
     };
-    let deadline = || earlier(peer.idle_deadline(), peer.head_deadline());
+    let deadline = || earlier(client.idle_deadline(), client.head_deadline());
     let reason = timer.until(deadline, closing).await;
-    let lingers = close(reason, &mut transport.connection, &peer, &stats, timer).await;
-    peer.count_rejections(&guard);
+    let lingers = close(reason, &mut transport.connection, &client, &stats, timer).await;
+    client.count_rejections(&guard);
     // The remaining streams now fail, and log that.
     drop(transport);
     let deadline = Instant::now() + LINGER;
@@ -337,7 +287,8 @@ pub(crate) async fn serve(peer: Rc<Http2Connection>, io: Stream, timer: &mut Tim
     });
     let _ = timer.until(|| Some(deadline), remaining).await;
     if lingers {
-        linger(io.into_stream().split(), LINGER_MAX, &peer.slot, timer).await;
+        let (reader, writer) = io.into_stream().split();
+        linger(reader, writer, LINGER_MAX, &client.info.listener, timer).await;
     }
 }
 
@@ -360,10 +311,10 @@ fn builder(head_bytes_max: usize) -> Builder {
 /// Drives the connection and its streams until none can make progress.
 fn poll_connection<S>(
     cx: &mut Context<'_>,
-    peer: &Http2Connection,
+    client: &Http2Connection,
     transport: &mut Transport<'_>,
     streams: &mut StreamSet<S>,
-    start: impl Fn(AcceptedStream) -> Pin<Box<S>>,
+    start: impl Fn(Request<RecvStream>, SendResponse<Bytes>) -> Pin<Box<S>>,
     stats: &mut StreamStats,
 ) -> Poll<CloseReason>
 where
@@ -371,7 +322,7 @@ where
 {
     let Transport {
         connection,
-        activity: signs,
+        activity,
         guard,
     } = transport;
     guard.resume();
@@ -381,25 +332,25 @@ where
         if stats.is_abuse || streams.len() > STREAM_TASKS_MAX {
             return Poll::Ready(CloseReason::Abuse);
         }
-        if peer.slot.is_draining() || stats.wants_shutdown || guard.should_retire() {
+        if client.info.listener.is_draining() || stats.wants_shutdown || guard.should_retire() {
             // This is idempotent.
             connection.graceful_shutdown();
         }
         let before = streams.len();
-        while let Poll::Ready(arrived) = connection.poll_accept(cx) {
-            match arrived {
-                Some(Ok(arrived)) => {
+        while let Poll::Ready(accepted) = connection.poll_accept(cx) {
+            match accepted {
+                Some(Ok((request, respond))) => {
                     // Update the state now: the stream may finish before this function returns.
-                    peer.state.has_served.set(true);
-                    peer.state.idle_since.set(None);
-                    guard.accepted(arrived.1.stream_id());
-                    streams.push(start(arrived));
+                    client.state.has_served.set(true);
+                    client.state.idle_since.set(None);
+                    guard.accepted(respond.stream_id());
+                    streams.push(start(request, respond));
                 }
                 Some(Err(error)) => {
-                    tracing::debug!(%error, peer = %peer.ends.client, "downstream HTTP/2 connection failed");
+                    tracing::debug!(%error, peer = %client.peer(), "downstream HTTP/2 connection failed");
                     if error.is_library() {
-                        peer.count_refusal(RejectReason::Http2);
-                        peer.state.has_protocol_error.set(true);
+                        client.info.count_rejection(RejectReason::Http2);
+                        client.state.has_protocol_error.set(true);
                     }
                     return Poll::Ready(CloseReason::PeerClosed);
                 }
@@ -410,16 +361,13 @@ where
             break;
         }
     }
-    peer.count_rejections(guard);
+    client.count_rejections(guard);
     // While writes are blocked `h2` may stop reading, so the head timeout must not run.
-    peer.track_partial_block(
-        guard
-            .unfinished_block()
-            .filter(|_| !signs.is_write_blocked()),
-    );
-    let state = &peer.state;
-    let is_unsent = connection.has_streams() || signs.is_write_blocked();
-    state.has_unsent.set(is_unsent);
+    let is_blocked = activity.is_write_blocked();
+    client.track_partial_block(guard.unfinished_block().filter(|_| !is_blocked));
+    let state = &client.state;
+    let has_unsent = connection.has_streams() || is_blocked;
+    state.has_unsent.set(has_unsent);
     if streams.is_empty() {
         let since = state.idle_since.get().unwrap_or_else(Instant::now);
         state.idle_since.set(Some(since));
@@ -430,11 +378,12 @@ where
 /// Parks the connection while it is idle. Ready when it is evicted.
 fn poll_eviction<'a>(
     cx: &Context<'_>,
-    peer: &'a Http2Connection,
+    client: &'a Http2Connection,
     parked: &mut Option<(Instant, Parked<'a>)>,
 ) -> Poll<CloseReason> {
-    let state = &peer.state;
-    let can_park = state.has_served.get() && !state.has_unsent.get() && !peer.slot.is_draining();
+    let state = &client.state;
+    let can_park =
+        state.has_served.get() && !state.has_unsent.get() && !client.info.listener.is_draining();
     let Some(since) = state.idle_since.get().filter(|_| can_park) else {
         *parked = None;
         return Poll::Pending;
@@ -443,39 +392,37 @@ fn poll_eviction<'a>(
     if parked.as_ref().is_some_and(|(from, _)| *from != since) {
         *parked = None;
     }
-    let (_, rest) = parked.get_or_insert_with(|| (since, peer.worker.park(&peer.slot, since)));
-    rest.poll_evicted(cx).map(|()| CloseReason::Evicted)
+    let (_, parked) = parked
+        .get_or_insert_with(|| (since, client.info.worker.park(&client.info.listener, since)));
+    parked.poll_evicted(cx).map(|()| CloseReason::Evicted)
 }
-
-/// A request and the handle for its response.
-type AcceptedStream = (Request<RecvStream>, h2::server::SendResponse<Bytes>);
 
 /// Sends GOAWAY unless the connection is already closed. Returns whether to linger, because the
 /// client may still be reading.
 async fn close(
     reason: Result<CloseReason, Elapsed>,
     connection: &mut H2Connection<'_>,
-    peer: &Http2Connection,
+    client: &Http2Connection,
     stats: &StreamStats,
     timer: &mut Timer,
 ) -> bool {
-    let is_late = peer
+    let is_head_late = client
         .head_deadline()
-        .is_some_and(|limit| limit <= Instant::now());
+        .is_some_and(|deadline| deadline <= Instant::now());
     let code = match reason {
-        Ok(CloseReason::PeerClosed) => return !peer.state.has_protocol_error.get(),
+        Ok(CloseReason::PeerClosed) => return !client.state.has_protocol_error.get(),
         Ok(CloseReason::PingTimeout) => {
-            tracing::debug!(peer = %peer.ends.client, "closing a downstream connection: PING timed out");
+            tracing::debug!(peer = %client.peer(), "closing a downstream connection: PING timed out");
             return false;
         }
         Ok(CloseReason::Abuse) => {
-            tracing::info!(peer = %peer.ends.client, streams = stats.streams, resets = stats.wasted,
+            tracing::info!(peer = %client.peer(), streams = stats.streams, resets = stats.wasted,
                 "closing a downstream connection: too many rapid stream resets");
             Reason::ENHANCE_YOUR_CALM
         }
-        Err(_) if is_late => {
-            tracing::debug!(peer = %peer.ends.client, "closing a downstream connection: request head timed out");
-            peer.count_refusal(RejectReason::Timeout);
+        Err(_) if is_head_late => {
+            tracing::debug!(peer = %client.peer(), "closing a downstream connection: request head timed out");
+            client.info.count_rejection(RejectReason::Timeout);
             Reason::ENHANCE_YOUR_CALM
         }
         Ok(CloseReason::Evicted) | Err(_) => Reason::NO_ERROR,
@@ -485,5 +432,5 @@ async fn close(
     let closed = poll_fn(|cx| connection.poll_closed(cx));
     let _ = timer.until(|| Some(deadline), closed).await;
     // An evicted connection must free its permit now, and a misbehaving client is not waited for.
-    reason.is_err() && !is_late
+    reason.is_err() && !is_head_late
 }

@@ -8,28 +8,33 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::http1::LINGER;
 use crate::context::WorkerListener;
 use crate::net::io::{ReadSize, Reader, Writer};
 use crate::net::timer::{Progress, Timer, earlier};
+
+/// How long a client may take to stop sending and read its last response.
+pub(super) const LINGER: Duration = Duration::from_secs(2);
+/// During a drain, a connection is closed once it has been idle for this long. A busy one is closed with its next response.
+pub(super) const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shuts a connection down, and discards input until the client closes too, or has been sent
 /// everything and is silent for [`LINGER`].
 ///
 /// This takes at most `duration_max`. During a drain, that time counts from when everything is
 /// sent, and the drain deadline applies as well.
-pub(crate) async fn linger(
-    (mut reader, mut writer): (Reader, Writer),
+pub(super) async fn linger(
+    mut reader: Reader,
+    mut writer: Writer,
     duration_max: Duration,
-    slot: &WorkerListener,
+    listener: &WorkerListener,
     timer: &mut Timer,
 ) {
-    let began = Instant::now();
-    let activity = Progress::new(began);
+    let started = Instant::now();
+    let activity = Progress::new(started);
     // Cancelling a drain does not take back the time that it granted.
-    let granted = Cell::new(began + duration_max);
+    let granted = Cell::new(started + duration_max);
     let deadline = || {
-        granted.update(|given| slot.drain_deadline().unwrap_or(given));
+        granted.update(|current| listener.drain_deadline().unwrap_or(current));
         Some(granted.get())
     };
     // If the deadline passes, the kernel finishes alone, so it needs the TLS close_notify now.
@@ -45,8 +50,10 @@ pub(crate) async fn linger(
     if let Ok(Ok(())) = timer.until(deadline, finished).await {
         activity.mark();
         let latest = activity.deadline(duration_max);
-        let limit = || earlier(deadline(), Some(activity.deadline(LINGER).min(latest)));
-        let _ = timer.until(limit, discard(&mut reader, &activity)).await;
+        let idle_deadline = || earlier(deadline(), Some(activity.deadline(LINGER).min(latest)));
+        let _ = timer
+            .until(idle_deadline, discard(&mut reader, &activity))
+            .await;
     }
 }
 

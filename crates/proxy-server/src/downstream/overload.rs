@@ -10,21 +10,21 @@ use std::time::Duration;
 use bytes::BytesMut;
 use http::Method;
 use proxy_config::compiled::AccessLog;
-use rand::RngExt as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::http2::Sniffed;
+use super::http1::write_local_reply;
 use crate::context::{Worker, WorkerListener};
 use crate::downstream::handshake::prepare;
-use crate::http::forward::headers::ConnectionOption;
-use crate::http::reply::reason::{ReplyReason, write_answer};
-use crate::http::request::forwarded::new_request_id;
-use crate::http::request::record::{Record, log};
+use crate::http::pipeline;
+use crate::http::reply::ReplyReason;
+use crate::http::request::record::RequestRecord;
 use crate::net::io::Stream;
-use crate::protocol::http1::{HeadLimits, LineEnds, RequestHead, parse_request, take_head};
-use crate::stats::flags::ResponseFlag;
+use crate::protocol::hop_by_hop::ConnectionOption;
+use crate::protocol::http1::{HeadLimits, LineEnds, parse_request, take_head};
+use crate::protocol::http2::preface::Sniffed;
+use crate::protocol::message::RequestHead;
 
 /// The limit of concurrent rejections per worker. Further connections are closed without a reply.
 const REJECTIONS_MAX: usize = 128;
@@ -40,7 +40,9 @@ const HEAD_LIMITS: HeadLimits = HeadLimits {
 const SETTINGS_AND_GOAWAY: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
 /// The permit to send an overload reply to one client.
-pub(crate) struct OverloadPermit(Rc<Worker>);
+pub(crate) struct OverloadPermit {
+    worker: Rc<Worker>,
+}
 
 impl OverloadPermit {
     /// `None` if the worker is already rejecting too many clients.
@@ -48,30 +50,30 @@ impl OverloadPermit {
         if worker.overload_replies.get() >= REJECTIONS_MAX {
             return None;
         }
-        worker
-            .overload_replies
-            .set(worker.overload_replies.get() + 1);
-        Some(Self(worker.clone()))
+        worker.overload_replies.update(|count| count + 1);
+        Some(Self {
+            worker: worker.clone(),
+        })
     }
 
     /// Sends the reply, after the PROXY header and the TLS handshake if the listener has them.
     pub(crate) async fn reject(
         self,
-        slot: Rc<WorkerListener>,
+        listener: Rc<WorkerListener>,
         stream: TcpStream,
         peer: SocketAddr,
     ) {
         let deadline = Instant::now() + REJECTION_TIMEOUT;
         let replying = async {
-            match prepare(&self.0, &slot, stream, peer).await {
-                Some((stream, client)) => self.reply(stream, &slot, client).await,
+            match prepare(&self.worker, &listener, stream, peer).await {
+                Some((stream, client)) => self.reply(stream, &listener, client).await,
                 None => Ok(()),
             }
         };
         if let Ok(Err(error)) = timeout_at(deadline, replying).await {
             tracing::debug!(%error, "failed to send an overload reply");
         }
-        if slot.active().acceptor.is_some() {
+        if listener.active().acceptor.is_some() {
             // Hold the permit: handshakes are expensive, and clients that reconnect at once would
             // starve the accepted ones.
             sleep_until(deadline).await;
@@ -81,7 +83,7 @@ impl OverloadPermit {
     async fn reply(
         &self,
         mut stream: Stream,
-        slot: &WorkerListener,
+        listener: &WorkerListener,
         peer: SocketAddr,
     ) -> io::Result<()> {
         let started = Instant::now();
@@ -99,48 +101,46 @@ impl OverloadPermit {
         if Sniffed::from_prefix(&bytes) == Sniffed::Http2 {
             stream.write_all(SETTINGS_AND_GOAWAY).await?;
         } else {
-            // What has arrived so far is enough for the reply and the access log.
-            let mut head = RequestHead::default();
-            if bytes.starts_with(b"HEAD ") {
-                head.method = Method::HEAD;
-            }
-            if let Ok(Some(whole)) = take_head(&mut bytes, &mut 0, HEAD_LIMITS) {
-                let _ = parse_request(&whole, &mut head);
-            }
-            let mut record = Record::new(started);
-            record.blame(ResponseFlag::Overload, ReplyReason::Overload.details());
-            record.status = ReplyReason::Overload.status().as_u16();
-            record.request_id = new_request_id(self.0.rng().random());
-            let mut out = Vec::new();
-            {
-                let mut clock = self.0.clock();
-                let end = (ConnectionOption::Close, clock.date());
-                let about = &record.request_id;
-                write_answer(
-                    &mut out,
-                    ReplyReason::Overload,
-                    &head.method,
-                    about,
-                    end,
-                    &[],
-                );
-            }
-            if self.0.routing().config.defaults.access_log == AccessLog::Json {
-                log(&self.0, slot, peer, (&head, &record, Instant::now()));
-            }
-            stream.write_all(&out).await?;
+            stream
+                .write_all(&self.http1_reply(bytes, listener, peer, started))
+                .await?;
         }
         stream.shutdown().await?;
         // Closing a socket with unread data resets it, which could discard the reply.
         while stream.read(&mut [0; READ_BYTES]).await? > 0 {}
         Ok(())
     }
+
+    /// Logs the request that starts with `bytes`, and returns the response. The request need not be complete.
+    fn http1_reply(
+        &self,
+        mut bytes: BytesMut,
+        listener: &WorkerListener,
+        peer: SocketAddr,
+        started: Instant,
+    ) -> Vec<u8> {
+        let mut head = RequestHead::default();
+        if bytes.starts_with(b"HEAD ") {
+            head.method = Method::HEAD;
+        }
+        if let Ok(Some(complete)) = take_head(&mut bytes, &mut 0, HEAD_LIMITS) {
+            let _ = parse_request(&complete, &mut head);
+        }
+        let (worker, mut record) = (&self.worker, RequestRecord::new(started));
+        let mut reply = pipeline::reject(ReplyReason::Overload, worker, &head, &mut record);
+        record.status = reply.status.as_u16();
+        record.fail_with_reply(&reply);
+        if worker.routing().config.defaults.access_log == AccessLog::Json {
+            record.write_access_log(worker, listener, peer, &head, Instant::now());
+        }
+        let mut out = Vec::new();
+        write_local_reply(&mut out, &mut reply, &head.method, ConnectionOption::Close);
+        out
+    }
 }
 
 impl Drop for OverloadPermit {
     fn drop(&mut self) {
-        self.0
-            .overload_replies
-            .set(self.0.overload_replies.get() - 1);
+        self.worker.overload_replies.update(|count| count - 1);
     }
 }

@@ -1,15 +1,112 @@
-//! Forwarding a request to a cluster.
+//! Forwards a request to a cluster.
+//!
+//! An ordinary request goes from [`forward`] through [`dispatch`] (endpoint choice and retries) and
+//! [`attempt`] (the connection) to [`exchange`] (the bytes). [`hedge`], [`mirror`] and [`tunnel`]
+//! are entered only by requests that use them.
 
 pub(crate) mod affinity;
-pub(crate) mod attempt;
-pub(crate) mod connection_auth;
-pub(crate) mod exchange;
+mod attempt;
+mod blame;
+mod connection_auth;
+mod discard;
+mod dispatch;
+mod exchange;
 pub(crate) mod explain;
-pub(crate) mod headers;
-pub(crate) mod hedge;
-pub(crate) mod mirror;
-pub(crate) mod relay;
-pub(crate) mod retry_policy;
-pub(crate) mod retry_state;
-pub(crate) mod reuse;
+mod headers;
+mod hedge;
+mod mirror;
+pub(crate) mod outcome;
+mod race;
+mod relay;
+mod replay;
+pub(crate) mod request;
+mod retry_policy;
+mod retry_state;
+mod reuse;
+mod tunnel;
 pub(crate) mod upgrade;
+pub(crate) mod upload;
+
+use std::future::{Future as _, poll_fn};
+use std::pin::pin;
+
+use proxy_config::compiled::{Split, SplitTarget};
+use rand::RngExt as _;
+
+use self::dispatch::dispatch;
+use self::outcome::Outcome;
+use self::replay::BufferedBody;
+use self::request::UpstreamRequest;
+use self::retry_state::RetryState;
+use self::upload::Upload;
+use crate::http::request::client::Client;
+use crate::http::request::context::RequestContext;
+use crate::http::request::record::RequestRecord;
+use crate::protocol::io::{RequestBody, ResponseWriter};
+use crate::protocol::message::Framing;
+
+/// Chooses among a route's clusters: the one that the client is pinned to, or else by weight.
+pub(crate) fn choose_cluster<'a>(
+    context: &RequestContext<'_>,
+    split: &'a Split,
+) -> &'a SplitTarget {
+    if let [only] = &*split.targets {
+        return only;
+    }
+    let session = &context.connection.session;
+    let pinned_endpoint = |target: &SplitTarget| {
+        let upstream = context.routing.upstream(&target.cluster)?;
+        session.endpoint_in(&upstream, upstream.group(target.subset.as_ref())?)
+    };
+    if session.has_pins()
+        && let Some(pinned) = split
+            .targets
+            .iter()
+            .find(|it| pinned_endpoint(it).is_some())
+    {
+        return pinned;
+    }
+    split.choose(context.worker().rng().random_range(0..split.total.max(1)))
+}
+
+/// Sends `request` to its cluster and its mirrors, and relays the cluster's response to the client.
+pub(crate) async fn forward<W: ResponseWriter, B: RequestBody>(
+    request: &UpstreamRequest<'_>,
+    client: &mut Client<'_, W>,
+    upload: &mut Upload<'_, B>,
+    record: &mut RequestRecord<'_>,
+) -> Outcome {
+    let context = request.context;
+    let mut mirrored_body = None;
+    // A tunnel cannot be mirrored.
+    if !context.route.mirror.is_empty() && request.upgrade.is_none() {
+        match context.framing {
+            Framing::Empty => mirror::spawn(request, Some(&BufferedBody::default())),
+            _ => mirrored_body = Some(upload.subscribe()),
+        }
+    }
+    if context.was_delayed {
+        context.recheck_route();
+    }
+
+    let mut retries = RetryState::new(&context.route.retry, request);
+    let mut dispatching = pin!(dispatch(request, client, upload, &mut retries, record));
+    // Config changes wake the request, because they may start or cancel its drain.
+    let mut in_flight = context.worker().in_flight.enter();
+    poll_fn(|cx| {
+        if in_flight.was_woken() {
+            context.recheck_route();
+        }
+        let outcome = dispatching.as_mut().poll(cx);
+        if outcome.is_pending() {
+            in_flight.register(cx.waker());
+        }
+        // Mirrors start as soon as the body is complete, without waiting for the response.
+        let is_due = |_: &mut _| outcome.is_ready() || context.upload.is_complete();
+        if let Some(body) = mirrored_body.take_if(is_due) {
+            mirror::spawn(request, body.take().as_ref());
+        }
+        outcome
+    })
+    .await
+}

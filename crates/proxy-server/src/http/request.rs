@@ -1,8 +1,12 @@
-//! The state of one request.
+//! The state of one request. [`context::RequestContext`] ties it together.
 
+pub(crate) mod client;
+pub(crate) mod connection;
+pub(crate) mod context;
 pub(crate) mod deadlines;
 pub(crate) mod forwarded;
+pub(crate) mod head;
 pub(crate) mod record;
 pub(crate) mod target;
 pub(crate) mod trusted_headers;
-pub(crate) mod upload;
+pub(crate) mod upload_state;

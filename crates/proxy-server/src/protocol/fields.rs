@@ -3,10 +3,8 @@
 //! Code that decides which fields to send is written once, against this trait.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use proxy_config::compiled::HeaderChange;
 
-use crate::http::filter::header_edits::make;
-use crate::protocol::http1::Framing;
+use super::message::Framing;
 
 /// A header section that is being built.
 pub(crate) trait FieldSink {
@@ -21,24 +19,6 @@ pub(crate) trait FieldSink {
 
     /// Adds the field that announces the framing of the body.
     fn add_framing(&mut self, framing: Framing);
-}
-
-/// Writes what `write` gives, with these changes.
-pub(crate) fn changed<T>(
-    out: &mut Vec<u8>,
-    changes: &[HeaderChange],
-    write: impl FnOnce(&mut dyn FieldSink) -> T,
-) -> T {
-    if changes.is_empty() {
-        return write(out);
-    }
-    let mut headers = HeaderMap::new();
-    let told = write(&mut headers);
-    make(changes, &mut headers);
-    for (name, value) in &headers {
-        out.forward(name, value);
-    }
-    told
 }
 
 impl FieldSink for Vec<u8> {

@@ -9,16 +9,18 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderValue, StatusCode, Version, header};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
-use super::fields::FieldSink;
-use crate::http::reply::reason::ReplyReason;
-use crate::protocol::http1::RequestHead;
+use super::fields::FieldSink as _;
+use super::message::RequestHead;
 
 /// `grpc-message` is truncated to this length, because clients accept only a few KiB of metadata.
 const MESSAGE_BYTES_MAX: usize = 1024;
 /// What `grpc-message` escapes, besides everything outside of ASCII.
 const ESCAPED_IN_MESSAGES: &AsciiSet = &CONTROLS.add(b'%');
-const UNAVAILABLE: u16 = 14;
-const DEADLINE_EXCEEDED: u16 = 4;
+
+/// The status code for a service that cannot be reached at the moment.
+pub(crate) const UNAVAILABLE: u16 = 14;
+/// The status code for a call whose deadline has passed.
+pub(crate) const DEADLINE_EXCEEDED: u16 = 4;
 
 /// Whether a request is a gRPC call. gRPC needs trailers, so only HTTP/2 counts.
 pub(crate) fn is_call(head: &RequestHead) -> bool {
@@ -66,51 +68,25 @@ pub(crate) fn effective_status(status: u16, headers: &HeaderMap) -> u16 {
     }
 }
 
-/// Writes the fields of an answer of our own to a call; the code. The answer has no body.
-pub(crate) fn answer_fields(
-    out: &mut HeaderMap,
-    reason: ReplyReason,
-    head: &RequestHead,
-    (request_id, date): (&str, &str),
-) -> u16 {
-    let code = if reason == ReplyReason::ResponseTimeout && timeout(&head.headers).is_some() {
-        DEADLINE_EXCEEDED
-    } else {
-        code_for_status(reason.status())
-    };
-    crate::http::reply::reason::answer_fields(out, reason, request_id, date);
-    make_trailers_only(out, code, reason.details().as_bytes());
-    code
-}
-
-/// The trailers with which a call ends whose time is over in mid-answer, and their code. A reset would be an internal error
-/// to its caller.
-pub(crate) fn late_trailers(is_deadline: bool, details: &str) -> (HeaderMap, u16) {
-    let code = if is_deadline {
-        DEADLINE_EXCEEDED
-    } else {
-        UNAVAILABLE
-    };
+/// The trailers that end a call with an error.
+pub(crate) fn error_trailers(code: u16, message: &str) -> HeaderMap {
     let mut trailers = HeaderMap::new();
-    add_status(&mut trailers, code, details.as_bytes());
-    (trailers, code)
+    add_status(&mut trailers, code, message.as_bytes());
+    trailers
 }
 
-/// Makes the fields of an answer from the config, which has this status and text, those of an answer to a call; the
-/// code. The answer has no body then.
-pub(crate) fn translate(out: &mut HeaderMap, status: StatusCode, text: &[u8]) -> u16 {
-    let code = code_for_status(status);
-    make_trailers_only(out, code, &text[..text.len().min(MESSAGE_BYTES_MAX)]);
-    code
-}
-
-fn make_trailers_only(out: &mut HeaderMap, code: u16, message: &[u8]) {
-    out.remove(header::CONTENT_LENGTH);
-    out.insert(
+/// Turns the headers of an HTTP response into those of a trailers-only gRPC response.
+pub(crate) fn make_trailers_only(headers: &mut HeaderMap, code: u16, message: &[u8]) {
+    headers.remove(header::CONTENT_LENGTH);
+    headers.insert(
         header::CONTENT_TYPE,
         HeaderValue::from_static("application/grpc"),
     );
-    add_status(out, code, message);
+    add_status(
+        headers,
+        code,
+        &message[..message.len().min(MESSAGE_BYTES_MAX)],
+    );
 }
 
 fn add_status(out: &mut HeaderMap, code: u16, message: &[u8]) {
@@ -121,7 +97,8 @@ fn add_status(out: &mut HeaderMap, code: u16, message: &[u8]) {
     }
 }
 
-fn code_for_status(status: StatusCode) -> u16 {
+/// The gRPC status code that corresponds to an HTTP status.
+pub(crate) fn code_for_status(status: StatusCode) -> u16 {
     match status.as_u16() {
         400 => 13,
         401 => 16,
@@ -186,14 +163,17 @@ mod tests {
     #[test]
     fn body_becomes_the_grpc_message() {
         let mut out = header("content-length", "9");
-        assert_eq!(
-            translate(&mut out, StatusCode::FORBIDDEN, "5 % für\n".as_bytes()),
-            7
+        make_trailers_only(
+            &mut out,
+            code_for_status(StatusCode::FORBIDDEN),
+            "5 % für\n".as_bytes(),
         );
+        assert_eq!(status(&out), Some(7));
         assert_eq!(out["grpc-message"], "5 %25 f%C3%BCr%0A");
         assert!(!out.contains_key("content-length"));
         let mut out = HeaderMap::new();
-        assert_eq!(translate(&mut out, StatusCode::FOUND, b""), 2);
+        make_trailers_only(&mut out, code_for_status(StatusCode::FOUND), b"");
+        assert_eq!(status(&out), Some(2));
         assert!(!out.contains_key("grpc-message"));
     }
 

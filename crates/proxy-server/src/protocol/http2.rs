@@ -5,7 +5,6 @@
 //! therefore watches the frames on the wire and bounds their memory. It never decodes HPACK and
 //! never writes a frame.
 
-mod allowance;
 mod body_writer;
 mod fields;
 mod frames;
@@ -18,13 +17,15 @@ pub(crate) mod io;
 pub(crate) mod keepalive;
 mod observer;
 mod opener;
+pub(crate) mod preface;
+mod token_bucket;
 
-pub(crate) use allowance::TokenBucket;
-pub(crate) use fields::{INVALID_NAME, decoder_limit, has_invalid_name};
+pub(crate) use fields::decoder_limit;
 pub(crate) use guard::{DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded};
-pub(crate) use inbox::{Body, PendingResponse};
+pub(crate) use inbox::Body;
 pub(crate) use observer::{Rejection, Role};
 pub(crate) use opener::{ResponseLimits, StreamOpener};
+pub(crate) use token_bucket::TokenBucket;
 
 /// The first bytes that a client sends (RFC 9113, 3.4).
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

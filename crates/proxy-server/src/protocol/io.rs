@@ -10,16 +10,8 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 
-use crate::http::forward::headers::ResponseOptions;
-use crate::http::forward::upgrade::Upgrade;
-use crate::protocol::http1::{BodyError, Framing, HeadError, RequestHead, ResponseHead, Step};
-
-pub(crate) use crate::protocol::http1::io::{
-    Http1BodyReader, Http1BodyWriter, Http1ResponseReader,
-};
-pub(crate) use crate::protocol::http2::io::{
-    Http2BodyReader, Http2ResponseReader, Http2ResponseWriter,
-};
+use super::message::{BodyError, Framing, HeadError, RequestHead, ResponseHead, Step, Upgrade};
+use super::response::ResponseOptions;
 
 /// A body that is being received.
 pub(crate) trait BodySource {

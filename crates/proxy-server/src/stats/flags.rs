@@ -109,10 +109,10 @@ mod tests {
 
     #[test]
     fn operators_can_look_up_every_flag() {
-        let page = include_str!("../../../../docs/operations.md");
+        let page = include_str!("../../../../docs/observability.md");
         for flag in ResponseFlag::ALL {
             let row = format!("\n| `{}` |", flag.code());
-            assert!(page.contains(&row), "docs/operations.md lacks {flag:?}");
+            assert!(page.contains(&row), "docs/observability.md lacks {flag:?}");
         }
     }
 }

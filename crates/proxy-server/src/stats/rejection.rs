@@ -1,7 +1,5 @@
 //! The reasons for which a downstream request is rejected as invalid, as metric labels.
 
-use crate::protocol::http1::HeadError;
-
 /// Why a request was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RejectReason {
@@ -41,17 +39,6 @@ impl RejectReason {
         Self::Timeout,
         Self::Http2,
     ];
-
-    /// The reason for a head that failed to parse.
-    pub(crate) fn of_head(error: HeadError) -> Self {
-        match error {
-            HeadError::Malformed(_) => Self::MalformedHead,
-            HeadError::TooLarge => Self::HeadTooLarge,
-            HeadError::TargetTooLong => Self::TargetTooLong,
-            HeadError::Version => Self::Version,
-            HeadError::TransferCoding => Self::TransferCoding,
-        }
-    }
 
     /// The position in [`Self::ALL`].
     pub(crate) fn index(self) -> usize {

@@ -27,11 +27,6 @@ struct Pins(RefCell<Vec<Weak<Endpoint>>>);
 pub(crate) struct Owner(Weak<Pins>);
 
 impl ClientSession {
-    /// Another handle to the same session, for one of several concurrent requests.
-    pub(crate) fn share(&self) -> Self {
-        Self(self.pins().clone().into())
-    }
-
     /// Makes this client's connections to `endpoint` private from now on.
     pub(crate) fn pin(&self, endpoint: &Rc<Endpoint>) {
         let mut pins = self.pins().0.borrow_mut();

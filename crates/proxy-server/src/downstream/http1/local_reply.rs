@@ -1,115 +1,116 @@
-//! Answers that nobody else gave: what the proxy tells a client by itself.
-//!
-//! Owns how they are sent, counted and logged. Never says what went wrong (that is `answer`).
+//! Writes local replies to HTTP/1 clients.
+
+use std::mem::take;
 
 use http::Method;
-use proxy_config::compiled::AccessLog;
-use rand::RngExt as _;
 use tokio::time::Instant;
 
-use super::{Downstream, LINGER, Next};
-use crate::http::forward::headers::ConnectionOption;
-use crate::http::pipeline::asked_connection;
-use crate::http::reply::reason::{ReplyReason, write_answer};
-use crate::http::request::forwarded::new_request_id;
-use crate::http::request::record::{Record, log};
-use crate::protocol::http1::RequestHead;
+use super::{Http1Connection, Next};
+use crate::downstream::linger::LINGER;
+use crate::http::pipeline;
+use crate::http::reply::{LocalReply, ReplyReason};
+use crate::http::request::record::RequestRecord;
+use crate::protocol::fields::FieldSink as _;
+use crate::protocol::hop_by_hop::ConnectionOption;
+use crate::protocol::http1::{write_head_end, write_status_line};
+use crate::protocol::message::RequestHead;
 
-impl Downstream {
-    /// Sends an answer of our own; what comes next.
-    pub(super) async fn answer(
+impl Http1Connection {
+    /// Sends `reply`, and returns what to do next. `is_body_read` is whether the request's body
+    /// has been read to its end.
+    pub(super) async fn send_local_reply(
         &mut self,
-        reason: ReplyReason,
-        received: bool,
-        record: &mut Record<'_>,
+        mut reply: Box<LocalReply>,
+        is_body_read: bool,
+        record: &mut RequestRecord<'_>,
     ) -> Next {
-        let refusal = reason.refusal();
-        if let Some(refusal) = refusal {
-            let serving = self.slot.active();
-            serving.counters(self.slot.worker).rejected[refusal.index()].increment();
+        if let Some(reason) = reply.rejection {
+            self.info.count_rejection(reason);
         }
-        // Behind a CONNECT that failed comes perhaps what is no request.
-        let is_plain = refusal.is_none() && self.head.method != Method::CONNECT;
-        let connection = self.connection_after(is_plain && received);
-        if record.request_id.is_empty() {
-            // What is refused this early has none of its own.
-            record.request_id = new_request_id(self.worker.rng().random());
-        }
-        record.status = reason.status().as_u16();
-        record.connection = connection;
+        // A failed CONNECT may be followed by tunnel data, which must not be read as a request.
+        let can_continue = is_body_read
+            && reply.rejection.is_none()
+            && self.head.method != Method::CONNECT
+            && !self.info.listener.is_draining();
+        let connection = match can_continue {
+            true => ConnectionOption::requested_by(&self.head),
+            false => ConnectionOption::Close,
+        };
+        record.status = reply.status.as_u16();
+        record.fail_with_reply(&reply);
+        let out = &mut self.writer.pending;
+        self.writer.body_bytes += write_local_reply(out, &mut reply, &self.head.method, connection);
+
+        let deadline = Instant::now() + LINGER;
+        match self
+            .timer
+            .until(|| Some(deadline), self.writer.flush())
+            .await
         {
-            let mut clock = self.worker.clock();
-            self.writer.body_bytes += write_answer(
-                &mut self.writer.pending,
-                reason,
-                &self.head.method,
-                &record.request_id,
-                (connection, clock.date()),
-                &record.changes,
-            );
-        }
-        self.send_own(connection).await
-    }
-
-    /// Sends what the route answers by itself; what comes next.
-    pub(super) async fn answer_own(&mut self, received: bool, record: &mut Record<'_>) -> Next {
-        let connection = self.connection_after(received);
-        record.connection = connection;
-        if let Some(own) = &record.own {
-            record.status = own.status();
-            let mut clock = self.worker.clock();
-            let end = (connection, clock.date());
-            let out = &mut self.writer.pending;
-            self.writer.body_bytes += own.write(
-                out,
-                &self.head.method,
-                &record.request_id,
-                end,
-                &record.changes,
-            );
-        }
-        self.send_own(connection).await
-    }
-
-    /// What the client is told about its connection by an answer of our own.
-    fn connection_after(&self, stays: bool) -> ConnectionOption {
-        if stays && !self.slot.is_draining() {
-            asked_connection(&self.head)
-        } else {
-            ConnectionOption::Close
-        }
-    }
-
-    /// Sends an answer of our own that is pending.
-    async fn send_own(&mut self, connection: ConnectionOption) -> Next {
-        let limit = Instant::now() + LINGER;
-        let flushed = self.timer.until(|| Some(limit), self.writer.flush()).await;
-        match (flushed, connection) {
-            (Ok(Ok(())), ConnectionOption::Close) => Next::Linger,
-            (Ok(Ok(())), _) => Next::Request,
+            Ok(Ok(())) if connection == ConnectionOption::Close => Next::Linger,
+            Ok(Ok(())) => Next::Request,
             _ => Next::Close,
         }
     }
 
-    /// Answers what is no request.
-    pub(super) async fn refuse(&mut self, reason: ReplyReason) {
-        let serving = self.slot.active();
-        let counters = serving.counters(self.slot.worker);
+    /// Replies to a head that could not be read, and logs that as a request.
+    pub(super) async fn reject_head(&mut self, reason: ReplyReason) {
+        let active = self.info.listener.active();
+        let counters = active.counters(self.info.listener.worker);
         counters.requests.increment();
-        let mut record = Record::new(Instant::now());
-        record.blame(reason.flag(), reason.details());
+        let mut record = RequestRecord::new(Instant::now());
         self.head = RequestHead::default();
-        self.answer(reason, false, &mut record).await;
-        record.sent = std::mem::take(&mut self.writer.body_bytes);
-        let now = Instant::now();
-        record.count(counters, now);
-        if self.worker.routing().config.defaults.access_log == AccessLog::Json {
-            log(
-                &self.worker,
-                &self.slot,
-                self.peer,
-                (&self.head, &record, now),
-            );
-        }
+        let reply = pipeline::reject(reason, &self.info.worker, &self.head, &mut record);
+        self.send_local_reply(reply, false, &mut record).await;
+        record.bytes_sent = take(&mut self.writer.body_bytes);
+        let routing = self.info.worker.routing();
+        pipeline::log(&self.info, &routing, counters, &self.head, &record);
+    }
+}
+
+/// Appends `reply` to `out` as the response to a request with `method`. Returns the number of body
+/// bytes written.
+pub(in crate::downstream) fn write_local_reply(
+    out: &mut Vec<u8>,
+    reply: &mut LocalReply,
+    method: &Method,
+    connection: ConnectionOption,
+) -> u64 {
+    reply.set_framing();
+    let phrase = reply.status.canonical_reason().unwrap_or_default();
+    write_status_line(out, reply.status, phrase.as_bytes());
+    for (name, value) in &reply.headers {
+        out.forward(name, value);
+    }
+    write_head_end(out, connection);
+    if method == Method::HEAD {
+        return 0;
+    }
+    out.extend_from_slice(&reply.body);
+    reply.body.len() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_reply_names_its_reason_and_is_complete() {
+        let write = |method| {
+            let mut reply = LocalReply::error(ReplyReason::NoHealthyUpstream);
+            reply.add_standard_headers("id", "now");
+            let mut out = Vec::new();
+            write_local_reply(&mut out, &mut reply, &method, ConnectionOption::Close);
+            String::from_utf8(out).unwrap()
+        };
+        let response = write(Method::GET);
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        assert!(head.starts_with("HTTP/1.1 503 Service Unavailable\r\n"));
+        assert!(head.contains(
+            "proxy-status: skein; error=destination_unavailable; details=\"no healthy upstream\""
+        ));
+        assert!(head.contains("x-request-id: id") && head.ends_with("connection: close"));
+        assert!(head.contains(&format!("content-length: {}\r\n", body.len())));
+        assert!(write(Method::HEAD).ends_with("\r\n\r\n"));
     }
 }

@@ -8,12 +8,13 @@ use bytes::{Buf, Bytes};
 use http::{Method, header};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{PREFACE, builder};
+use super::builder;
 use crate::cluster::http2_client;
-use crate::protocol::http1::{FIELDS_MAX, RequestHead, ResponseHead};
 use crate::protocol::http2::head::request_head;
-use crate::protocol::http2::{Guard, Guarded, ResponseLimits, Role, StreamOpener};
-use crate::protocol::io::{Http2ResponseReader, ResponseReader as _};
+use crate::protocol::http2::io::Http2ResponseReader;
+use crate::protocol::http2::{Guard, Guarded, PREFACE, ResponseLimits, Role, StreamOpener};
+use crate::protocol::io::ResponseReader as _;
+use crate::protocol::message::{FIELDS_MAX, RequestHead, ResponseHead};
 
 const HEAD_BYTES_MAX: usize = 4096;
 /// The size of each read.

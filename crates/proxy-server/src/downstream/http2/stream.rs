@@ -1,60 +1,187 @@
-//! One stream of a client: a request from its head to the end of its answer.
-//!
-//! Owns what is counted and logged of it, and the answers of our own. How it gets answered is
-//! `exchange`'s.
+//! One stream of a downstream HTTP/2 connection: passes its request to the pipeline, and ends the
+//! stream with a local reply or a reset if no response was relayed.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
-use h2::Reason as Code;
+use h2::Reason;
 use h2::server::SendResponse;
 use http::header::EXPECT;
-use http::{HeaderMap, Method, Request, StatusCode};
-use proxy_config::compiled::{AccessLog, Protocol};
-use rand::RngExt as _;
+use http::{Method, Request};
+use proxy_config::compiled::Protocol;
 use tokio::time::Instant;
 
+use super::local_reply::send_local_reply;
 use super::{Http2Connection, LINGER_MAX, RAPID_RESET_WINDOW, StreamOutcome};
-use crate::downstream::http1::{DRAIN_IDLE_TIMEOUT, LINGER};
-use crate::http::filter::header_edits::make;
-use crate::http::forward::attempt::Client;
-use crate::http::pipeline::{Outcome, Scene, exchange, flag_of};
-use crate::http::reply::reason::{ReplyReason, answer_fields};
-use crate::http::request::forwarded::{Vouched, new_request_id};
-use crate::http::request::record::{Record, log};
-use crate::http::request::upload::{Standing, Upload};
+use crate::downstream::linger::{DRAIN_IDLE_TIMEOUT, LINGER};
+use crate::http::forward::outcome::Outcome;
+use crate::http::pipeline;
+use crate::http::reply::ReplyReason;
+use crate::http::request::client::Client;
+use crate::http::request::context::IncomingRequest;
+use crate::http::request::forwarded::ClientCertPolicy;
+use crate::http::request::record::RequestRecord;
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::protocol::grpc;
-use crate::protocol::http1::{Framing, RequestHead, ResponseHead};
 use crate::protocol::http2::Body;
 use crate::protocol::http2::head::request_head;
-use crate::protocol::io::{BodySink as _, Http2BodyReader, Http2ResponseWriter};
+use crate::protocol::http2::io::{Http2BodyReader, Http2ResponseWriter};
+use crate::protocol::message::{RequestHead, ResponseHead};
 use crate::stats::counters::GaugeGuard;
 use crate::stats::flags::ResponseFlag;
 use crate::stats::rejection::RejectReason;
 
-/// Answers one request.
+/// Serves one stream.
 pub(super) async fn serve(
-    peer: Rc<Http2Connection>,
+    connection: Rc<Http2Connection>,
     request: Request<Body>,
     respond: SendResponse<Bytes>,
 ) -> StreamOutcome {
-    let started = Instant::now();
-    let mut to = Http2ResponseWriter::new(respond);
-    // Some clients begin streams although they were told to leave; that is not to go on for as long as a drain.
-    let drain = peer.slot.drain_started();
-    if drain.is_some_and(|began| began.max(peer.accepted) + DRAIN_IDLE_TIMEOUT < started) {
-        to.reset(Code::REFUSED_STREAM);
+    let now = Instant::now();
+    let mut writer = Http2ResponseWriter::new(respond);
+    // Some clients keep opening streams after GOAWAY. They must not last for the whole drain.
+    let drain = connection.info.listener.drain_started();
+    if drain.is_some_and(|started| started.max(connection.accepted) + DRAIN_IDLE_TIMEOUT < now) {
+        writer.reset(Reason::REFUSED_STREAM);
         return StreamOutcome::Refused;
     }
-    let mut timer = peer.take_timer(started);
+    let mut timer = connection.take_timer(now);
     let mut unread = None;
-    let fate = answer(&peer, request, to, &mut timer, &mut unread).await;
+    let outcome = serve_request(&connection, request, writer, &mut timer, &mut unread).await;
     if let Some(body) = &mut unread {
-        discard(&peer, body, &mut timer).await;
+        discard(&connection, body, &mut timer).await;
     }
-    peer.put_timer(timer);
-    fate
+    connection.put_timer(timer);
+    outcome
+}
+
+/// Leaves the request's body in `unread` if the client should be allowed to finish sending it.
+async fn serve_request(
+    connection: &Http2Connection,
+    request: Request<Body>,
+    mut writer: Http2ResponseWriter,
+    timer: &mut Timer,
+    unread: &mut Option<Http2BodyReader>,
+) -> StreamOutcome {
+    let (info, started) = (&connection.info, Instant::now());
+    // Each request uses the newest config, however old its connection is.
+    let routing = info.worker.routing_of(&info.listener);
+    let active = info.listener.active();
+    let Protocol::Http(listener) = &active.config.protocol else {
+        writer.reset(Reason::REFUSED_STREAM);
+        return StreamOutcome::Refused;
+    };
+    let counters = active.counters(info.listener.worker);
+    counters.requests.increment();
+    let _active = GaugeGuard::new(&counters.requests_active);
+    let mut record = RequestRecord::new(started);
+
+    let (parts, body) = request.into_parts();
+    let end_stream = body.is_end_stream();
+    let mut body = match parts.method {
+        Method::CONNECT => Http2BodyReader::paused(body),
+        _ => Http2BodyReader::new(body),
+    };
+    let (head, framing) = request_head(parts, end_stream, routing.config.defaults.max_head_bytes);
+    let outcome = match framing {
+        // A request that was cancelled before it was accepted must not reach an upstream.
+        Ok(_) if writer.is_reset() => Outcome::Disconnected,
+        Ok(framing) => {
+            let request = IncomingRequest {
+                connection: info,
+                routing: &routing,
+                listener,
+                client_cert: ClientCertPolicy::new(&active.config, info.certificate.is_some()),
+                head: &head,
+                framing,
+                started,
+            };
+            let mut client = Client {
+                writer: &mut writer,
+                timer,
+                response: &mut ResponseHead::default(),
+            };
+            pipeline::handle(&request, &mut client, &mut body, &mut record).await
+        }
+        Err(error) => {
+            let reason = ReplyReason::InvalidHead(error);
+            Outcome::Reply(pipeline::reject(reason, &info.worker, &head, &mut record))
+        }
+    };
+    let (outcome, is_reset) = record_outcome(connection, outcome, &body, &mut writer, &mut record);
+    let discarding = Discard::decide(&head, &body, &outcome, &record);
+    if discarding == Discard::BeforeReply {
+        discard(connection, &mut body, timer).await;
+    }
+    match outcome {
+        Outcome::Relayed => {}
+        Outcome::Reply(reply) => send_local_reply(&mut writer, timer, &head, reply).await,
+        Outcome::Disconnected => writer.reset(Reason::CANCEL),
+    }
+    record.bytes_sent = writer.body_bytes;
+    let ended = pipeline::log(info, &routing, counters, &head, &record);
+    *unread = (discarding == Discard::AfterResponse).then_some(body);
+    let wasted = record.status == 0 && ended - started < RAPID_RESET_WINDOW;
+    match is_reset {
+        true => StreamOutcome::Reset { wasted },
+        false => StreamOutcome::Completed,
+    }
+}
+
+/// Resets the stream if the request failed because the client violated HTTP/2 on it. No reply can
+/// be sent then. Returns whether that is so.
+fn reset_if_violated(
+    outcome: &Outcome,
+    body: &Http2BodyReader,
+    writer: &mut Http2ResponseWriter,
+) -> bool {
+    let is_suspect = match outcome {
+        Outcome::Relayed => false,
+        Outcome::Reply(reply) => reply.rejection == Some(RejectReason::MalformedBody),
+        Outcome::Disconnected => true,
+    };
+    let is_violated = is_suspect && body.has_protocol_error();
+    if is_violated {
+        // This has no effect if `h2` has already reset the stream.
+        writer.reset(Reason::PROTOCOL_ERROR);
+    }
+    is_violated
+}
+
+/// Records how the request ended. Returns what remains to be done, and whether the client ended the
+/// stream: by disconnecting, by resetting it, or by violating the protocol.
+fn record_outcome(
+    connection: &Http2Connection,
+    mut outcome: Outcome,
+    body: &Http2BodyReader,
+    writer: &mut Http2ResponseWriter,
+    record: &mut RequestRecord<'_>,
+) -> (Outcome, bool) {
+    let is_violated = reset_if_violated(&outcome, body, writer);
+    if is_violated {
+        connection.info.count_rejection(RejectReason::MalformedBody);
+        record.grpc_status = None;
+        outcome = Outcome::Disconnected;
+    }
+    match &outcome {
+        Outcome::Relayed => {}
+        Outcome::Reply(reply) => {
+            if let Some(reason) = reply.rejection {
+                connection.info.count_rejection(reason);
+            }
+            record.status = reply.status.as_u16();
+            record.fail_with_reply(reply);
+        }
+        Outcome::Disconnected => record.fail_with_disconnect(),
+    }
+    let is_ended_by_client = record.flag == Some(ResponseFlag::DownstreamTermination);
+    if is_ended_by_client && (is_violated || connection.state.has_protocol_error.get()) {
+        record.flag = Some(ResponseFlag::DownstreamProtocolError);
+        record.details = "the client violated the HTTP/2 protocol".into();
+    } else if is_ended_by_client && writer.is_reset() {
+        record.flag = Some(ResponseFlag::DownstreamReset);
+    }
+    (outcome, is_ended_by_client)
 }
 
 /// When the rest of an upload that no upstream takes is read and dropped.
@@ -71,248 +198,35 @@ enum Discard {
 }
 
 impl Discard {
-    fn of(
+    fn decide(
         head: &RequestHead,
         body: &Http2BodyReader,
-        outcome: Outcome,
-        record: &Record<'_>,
+        outcome: &Outcome,
+        record: &RequestRecord<'_>,
     ) -> Self {
         // gRPC clients expect the reset when a call ends early.
         if !body.is_arriving() || grpc::is_call(head) {
             return Self::Never;
         }
-        let is_success = record.own.as_ref().is_some_and(|own| own.status() < 300);
+        let is_success = record.status < 300;
         match outcome {
-            Outcome::Own if is_success && !head.headers.contains_key(EXPECT) => Self::BeforeReply,
-            Outcome::Answered if record.status < 300 => Self::Never,
-            Outcome::Gone => Self::Never,
-            Outcome::Answered | Outcome::Answer(_) | Outcome::Own => Self::AfterResponse,
+            Outcome::Reply(_) if is_success && !head.headers.contains_key(EXPECT) => {
+                Self::BeforeReply
+            }
+            Outcome::Relayed if is_success => Self::Never,
+            Outcome::Disconnected => Self::Never,
+            Outcome::Relayed | Outcome::Reply(_) => Self::AfterResponse,
         }
     }
 }
 
 /// Drops the rest of an upload, until the client is silent for [`LINGER`] or [`LINGER_MAX`] passes.
-async fn discard(peer: &Http2Connection, body: &mut Http2BodyReader, timer: &mut Timer) {
-    let began = Instant::now();
-    let heard = Progress::new(began);
-    let limit = || {
-        let own = heard.deadline(LINGER).min(began + LINGER_MAX);
-        earlier(peer.slot.drain_deadline(), Some(own))
-    };
-    let _ = timer.until(limit, body.discard(&heard)).await;
-}
-
-/// Leaves the request's body in `unread` if the client should be allowed to finish sending it.
-async fn answer(
-    peer: &Http2Connection,
-    request: Request<Body>,
-    mut to: Http2ResponseWriter,
-    timer: &mut Timer,
-    unread: &mut Option<Http2BodyReader>,
-) -> StreamOutcome {
+async fn discard(connection: &Http2Connection, body: &mut Http2BodyReader, timer: &mut Timer) {
     let started = Instant::now();
-    // The newest config decides, whatever it was when the connection was made.
-    let routing = peer.worker.routing_of(&peer.slot);
-    let defaults = &routing.config.defaults;
-    let serving = peer.slot.active();
-    let Protocol::Http(http) = &serving.config.protocol else {
-        to.reset(Code::REFUSED_STREAM);
-        return StreamOutcome::Refused;
+    let activity = Progress::new(started);
+    let deadline = || {
+        let linger = activity.deadline(LINGER).min(started + LINGER_MAX);
+        earlier(connection.info.listener.drain_deadline(), Some(linger))
     };
-    let counters = serving.counters(peer.slot.worker);
-    counters.requests.increment();
-    let _active = GaugeGuard::new(&counters.requests_active);
-    let mut record = Record::new(started);
-
-    let (parts, body) = request.into_parts();
-    let (whole, body) = arriving(&parts.method, body);
-    let (head, checked) = request_head(parts, whole, defaults.max_head_bytes);
-    let framing = *checked.as_ref().unwrap_or(&Framing::Empty);
-    let standing = Standing::new(framing, started).in_session(peer.session.share());
-    let mut upload = Upload::new(body, &standing);
-    let (outcome, is_reset) = match checked {
-        // A request that was cancelled before it was accepted must cost no upstream anything.
-        Ok(_) if to.is_reset() => (Outcome::Gone, upload.body.has_protocol_error()),
-        Err(error) => (Outcome::Answer(ReplyReason::Head(error)), false),
-        Ok(_) => {
-            let scene = Scene {
-                worker: &peer.worker,
-                slot: &peer.slot,
-                routing: &routing,
-                head: &head,
-                peer: &peer.text,
-                ends: peer.ends,
-                is_tls: peer.is_tls,
-                vouched: Vouched::new(&serving.config, peer.identity.as_deref()),
-                framing,
-                standing: &standing,
-            };
-            let answer = &mut ResponseHead::default();
-            let to = &mut to;
-            let mut client = Client { to, timer, answer };
-            let outcome = exchange(&scene, http, &mut client, &mut upload, &mut record).await;
-            let ended = matches!(
-                outcome,
-                Outcome::Gone | Outcome::Answer(ReplyReason::Body(_))
-            );
-            (outcome, ended && upload.body.has_protocol_error())
-        }
-    };
-    record.received = standing.received.get();
-    if let Some(refusal) = refusal_of(outcome, is_reset) {
-        counters.rejected[refusal.index()].increment();
-    }
-    let (outcome, by_client) = blame(&mut record, (outcome, &mut to), is_reset, peer);
-    let discarding = Discard::of(&head, &upload.body, outcome, &record);
-    if discarding == Discard::BeforeReply {
-        discard(peer, &mut upload.body, timer).await;
-    }
-    conclude(peer, &head, outcome, &mut to, timer, &mut record).await;
-    record.sent = to.body_bytes;
-    let ended = record.ended.filter(|_| outcome == Outcome::Answered);
-    let ended = ended.unwrap_or_else(Instant::now);
-    record.count(counters, ended);
-    if defaults.access_log == AccessLog::Json {
-        let told = (&head, &record, ended);
-        log(&peer.worker, &peer.slot, peer.ends.client, told);
-    }
-    *unread = (discarding == Discard::AfterResponse).then_some(upload.body);
-    let wasted = record.status == 0 && ended - started < RAPID_RESET_WINDOW;
-    match by_client {
-        true => StreamOutcome::Reset { wasted },
-        false => StreamOutcome::Completed,
-    }
-}
-
-/// Sends the local reply or the reset that an outcome calls for.
-async fn conclude(
-    peer: &Http2Connection,
-    head: &RequestHead,
-    outcome: Outcome,
-    to: &mut Http2ResponseWriter,
-    timer: &mut Timer,
-    record: &mut Record<'_>,
-) {
-    match outcome {
-        Outcome::Answered => {}
-        Outcome::Gone => to.reset(Code::CANCEL),
-        Outcome::Answer(reason) => answer_refused(peer, head, reason, (to, timer), record).await,
-        Outcome::Own => answer_own(peer, head, (to, timer), record).await,
-    }
-}
-
-fn refusal_of(outcome: Outcome, is_reset: bool) -> Option<RejectReason> {
-    match outcome {
-        _ if is_reset => Some(RejectReason::MalformedBody),
-        Outcome::Answer(reason) => reason.refusal(),
-        Outcome::Answered | Outcome::Own | Outcome::Gone => None,
-    }
-}
-
-/// Notes why a request ended as it did. Returns what there is to do about it, and whether the client ended it: it
-/// went away, or was sent away as it had broken the rules.
-fn blame(
-    record: &mut Record<'_>,
-    (outcome, to): (Outcome, &mut Http2ResponseWriter),
-    is_reset: bool,
-    peer: &Http2Connection,
-) -> (Outcome, bool) {
-    if is_reset {
-        // Unless `h2` has done so.
-        to.reset(Code::PROTOCOL_ERROR);
-    }
-    // There is nobody left to answer on a stream that was reset.
-    let outcome = if is_reset { Outcome::Gone } else { outcome };
-    if let Some((flag, details)) = flag_of(outcome) {
-        record.blame(flag, details);
-    }
-    let by_client = record.flag == Some(ResponseFlag::DownstreamTermination);
-    if by_client && (is_reset || peer.state.has_protocol_error.get()) {
-        record.flag = Some(ResponseFlag::DownstreamProtocolError);
-        record.details = "the client broke the rules of HTTP/2";
-    } else if by_client && to.is_reset() {
-        record.flag = Some(ResponseFlag::DownstreamReset);
-    }
-    (outcome, by_client)
-}
-
-/// Whether a request has no body, and what arrives of it. That of CONNECT is none, and waits.
-fn arriving(method: &Method, body: Body) -> (bool, Http2BodyReader) {
-    let whole = body.is_end_stream();
-    match *method {
-        Method::CONNECT => (whole, Http2BodyReader::paused(body)),
-        _ => (whole, Http2BodyReader::new(body)),
-    }
-}
-
-/// Sends an answer of our own to what cannot be answered otherwise.
-async fn answer_refused(
-    peer: &Http2Connection,
-    head: &RequestHead,
-    reason: ReplyReason,
-    client: (&mut Http2ResponseWriter, &mut Timer),
-    record: &mut Record<'_>,
-) {
-    if record.request_id.is_empty() {
-        // What is refused this early has none of its own.
-        record.request_id = new_request_id(peer.worker.rng().random());
-    }
-    let mut headers = HeaderMap::new();
-    if grpc::is_call(head) {
-        let about = &record.request_id;
-        let code = {
-            let mut clock = peer.worker.clock();
-            grpc::answer_fields(&mut headers, reason, head, (about, clock.date()))
-        };
-        record.status = StatusCode::OK.as_u16();
-        record.grpc_status = Some(code);
-        make(&record.changes, &mut headers);
-        return send(client, head, (StatusCode::OK, headers), Bytes::new()).await;
-    }
-    record.status = reason.status().as_u16();
-    let body = {
-        let mut clock = peer.worker.clock();
-        answer_fields(&mut headers, reason, &record.request_id, clock.date())
-    };
-    make(&record.changes, &mut headers);
-    send(client, head, (reason.status(), headers), body.into()).await;
-}
-
-/// Sends what the route answers by itself.
-async fn answer_own(
-    peer: &Http2Connection,
-    head: &RequestHead,
-    client: (&mut Http2ResponseWriter, &mut Timer),
-    record: &mut Record<'_>,
-) {
-    let Some(own) = &record.own else { return };
-    let mut headers = HeaderMap::new();
-    own.fields(&mut headers, &record.request_id, peer.worker.clock().date());
-    let mut status = StatusCode::from_u16(own.status()).unwrap_or_default();
-    let mut body = Bytes::copy_from_slice(own.body());
-    if grpc::is_call(head) {
-        record.grpc_status = grpc::status(&headers).or_else(|| {
-            // It was written for others.
-            let code = grpc::translate(&mut headers, status, &body);
-            (status, body) = (StatusCode::OK, Bytes::new());
-            Some(code)
-        });
-    }
-    record.status = status.as_u16();
-    make(&record.changes, &mut headers);
-    send(client, head, (status, headers), body).await;
-}
-
-async fn send(
-    (to, timer): (&mut Http2ResponseWriter, &mut Timer),
-    head: &RequestHead,
-    (status, headers): (StatusCode, HeaderMap),
-    body: Bytes,
-) {
-    let whole = body.is_empty() || head.method == Method::HEAD;
-    let mut sink = to.send_head(status, headers, whole);
-    if !whole {
-        let limit = Instant::now() + LINGER;
-        let _ = timer.until(|| Some(limit), sink.send(&body, true)).await;
-    }
+    let _ = timer.until(deadline, body.discard(&activity)).await;
 }

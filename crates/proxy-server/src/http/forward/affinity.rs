@@ -18,7 +18,7 @@ use crate::http::request::forwarded::{X_FORWARDED_FOR, client_address};
 const ADDRESS_BYTES_MAX: usize = 48;
 
 /// The result of evaluating the hash policies for a request.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Affinity {
     /// `None` if no policy produced a hash.
     pub(crate) key: Option<u64>,

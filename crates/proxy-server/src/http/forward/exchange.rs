@@ -1,461 +1,437 @@
-//! The flow between a client's connection and an upstream's, both ways at once.
+//! One request and its response on an upstream connection or stream.
 //!
-//! Owns the bytes of one try from the request that is sent to the end of the response. What an end
-//! means for the request is `attempt`'s.
+//! A single task uploads the request body while it waits for the response and relays it, so either
+//! direction may finish first. `attempt` decides what the end of an exchange means for the request.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
-use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt as _;
-use http::{StatusCode, Version};
-use proxy_config::compiled::Route;
+use http::{StatusCode, Version, header};
 use tokio::time::Instant;
 
-use super::attempt::Client;
 use super::connection_auth::has_challenge;
-use super::headers::{ConnectionOption, ResponseOptions};
+use super::outcome::ExchangeEnd;
 use super::relay::{RelayError, relay};
-use super::retry_state::Retries;
+use super::request::UpstreamRequest;
+use super::retry_state::RetryState;
 use super::reuse::{UpstreamReuse, reuse_after};
-use crate::cluster::Upstream;
-use crate::http::filter::header_edits::Answered;
-use crate::http::reply::reason::ReplyReason;
-use crate::http::request::deadlines::{DRAINED, Job};
-use crate::http::request::record::{Record, class_of};
-use crate::http::request::upload::UploadFault;
-use crate::net::timer::Elapsed;
+use super::upload::UploadError;
+use crate::http::filter::api::Response;
+use crate::http::filter::body::{BodyFilters, FilteredBody};
+use crate::http::reply::{LocalReply, ReplyReason};
+use crate::http::request::client::Client;
+use crate::http::request::deadlines::{Timeout, within};
+use crate::http::request::record::{MAX_STREAM_DURATION_EXPIRED, RequestRecord, status_class};
 use crate::protocol::grpc;
-use crate::protocol::http1::{BodyError, Framing, HeadError};
+use crate::protocol::hop_by_hop::ConnectionOption;
 use crate::protocol::io::{BodySink, ResponseError, ResponseReader, ResponseWriter};
+use crate::protocol::message::{Framing, HeadError};
+use crate::protocol::response::ResponseOptions;
 use crate::stats::flags::ResponseFlag;
 
-/// How the flow between the connections ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
-    /// The response came through.
-    Whole(UpstreamReuse),
-    /// The response was begun and broke off.
-    Cut,
-    /// There was no response head.
-    NoHead(ResponseError),
-    /// A limit passed before there was one.
-    Late(Late),
-    /// The response is not relayed, for another try was claimed.
-    Again,
-    /// The upstream goes over to what the client asked for.
-    Switch,
-    /// It does not, and its answer would say the contrary.
-    Declined,
-    /// The client's body is no body.
-    BadUpload(ReplyReason),
-    /// The client is gone, and no response was begun.
-    Gone,
+/// The upload, which is polled alongside whatever else the exchange awaits.
+pub(super) struct Uploading<'a, U> {
+    /// `None` once the upstream accepts no more data. It may still respond.
+    upload: Option<Pin<&'a mut U>>,
 }
 
-/// Whose time was over.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Late {
-    /// The listener's, which closed.
-    Drain,
-    Route,
-    Try,
-    Client,
-}
-
-/// The upload, which goes on beside whatever else is awaited.
-pub(crate) struct Sending<'a, U> {
-    upload: Pin<&'a mut U>,
-    /// The upstream takes no more; it may still answer.
-    stopped: bool,
-}
-
-impl<'a, U> Sending<'a, U> {
-    pub(crate) fn new(upload: Pin<&'a mut U>) -> Self {
-        Self {
-            upload,
-            stopped: false,
-        }
-    }
-}
-
-impl<U: Future<Output = UploadFault>> Sending<'_, U> {
-    /// Waits for `work` while the upload goes on. Ends early if the client is at fault, or gone as
-    /// `gone` tells.
-    async fn beside<W: Future>(
+impl<U: Future<Output = UploadError>> Uploading<'_, U> {
+    /// Awaits `work` while the upload continues. Fails if the body is rejected or the client
+    /// disconnects, which `poll_disconnect` may detect as well.
+    async fn alongside<F: Future>(
         &mut self,
-        work: W,
-        mut gone: impl FnMut(&mut Context<'_>) -> Poll<()>,
-    ) -> Result<W::Output, UploadFault> {
-        let mut work = pin!(work);
+        mut work: Pin<&mut F>,
+        mut poll_disconnect: impl FnMut(&mut Context<'_>) -> Poll<()>,
+    ) -> Result<F::Output, UploadError> {
         poll_fn(|cx| {
-            if !self.stopped
-                && let Poll::Ready(error) = self.upload.as_mut().poll(cx)
+            if let Some(upload) = &mut self.upload
+                && let Poll::Ready(error) = upload.as_mut().poll(cx)
             {
                 match error {
-                    UploadFault::Upstream => self.stopped = true,
+                    UploadError::Upstream => self.upload = None,
                     error => return Poll::Ready(Err(error)),
                 }
             }
             if let Poll::Ready(output) = work.as_mut().poll(cx) {
                 return Poll::Ready(Ok(output));
             }
-            gone(cx).map(|()| Err(UploadFault::ClientGone))
+            poll_disconnect(cx).map(|()| Err(UploadError::Disconnected))
         })
         .await
     }
 }
 
-/// One try's flow in both directions, once there is a connection.
-pub(crate) struct Flow<'f, 'c, 'r, 'l, C, A> {
-    pub(crate) job: &'f Job<'f>,
-    pub(crate) client: &'f mut Client<'c, C>,
-    pub(crate) upstream: &'f Rc<Upstream>,
-    pub(crate) endpoint: usize,
-    /// What comes from the endpoint.
-    pub(crate) from: &'f mut A,
-    pub(crate) retries: &'f mut Retries<'r>,
-    pub(crate) record: &'f mut Record<'l>,
-    /// The endpoint has sent 100 Continue in this attempt.
-    pub(crate) has_continued: bool,
+/// Why a response that has started did not complete.
+enum Interruption {
+    Relay(RelayError),
+    Timeout(Timeout),
+    /// The request body is invalid, or a filter rejected either body.
+    Rejected(Box<LocalReply>),
 }
 
-impl<'f, 'c, 'r, 'l, C> Flow<'f, 'c, 'r, 'l, C, ()> {
-    /// The flow from where the response comes from.
-    pub(crate) fn with<A>(self, from: &'f mut A) -> Flow<'f, 'c, 'r, 'l, C, A> {
-        Flow {
-            job: self.job,
-            client: self.client,
-            upstream: self.upstream,
-            endpoint: self.endpoint,
-            from,
-            retries: self.retries,
-            record: self.record,
-            has_continued: self.has_continued,
-        }
-    }
+/// The exchange of one attempt.
+pub(super) struct Exchange<'e, 'c, 'r, 'l, W> {
+    pub(super) request: &'e UpstreamRequest<'e>,
+    pub(super) client: &'e mut Client<'c, W>,
+    pub(super) endpoint: usize,
+    pub(super) retries: &'e mut RetryState<'r>,
+    pub(super) record: &'e mut RequestRecord<'l>,
+    pub(super) started: Instant,
+    pub(super) has_received_continue: bool,
 }
 
-impl<C: ResponseWriter, A: ResponseReader> Flow<'_, '_, '_, '_, C, A> {
-    /// Runs one try that began then; how and when it ended.
-    pub(crate) async fn run<U>(
+impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
+    /// Drives `upload`, reads the response from `reader`, and relays it unless it is retried.
+    pub(super) async fn run<U: Future<Output = UploadError>>(
         &mut self,
-        sending: &mut Sending<'_, U>,
-        began: Instant,
-    ) -> (End, Instant)
-    where
-        U: Future<Output = UploadFault>,
-    {
-        let end = self.flow(sending, began).await;
-        let now = Instant::now();
-        self.record.ended = Some(now);
-        (end, now)
-    }
-
-    async fn flow<U>(&mut self, sending: &mut Sending<'_, U>, began: Instant) -> End
-    where
-        U: Future<Output = UploadFault>,
-    {
-        let incoming = match self.response_head(sending, began).await {
+        reader: &mut impl ResponseReader,
+        upload: Pin<&mut U>,
+    ) -> ExchangeEnd {
+        let request = self.request;
+        let uploading = &mut Uploading {
+            upload: Some(upload),
+        };
+        let framing = match self.read_final_head(reader, uploading).await {
             Ok(framing) => framing,
-            Err(End::Switch) => {
-                self.answered(began);
-                return End::Switch;
-            }
-            Err(end) => return end,
-        };
-        self.answered(began);
-        if has_challenge(&self.client.answer.headers) {
-            let endpoint = &self.upstream.endpoints[self.endpoint];
-            self.job.session.pin(endpoint);
-        }
-        if self.retries.claim_answer(self.client.answer, self.job) {
-            return End::Again;
-        }
-        // The answer may go on for hours.
-        self.retries.release();
-        self.relay(sending, incoming).await
-    }
-
-    /// Notes that the endpoint answered to a try that began then.
-    fn answered(&self, began: Instant) {
-        // A client that is slow to send is not the endpoint's fault.
-        let arrived = self.job.standing.finished.get();
-        let asked = arrived.map_or(began, |arrived| arrived.max(began));
-        let status = self.client.answer.status.as_u16();
-        let meant = match grpc::is_call(self.job.head) {
-            true => grpc::effective_status(status, &self.client.answer.headers),
-            false => status,
-        };
-        // A good answer counts for the endpoint, however late.
-        if !(meant >= 500 && self.retries.is_told_slow()) {
-            self.upstream.record_response(self.endpoint, meant, asked);
-        }
-        if let Some(class) = class_of(status) {
-            self.upstream.counters().responses[class].increment();
-        }
-    }
-
-    /// Reads the final response head; interim ones go to the client at once.
-    async fn response_head<U>(
-        &mut self,
-        sending: &mut Sending<'_, U>,
-        began: Instant,
-    ) -> Result<Framing, End>
-    where
-        U: Future<Output = UploadFault>,
-    {
-        let job = self.job;
-        loop {
-            let Client { to, timer, answer } = &mut *self.client;
-            let limit = || job.head_limit(began);
-            let read = {
-                let reading = pin!(self.from.read_head(&job.head.method, answer));
-                let work = pin!(sending.beside(reading, |cx| to.poll_disconnect(cx)));
-                timer.until(limit, work).await
-            };
-            let framing = match read {
-                Ok(Ok(Ok(framing))) => framing,
-                Ok(Ok(Err(ResponseError::StreamReset))) if job.has_ended() => {
-                    return Err(End::Late(self.whose_time(began)));
+            Err(end) => {
+                if matches!(end, ExchangeEnd::Upgraded) {
+                    self.record_response();
                 }
-                Ok(Ok(Err(end))) => return Err(End::NoHead(end)),
-                Ok(Err(UploadFault::Client(error))) => return Err(bad_upload(error)),
-                Ok(Err(_)) => return Err(End::Gone),
-                Err(_) => return Err(End::Late(self.whose_time(began))),
+                return end;
+            }
+        };
+        self.record_response();
+        let response = &*self.client.response;
+        if has_challenge(&response.headers) {
+            let endpoint = &request.upstream.endpoints[self.endpoint];
+            request.context.connection.session.pin(endpoint);
+        }
+        if self.retries.discards(response, request.context) {
+            return ExchangeEnd::Retry;
+        }
+        self.retries.release_retry_permit();
+
+        // Without a 100, the upstream may take a body that was sent anyway for the next request.
+        let is_body_unexpected = request.forwards_expect
+            && !self.has_received_continue
+            && request.head.headers.contains_key(header::EXPECT);
+        let reuse = match is_body_unexpected {
+            true => UpstreamReuse::No,
+            false => reuse_after(response, framing),
+        };
+        let status = response.status;
+        let grpc_status = request.is_grpc.then(|| grpc::status(&response.headers));
+        let mut body_filters = BodyFilters::default();
+        if !request.filters.is_empty() {
+            let has_body = framing != Framing::Empty;
+            let filtering = pin!(self.filter_response(status, has_body));
+            match uploading.alongside(filtering, |_| Poll::Pending).await {
+                Ok(Ok(filters)) => body_filters = filters,
+                Ok(Err(end)) => return end,
+                Err(error) => return upload_failed(error),
+            }
+        }
+        self.add_affinity_cookie();
+        self.record.status = status.as_u16();
+        self.record.grpc_status = grpc_status.flatten();
+
+        match self.relay(reader, uploading, framing, body_filters).await {
+            Ok(()) if request.context.upload.is_complete() => ExchangeEnd::Complete(reuse),
+            Ok(()) => {
+                // The client is still sending a body that will not be read.
+                self.record.connection = ConnectionOption::Close;
+                ExchangeEnd::Complete(UpstreamReuse::No)
+            }
+            Err(interruption) => self.interrupt(interruption),
+        }
+    }
+
+    /// Records that the exchange has ended, and returns the time.
+    pub(super) fn finish(&mut self) -> Instant {
+        *self.record.ended.insert(Instant::now())
+    }
+
+    /// Reads heads until the final one, and returns its framing. Interim responses are relayed.
+    async fn read_final_head<U: Future<Output = UploadError>>(
+        &mut self,
+        reader: &mut impl ResponseReader,
+        uploading: &mut Uploading<'_, U>,
+    ) -> Result<Framing, ExchangeEnd> {
+        let (request, started) = (self.request, self.started);
+        let (deadlines, state) = (&request.context.deadlines, request.context.upload);
+        let Client {
+            writer,
+            timer,
+            response,
+        } = &mut *self.client;
+        loop {
+            let read = {
+                let reading = pin!(reader.read_head(&request.head.method, response));
+                let work = pin!(uploading.alongside(reading, |cx| writer.poll_disconnect(cx)));
+                within(timer, || deadlines.response_head(started), work).await
             };
-            let answer = &*self.client.answer;
-            if let Some(switching) = &job.additions.switching
-                && let Some(end) = switching.end(answer, job)
+            let framing = match read
+                .map_err(ExchangeEnd::TimedOut)?
+                .map_err(upload_failed)?
+            {
+                Ok(framing) => framing,
+                Err(error) => {
+                    return Err(match (error, deadlines.expired_end()) {
+                        (ResponseError::StreamReset, Some(end)) => ExchangeEnd::TimedOut(end.cause),
+                        _ => ExchangeEnd::NoResponse(error),
+                    });
+                }
+            };
+            if let Some(handshake) = &request.upgrade
+                && let Some(end) = handshake.check(response, state.is_delivered.get())
             {
                 return Err(end);
             }
-            if !answer.status.is_informational() {
+            if !response.status.is_informational() {
                 return Ok(framing);
             }
-            job.standing.progress.mark();
-            if answer.status == StatusCode::SWITCHING_PROTOCOLS {
-                let unasked = HeadError::Malformed("an upgrade nobody asked for");
-                return Err(End::NoHead(ResponseError::Malformed(unasked)));
+            state.progress.mark();
+            if response.status == StatusCode::SWITCHING_PROTOCOLS {
+                let error = HeadError::Malformed("unsolicited upgrade");
+                return Err(ExchangeEnd::NoResponse(ResponseError::Malformed(error)));
             }
-            self.has_continued |= answer.status == StatusCode::CONTINUE;
-            // Unless `BootstrapExpect` is forwarded, a client that waits for 100 Continue has had ours.
-            let is_due = answer.status != StatusCode::CONTINUE
-                || (job.additions.forwards_expect
-                    && job.expects_continue
-                    && !job.standing.invited.replace(true));
-            if is_due && job.head.version != Version::HTTP_10 {
-                let Client { to, timer, answer } = &mut *self.client;
-                let sent = to.send_interim(answer);
-                match timer.until(|| job.relay_limit(), sent).await {
-                    Ok(Ok(())) => {}
-                    _ => return Err(End::Gone),
+            let is_continue = response.status == StatusCode::CONTINUE;
+            self.has_received_continue |= is_continue;
+            // Unless `Expect` is forwarded, a client that waits for 100 Continue has had ours.
+            let is_relayed = !is_continue
+                || (request.forwards_expect
+                    && request.expects_continue
+                    && !state.has_sent_continue.replace(true));
+            if is_relayed && request.head.version != Version::HTTP_10 {
+                let sending = pin!(writer.send_interim(response));
+                let sent = within(timer, || deadlines.before_response(), sending).await;
+                if !matches!(sent, Ok(Ok(()))) {
+                    return Err(ExchangeEnd::Disconnected);
                 }
             }
         }
     }
 
-    fn whose_time(&mut self, began: Instant) -> Late {
-        let now = Instant::now();
-        let passed = |limit: Option<Instant>| limit.is_some_and(|limit| limit <= now);
-        let job = self.job;
-        let awaits_client = job.standing.awaits_client();
-        if passed(job.cut_at()) {
-            Late::Drain
-        } else if job.is_overdue() || (awaits_client && !grpc::is_call(job.head)) {
-            Late::Client
-        } else if passed(job.answer_limit()) {
-            // Whoever calls by gRPC is told so, too, if its own time is over.
-            Late::Route
-        } else if passed(job.try_limit(began)) {
-            Late::Try
-        } else if awaits_client {
-            Late::Client
-        } else {
-            let details = "the upstream was silent for the idle timeout";
-            self.record.blame(ResponseFlag::StreamIdleTimeout, details);
-            Late::Route
+    /// Reports the response to the balancer, to outlier detection and to the metrics.
+    fn record_response(&self) {
+        let (request, response) = (self.request, &*self.client.response);
+        // The latency of an endpoint excludes the time that a slow client takes to upload.
+        let completed = request.context.upload.completed.get();
+        let sent = completed.map_or(self.started, |completed| completed.max(self.started));
+        let status = response.status.as_u16();
+        let effective = match request.is_grpc {
+            true => grpc::effective_status(status, &response.headers),
+            false => status,
+        };
+        // A success counts for the endpoint even if its slowness was already counted against it.
+        if !(effective >= 500 && self.retries.is_reported_slow()) {
+            request
+                .upstream
+                .record_response(self.endpoint, effective, sent);
+        }
+        if let Some(class) = status_class(status) {
+            request.upstream.counters().responses[class].increment();
         }
     }
 
-    async fn relay<U>(&mut self, sending: &mut Sending<'_, U>, incoming: Framing) -> End
-    where
-        U: Future<Output = UploadFault>,
-    {
-        let job = self.job;
-        // Without a 100, the upstream may take a body that was sent anyway for the next request.
-        let reuse = match job.additions.forwards_expect
-            && !self.has_continued
-            && job.head.headers.contains_key(http::header::EXPECT)
-        {
-            true => UpstreamReuse::No,
-            false => reuse_after(self.client.answer, incoming),
+    /// Runs the response filters. `status` is the one that the client will see.
+    pub(super) async fn filter_response(
+        &mut self,
+        status: StatusCode,
+        has_body: bool,
+    ) -> Result<BodyFilters, ExchangeEnd> {
+        let (request, context) = (self.request, self.request.context);
+        let response = Response {
+            status,
+            headers: &mut self.client.response.headers,
+            endpoint: Some(&request.upstream.endpoints[self.endpoint].label),
+            has_body,
         };
-        let (framing, connection) = self.outgoing(incoming);
+        let (timer, deadline) = (&mut *self.client.timer, || {
+            context.deadlines.response_body()
+        });
+        let mut filtering = pin!(
+            request
+                .filters
+                .on_response(context, response, timer, deadline)
+        );
+        poll_fn(|cx| {
+            if let Poll::Ready(filtered) = filtering.as_mut().poll(cx) {
+                return Poll::Ready(filtered.map_err(ExchangeEnd::Reply));
+            }
+            let disconnect = self.client.writer.poll_disconnect(cx);
+            disconnect.map(|()| Err(ExchangeEnd::Disconnected))
+        })
+        .await
+    }
+
+    /// Comes after the filters, so that header edits cannot remove the cookie.
+    pub(super) fn add_affinity_cookie(&mut self) {
+        if let Some(cookie) = &self.request.affinity.cookie {
+            let headers = &mut self.client.response.headers;
+            headers.append(header::SET_COOKIE, cookie.clone());
+        }
+    }
+
+    /// Chooses the framing, and sends the response, whose body arrives with framing `incoming`.
+    async fn relay<U: Future<Output = UploadError>>(
+        &mut self,
+        reader: &mut impl ResponseReader,
+        uploading: &mut Uploading<'_, U>,
+        incoming: Framing,
+        body_filters: BodyFilters,
+    ) -> Result<(), Interruption> {
+        let (request, context) = (self.request, self.request.context);
+        let framing = match body_filters.output_framing(incoming) {
+            Framing::UntilClose | Framing::Chunked => match request.head.version {
+                Version::HTTP_10 => Framing::UntilClose,
+                _ => Framing::Chunked,
+            },
+            framing => framing,
+        };
+        let must_close = framing == Framing::UntilClose
+            || !context.upload.is_complete()
+            || context.connection.listener.is_draining();
+        self.record.connection = match must_close {
+            true => ConnectionOption::Close,
+            false => ConnectionOption::requested_by(context.received),
+        };
+        let client = &mut *self.client;
+        let mut sink = {
+            let options = ResponseOptions {
+                framing,
+                connection: self.record.connection,
+                clock: &mut context.worker().clock(),
+            };
+            client
+                .writer
+                .start_response(request.head, client.response, options)
+        };
+        let mut source = reader.body(incoming);
+        let mut body = FilteredBody::new(&mut source, body_filters);
         let relayed = {
-            let Client { to, timer, answer } = &mut *self.client;
-            let mut client = {
-                let closing = ResponseOptions {
-                    framing,
-                    connection,
-                    clock: &mut job.worker.clock(),
-                };
-                to.start_response(job.head, answer, closing)
-            };
-            let mut body = self.from.body(incoming);
-            let relayed = {
-                let relaying = pin!(relay(&mut body, &mut client, &job.standing.progress));
-                let work = pin!(sending.beside(relaying, |_| Poll::Pending));
-                match timer.until(|| job.body_limit(), work).await {
-                    Ok(Ok(Err(RelayError::UpstreamReset))) if job.has_ended() => Err(Elapsed),
-                    relayed => relayed,
-                }
-            };
-            // Behind less than was announced, trailers would be an error of HTTP/2.
-            if relayed.is_err() && grpc::is_call(job.head) && !matches!(framing, Framing::Length(_))
-            {
-                self.record.grpc_status = end_call(job, &mut client);
-            }
-            relayed
+            let relaying = pin!(relay(&mut body, &mut sink, &context.upload.progress));
+            let work = pin!(uploading.alongside(relaying, |_| Poll::Pending));
+            within(client.timer, || context.deadlines.response_body(), work).await
         };
-        if let Ok(Ok(Ok(Some(status)))) = relayed {
-            self.record.grpc_status = Some(status);
-        }
-        match relayed {
-            Ok(Ok(Ok(_))) if job.standing.finished.get().is_none() => {
-                // The client still sends what nobody reads.
-                self.record.connection = ConnectionOption::Close;
-                End::Whole(UpstreamReuse::No)
+        let interruption = match relayed {
+            Ok(Ok(Ok(grpc_status))) => {
+                self.record.grpc_status = grpc_status.or(self.record.grpc_status);
+                return Ok(());
             }
-            Ok(Ok(Ok(_))) => End::Whole(reuse),
-            Ok(Ok(Err(error @ (RelayError::Upstream | RelayError::UpstreamReset)))) => {
-                self.upstream.counters().resets_received.increment();
+            Ok(Ok(Err(error))) => match (body.take_reply(), context.deadlines.expired_end()) {
+                (Some(reply), _) => Interruption::Rejected(reply),
+                (_, Some(end)) if error == RelayError::UpstreamReset => {
+                    Interruption::Timeout(end.cause)
+                }
+                _ => Interruption::Relay(error),
+            },
+            Ok(Err(UploadError::Rejected(reply))) => Interruption::Rejected(reply),
+            Ok(Err(_)) => Interruption::Relay(RelayError::Client),
+            Err(cause) => Interruption::Timeout(cause),
+        };
+        // After fewer bytes than were announced, trailers would be an HTTP/2 protocol error.
+        if let Interruption::Timeout(cause) = interruption
+            && request.is_grpc
+            && !matches!(framing, Framing::Length(_))
+        {
+            self.record.grpc_status = end_grpc_call(request, cause, &mut sink);
+        }
+        Err(interruption)
+    }
+
+    /// Records why a response that has started did not complete.
+    #[cold]
+    fn interrupt(&mut self, interruption: Interruption) -> ExchangeEnd {
+        let counters = self.request.upstream.counters();
+        let (connection, record) = (self.request.context.connection, &mut *self.record);
+        match interruption {
+            Interruption::Relay(RelayError::Client) => {
+                counters.resets_sent.increment();
+                record.fail_with_disconnect();
+            }
+            Interruption::Relay(error) => {
+                counters.resets_received.increment();
                 let flag = match error {
                     RelayError::UpstreamReset => ResponseFlag::UpstreamReset,
                     _ => ResponseFlag::UpstreamTermination,
                 };
-                self.cut(flag, "the upstream broke off its answer")
+                record.fail(flag, "the upstream aborted its response");
             }
-            Ok(Ok(Err(RelayError::Client))) => self.give_up(None),
-            Ok(Err(UploadFault::Client(error))) => self.give_up(ReplyReason::of_body(error)),
-            Ok(Err(_)) => self.give_up(None),
-            Err(_) => match late_answer(job) {
-                (ResponseFlag::DrainTimeout, details) => {
-                    self.upstream.counters().resets_sent.increment();
-                    self.cut(ResponseFlag::DrainTimeout, details)
-                }
-                _ if job.is_overdue() => self.give_up(Some(ReplyReason::RequestTimeout)),
-                (flag, details) => {
-                    self.upstream.counters().timeouts.increment();
-                    self.cut(flag, details)
-                }
-            },
-        }
-    }
-
-    /// Ends a request whose answer was begun, for what is wrong with its body; `None`: the client went away.
-    fn give_up(&mut self, reason: Option<ReplyReason>) -> End {
-        self.upstream.counters().resets_sent.increment();
-        let Some(reason) = reason else {
-            return self.cut(ResponseFlag::DownstreamTermination, "the client went away");
-        };
-        if let Some(refusal) = reason.refusal() {
-            let slot = self.job.slot;
-            let serving = slot.active();
-            serving.counters(slot.worker).rejected[refusal.index()].increment();
-        }
-        self.cut(reason.flag(), reason.details())
-    }
-
-    /// How the response goes to the client, whose body comes framed like that.
-    fn outgoing(&mut self, incoming: Framing) -> (Framing, ConnectionOption) {
-        let job = self.job;
-        let framing = match incoming {
-            Framing::UntilClose | Framing::Chunked if job.head.version == Version::HTTP_10 => {
-                Framing::UntilClose
+            Interruption::Timeout(Timeout::Request) => {
+                let reply = LocalReply::error(ReplyReason::RequestTimeout);
+                return self.interrupt(Interruption::Rejected(reply));
             }
-            Framing::UntilClose => Framing::Chunked,
-            framing => framing,
-        };
-        let connection = job.connection(framing);
-        self.record.status = self.client.answer.status.as_u16();
-        self.record.connection = connection;
-        if grpc::is_call(job.head) {
-            self.record.grpc_status = grpc::status(&self.client.answer.headers);
+            Interruption::Timeout(cause) => {
+                match cause {
+                    Timeout::Drain => counters.resets_sent.increment(),
+                    _ => counters.timeouts.increment(),
+                }
+                let (flag, details) = describe_body_timeout(cause);
+                record.fail(flag, details);
+            }
+            Interruption::Rejected(reply) => {
+                counters.resets_sent.increment();
+                if let Some(reason) = reply.rejection {
+                    connection.count_rejection(reason);
+                }
+                record.fail_with_reply(&reply);
+            }
         }
-        self.dress();
-        (framing, connection)
+        self.truncate()
     }
 
-    /// Makes the changes of the answer's headers that the config asks for.
-    pub(crate) fn dress(&mut self) {
-        let job = self.job;
-        let answered = Answered {
-            status: self.record.status,
-            endpoint: &self.upstream.endpoints[self.endpoint].label,
-        };
-        let headers = &mut self.client.answer.headers;
-        job.edits.response(headers, answered);
-        if let Some(cookie) = &job.affinity.cookie {
-            headers.append(http::header::SET_COOKIE, cookie.clone());
-        }
-    }
-
-    pub(crate) fn cut(&mut self, flag: ResponseFlag, details: &'static str) -> End {
-        self.record.blame(flag, details);
-        self.record.broken_off = true;
+    /// Ends a response that has started, in a way that the client recognises as incomplete.
+    pub(super) fn truncate(&mut self) -> ExchangeEnd {
+        self.record.is_truncated = true;
         self.record.connection = ConnectionOption::Close;
-        End::Cut
+        ExchangeEnd::Truncated
     }
 }
 
-/// Whose time is over, for an answer that was begun.
-fn late_answer(job: &Job<'_>) -> (ResponseFlag, &'static str) {
-    let passed = |limit: Option<Instant>| limit.is_some_and(|at| at <= Instant::now());
-    if passed(job.cut_at()) {
-        (ResponseFlag::DrainTimeout, DRAINED)
-    } else if job.is_overdue() {
-        (
-            ReplyReason::RequestTimeout.flag(),
-            ReplyReason::RequestTimeout.details(),
-        )
-    } else if is_outlived(job.edits.route, job.edits.started) {
-        (ResponseFlag::StreamDuration, OUTLIVED)
-    } else if passed(job.callers_end) {
-        (
-            ResponseFlag::UpstreamTimeout,
-            "the caller's time was over mid-answer",
-        )
-    } else if passed(job.route_body_limit()) {
-        (
-            ResponseFlag::UpstreamTimeout,
-            "the route's time was over mid-answer",
-        )
-    } else {
-        (ResponseFlag::StreamIdleTimeout, "the answer stood still")
+/// The end of an exchange whose upload failed before a response started.
+fn upload_failed(error: UploadError) -> ExchangeEnd {
+    match error {
+        UploadError::Rejected(reply) => ExchangeEnd::Reply(reply),
+        UploadError::Upstream | UploadError::Disconnected => ExchangeEnd::Disconnected,
     }
 }
 
-/// Ends a call whose time is over by a status, which it gives; `None`: its caller has no room for what goes before.
-fn end_call(job: &Job<'_>, client: &mut impl BodySink) -> Option<u16> {
-    let (flag, details) = late_answer(job);
-    let is_deadline =
-        flag == ResponseFlag::UpstreamTimeout && grpc::timeout(&job.head.headers).is_some();
-    let (trailers, code) = grpc::late_trailers(is_deadline, details);
-    client.finish(Some(trailers)).now_or_never()?.ok()?;
+/// The flag and details of a timeout that expired during the response body.
+fn describe_body_timeout(cause: Timeout) -> (ResponseFlag, &'static str) {
+    let like = |reason: ReplyReason| (reason.flag(), reason.details());
+    match cause {
+        Timeout::Drain => like(ReplyReason::Drained),
+        Timeout::Request => like(ReplyReason::RequestTimeout),
+        Timeout::MaxStreamDuration => (ResponseFlag::StreamDuration, MAX_STREAM_DURATION_EXPIRED),
+        Timeout::Grpc => (
+            ResponseFlag::UpstreamTimeout,
+            "the call's grpc-timeout expired during the response",
+        ),
+        Timeout::Route | Timeout::PerTry => (
+            ResponseFlag::UpstreamTimeout,
+            "the route's timeout expired during the response",
+        ),
+        Timeout::Idle => (ResponseFlag::StreamIdleTimeout, "the response stalled"),
+    }
+}
+
+/// Ends a gRPC call that timed out with trailers, because its client would report a reset as an
+/// internal error. Returns the status, or `None` if flow control holds back the preceding data.
+fn end_grpc_call(
+    request: &UpstreamRequest<'_>,
+    cause: Timeout,
+    sink: &mut impl BodySink,
+) -> Option<u16> {
+    let (flag, details) = describe_body_timeout(cause);
+    let has_deadline = grpc::timeout(&request.head.headers).is_some();
+    let code = match flag == ResponseFlag::UpstreamTimeout && has_deadline {
+        true => grpc::DEADLINE_EXCEEDED,
+        false => grpc::UNAVAILABLE,
+    };
+    let trailers = grpc::error_trailers(code, details);
+    sink.finish(Some(trailers)).now_or_never()?.ok()?;
     Some(code)
-}
-
-/// What is said of a request that [`is_outlived`].
-pub(crate) const OUTLIVED: &str = "the route's max_stream_duration was over";
-
-/// Whether a request that began then takes longer than its route lets any go on.
-pub(crate) fn is_outlived(route: &Route, started: Instant) -> bool {
-    let most = route.limits.max_stream_duration;
-    most.is_some_and(|most| started + most <= Instant::now())
-}
-
-fn bad_upload(error: BodyError) -> End {
-    ReplyReason::of_body(error).map_or(End::Gone, End::BadUpload)
 }

@@ -1,372 +1,324 @@
-//! A second try beside one that is slow, for routes that want it (Envoy's `hedge_on_per_try_timeout`).
+//! Hedging: a second attempt beside a slow one (Envoy's `hedge_on_per_try_timeout`).
 //!
-//! Owns the race: who may answer the client, and that the other one is given up. The tries themselves are
-//! `attempt`'s, each with a standing and a copy of the body of its own. Interim answers are not passed on
-//! in a race.
+//! Each attempt has its own upload state and its own copy of the body. The first acceptable
+//! response wins, and the other attempt is cancelled. Interim responses are not relayed.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::future::{Future, pending, poll_fn};
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use proxy_balance::PickContext;
 use tokio::time::{Instant, sleep_until};
 
-use super::affinity::Affinity;
-use super::attempt::{Client, Tried, attempt};
-use super::headers::{Additions, ResponseOptions};
-use super::mirror::{Again, Kept};
+use super::attempt::attempt;
+use super::outcome::{AttemptResult, Outcome};
+use super::race::{Contender, Race};
+use super::replay::{BufferedBody, ReplayBody};
+use super::request::UpstreamRequest;
 use super::retry_policy::AttemptFailure;
-use super::retry_state::Retries;
-use super::upgrade::Upgrade;
-use crate::cluster::{AttemptOutcome, Upstream};
-use crate::http::reply::reason::ReplyReason;
-use crate::http::request::deadlines::Job;
-use crate::http::request::record::Record;
-use crate::http::request::upload::{Standing, Upload, UploadFault};
-use crate::net::timer::{Timer, earlier};
-use crate::protocol::http1::{RequestHead, ResponseHead};
+use super::retry_state::RetryState;
+use super::upload::{Upload, UploadError};
+use crate::cluster::AttemptOutcome;
+use crate::http::filter::body::{BodyFilters, FilteredBody};
+use crate::http::reply::ReplyReason;
+use crate::http::request::client::Client;
+use crate::http::request::context::RequestContext;
+use crate::http::request::deadlines::{Timeout, earliest, within};
+use crate::http::request::record::RequestRecord;
+use crate::http::request::upload_state::UploadState;
+use crate::net::timer::Timer;
 use crate::protocol::io::{RequestBody, ResponseWriter};
+use crate::protocol::message::{RequestHead, ResponseHead, Upgrade};
+use crate::protocol::response::ResponseOptions;
 
-/// What the tries of a race know of each other.
-#[derive(Debug, Default)]
-pub(crate) struct Race {
-    under_way: Cell<usize>,
-    /// The number of the one that answers.
-    winner: Cell<Option<usize>>,
-    /// By their numbers.
-    pub(crate) entrants: [Cell<Entrant>; 2],
-    /// The request's retries, those of this race included.
-    pub(crate) made: Cell<u32>,
+/// An endpoint, and the group of endpoints that it was picked from.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Choice {
+    pub(super) group: usize,
+    pub(super) endpoint: usize,
 }
 
-/// How far one try of a race is.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Entrant {
-    endpoint: usize,
-    /// From when its time counts: from its start, and anew once it has a connection.
-    since: Option<Instant>,
-    is_sent: bool,
-    /// Its endpoint was told to be slow.
-    pub(crate) is_told_slow: bool,
+/// An attempt of a race that has ended.
+struct Finished<'r> {
+    result: AttemptResult,
+    retries: RetryState<'r>,
+    record: RequestRecord<'static>,
 }
 
-impl Race {
-    /// The try of this number has a connection now.
-    pub(crate) fn note_sent(&self, number: usize) {
-        self.entrants[number].update(|entrant| Entrant {
-            since: Some(Instant::now()),
-            is_sent: true,
-            ..entrant
-        });
-    }
+/// The attempts in flight, by slot.
+type Attempts<F> = [Option<Pin<Box<F>>>; 2];
 
-    /// Whether a try leaves the answer to another one: that has begun, or this one's is bad and the other
-    /// may have a better one.
-    pub(crate) fn leaves(&self, is_bad: bool) -> bool {
-        self.winner.get().is_some() || (is_bad && self.under_way.get() > 1)
-    }
-
-    /// From now on nobody but this one answers.
-    pub(crate) fn win(&self, number: usize) {
-        self.winner.set(Some(number));
-    }
-}
-
-/// How a try of a race ended.
-struct Ended<'r> {
-    tried: Tried,
-    retries: Retries<'r>,
-    record: Record<'static>,
-}
-
-/// The tries under way, by their numbers.
-type Tries<F> = [Option<Pin<Box<F>>>; 2];
-
-/// One try at the endpoint of this number; where the route wants it and it is safe, with another one beside
-/// it.
-pub(crate) async fn try_at<C: ResponseWriter, B: RequestBody>(
-    job: &Job<'_>,
-    client: &mut Client<'_, C>,
+/// Like [`attempt`], but whenever the only attempt in flight exceeds the per-try timeout, another
+/// one starts at a different endpoint of the group.
+pub(super) async fn race<W: ResponseWriter, B: RequestBody>(
+    request: &UpstreamRequest<'_>,
+    client: &mut Client<'_, W>,
     upload: &mut Upload<'_, B>,
-    (upstream, endpoint, group): (&Rc<Upstream>, usize, usize),
-    retries: &mut Retries<'_>,
-    record: &mut Record<'_>,
-) -> Tried {
-    // Another endpoint would not know the client, and its quick 401 would win the race.
-    let is_pinned = || {
-        let endpoint = &upstream.endpoints[endpoint];
-        job.authenticates_connection || job.session.owner_at(endpoint).is_some()
-    };
-    if retries.may_race(job) && !is_pinned() {
-        // Apart, so that other exchanges have no room for it.
-        let target = (upstream, endpoint, group);
-        return Box::pin(race(job, client, upload, target, retries, record)).await;
-    }
-    let target = (upstream, endpoint);
-    attempt(job, client, upload, target, retries, record).await
-}
-
-/// As [`attempt`] at the endpoint of this number. If that has not answered when a try's time is over,
-/// another endpoint of the group is asked, too, and so whenever a slow try is left alone; the first good answer
-/// is relayed.
-async fn race<C: ResponseWriter, B: RequestBody>(
-    job: &Job<'_>,
-    client: &mut Client<'_, C>,
-    upload: &mut Upload<'_, B>,
-    (upstream, endpoint, group): (&Rc<Upstream>, usize, usize),
-    retries: &mut Retries<'_>,
-    record: &mut Record<'_>,
-) -> Tried {
-    let body = match gather(job, client.timer, upload).await {
+    choice: Choice,
+    retries: &mut RetryState<'_>,
+    record: &mut RequestRecord<'_>,
+) -> AttemptResult {
+    let context = request.context;
+    let body = match buffer_body(context, client.timer, upload, record).await {
         Ok(Some(body)) => body,
         Ok(None) => {
-            // The wait for a connection begins only now.
-            job.standing.progress.mark();
-            let target = (upstream, endpoint);
-            return attempt(job, client, upload, target, retries, record).await;
+            // The wait for a connection starts only now.
+            context.upload.progress.mark();
+            return attempt(request, client, upload, choice.endpoint, retries, record).await;
         }
-        Err(ended) => return ended,
+        Err(result) => return result,
     };
-    let track = Track {
-        job,
-        upstream,
-        client: RefCell::new(Some(&mut *client.to)),
-        from: RefCell::new(&mut upload.body),
+    let hedge = Hedge {
+        request,
+        writer: RefCell::new(Some(&mut *client.writer)),
+        client_body: RefCell::new(&mut upload.body),
         body,
         race: Rc::default(),
-        started: record.started,
     };
-    let own = retries.beside(&track.race, 0);
-    let first = track.start((0, endpoint), record.tries, own);
-    let mut tries: Tries<_> = [Some(Box::pin(first)), None];
-    let mut hedges = true;
-    let mut paused = track.started;
+    let forked = retries.fork(&hedge.race, 0);
+    let first = hedge.start(0, choice.endpoint, record.attempts, forked);
+    let mut attempts: Attempts<_> = [Some(Box::pin(first)), None];
+    let mut may_hedge = true;
+    let mut not_before = context.started;
     loop {
-        let alone = tries.iter().position(Option::is_none).map(|free| 1 - free);
-        let alone = alone.filter(|_| hedges && retries.made < retries.policy.times);
-        let (number, mut ended) = tokio::select! {
+        let only_slot = attempts
+            .iter()
+            .position(Option::is_none)
+            .map(|free| 1 - free);
+        let only_slot = only_slot.filter(|_| may_hedge && retries.has_retries_left());
+        let (slot, mut finished) = tokio::select! {
             biased;
-            ended = track.next(&mut tries) => ended,
-            slow = track.slow(alone, paused) => {
-                let other = track.other(slow, group, retries);
-                hedges = other.is_some();
-                if let Some((other, own)) = other {
-                    record.tries += 1;
-                    let beside = track.start((1 - slow, other), record.tries, own);
-                    tries[1 - slow] = Some(Box::pin(beside));
+            finished = hedge.next_finished(&mut attempts) => finished,
+            slow = hedge.wait_until_slow(only_slot, not_before) => {
+                let second = hedge.claim_second(slow, choice.group, retries);
+                may_hedge = second.is_some();
+                if let Some((endpoint, forked)) = second {
+                    record.attempts += 1;
+                    let second = hedge.start(1 - slow, endpoint, record.attempts, forked);
+                    attempts[1 - slow] = Some(Box::pin(second));
                 }
                 continue;
             }
         };
-        let has_other = tries.iter().any(Option::is_some);
-        if let Tried::Stale(failure, _) = ended.tried
+        let has_other = attempts.iter().any(Option::is_some);
+        if let AttemptResult::Stale(failure, _) = finished.result
             && has_other
-            && ended.retries.resend_anew(failure, job.standing)
+            && finished.retries.claim_resend_once(failure, context.upload)
         {
-            record.tries += 1;
-            let place = (number, track.race.entrants[number].get().endpoint);
-            tries[number] = Some(Box::pin(track.start(place, record.tries, ended.retries)));
+            record.attempts += 1;
+            let endpoint = hedge.race.slots[slot].get().endpoint;
+            let again = hedge.start(slot, endpoint, record.attempts, finished.retries);
+            attempts[slot] = Some(Box::pin(again));
             continue;
         }
-        // One that finds no room leaves the other one alone, and so would the next.
-        let is_shut_out = ended.tried == Tried::Refused(ReplyReason::Overflow);
-        let failed = matches!(
-            ended.tried,
-            Tried::Failed(..) | Tried::Stale(..) | Tried::Again
-        );
-        if (failed || is_shut_out) && has_other {
-            hedges &= !is_shut_out;
-            paused = Instant::now() + ended.retries.pause(job);
+        // After an overflow the other attempt continues alone: a new one would overflow as well.
+        let is_overflow = finished.result.is_overflow();
+        if has_other && (is_overflow || finished.result.is_retriable()) {
+            may_hedge &= !is_overflow;
+            not_before = Instant::now() + finished.retries.delay(context);
             continue;
         }
-        retries.take_over(ended.retries);
-        record.take_over(ended.record);
-        return ended.tried;
+        retries.merge(finished.retries);
+        record.merge(finished.record);
+        return finished.result;
     }
 }
 
-/// All of the body: what cannot be kept whole cannot be sent twice at a time. `None`: it is too large, or
-/// still on its way when a try's time is over. Whoever sends it may wait for an answer to what there is.
-async fn gather<B: RequestBody>(
-    job: &Job<'_>,
+/// Buffers the whole body, which concurrent attempts need. Returns `None` if it is too large, or
+/// incomplete after the per-try timeout: the client may be waiting for a response to what it sent.
+async fn buffer_body<B: RequestBody>(
+    context: &RequestContext<'_>,
     timer: &mut Timer,
     upload: &mut Upload<'_, B>,
-) -> Result<Option<Kept>, Tried> {
-    let patience = job.per_try_timeout.map(|time| Instant::now() + time);
-    let limit = || earlier(job.relay_limit(), patience);
-    let is_passed = |limit: Option<Instant>| limit.is_some_and(|at| at <= Instant::now());
-    match timer.until(limit, upload.gather()).await {
-        Ok(Ok(true)) => Ok(upload.kept()),
-        Ok(Ok(false)) => Ok(None),
-        Ok(Err(UploadFault::Client(error))) => {
-            Err(ReplyReason::of_body(error).map_or(Tried::Gone, Tried::Refused))
+    record: &mut RequestRecord<'_>,
+) -> Result<Option<BufferedBody>, AttemptResult> {
+    let deadlines = &context.deadlines;
+    let per_try = deadlines.per_try_timeout().map(|it| Instant::now() + it);
+    let deadline = || earliest([deadlines.before_response(), Timeout::PerTry.at(per_try)]);
+    match within(timer, deadline, pin!(upload.buffer_all())).await {
+        Ok(Ok(body)) => Ok(body),
+        Ok(Err(UploadError::Rejected(reply))) => {
+            Err(AttemptResult::Finished(Outcome::Reply(reply)))
         }
-        Ok(Err(_)) => Err(Tried::Gone),
-        Err(_) if is_passed(job.cut_at()) => Err(Tried::Refused(ReplyReason::Drained)),
-        Err(_) if job.is_overdue() => Err(Tried::Refused(ReplyReason::RequestTimeout)),
-        Err(_) if is_passed(job.relay_limit()) => Err(Tried::Refused(ReplyReason::BodyTimeout)),
-        Err(_) => Ok(None),
+        Ok(Err(_)) => Err(AttemptResult::Finished(Outcome::Disconnected)),
+        Err(Timeout::PerTry) => Ok(None),
+        Err(cause) => {
+            record.note_timeout(cause);
+            Err(AttemptResult::Aborted(match cause {
+                Timeout::Drain => ReplyReason::Drained,
+                Timeout::Request => ReplyReason::RequestTimeout,
+                _ => ReplyReason::BodyTimeout,
+            }))
+        }
     }
 }
 
-/// What all tries of a race have in common.
-struct Track<'t, 'c, C, B> {
-    job: &'t Job<'t>,
-    upstream: &'t Rc<Upstream>,
-    /// Taken by the one that answers.
-    client: RefCell<Option<&'c mut C>>,
-    /// What tells whether the client is still there.
-    from: RefCell<&'c mut B>,
-    body: Kept,
+/// What the attempts of a race borrow from the request.
+struct Hedge<'h, 'c, W, B> {
+    request: &'h UpstreamRequest<'h>,
+    /// Taken by the winner.
+    writer: RefCell<Option<&'c mut W>>,
+    /// Only polled for a disconnect.
+    client_body: RefCell<&'c mut B>,
+    body: BufferedBody,
     race: Rc<Race>,
-    started: Instant,
 }
 
-impl<C: ResponseWriter, B: RequestBody> Track<'_, '_, C, B> {
-    /// Waits until the time of the try of this number is over, if there is one, and so is the pause after the last
-    /// failure; its number.
-    async fn slow(&self, number: Option<usize>, paused: Instant) -> usize {
-        while let Some(number) = number
-            && let Some(since) = self.race.entrants[number].get().since
-            && let Some(due) = self.job.slow_from(since)
+impl<W: ResponseWriter, B: RequestBody> Hedge<'_, '_, W, B> {
+    /// Returns `slot` when its per-try timeout has expired, but not before `not_before`. Never
+    /// completes without a slot.
+    async fn wait_until_slow(&self, slot: Option<usize>, not_before: Instant) -> usize {
+        while let Some(slot) = slot
+            && let Some(since) = self.race.slots[slot].get().since
+            && let Some(expiry) = self.request.context.deadlines.per_try_expiry(since)
         {
-            let due = due.max(paused);
+            let due = expiry.max(not_before);
             if due <= Instant::now() {
-                return number;
+                return slot;
             }
             sleep_until(due).await;
         }
         pending().await
     }
 
-    /// Tells that the time of a try is over, once. The wait at a limit of ours is not its endpoint's.
-    fn tell_slow(&self, number: usize) {
-        let entrant = self.race.entrants[number].get();
-        if entrant.is_told_slow || (!entrant.is_sent && self.upstream.has_waiting()) {
+    /// Counts a per-try timeout against the endpoint, once. An attempt that is queued at the
+    /// cluster's connection limit is not the endpoint's fault.
+    fn report_slow(&self, slot: usize) {
+        let (contender, upstream) = (self.race.slots[slot].get(), self.request.upstream);
+        if contender.is_reported_slow || (!contender.is_connected && upstream.has_waiting()) {
             return;
         }
-        self.upstream.counters().per_try_timeouts.increment();
-        let took = || {
-            entrant
-                .since
-                .map(|since| since.elapsed())
-                .unwrap_or_default()
-        };
-        self.upstream
-            .record_failure(entrant.endpoint, AttemptOutcome::LocalFailure, took);
-        self.race.entrants[number].set(Entrant {
-            is_told_slow: true,
-            ..entrant
+        upstream.counters().per_try_timeouts.increment();
+        let elapsed = || contender.since.map(|it| it.elapsed()).unwrap_or_default();
+        upstream.record_failure(contender.endpoint, AttemptOutcome::LocalFailure, elapsed);
+        self.race.slots[slot].set(Contender {
+            is_reported_slow: true,
+            ..contender
         });
     }
 
-    /// The endpoint for a try beside the slow one of this number: if none answers yet, and the budget has room.
-    /// With it that try's place there.
-    fn other<'r>(
+    /// The endpoint and the retry state for an attempt beside the slow one in `slot`. `None` if the
+    /// race is decided, there is no other endpoint, or the retry is denied.
+    fn claim_second<'r>(
         &self,
-        number: usize,
+        slot: usize,
         group: usize,
-        retries: &mut Retries<'r>,
-    ) -> Option<(usize, Retries<'r>)> {
-        let (job, upstream) = (self.job, self.upstream);
+        retries: &mut RetryState<'r>,
+    ) -> Option<(usize, RetryState<'r>)> {
+        let (context, upstream) = (self.request.context, self.request.upstream);
         if self.race.winner.get().is_some() {
             return None;
         }
-        self.tell_slow(number);
-        let slow = self.race.entrants[number].get().endpoint;
-        retries.fail_at(slow);
-        let ask = PickContext {
-            key: job.affinity.key,
-            // Where all have had their turn, one that failed is better than none.
+        self.report_slow(slot);
+        let slow = self.race.slots[slot].get().endpoint;
+        retries.avoid(slow);
+        let pick = PickContext {
+            key: self.request.affinity.key,
+            // If every endpoint has been tried, one that failed is better than none.
             avoid: match upstream.has_other_than(group, &retries.failed) {
                 true => &retries.failed,
                 false => std::slice::from_ref(&slow),
             },
         };
-        let other = upstream.pick(&mut job.worker.rng(), group, ask)?;
-        // The same one would be as slow.
-        if other == slow {
+        let endpoint = upstream.pick(&mut context.worker().rng(), group, pick)?;
+        // The same endpoint would be just as slow.
+        if endpoint == slow {
             return None;
         }
-        let mut own = retries.beside(&self.race, 1 - number);
-        if !own.claim(AttemptFailure::TimedOut, job.standing) {
+        let mut forked = retries.fork(&self.race, 1 - slot);
+        if !forked.claim(AttemptFailure::TimedOut, context.upload) {
             return None;
         }
-        retries.made = own.made;
-        self.race.made.set(own.made);
-        retries.fail_at(other);
-        Some((other, own))
+        retries.count = forked.count;
+        self.race.retries.set(forked.count);
+        retries.avoid(endpoint);
+        Some((endpoint, forked))
     }
 
-    /// A try that counts from now on.
+    /// Enters the request's attempt number `number` into `slot`, and returns its future.
     fn start<'r>(
         &self,
-        (number, endpoint): (usize, usize),
-        tries: u32,
-        retries: Retries<'r>,
-    ) -> impl Future<Output = Ended<'r>> {
-        self.race.entrants[number].set(Entrant {
+        slot: usize,
+        endpoint: usize,
+        number: u32,
+        retries: RetryState<'r>,
+    ) -> impl Future<Output = Finished<'r>> {
+        self.race.slots[slot].set(Contender {
             endpoint,
             since: Some(Instant::now()),
-            ..Entrant::default()
+            ..Contender::default()
         });
-        self.race.under_way.set(self.race.under_way.get() + 1);
-        self.run(endpoint, tries, retries)
+        self.race.in_flight.update(|count| count + 1);
+        self.run(endpoint, number, retries)
     }
 
-    async fn run<'r>(&self, endpoint: usize, tries: u32, mut retries: Retries<'r>) -> Ended<'r> {
-        let now = Instant::now();
-        let standing = Standing::new(self.job.additions.framing, now);
-        standing.finished.set(self.job.standing.finished.get());
-        let job = alone(self.job, &standing);
-        let (mut timer, mut answer) = (Timer::new(now), ResponseHead::default());
-        let mut lane = Lane {
-            shared: &self.client,
-            own: None,
-        };
+    async fn run<'r>(
+        &self,
+        endpoint: usize,
+        number: u32,
+        mut retries: RetryState<'r>,
+    ) -> Finished<'r> {
+        let (parent, now) = (self.request.context, Instant::now());
+        let state = UploadState::new(parent.framing, now);
+        state.completed.set(parent.upload.completed.get());
+        let context = parent.for_hedged_attempt(&state);
+        let mut request = self.request.clone();
+        request.context = &context;
         let mut client = Client {
-            to: &mut lane,
-            timer: &mut timer,
-            answer: &mut answer,
+            writer: &mut SharedWriter {
+                shared: &self.writer,
+                taken: None,
+            },
+            timer: &mut Timer::new(now),
+            response: &mut ResponseHead::default(),
         };
-        let gone = |cx: &mut Context<'_>| self.from.borrow_mut().poll_disconnect(cx);
-        let mut upload = Upload::new(Again::new(self.body.clone(), gone), &standing);
-        let mut record = Record::new(self.started);
-        record.tries = tries;
-        record.endpoint = Some(self.upstream.endpoints[endpoint].clone());
-        let target = (self.upstream, endpoint);
-        let (retrying, noting) = (&mut retries, &mut record);
-        let tried = attempt(&job, &mut client, &mut upload, target, retrying, noting).await;
-        Ended {
-            tried,
+        let mut body = ReplayBody::new(self.body.clone(), |cx| {
+            self.client_body.borrow_mut().poll_disconnect(cx)
+        });
+        // The buffered body has already passed through the filters.
+        let mut upload = Upload::new(FilteredBody::new(&mut body, BodyFilters::default()), &state);
+        let mut record = RequestRecord::new(parent.started);
+        record.attempts = number;
+        record.endpoint = Some(request.upstream.endpoints[endpoint].clone());
+        let result = attempt(
+            &request,
+            &mut client,
+            &mut upload,
+            endpoint,
+            &mut retries,
+            &mut record,
+        )
+        .await;
+        Finished {
+            result,
             retries,
             record,
         }
     }
 
-    /// Waits until a try ends; its number, and how. Once one answers, the other is given up.
-    async fn next<'r, F>(&self, tries: &mut Tries<F>) -> (usize, Ended<'r>)
+    /// Waits until an attempt ends, and returns its slot. Cancels the loser as soon as one has won.
+    async fn next_finished<'r, F>(&self, attempts: &mut Attempts<F>) -> (usize, Finished<'r>)
     where
-        F: Future<Output = Ended<'r>>,
+        F: Future<Output = Finished<'r>>,
     {
         poll_fn(|cx| {
-            for number in 0..tries.len() {
-                let Some(one) = &mut tries[number] else {
+            for slot in 0..attempts.len() {
+                let Some(attempt) = &mut attempts[slot] else {
                     continue;
                 };
-                let polled = one.as_mut().poll(cx);
+                let polled = attempt.as_mut().poll(cx);
                 if let Some(winner) = self.race.winner.get()
-                    && tries[1 - winner].take().is_some()
+                    && attempts[1 - winner].take().is_some()
                 {
-                    self.upstream.wake_one();
+                    self.request.upstream.wake_one();
                 }
-                if let Poll::Ready(ended) = polled {
-                    tries[number] = None;
-                    self.race.under_way.set(self.race.under_way.get() - 1);
-                    return Poll::Ready((number, ended));
+                if let Poll::Ready(finished) = polled {
+                    attempts[slot] = None;
+                    self.race.in_flight.update(|count| count - 1);
+                    return Poll::Ready((slot, finished));
                 }
             }
             Poll::Pending
@@ -375,67 +327,23 @@ impl<C: ResponseWriter, B: RequestBody> Track<'_, '_, C, B> {
     }
 }
 
-/// The same job for one try of several at a time, which has no limit of its own.
-fn alone<'a>(job: &'a Job<'_>, standing: &'a Standing) -> Job<'a> {
-    let add = &job.additions;
-    Job {
-        worker: job.worker,
-        slot: job.slot,
-        gone: job.gone,
-        unrouted: job.unrouted,
-        head: job.head,
-        edits: job.edits,
-        affinity: Affinity {
-            key: job.affinity.key,
-            cookie: job.affinity.cookie.clone(),
-        },
-        subset: job.subset,
-        additions: Additions {
-            target: add.target,
-            original: add.original,
-            framing: add.framing,
-            peer: add.peer,
-            scheme: add.scheme,
-            trusted: add.trusted,
-            vouched: add.vouched,
-            request_id: add.request_id,
-            forwards_expect: add.forwards_expect,
-            switching: None,
-        },
-        standing,
-        session: job.session,
-        authenticates_connection: job.authenticates_connection,
-        between: job.between,
-        asked: job.asked,
-        expects_continue: false,
-        timeout: job.timeout,
-        timeout_ends_at_head: job.timeout_ends_at_head,
-        arrives_by: job.arrives_by,
-        per_try_timeout: None,
-        hedges: job.hedges,
-        stream_idle_timeout: job.stream_idle_timeout,
-        ends: job.ends,
-        callers_end: job.callers_end,
+/// An attempt's handle to the client's response writer, which only the winner takes.
+struct SharedWriter<'s, 'c, W> {
+    shared: &'s RefCell<Option<&'c mut W>>,
+    taken: Option<&'c mut W>,
+}
+
+impl<'c, W> SharedWriter<'_, 'c, W> {
+    fn take(&mut self) -> &mut &'c mut W {
+        let writer = self.shared.borrow_mut().take();
+        self.taken
+            .insert(writer.expect("a race has only one winner"))
     }
 }
 
-/// The way to the client for one of several tries: only the one that answers takes it.
-struct Lane<'l, 'c, C> {
-    shared: &'l RefCell<Option<&'c mut C>>,
-    own: Option<&'c mut C>,
-}
-
-impl<'c, C> Lane<'_, 'c, C> {
-    fn take(&mut self) -> &mut &'c mut C {
-        let client = self.shared.borrow_mut().take();
-        self.own
-            .insert(client.expect("one try answers, and the other is given up then"))
-    }
-}
-
-impl<C: ResponseWriter> ResponseWriter for Lane<'_, '_, C> {
+impl<W: ResponseWriter> ResponseWriter for SharedWriter<'_, '_, W> {
     type Body<'a>
-        = C::Body<'a>
+        = W::Body<'a>
     where
         Self: 'a;
 
@@ -451,18 +359,18 @@ impl<C: ResponseWriter> ResponseWriter for Lane<'_, '_, C> {
         &mut self,
         request: &RequestHead,
         head: &mut ResponseHead,
-        closing: ResponseOptions<'_>,
+        options: ResponseOptions<'_>,
     ) -> Self::Body<'_> {
-        self.take().start_response(request, head, closing)
+        self.take().start_response(request, head, options)
     }
 
-    fn start_tunnel(&mut self, head: &ResponseHead, to: Upgrade<'_>) -> Self::Body<'_> {
-        self.take().start_tunnel(head, to)
+    fn start_tunnel(&mut self, head: &ResponseHead, upgrade: Upgrade<'_>) -> Self::Body<'_> {
+        self.take().start_tunnel(head, upgrade)
     }
 
     fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match self.shared.borrow_mut().as_mut() {
-            Some(client) => client.poll_disconnect(cx),
+            Some(writer) => writer.poll_disconnect(cx),
             None => Poll::Pending,
         }
     }

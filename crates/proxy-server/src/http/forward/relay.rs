@@ -6,8 +6,8 @@ use std::task::Poll;
 
 use crate::net::timer::Progress;
 use crate::protocol::grpc;
-use crate::protocol::http1::{BodyError, Step};
 use crate::protocol::io::{BodySink, BodySource};
+use crate::protocol::message::{BodyError, Step};
 
 /// Why relaying a body failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,7 +87,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::http::forward::mirror::Nobody;
+    use crate::http::forward::discard::Discard;
 
     /// A body whose next byte is always available.
     struct AlwaysReady(usize);
@@ -130,7 +130,7 @@ mod tests {
     async fn records_progress_for_a_body_that_never_blocks() {
         let began = Instant::now();
         let progress = Progress::new(began);
-        relay(&mut AlwaysReady(2), &mut Nobody, &progress)
+        relay(&mut AlwaysReady(2), &mut Discard, &progress)
             .await
             .unwrap();
         assert!(progress.deadline(Duration::ZERO) > began);

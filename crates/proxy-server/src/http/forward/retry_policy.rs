@@ -10,7 +10,7 @@ use proxy_config::compiled::{BackOff, RetryDecision, RetryPolicy};
 use rand::{Rng, RngExt as _};
 
 use crate::http::request::trusted_headers::joined_values;
-use crate::protocol::http1::ResponseHead;
+use crate::protocol::message::ResponseHead;
 
 /// How an attempt failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

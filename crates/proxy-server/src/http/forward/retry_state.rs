@@ -1,7 +1,5 @@
-//! The retries of one request: how many there were, and whether there is another.
-//!
-//! Owns the count and the place in the cluster's budget. Whether a failure allows another try at all is
-//! `retry`'s rule.
+//! The retries of one request: their count, their permit from the cluster's retry budget, and the
+//! endpoints to avoid. `retry_policy` decides which failures are retriable at all.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,233 +8,237 @@ use proxy_config::compiled::{BackOff, RetryPolicy};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::hedge::Race;
+use super::race::Race;
+use super::request::UpstreamRequest;
 use super::retry_policy::{
-    AttemptFailure, RetrySafety, back_off, classify_response, retry_after, should_retry,
+    AttemptFailure, RetrySafety, back_off, classify_response, is_idempotent, retry_after,
+    should_retry,
 };
 use crate::cluster::{Permit, Upstream};
-use crate::http::request::deadlines::Job;
-use crate::http::request::upload::Standing;
-use crate::protocol::http1::ResponseHead;
+use crate::http::request::context::RequestContext;
+use crate::http::request::upload_state::UploadState;
+use crate::protocol::message::ResponseHead;
 use crate::stats::flags::ResponseFlag;
 
-/// The retries of one request.
+/// The retry state of one request, or of one attempt in a race.
 #[derive(Debug)]
-pub(crate) struct Retries<'a> {
-    pub(crate) policy: &'a RetryPolicy,
-    pub(crate) upstream: &'a Rc<Upstream>,
-    idempotent: bool,
-    pub(crate) made: u32,
-    /// It was sent on an idle connection that ended without an answer. The others may be as dead.
-    pub(crate) was_lost: bool,
-    /// Why there was no other try where one was wanted.
-    pub(crate) denied: Option<ResponseFlag>,
-    /// The endpoints that it failed at: others are asked first.
-    pub(crate) failed: SmallVec<[usize; 4]>,
-    /// How long the last answer asks to wait.
-    after: Option<Duration>,
-    /// A place in the cluster's budget, from the decision to the end of the try.
-    permit: Option<Permit>,
+pub(super) struct RetryState<'a> {
+    policy: &'a RetryPolicy,
+    upstream: &'a Upstream,
+    is_idempotent: bool,
+    /// The retries so far.
+    pub(super) count: u32,
+    /// The request was lost on a pooled connection. The other pooled ones may be dead as well.
+    pub(super) needs_new_connection: bool,
+    /// Why a retry that the policy asked for was denied.
+    pub(super) denied: Option<ResponseFlag>,
+    /// The endpoints that failed or were slow. Others are preferred.
+    pub(super) failed: SmallVec<[usize; 4]>,
+    /// The `Retry-After` of the last response.
+    retry_after: Option<Duration>,
+    /// Held from the decision to retry until that attempt has a response.
+    retry_permit: Option<Permit>,
     /// Counts the request, over all its attempts, against the cluster's `limits.requests`.
-    pub(crate) request_permit: Option<Permit>,
-    /// Where there is another try at the same time: what they know of each other, and this one's number.
+    pub(super) request_permit: Option<Permit>,
+    /// The race that the attempt is in, and its slot there.
     race: Option<(Rc<Race>, usize)>,
 }
 
-impl<'a> Retries<'a> {
-    pub(crate) fn new(
-        policy: &'a RetryPolicy,
-        upstream: &'a Rc<Upstream>,
-        idempotent: bool,
-    ) -> Self {
+impl<'a> RetryState<'a> {
+    pub(super) fn new(policy: &'a RetryPolicy, request: &UpstreamRequest<'a>) -> Self {
         Self {
             policy,
-            upstream,
-            idempotent,
-            made: 0,
-            was_lost: false,
+            upstream: request.upstream,
+            is_idempotent: is_idempotent(&request.head.method),
+            count: 0,
+            needs_new_connection: false,
             denied: None,
             failed: SmallVec::new(),
-            after: None,
-            permit: None,
+            retry_after: None,
+            retry_permit: None,
             request_permit: None,
             race: None,
         }
     }
 
-    /// Whether a second try may go out beside the next one.
-    pub(crate) fn may_race(&self, job: &Job<'_>) -> bool {
-        self.policy.hedge
-            && self.made < self.policy.times
-            && (self.idempotent || self.policy.non_idempotent)
-            && job.per_try_timeout.is_some()
-            && job.additions.switching.is_none()
-            && !job.expects_continue
+    pub(super) fn has_retries_left(&self) -> bool {
+        self.count < self.policy.times
     }
 
-    /// Those of one of several tries at a time. The place in the budget that is held goes with it.
-    pub(crate) fn beside(&mut self, race: &Rc<Race>, number: usize) -> Self {
+    /// Whether the policy allows a second attempt beside the next one.
+    pub(super) fn allows_hedging(&self) -> bool {
+        self.policy.hedge
+            && self.policy.per_try_timeout.is_some()
+            && self.has_retries_left()
+            && (self.is_idempotent || self.policy.non_idempotent)
+    }
+
+    /// The state for the attempt in `slot` of a race. The retry permit moves to it.
+    pub(super) fn fork(&mut self, race: &Rc<Race>, slot: usize) -> Self {
         Self {
-            policy: self.policy,
-            upstream: self.upstream,
-            idempotent: self.idempotent,
-            made: self.made,
-            was_lost: self.was_lost,
             denied: None,
             failed: SmallVec::new(),
-            after: None,
-            permit: self.permit.take(),
+            retry_after: None,
+            retry_permit: self.retry_permit.take(),
             request_permit: None,
-            race: Some((race.clone(), number)),
+            race: Some((race.clone(), slot)),
+            ..*self
         }
     }
 
-    /// Takes over what one of several tries came to.
-    pub(crate) fn take_over(&mut self, tried: Self) {
-        self.made = self.made.max(tried.made);
-        self.denied = tried.denied;
-        self.after = tried.after;
-        self.permit = tried.permit;
+    /// Takes over the state of the attempt that decided a race.
+    pub(super) fn merge(&mut self, attempt: Self) {
+        self.count = self.count.max(attempt.count);
+        self.denied = attempt.denied;
+        self.retry_after = attempt.retry_after;
+        self.retry_permit = attempt.retry_permit;
     }
 
-    /// Notes that the request failed at this endpoint, or takes long there.
-    pub(crate) fn fail_at(&mut self, endpoint: usize) {
+    /// Makes later attempts prefer other endpoints.
+    pub(super) fn avoid(&mut self, endpoint: usize) {
         if !self.failed.contains(&endpoint) {
             self.failed.push(endpoint);
         }
     }
 
-    /// Whether it was told already that this try's endpoint is slow: one request counts against it
-    /// once.
-    pub(crate) fn is_told_slow(&self) -> bool {
+    /// Whether the race has already counted this attempt against its endpoint, which happens once.
+    pub(super) fn is_reported_slow(&self) -> bool {
         let race = self.race.as_ref();
-        race.is_some_and(|(race, number)| race.entrants[*number].get().is_told_slow)
+        race.is_some_and(|(race, slot)| race.slots[*slot].get().is_reported_slow)
     }
 
-    /// Notes that this try has a connection now.
-    pub(crate) fn note_sent(&self) {
-        if let Some((race, number)) = &self.race {
-            race.note_sent(*number);
+    /// Records that the attempt has a connection.
+    pub(super) fn note_connected(&self) {
+        if let Some((race, slot)) = &self.race {
+            race.note_connected(*slot);
         }
     }
 
-    /// Decides for sending the request again, after an idle connection turned out to be closed; that is no retry. What
-    /// may have arrived goes again only once, for it may be what ended the connection, and not where retries are off.
-    pub(crate) fn resend(&mut self, failure: AttemptFailure, standing: &Standing) -> bool {
-        let is_harmless = failure == AttemptFailure::NotSent || {
-            let is_first = !std::mem::replace(&mut self.was_lost, true);
-            is_first && self.idempotent && self.policy.times > 0
+    /// Whether to send the request again after a pooled connection turned out to be closed. This
+    /// does not count as a retry.
+    ///
+    /// A request that may have arrived is sent again only once, since it may be what killed the
+    /// connection, and not at all if retries are disabled.
+    pub(super) fn claim_resend(&mut self, failure: AttemptFailure, upload: &UploadState) -> bool {
+        let is_safe = failure == AttemptFailure::NotSent || {
+            let is_first = !std::mem::replace(&mut self.needs_new_connection, true);
+            is_first && self.is_idempotent && self.policy.times > 0
         };
-        is_harmless && standing.kept.get()
+        is_safe && upload.is_replayable.get()
     }
 
-    /// As [`Retries::resend`], once, and on a new connection.
-    pub(crate) fn resend_anew(&mut self, failure: AttemptFailure, standing: &Standing) -> bool {
-        let goes = !self.was_lost && self.resend(failure, standing);
-        self.was_lost = true;
-        goes
-    }
-
-    /// As [`Retries::claim`], after an answer. It is relayed if it asks to wait for longer than there
-    /// is time.
-    pub(crate) fn claim_answer(&mut self, answer: &ResponseHead, job: &Job<'_>) -> bool {
-        let failure = classify_response(self.policy, answer);
-        if let Some((race, number)) = self.race.clone() {
-            if race.leaves(failure.is_some()) {
-                self.after = retry_after(self.policy, answer);
-                return true;
-            }
-            // The other one was a retry, too.
-            self.made = self.made.max(race.made.get());
-            if !failure.is_some_and(|failure| self.claim_after(failure, answer, job)) {
-                race.win(number);
-                return false;
-            }
-            return true;
-        }
-        failure.is_some_and(|failure| self.claim_after(failure, answer, job))
-    }
-
-    fn claim_after(
+    /// Like [`RetryState::claim_resend`], but at most once, and always on a new connection.
+    pub(super) fn claim_resend_once(
         &mut self,
         failure: AttemptFailure,
-        answer: &ResponseHead,
-        job: &Job<'_>,
+        upload: &UploadState,
     ) -> bool {
-        let after = retry_after(self.policy, answer);
-        let late = after.is_some_and(|after| {
-            // The wait would begin now.
-            job.standing.progress.mark();
-            let limit = job.wait_limit();
-            limit.is_some_and(|limit| Instant::now() + after >= limit)
-        });
-        let claimed = !late && self.claim(failure, job.standing);
-        self.after = after.filter(|_| claimed);
-        claimed
+        let is_claimed = !self.needs_new_connection && self.claim_resend(failure, upload);
+        self.needs_new_connection = true;
+        is_claimed
     }
 
-    /// Decides for another try: the policy wants it, it is safe, tries are left and the budget has
-    /// room. Counts it as begun.
-    pub(crate) fn claim(&mut self, failure: AttemptFailure, standing: &Standing) -> bool {
-        let request = RetrySafety {
-            idempotent: self.idempotent,
-            body_buffered: standing.kept.get(),
+    /// Whether to discard `response`, in favour of a retry or of the other attempt in a race.
+    pub(super) fn discards(
+        &mut self,
+        response: &ResponseHead,
+        context: &RequestContext<'_>,
+    ) -> bool {
+        let failure = classify_response(self.policy, response);
+        let Some((race, slot)) = self.race.clone() else {
+            return failure.is_some_and(|it| self.claim_after_response(it, response, context));
         };
-        if !should_retry(self.policy, failure, request) {
+        if race.should_yield(failure.is_some()) {
+            self.retry_after = retry_after(self.policy, response);
+            return true;
+        }
+        // The other attempt counts as a retry, too.
+        self.count = self.count.max(race.retries.get());
+        let retries = failure.is_some_and(|it| self.claim_after_response(it, response, context));
+        if !retries {
+            race.winner.set(Some(slot));
+        }
+        retries
+    }
+
+    /// Like [`RetryState::claim`], unless the response's `Retry-After` is beyond the deadline.
+    fn claim_after_response(
+        &mut self,
+        failure: AttemptFailure,
+        response: &ResponseHead,
+        context: &RequestContext<'_>,
+    ) -> bool {
+        let delay = retry_after(self.policy, response);
+        let is_too_late = delay.is_some_and(|delay| {
+            // The back-off would start now.
+            context.upload.progress.mark();
+            let deadline = context.deadlines.before_attempt();
+            deadline.is_some_and(|deadline| Instant::now() + delay >= deadline.at)
+        });
+        let is_claimed = !is_too_late && self.claim(failure, context.upload);
+        self.retry_after = delay.filter(|_| is_claimed);
+        is_claimed
+    }
+
+    /// Claims and counts a retry if the policy asks for one, it is safe, retries are left, and the
+    /// cluster's budget has a permit.
+    pub(super) fn claim(&mut self, failure: AttemptFailure, upload: &UploadState) -> bool {
+        let safety = RetrySafety {
+            idempotent: self.is_idempotent,
+            body_buffered: upload.is_replayable.get(),
+        };
+        if !should_retry(self.policy, failure, safety) {
             return false;
         }
-        let counters = self.upstream.counters();
-        if self.made >= self.policy.times {
+        let upstream = self.upstream;
+        let counters = upstream.counters();
+        if !self.has_retries_left() {
             counters.retry_limits_exceeded.increment();
             self.denied = Some(ResponseFlag::RetryLimitExceeded);
             return false;
         }
-        self.after = None;
-        self.permit = None;
-        self.permit = self
-            .upstream
-            .shared
-            .retry_permit(&self.upstream.cluster.limits);
-        if self.permit.is_none() {
+        self.retry_after = None;
+        self.release_retry_permit();
+        self.retry_permit = upstream.shared.retry_permit(&upstream.cluster.limits);
+        if self.retry_permit.is_none() {
             counters.retry_overflows.increment();
             self.denied = Some(ResponseFlag::UpstreamOverflow);
             return false;
         }
-        self.made += 1;
+        self.count += 1;
         counters.retries.increment();
         true
     }
 
-    /// How long to wait before the next try.
-    pub(crate) fn pause(&self, job: &Job<'_>) -> Duration {
-        let (least, pauses, retry) = match self.after {
-            Some(after) => {
-                let left = job.wait_limit().map(|limit| limit - Instant::now());
-                (after, BackOff::constant(spread(after, left)), 1)
-            }
-            None => (Duration::ZERO, self.policy.back_off, self.made.max(1)),
+    /// How long to wait before the next attempt.
+    pub(super) fn delay(&self, context: &RequestContext<'_>) -> Duration {
+        let rng = &mut *context.worker().rng();
+        let Some(delay) = self.retry_after else {
+            return back_off(self.policy.back_off, self.count.max(1), rng);
         };
-        least + back_off(pauses, retry, &mut *job.worker.rng())
+        let deadline = context.deadlines.before_attempt();
+        let remaining = deadline.map(|deadline| deadline.at - Instant::now());
+        delay + back_off(BackOff::constant(jitter_max(delay, remaining)), 1, rng)
     }
 
-    /// Gives the place in the budget back, for what goes on for long.
-    pub(crate) fn release(&mut self) {
-        self.permit = None;
+    /// Returns the permit to the budget. A response body can take hours.
+    pub(super) fn release_retry_permit(&mut self) {
+        self.retry_permit = None;
     }
 
-    /// Notes that there is an answer that is not tried again.
-    pub(crate) fn end(&mut self) {
-        if self.made > 0 && self.denied.is_none() {
+    /// Records that a response was relayed.
+    pub(super) fn finish(&mut self) {
+        if self.count > 0 && self.denied.is_none() {
             self.upstream.counters().retry_successes.increment();
         }
-        self.permit = None;
+        self.release_retry_permit();
     }
 }
 
-/// How much longer than it is asked to a retry may wait, so that not all come at the same instant: a half (as in
-/// Envoy), but no more than half of what is `left` of the request's time by then.
-fn spread(after: Duration, left: Option<Duration>) -> Duration {
-    left.map_or(after, |left| after.min(left.saturating_sub(after))) / 2
+/// The most that is added to a `Retry-After` of `delay`, so that retries do not arrive together:
+/// half of it, as in Envoy, but at most half of the time that remains for the request afterwards.
+fn jitter_max(delay: Duration, remaining: Option<Duration>) -> Duration {
+    remaining.map_or(delay, |it| delay.min(it.saturating_sub(delay))) / 2
 }
 
 #[cfg(test)]
@@ -244,13 +246,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_that_is_asked_for_is_not_drawn_out_beyond_the_time_that_is_left() {
-        let spread = |left: Option<u64>| {
-            spread(Duration::from_secs(10), left.map(Duration::from_secs)).as_secs()
+    fn retry_after_jitter_stays_within_the_remaining_time() {
+        let jitter = |remaining: Option<u64>| {
+            jitter_max(Duration::from_secs(10), remaining.map(Duration::from_secs)).as_secs()
         };
-        assert_eq!(spread(None), 5);
-        assert_eq!(spread(Some(60)), 5);
-        assert_eq!(spread(Some(12)), 1);
-        assert_eq!(spread(Some(5)), 0);
+        assert_eq!(jitter(None), 5);
+        assert_eq!(jitter(Some(60)), 5);
+        assert_eq!(jitter(Some(12)), 1);
+        assert_eq!(jitter(Some(5)), 0);
     }
 }

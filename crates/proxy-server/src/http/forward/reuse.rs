@@ -5,7 +5,8 @@ use std::time::Duration;
 use http::{StatusCode, Version};
 use tokio::time::Instant;
 
-use crate::protocol::http1::{Framing, ResponseHead, keep_alive_timeout, wants_close};
+use crate::protocol::hop_by_hop::{keep_alive_timeout, wants_close};
+use crate::protocol::message::{Framing, ResponseHead};
 
 /// A connection is retired this long before its announced keep-alive timeout, or halfway to a
 /// short one: the request needs time to get there.

@@ -1,94 +1,60 @@
-//! Clients that go over to another protocol: who asks for it, who may, and whether the upstream
-//! agreed.
+//! Protocol upgrades and CONNECT: whether a request may upgrade, and whether the upstream accepted.
 //!
-//! Owns what HTTP/1.1 (RFC 9110, 7.8) and HTTP/2 (RFC 8441) say differently. A request of HTTP/2 is
-//! here as one of HTTP/1.1 would be: a GET with `upgrade`. Nothing that a client sends behind its
-//! head goes upstream before the upstream agreed. What flows then is `tunnel`'s.
+//! This bridges HTTP/1.1 (RFC 9110, 7.8) and HTTP/2 (RFC 8441). An extended CONNECT arrives here in
+//! its HTTP/1.1 form, as a GET with `Upgrade`. Nothing that the client sends after its request goes
+//! upstream before the upstream has accepted; from then on, `tunnel` takes over.
 
 mod handshake;
-mod route_watch;
-mod tunnel;
 
 use h2::ext::Protocol;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
 use proxy_config::compiled::Route;
 use rand::Rng;
 
-use super::exchange::End;
-use crate::http::reply::reason::ReplyReason;
-use crate::http::request::deadlines::Job;
-use crate::protocol::http1::{HeadError, RequestHead, ResponseHead, connection_tokens};
+use super::outcome::ExchangeEnd;
+use crate::http::reply::ReplyReason;
+use crate::protocol::hop_by_hop::connection_tokens;
 use crate::protocol::io::ResponseError;
+use crate::protocol::message::{HeadError, RequestHead, ResponseHead, Upgrade};
 
-/// The name of WebSocket (RFC 6455, 11.2).
+/// WebSocket's upgrade token (RFC 6455, 11.2).
 const WEBSOCKET: &str = "websocket";
 
-/// What a client goes over to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Upgrade<'a> {
-    /// This protocol.
-    Protocol(&'a str),
-    /// Bytes to an endpoint, by the method CONNECT.
-    Connect,
-}
-
-/// A switch that a request asks for, and may.
-#[derive(Debug)]
-pub(crate) struct Switching<'a> {
-    pub(crate) to: Upgrade<'a>,
-    /// What a server of HTTP/1.1 shall prove that it knows WebSocket by, where the client, of
-    /// HTTP/2, has none (RFC 8441, 5).
-    key: Option<Box<str>>,
-}
-
-/// What becomes of a request's wish to go over to something else.
-#[derive(Debug)]
-pub(crate) enum Wish<'a> {
-    /// It has none, or none that matters.
-    None,
-    Granted(Upgrade<'a>),
-    Refused(ReplyReason),
-}
-
-impl<'a> Wish<'a> {
-    /// That of a request which this route takes.
-    pub(crate) fn of(head: &RequestHead, route: &'a Route) -> Self {
-        if head.method == Method::CONNECT {
-            return match route.upgrades.connect() {
-                true => Self::Granted(Upgrade::Connect),
-                false => Self::Refused(ReplyReason::ConnectOff),
-            };
-        }
-        // Nearly no request has it.
-        if !head.headers.contains_key(header::UPGRADE) {
-            return Self::None;
-        }
-        let mut options = connection_tokens(&head.headers);
-        let is_asked = head.version != Version::HTTP_10
-            && head.method != Method::HEAD
-            && options.any(|option| option.eq_ignore_ascii_case("upgrade"));
-        if !is_asked {
-            return Self::None;
-        }
-        if let Some(name) = asked(&head.headers).find_map(|name| route.upgrades.protocol(name)) {
-            return Self::Granted(Upgrade::Protocol(name));
-        }
-        // Over HTTP/1.1 what is not allowed can be passed over. Over HTTP/2 an answer of 2xx would
-        // say yes.
-        let cannot_pass = head.version == Version::HTTP_2;
-        let is_known = asked(&head.headers).any(|name| name.eq_ignore_ascii_case(WEBSOCKET));
-        let says_yes = route.action.status().is_some_and(|status| status < 300);
-        if (route.action.split().is_some() && (cannot_pass || is_known))
-            || (cannot_pass && says_yes)
-        {
-            return Self::Refused(ReplyReason::UpgradeOff);
-        }
-        Self::None
+/// The upgrade that a request asks for and its route allows. `None` means that the request is
+/// forwarded as an ordinary one.
+pub(crate) fn negotiate<'a>(
+    head: &RequestHead,
+    route: &'a Route,
+) -> Result<Option<Upgrade<'a>>, ReplyReason> {
+    if head.method == Method::CONNECT {
+        return match route.upgrades.connect() {
+            true => Ok(Some(Upgrade::Connect)),
+            false => Err(ReplyReason::ConnectDisabled),
+        };
     }
+    let is_requested = head.headers.contains_key(header::UPGRADE)
+        && head.version != Version::HTTP_10
+        && head.method != Method::HEAD
+        && connection_tokens(&head.headers).any(|token| token.eq_ignore_ascii_case("upgrade"));
+    if !is_requested {
+        return Ok(None);
+    }
+    if let Some(name) = protocols(&head.headers).find_map(|name| route.upgrades.protocol(name)) {
+        return Ok(Some(Upgrade::Protocol(name)));
+    }
+    // An HTTP/1.1 upgrade can be ignored. In HTTP/2, any 2xx response would accept it.
+    let is_http2 = head.version == Version::HTTP_2;
+    let is_websocket = protocols(&head.headers).any(|name| name.eq_ignore_ascii_case(WEBSOCKET));
+    let forwards = route.action.split().is_some();
+    let responds_2xx = route.action.status().is_some_and(|status| status < 300);
+    if (forwards && (is_http2 || is_websocket)) || (is_http2 && responds_2xx) {
+        return Err(ReplyReason::UpgradeDisabled);
+    }
+    Ok(None)
 }
 
-/// The protocols that a request names, the dearest first.
-fn asked(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+/// The protocols in `Upgrade`, in order of preference.
+fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let values = headers.get_all(header::UPGRADE).iter();
     values
         .filter_map(|value| value.to_str().ok())
@@ -96,22 +62,34 @@ fn asked(headers: &HeaderMap) -> impl Iterator<Item = &str> {
         .map(str::trim)
 }
 
-impl<'a> Switching<'a> {
-    /// The switch of a request of this version.
-    pub(crate) fn new(to: Upgrade<'a>, client: Version, rng: &mut impl Rng) -> Self {
-        let lacks_key = client == Version::HTTP_2 && to == Upgrade::Protocol(WEBSOCKET);
-        let key = lacks_key.then(|| handshake::generate_key(rng));
-        Self { to, key }
+/// The handshake of an upgrade with the upstream.
+#[derive(Debug, Clone)]
+pub(super) struct UpgradeHandshake<'a> {
+    pub(super) upgrade: Upgrade<'a>,
+    client_version: Version,
+    /// A `Sec-WebSocket-Key` for an HTTP/1.1 upstream. HTTP/2 clients send none (RFC 8441, 5).
+    key: Option<Box<str>>,
+}
+
+impl<'a> UpgradeHandshake<'a> {
+    pub(super) fn new(upgrade: Upgrade<'a>, client_version: Version, rng: &mut impl Rng) -> Self {
+        let needs_key =
+            client_version == Version::HTTP_2 && upgrade == Upgrade::Protocol(WEBSOCKET);
+        Self {
+            upgrade,
+            client_version,
+            key: needs_key.then(|| handshake::generate_key(rng)),
+        }
     }
 
-    /// Whether an upstream of HTTP/1.1 is asked with a key of ours.
-    pub(crate) fn has_key(&self) -> bool {
+    /// Whether an HTTP/1.1 upstream gets a key that the proxy generated.
+    pub(super) fn has_key(&self) -> bool {
         self.key.is_some()
     }
 
-    /// Writes what asks an upstream of HTTP/1.1.
-    pub(crate) fn ask(&self, out: &mut Vec<u8>) {
-        let Upgrade::Protocol(name) = self.to else {
+    /// Writes the fields that ask an HTTP/1.1 upstream for the upgrade.
+    pub(super) fn write_http1(&self, out: &mut Vec<u8>) {
+        let Upgrade::Protocol(name) = self.upgrade else {
             return;
         };
         out.extend_from_slice(b"connection: upgrade\r\nupgrade: ");
@@ -123,65 +101,66 @@ impl<'a> Switching<'a> {
         out.extend_from_slice(b"\r\n");
     }
 
-    /// What an upstream of HTTP/2 is asked for.
-    pub(crate) fn protocol(&self) -> Option<Protocol> {
-        match self.to {
+    /// The `:protocol` for an HTTP/2 upstream.
+    pub(super) fn protocol(&self) -> Option<Protocol> {
+        match self.upgrade {
             Upgrade::Protocol(name) => Some(Protocol::from(name)),
             Upgrade::Connect => None,
         }
     }
 
-    /// What an upstream's answer makes of it; `None`: an ordinary answer that is passed on.
-    pub(crate) fn end(&self, answer: &ResponseHead, job: &Job<'_>) -> Option<End> {
+    /// How `response` ends the handshake. `None` means that it is relayed as an ordinary response.
+    /// `is_delivered` is whether the whole request has been sent.
+    pub(super) fn check(&self, response: &ResponseHead, is_delivered: bool) -> Option<ExchangeEnd> {
         let malformed = |details| {
-            let error = HeadError::Malformed(details);
-            Some(End::NoHead(ResponseError::Malformed(error)))
+            let error = ResponseError::Malformed(HeadError::Malformed(details));
+            Some(ExchangeEnd::NoResponse(error))
         };
-        let client = job.head.version;
-        if answer.version == Version::HTTP_2 {
-            return answer.status.is_success().then_some(End::Switch);
+        let is_success = response.status.is_success();
+        if response.version == Version::HTTP_2 {
+            return is_success.then_some(ExchangeEnd::Upgraded);
         }
-        if answer.status != StatusCode::SWITCHING_PROTOCOLS {
-            // To a client of HTTP/2 it would say yes.
-            let says_yes = client == Version::HTTP_2 && answer.status.is_success();
-            return says_yes.then_some(End::Declined);
+        if response.status != StatusCode::SWITCHING_PROTOCOLS {
+            // An HTTP/2 client would take a 2xx for acceptance.
+            let is_misleading = is_success && self.client_version == Version::HTTP_2;
+            return is_misleading.then_some(ExchangeEnd::UpgradeDeclined);
         }
-        let Upgrade::Protocol(name) = self.to else {
-            return malformed("an upgrade nobody asked for");
+        let Upgrade::Protocol(name) = self.upgrade else {
+            return malformed("unsolicited upgrade");
         };
-        let mut named = asked(&answer.headers);
-        if answer.version == Version::HTTP_10 || !named.any(|it| it.eq_ignore_ascii_case(name)) {
-            return malformed("an upgrade to something else");
+        let is_same = protocols(&response.headers).any(|it| it.eq_ignore_ascii_case(name));
+        if response.version == Version::HTTP_10 || !is_same {
+            return malformed("upgrade to a different protocol");
         }
         if let Some(key) = &self.key {
-            let proof = answer.headers.get(header::SEC_WEBSOCKET_ACCEPT);
-            if proof.map(HeaderValue::as_bytes)
-                != Some(handshake::accept_value(key.as_bytes()).as_bytes())
-            {
-                return malformed("an upgrade without its proof");
+            let accept = response.headers.get(header::SEC_WEBSOCKET_ACCEPT);
+            if accept.is_none_or(|accept| *accept != handshake::accept_value(key.as_bytes())) {
+                return malformed("missing or wrong sec-websocket-accept");
             }
         }
-        if !job.standing.delivered.get() {
-            // Clients can bring that about by withholding a body. It is no failure of the endpoint, and another one
-            // would not wait either.
-            tracing::debug!("an upstream went over before the request had come");
-            return Some(End::Declined);
+        if !is_delivered {
+            // A client can provoke this by withholding its body. The endpoint is not at fault, and
+            // another one would not wait either.
+            tracing::debug!("an upstream accepted an upgrade before the request was complete");
+            return Some(ExchangeEnd::UpgradeDeclined);
         }
-        Some(End::Switch)
+        Some(ExchangeEnd::Upgraded)
     }
 
-    /// Makes the fields of an answer that agrees those that the client expects.
-    fn fit(&self, answer: &mut ResponseHead, request: &RequestHead) {
-        if self.to != Upgrade::Protocol(WEBSOCKET) {
+    /// Translates the accepting `response` to the HTTP version of the client's `request`.
+    pub(super) fn translate_response(&self, response: &mut ResponseHead, request: &RequestHead) {
+        if self.upgrade != Upgrade::Protocol(WEBSOCKET) {
             return;
         }
         if request.version == Version::HTTP_2 {
-            answer.headers.remove(header::SEC_WEBSOCKET_ACCEPT);
-        } else if answer.version == Version::HTTP_2
+            response.headers.remove(header::SEC_WEBSOCKET_ACCEPT);
+        } else if response.version == Version::HTTP_2
             && let Some(key) = request.headers.get(header::SEC_WEBSOCKET_KEY)
-            && let Ok(proof) = HeaderValue::from_str(&handshake::accept_value(key.as_bytes()))
+            && let Ok(accept) = HeaderValue::from_str(&handshake::accept_value(key.as_bytes()))
         {
-            answer.headers.insert(header::SEC_WEBSOCKET_ACCEPT, proof);
+            response
+                .headers
+                .insert(header::SEC_WEBSOCKET_ACCEPT, accept);
         }
     }
 }

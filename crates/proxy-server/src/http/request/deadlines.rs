@@ -1,249 +1,318 @@
-//! What all tries of a request have in common, and how long they may take.
+//! All timeouts of a request, combined into one deadline per phase.
 //!
-//! Owns the limits. Who is blamed when one passes is the flow's to say.
+//! A deadline is recomputed whenever the request is polled, because most of them move: with the
+//! progress of a body, or when a drain starts. Each one names its cause, so the code that hits it
+//! knows which timeout expired.
 
 use std::cell::Cell;
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
-use proxy_config::compiled::Labels;
+use proxy_config::compiled::{ClientTimeouts, Route};
 use tokio::time::Instant;
 
-use super::upload::Standing;
-use crate::cluster::{AttemptOutcome, ClientSession};
-use crate::context::{Worker, WorkerListener};
-use crate::http::filter::header_edits::Edits;
-use crate::http::forward::affinity::Affinity;
-use crate::http::forward::headers::{Additions, ConnectionOption};
-use crate::http::reply::reason::ReplyReason;
-use crate::net::proxy_protocol::AddressPair;
-use crate::net::timer::earlier;
-use crate::protocol::http1::{Framing, RequestHead};
+use super::upload_state::UploadState;
+use crate::cluster::Upstream;
+use crate::context::WorkerListener;
+use crate::net::timer::{Timer, earlier};
+use crate::protocol::grpc;
+use crate::protocol::message::RequestHead;
 
-/// Whoever calls by gRPC and waits less than this learns nothing about the endpoint: else anybody could
-/// have sound ones ejected.
-const CALLER_PATIENCE: Duration = Duration::from_secs(1);
-/// An endpoint that breaks off within this time did not do so for want of the rest of a request: servers wait longer
-/// for that.
-const SERVER_PATIENCE: Duration = Duration::from_secs(1);
-
-/// Why what was under way is cut: see [`Job::cut_at`].
-pub(crate) const DRAINED: &str =
-    "its listener, route or cluster is gone, and the drain time was over";
-
-/// What does not change between the tries of one request.
-#[derive(Debug)]
-pub(crate) struct Job<'a> {
-    pub(crate) worker: &'a Worker,
-    pub(crate) slot: &'a WorkerListener,
-    /// When the time of its cluster is over, once the config has it no more.
-    pub(crate) gone: Option<&'a Cell<Option<Instant>>>,
-    /// When its own time is over, once no route would take it any more.
-    pub(crate) unrouted: Option<&'a Cell<Option<Instant>>>,
-    /// What is sent; the client's own unless the config changes headers.
-    pub(crate) head: &'a RequestHead,
-    pub(crate) edits: Edits<'a>,
-    pub(crate) affinity: Affinity,
-    /// Which of the cluster's endpoints; `None`: any.
-    pub(crate) subset: Option<&'a Labels>,
-    pub(crate) additions: Additions<'a>,
-    pub(crate) standing: &'a Standing,
-    pub(crate) session: &'a ClientSession,
-    /// The request has credentials that authenticate the connection that it is sent on.
-    pub(crate) authenticates_connection: bool,
-    /// Whose request it is, for upstreams that are told.
-    pub(crate) between: AddressPair,
-    /// What the client asks for its connection.
-    pub(crate) asked: ConnectionOption,
-    /// Whether the client waits for 100 Continue.
-    pub(crate) expects_continue: bool,
-    /// The route's time.
-    pub(crate) timeout: Option<Duration>,
-    /// `timeout` does not limit the response body.
-    pub(crate) timeout_ends_at_head: bool,
-    pub(crate) per_try_timeout: Option<Duration>,
-    /// `None`: as long as it likes.
-    pub(crate) stream_idle_timeout: Option<Duration>,
-    /// A try that takes longer than the limit of one goes on: there may be another beside it.
-    pub(crate) hedges: bool,
-    /// When the request has to be here whole.
-    pub(crate) arrives_by: Option<Instant>,
-    /// When the request is over, whatever goes on.
-    pub(crate) ends: Option<Instant>,
-    /// The same, where its caller chose it.
-    pub(crate) callers_end: Option<Instant>,
+/// The timeout that a deadline comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Timeout {
+    /// `drain_timeout`, after the request's listener, route or cluster was removed.
+    Drain,
+    /// `request_timeout`: the client has not sent the whole request.
+    Request,
+    /// The route's `max_stream_duration`.
+    MaxStreamDuration,
+    /// The `grpc-timeout` that the client chose.
+    Grpc,
+    /// The route's `timeout`, or its cap on `grpc-timeout`.
+    Route,
+    /// The route's `per_try_timeout`.
+    PerTry,
+    /// The idle timeout: no data has moved in either direction.
+    Idle,
 }
 
-impl Job<'_> {
-    /// When the route's time is over; but for its limit of all, not before the request has arrived
-    /// whole.
-    pub(crate) fn route_limit(&self) -> Option<Instant> {
-        let timed = match (self.standing.finished.get(), self.timeout) {
-            (Some(finished), Some(timeout)) => Some(finished + timeout),
-            _ => None,
-        };
-        earlier(earlier(timed, self.ends), self.cut_at())
-    }
+/// A point in time, and the timeout that expires then.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Deadline {
+    pub(crate) at: Instant,
+    pub(crate) cause: Timeout,
+}
 
-    /// Until when it may wait for a connection, or for its next try. Nobody reads a body meanwhile, so it cannot
-    /// arrive: the route's time counts from when the request came, or its last try with a connection ended.
-    pub(crate) fn wait_limit(&self) -> Option<Instant> {
-        let is_unread = self.standing.finished.get().is_none();
-        let timeout = self.timeout.filter(|_| is_unread);
-        let stalled = timeout.map(|timeout| self.standing.progress.deadline(timeout));
-        earlier(self.route_limit(), stalled)
+impl Timeout {
+    /// The deadline at which this timeout expires, if it is running.
+    pub(crate) fn at(self, at: Option<Instant>) -> Option<Deadline> {
+        at.map(|at| Deadline { at, cause: self })
     }
+}
 
-    /// Why it ends, when [`Job::wait_limit`] has passed.
-    pub(crate) fn waited_in_vain(&self) -> ReplyReason {
-        match self.cut_at().is_some_and(|at| at <= Instant::now()) {
-            true => ReplyReason::Drained,
-            false => ReplyReason::ResponseTimeout,
+impl Deadline {
+    pub(crate) fn has_passed(&self) -> bool {
+        self.at <= Instant::now()
+    }
+}
+
+/// The timeouts of one request.
+#[derive(Debug, Clone)]
+pub(crate) struct Deadlines<'a> {
+    upload: &'a UploadState,
+    listener: &'a WorkerListener,
+    route_drain: &'a Cell<Option<Instant>>,
+    cluster_drain: Option<Rc<Cell<Option<Instant>>>>,
+    /// Counts from the last byte of the request.
+    route_timeout: Option<Duration>,
+    /// `route_timeout` does not limit the response body.
+    route_timeout_ends_at_head: bool,
+    per_try_timeout: Option<Duration>,
+    /// An attempt continues after `per_try_timeout`, and another one starts beside it.
+    hedges: bool,
+    idle_timeout: Option<Duration>,
+    request_deadline: Option<Instant>,
+    /// The fixed end of the request, from `max_stream_duration` or `grpc-timeout`.
+    end: Option<Deadline>,
+    /// The client chose `end` itself.
+    is_end_from_client: bool,
+}
+
+impl<'a> Deadlines<'a> {
+    pub(super) fn new(
+        listener: &'a WorkerListener,
+        timeouts: ClientTimeouts,
+        route: &Route,
+        upload: &'a UploadState,
+        route_drain: &'a Cell<Option<Instant>>,
+    ) -> Self {
+        let (limits, started) = (&route.limits, upload.started);
+        let enabled = |timeout: Duration| (!timeout.is_zero()).then_some(timeout);
+        let end = limits.max_stream_duration.map(|max| started + max);
+        Self {
+            upload,
+            listener,
+            route_drain,
+            cluster_drain: None,
+            route_timeout: limits.timeout,
+            route_timeout_ends_at_head: limits.timeout_ends_at_head,
+            per_try_timeout: route.retry.per_try_timeout,
+            hedges: route.retry.hedge,
+            idle_timeout: enabled(limits.idle_timeout.unwrap_or(timeouts.stream_idle)),
+            request_deadline: enabled(timeouts.request).and_then(|it| started.checked_add(it)),
+            end: Timeout::MaxStreamDuration.at(end),
+            is_end_from_client: false,
         }
     }
 
-    /// Whether it is over, whatever goes on. An upstream that is told a call's time may reset it at that very instant.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.ends.is_some_and(|end| end <= Instant::now())
-    }
-
-    /// When the drain time is over, if the listener closed, or the route or the cluster is no more.
-    pub(crate) fn cut_at(&self) -> Option<Instant> {
-        let [gone, unrouted] = [self.gone, self.unrouted].map(|end| end.and_then(Cell::get));
-        earlier(self.slot.drain_deadline(), earlier(gone, unrouted))
-    }
-
-    /// Begins its drain if no route in force takes a request like it, and calls that off if one does. One that leads
-    /// elsewhere will do: to move traffic must not cut a download.
-    #[cold]
-    pub(crate) fn review(&self) {
-        let Some(unrouted) = self.unrouted else {
+    /// Applies a gRPC call's `grpc-timeout`, which replaces the route's timeout and is capped by it.
+    pub(super) fn apply_grpc_timeout(&mut self, head: &RequestHead, route: &Route) {
+        let Some(requested) = grpc::timeout(&head.headers) else {
             return;
         };
-        let is_routed = self.edits.route_in(&self.slot.active().config).is_some();
-        let drain = self.worker.routing().config.defaults.drain_timeout;
-        let end = unrouted.get().or_else(|| Instant::now().checked_add(drain));
-        unrouted.set(end.filter(|_| !is_routed));
-    }
-
-    /// When the client has had too long to send its request. An upstream that takes no more of it has other limits.
-    fn arrival_limit(&self) -> Option<Instant> {
-        self.arrives_by.filter(|_| self.standing.awaits_client())
-    }
-
-    /// Whether that has passed.
-    pub(crate) fn is_overdue(&self) -> bool {
-        let is_passed = |limit| limit <= Instant::now();
-        self.arrival_limit().is_some_and(is_passed)
-    }
-
-    /// When a try that began then counts as slow, if the route says so.
-    pub(crate) fn slow_from(&self, began: Instant) -> Option<Instant> {
-        Some(self.standing.finished.get()?.max(began) + self.per_try_timeout?)
-    }
-
-    /// When a try that began then has no time left, if tries have a limit.
-    pub(crate) fn try_limit(&self, began: Instant) -> Option<Instant> {
-        let time = self.per_try_timeout.filter(|_| !self.hedges)?;
-        // A large body goes in bursts, between which an upstream that reads on and on may seem to stand still.
-        let held_back = || {
-            self.held_back_for(time)
-                .filter(|_| self.standing.kept.get())
+        let limits = &route.limits;
+        // If the route sets no limit, the default timeout for the response head still applies.
+        let keeps_route_timeout = limits.timeout_ends_at_head && limits.grpc_timeout_max.is_none();
+        let cap = limits.grpc_timeout_max.or(limits.timeout);
+        let (timeout, cause) = match cap.filter(|cap| !keeps_route_timeout && !cap.is_zero()) {
+            Some(cap) if cap <= requested => (cap, Timeout::Route),
+            _ => (requested, Timeout::Grpc),
         };
-        self.slow_from(began).or_else(held_back)
-    }
-
-    /// When the route's time for a response head is over.
-    pub(crate) fn answer_limit(&self) -> Option<Instant> {
-        let held_back = self.timeout.and_then(|time| self.held_back_for(time));
-        earlier(self.route_limit(), held_back)
-    }
-
-    /// When the upstream will have taken nothing of the body for so long. That keeps the body from arriving, and so
-    /// the times that count from its last byte from running.
-    fn held_back_for(&self, time: Duration) -> Option<Instant> {
-        let standing = self.standing;
-        let is_held_back = standing.finished.get().is_none() && !standing.awaits_client();
-        is_held_back.then(|| standing.progress.deadline(time))
-    }
-
-    /// Whether it may be its caller's doing that a try that began then has no answer, but came to this.
-    pub(crate) fn is_callers_fault(&self, seen: AttemptOutcome, began: Instant) -> bool {
-        match seen {
-            AttemptOutcome::LocalFailure => {
-                self.standing.awaits_client() || self.is_cut_short(began)
-            }
-            // Who withholds a body, or sends it byte by byte, sees any server give up at last. Whose turn it was just
-            // then does not matter: a slow client can choose that, too.
-            AttemptOutcome::Broken => {
-                self.standing.finished.get().is_none() && began.elapsed() >= SERVER_PATIENCE
-            }
-            AttemptOutcome::Status(_) => false,
-        }
-    }
-
-    /// Whether an endpoint that was asked for a connection then has had enough time for it: most of the request's.
-    pub(crate) fn has_waited_fairly(&self, since: Instant) -> bool {
-        let is_drained = self.cut_at().is_some_and(|at| at <= Instant::now());
-        let enough = CALLER_PATIENCE.min(since - self.edits.started);
-        let had_enough = self.wait_limit().is_some_and(|end| end - since >= enough);
-        had_enough && !is_drained && !self.is_cut_short(since)
-    }
-
-    /// Whether its time is over, and its caller left little of it to an endpoint that was turned to then: by a short
-    /// deadline, or by taking most of the time for its body.
-    fn is_cut_short(&self, began: Instant) -> bool {
-        let Some(end) = self.ends.filter(|end| *end <= Instant::now()) else {
-            return false;
+        let Some(at) = self.upload.started.checked_add(timeout) else {
+            return;
         };
-        let finished = self.standing.finished.get().unwrap_or(self.edits.started);
-        let left = end.saturating_duration_since(finished.max(began));
-        let is_chosen = self.callers_end == Some(end) || left < finished - self.edits.started;
-        is_chosen && left < CALLER_PATIENCE
+        self.route_timeout = self.route_timeout.filter(|_| keeps_route_timeout);
+        self.is_end_from_client = cause == Timeout::Grpc && self.end.is_none_or(|end| at <= end.at);
+        self.end = earliest([self.end, cause.at(Some(at))]);
     }
 
-    pub(crate) fn idle_limit(&self) -> Option<Instant> {
-        let idle = self.stream_idle_timeout?;
-        Some(self.standing.progress.deadline(idle))
-    }
-
-    /// Until when a try that began then may wait for its response head.
-    pub(crate) fn head_limit(&self, began: Instant) -> Option<Instant> {
-        let hard = earlier(self.answer_limit(), self.try_limit(began));
-        earlier(hard, self.slow_limit())
-    }
-
-    /// When the route's time is over for a response whose head has arrived.
-    pub(crate) fn route_body_limit(&self) -> Option<Instant> {
-        match self.timeout_ends_at_head {
-            true => earlier(self.ends, self.cut_at()),
-            false => self.route_limit(),
+    /// The deadlines for one of several concurrent attempts. The race applies the per-try timeout.
+    pub(super) fn for_hedged_attempt<'b>(&'b self, upload: &'b UploadState) -> Deadlines<'b> {
+        Deadlines {
+            upload,
+            per_try_timeout: None,
+            ..self.clone()
         }
     }
 
-    /// Until when a response body may flow.
-    pub(crate) fn body_limit(&self) -> Option<Instant> {
-        earlier(self.route_body_limit(), self.slow_limit())
+    /// Makes the route's timeout `timeout`, and lets it cover the response body as well.
+    pub(crate) fn set_total_timeout(&mut self, timeout: Duration) {
+        self.route_timeout = Some(timeout);
+        self.route_timeout_ends_at_head = false;
     }
 
-    /// Until when anything before the final response head may flow.
-    pub(crate) fn relay_limit(&self) -> Option<Instant> {
-        earlier(self.route_limit(), self.slow_limit())
+    pub(super) fn set_cluster(&mut self, upstream: &Upstream) {
+        self.cluster_drain = Some(upstream.drain_deadline.clone());
     }
 
-    /// When whoever is to move has stood still, or has taken, for too long.
-    fn slow_limit(&self) -> Option<Instant> {
-        earlier(self.arrival_limit(), self.idle_limit())
+    /// Has no effect if that drain has already started.
+    pub(super) fn start_route_drain(&self, timeout: Duration) {
+        let deadline = || Instant::now().checked_add(timeout);
+        self.route_drain.update(|current| current.or_else(deadline));
     }
 
-    /// Whether the connection to the client stays after a response in this framing.
-    pub(crate) fn connection(&self, framing: Framing) -> ConnectionOption {
-        let ends = framing == Framing::UntilClose
-            || self.standing.finished.get().is_none()
-            || self.slot.is_draining();
-        if ends {
-            ConnectionOption::Close
-        } else {
-            self.asked
+    pub(super) fn cancel_route_drain(&self) {
+        self.route_drain.set(None);
+    }
+
+    /// For waiting on a request filter, a connection or a retry back-off.
+    ///
+    /// The body is not read in that time, so the request cannot complete and start the route's
+    /// timeout. It then counts from the arrival of the head, or from the end of the last attempt.
+    pub(crate) fn before_attempt(&self) -> Option<Deadline> {
+        let start = self.upload.completed.get();
+        let route = self.route_timeout.map(|timeout| match start {
+            Some(completed) => completed + timeout,
+            None => self.upload.progress.deadline(timeout),
+        });
+        earliest([self.drain(), self.end, Timeout::Route.at(route)])
+    }
+
+    /// For transfers that precede the final response head: interim responses and a buffered body.
+    pub(crate) fn before_response(&self) -> Option<Deadline> {
+        let route = Timeout::Route.at(self.after_request(self.route_timeout));
+        earliest([self.drain(), self.request(), self.end, route, self.idle()])
+    }
+
+    /// For the response head of an attempt that started at `attempt_started`.
+    pub(crate) fn response_head(&self, attempt_started: Instant) -> Option<Deadline> {
+        let route = self.after_request(self.route_timeout);
+        let route = route.or_else(|| self.while_upstream_blocks(self.route_timeout?));
+        earliest([
+            self.drain(),
+            self.request(),
+            self.end,
+            Timeout::Route.at(route),
+            self.per_try(attempt_started),
+            self.idle(),
+        ])
+    }
+
+    /// For response filters and the response body.
+    pub(crate) fn response_body(&self) -> Option<Deadline> {
+        let timeout = self.route_timeout;
+        let timeout = timeout.filter(|_| !self.route_timeout_ends_at_head);
+        let route = Timeout::Route.at(self.after_request(timeout));
+        earliest([self.drain(), self.request(), self.end, route, self.idle()])
+    }
+
+    /// For an established tunnel.
+    pub(crate) fn tunnel(&self) -> Option<Deadline> {
+        earliest([self.drain(), self.end, self.idle()])
+    }
+
+    /// When the drain timeout expires, if the listener, route or cluster was removed.
+    pub(crate) fn drain(&self) -> Option<Deadline> {
+        let cluster = self.cluster_drain.as_ref().and_then(|cell| cell.get());
+        let removed = earlier(cluster, self.route_drain.get());
+        Timeout::Drain.at(earlier(self.listener.drain_deadline(), removed))
+    }
+
+    /// The fixed end of the request, if it has been reached. An upstream that knows a call's
+    /// `grpc-timeout` may reset the stream at that very instant, before the timer fires.
+    pub(crate) fn expired_end(&self) -> Option<Deadline> {
+        self.end.filter(Deadline::has_passed)
+    }
+
+    /// Whether the fixed end of the request is the client's own `grpc-timeout`.
+    pub(crate) fn is_end_from_client(&self) -> bool {
+        self.is_end_from_client
+    }
+
+    pub(crate) fn per_try_timeout(&self) -> Option<Duration> {
+        self.per_try_timeout
+    }
+
+    /// When the per-try timeout of an attempt expires; `None` until the request is complete.
+    pub(crate) fn per_try_expiry(&self, attempt_started: Instant) -> Option<Instant> {
+        Some(self.upload.completed.get()?.max(attempt_started) + self.per_try_timeout?)
+    }
+
+    fn per_try(&self, attempt_started: Instant) -> Option<Deadline> {
+        let timeout = self.per_try_timeout.filter(|_| !self.hedges)?;
+        // A body that is too large to replay is written in bursts. Between them, an upstream that
+        // reads steadily may appear to be stalled.
+        let blocked = || {
+            let is_replayable = self.upload.is_replayable.get();
+            self.while_upstream_blocks(timeout)
+                .filter(|_| is_replayable)
+        };
+        Timeout::PerTry.at(self.per_try_expiry(attempt_started).or_else(blocked))
+    }
+
+    /// Runs only while the client is the one that holds up the request.
+    fn request(&self) -> Option<Deadline> {
+        let deadline = self.request_deadline;
+        Timeout::Request.at(deadline.filter(|_| self.upload.awaits_client()))
+    }
+
+    fn idle(&self) -> Option<Deadline> {
+        Timeout::Idle.at(Some(self.upload.progress.deadline(self.idle_timeout?)))
+    }
+
+    /// `timeout` after the last byte of the request; `None` until then.
+    fn after_request(&self, timeout: Option<Duration>) -> Option<Instant> {
+        Some(self.upload.completed.get()? + timeout?)
+    }
+
+    /// `timeout` after the upstream stopped reading the body. Such an upstream keeps the request
+    /// from completing, so the timeouts that count from its last byte would never start.
+    fn while_upstream_blocks(&self, timeout: Duration) -> Option<Instant> {
+        let upload = self.upload;
+        let is_blocked = upload.completed.get().is_none() && !upload.awaits_client();
+        is_blocked.then(|| upload.progress.deadline(timeout))
+    }
+}
+
+/// The earliest of `deadlines`. Of equal ones, the first wins.
+#[inline]
+pub(crate) fn earliest<const N: usize>(deadlines: [Option<Deadline>; N]) -> Option<Deadline> {
+    let mut earliest: Option<Deadline> = None;
+    for deadline in deadlines.into_iter().flatten() {
+        if earliest.is_none_or(|earliest| deadline.at < earliest.at) {
+            earliest = Some(deadline);
         }
+    }
+    earliest
+}
+
+/// Awaits `work`, or returns the timeout that expired first. `deadline` is evaluated at each poll.
+pub(crate) fn within<F: Future + ?Sized>(
+    timer: &mut Timer,
+    deadline: impl Fn() -> Option<Deadline>,
+    mut work: Pin<&mut F>,
+) -> impl Future<Output = Result<F::Output, Timeout>> {
+    poll_fn(move |cx| {
+        if let Poll::Ready(output) = work.as_mut().poll(cx) {
+            return Poll::Ready(Ok(output));
+        }
+        let elapsed = timer.poll_elapsed(cx, &|| deadline().map(|deadline| deadline.at));
+        elapsed.map(|_| Err(deadline().expect("it has just elapsed").cause))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn earliest_deadline_names_the_cause() {
+        let now = Instant::now();
+        let after = |millis| Some(now + Duration::from_millis(millis));
+        let deadline = || {
+            earliest([
+                Timeout::Drain.at(None),
+                Timeout::Route.at(after(60_000)),
+                Timeout::PerTry.at(after(1)),
+                Timeout::Idle.at(after(1)),
+            ])
+        };
+        let never = std::pin::pin!(std::future::pending::<()>());
+        let result = within(&mut Timer::new(now), deadline, never).await;
+        assert_eq!(result, Err(Timeout::PerTry));
     }
 }

@@ -45,38 +45,34 @@ fn parse_address(entry: &str) -> Option<IpAddr> {
     address.map(|address| address.to_canonical())
 }
 
-/// What an upstream is told of the client's certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Vouched<'a> {
-    /// Whether what came along is believed.
-    pub(crate) came: bool,
-    /// What is told of what is seen here.
-    pub(crate) own: Option<&'a str>,
-    /// What is seen here, for header changes to tell of.
-    pub(crate) seen: Option<&'a str>,
-}
+/// How a request's `X-Forwarded-Client-Cert` is handled.
+///
+/// The listener's setting applies only if the peer presented a verified certificate. Any other peer
+/// could claim whatever it likes, so its header is removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ClientCertPolicy(Option<ForwardedClientCert>);
 
-impl<'a> Vouched<'a> {
-    /// Nothing without a certificate that was seen here: whoever has none may say what it likes.
-    pub(crate) fn new(listener: &Listener, seen: Option<&'a str>) -> Self {
+impl ClientCertPolicy {
+    pub(crate) fn new(listener: &Listener, has_certificate: bool) -> Self {
         let client = listener.tls.as_ref().and_then(|tls| tls.client.as_ref());
-        let (Some(client), Some(seen)) = (client, seen) else {
-            return Self::default();
-        };
-        use ForwardedClientCert::{Append, Forward, Sanitize, Set};
-        Self {
-            came: matches!(client.forwarded, Append | Forward),
-            own: match client.forwarded {
-                Append | Set => Some(seen),
-                Forward | Sanitize => None,
-            },
-            seen: Some(seen),
-        }
+        Self(client.filter(|_| has_certificate).map(|it| it.forwarded))
     }
 
-    /// Whether this header of a request is one that nobody believes, which is as if it had not come.
-    pub(crate) fn hides(self, name: &str) -> bool {
-        !self.came && name == X_FORWARDED_CLIENT_CERT
+    /// Whether the listener verifies client certificates, and the peer presented one.
+    pub(crate) fn is_verified(self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Whether the header that the peer sent is trusted and forwarded.
+    pub(crate) fn trusts_received(self) -> bool {
+        use ForwardedClientCert::{Append, Forward};
+        matches!(self.0, Some(Append | Forward))
+    }
+
+    /// Whether the peer's own certificate is added to the header.
+    pub(crate) fn adds_peer(self) -> bool {
+        use ForwardedClientCert::{Append, Set};
+        matches!(self.0, Some(Append | Set))
     }
 }
 

@@ -1,58 +1,53 @@
-//! What is remembered of one request until it is over: for the access log and the metrics.
-//!
-//! Owns the log line. Never decides anything.
+//! What is recorded about one request for the access log and the metrics.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::SystemTime;
 
-use proxy_config::compiled::{HeaderChange, Route};
+use proxy_config::compiled::{Action, Route};
 use tokio::time::Instant;
 
+use super::deadlines::Timeout;
 use super::forwarded::client_address;
 use crate::cluster::{Endpoint, Upstream};
 use crate::context::{Worker, WorkerListener};
-use crate::http::forward::headers::ConnectionOption;
-use crate::http::reply::direct::{Own, counted};
+use crate::http::reply::LocalReply;
 use crate::net::clock::timestamp;
-use crate::protocol::http1::RequestHead;
+use crate::protocol::hop_by_hop::ConnectionOption;
+use crate::protocol::message::RequestHead;
 use crate::stats::access_log::Line;
+use crate::stats::counters::ListenerCounters;
 use crate::stats::flags::ResponseFlag;
 
-/// One request's story.
+/// The record of one request. It is filled in as the request proceeds.
 #[derive(Debug)]
-pub(crate) struct Record<'a> {
+pub(crate) struct RequestRecord<'a> {
     pub(crate) started: Instant,
-    /// When the response was over.
+    /// When the relayed response ended.
     pub(crate) ended: Option<Instant>,
-    /// 0: no response was begun.
+    /// 0 until a response has started.
     pub(crate) status: u16,
-    /// Of a call of gRPC.
     pub(crate) grpc_status: Option<u16>,
     pub(crate) flag: Option<ResponseFlag>,
-    /// Why a try that failed was the last one, though another was wanted.
+    /// Why a failed attempt was not retried although the policy asked for it.
     pub(crate) retry_denied: Option<ResponseFlag>,
-    /// A phrase on what went wrong.
-    pub(crate) details: &'static str,
-    pub(crate) received: u64,
-    pub(crate) sent: u64,
-    /// What the client was told about its connection.
+    /// What went wrong, in words.
+    pub(crate) details: Cow<'static, str>,
+    pub(crate) bytes_received: u64,
+    pub(crate) bytes_sent: u64,
+    /// What the response announced about the client's connection.
     pub(crate) connection: ConnectionOption,
-    /// The response ended before its end.
-    pub(crate) broken_off: bool,
+    /// The response started but did not complete.
+    pub(crate) is_truncated: bool,
     pub(crate) route: Option<&'a Route>,
     pub(crate) upstream: Option<Rc<Upstream>>,
     pub(crate) endpoint: Option<Rc<Endpoint>>,
-    pub(crate) tries: u32,
+    pub(crate) attempts: u32,
     pub(crate) request_id: String,
-    /// What the route answers by itself.
-    pub(crate) own: Option<Own<'a>>,
-    /// What the config changes of the headers of an answer of our own.
-    pub(crate) changes: Vec<HeaderChange>,
 }
 
-impl Record<'_> {
+impl RequestRecord<'_> {
     pub(crate) fn new(started: Instant) -> Self {
         Self {
             started,
@@ -61,107 +56,117 @@ impl Record<'_> {
             grpc_status: None,
             flag: None,
             retry_denied: None,
-            details: "",
-            received: 0,
-            sent: 0,
+            details: Cow::Borrowed(""),
+            bytes_received: 0,
+            bytes_sent: 0,
             connection: ConnectionOption::Close,
-            broken_off: false,
+            is_truncated: false,
             route: None,
             upstream: None,
             endpoint: None,
-            tries: 0,
+            attempts: 0,
             request_id: String::new(),
-            own: None,
-            changes: Vec::new(),
         }
     }
 
-    /// Takes over what became of a try that had a record of its own.
-    pub(crate) fn take_over(&mut self, tried: Record<'_>) {
-        self.ended = tried.ended;
-        self.status = tried.status;
-        self.grpc_status = tried.grpc_status;
-        self.connection = tried.connection;
-        self.broken_off = tried.broken_off;
-        self.endpoint = tried.endpoint;
-        if let Some(flag) = tried.flag {
-            self.blame(flag, tried.details);
+    /// Records why the request failed, unless an earlier failure was recorded.
+    pub(crate) fn fail(&mut self, flag: ResponseFlag, details: &'static str) {
+        self.fail_with(Some(flag), details.into());
+    }
+
+    /// Records the flag and details of a local reply, unless an earlier failure was recorded.
+    pub(crate) fn fail_with_reply(&mut self, reply: &LocalReply) {
+        self.fail_with(reply.flag, reply.details.clone());
+    }
+
+    /// Records that the client disconnected, unless an earlier failure was recorded.
+    pub(crate) fn fail_with_disconnect(&mut self) {
+        let details = "the client disconnected";
+        self.fail(ResponseFlag::DownstreamTermination, details);
+    }
+
+    /// Records an expired `max_stream_duration`. It has a flag of its own in the access log, while
+    /// the client gets the same reply as for any other timeout.
+    pub(crate) fn note_timeout(&mut self, cause: Timeout) {
+        if cause == Timeout::MaxStreamDuration {
+            self.fail(ResponseFlag::StreamDuration, MAX_STREAM_DURATION_EXPIRED);
         }
     }
 
-    /// Notes why it went wrong; the first reason stands.
-    pub(crate) fn blame(&mut self, flag: ResponseFlag, details: &'static str) {
+    fn fail_with(&mut self, flag: Option<ResponseFlag>, details: Cow<'static, str>) {
         if self.flag.is_none() {
-            self.flag = Some(flag);
+            self.flag = flag;
             self.details = details;
         }
     }
 
-    fn flags(&self) -> impl Iterator<Item = ResponseFlag> {
-        let other = self
-            .retry_denied
-            .filter(|denied| Some(*denied) != self.flag);
-        self.flag.into_iter().chain(other)
+    /// Takes over the result of a hedged attempt, which has a record of its own.
+    pub(crate) fn merge(&mut self, attempt: RequestRecord<'_>) {
+        self.ended = attempt.ended;
+        self.status = attempt.status;
+        self.grpc_status = attempt.grpc_status;
+        self.connection = attempt.connection;
+        self.is_truncated = attempt.is_truncated;
+        self.endpoint = attempt.endpoint;
+        self.fail_with(attempt.flag, attempt.details);
     }
 
-    /// Counts it, now that it is over.
-    pub(crate) fn count(&self, counters: &crate::stats::counters::ListenerCounters, now: Instant) {
-        let took = now - self.started;
-        counters.time.record(took);
-        if let Some(class) = class_of(self.status) {
+    /// Adds the finished request to the metrics.
+    pub(crate) fn count(&self, counters: &ListenerCounters, ended: Instant) {
+        let duration = ended - self.started;
+        counters.time.record(duration);
+        if let Some(class) = status_class(self.status) {
             counters.responses[class].increment();
         }
-        if let Some(counter) = self
-            .route
-            .and_then(|route| counted(counters, &route.action))
-        {
-            counter.increment();
+        match self.route.map(|route| &route.action) {
+            Some(Action::Redirect(_)) => counters.redirects.increment(),
+            Some(Action::Respond(_)) => counters.direct_responses.increment(),
+            Some(Action::Forward(_)) | None => {}
         }
         for flag in self.flags() {
             counters.flags[flag.index()].increment();
         }
-        counters.bytes_received.add(self.received);
-        counters.bytes_sent.add(self.sent);
+        counters.bytes_received.add(self.bytes_received);
+        counters.bytes_sent.add(self.bytes_sent);
         if let Some(upstream) = &self.upstream {
-            upstream.counters().time.record(took);
+            upstream.counters().time.record(duration);
         }
     }
 
-    /// The line of the access log.
-    fn line(&self, head: &RequestHead, from: &From<'_>, now: Instant) -> Line {
-        let took = now - self.started;
-        let wall = SystemTime::now();
-        let mut line = Line::new(&timestamp(wall.checked_sub(took).unwrap_or(wall)));
-        line.text("listener", from.listener);
+    /// Writes the finished request to the access log.
+    pub(crate) fn write_access_log(
+        &self,
+        worker: &Worker,
+        listener: &WorkerListener,
+        peer: SocketAddr,
+        head: &RequestHead,
+        ended: Instant,
+    ) {
+        let trusted_hops = listener.trusted_hops(&worker.routing().config.defaults);
+        let client = client_address(&head.headers, peer.ip(), trusted_hops);
+        let duration = ended - self.started;
+        let now = SystemTime::now();
+        let mut line = Line::new(&timestamp(now.checked_sub(duration).unwrap_or(now)));
+        line.text("listener", &listener.active().label);
         line.text("method", head.method.as_str());
         line.text("host", &header(head, "host"));
         line.text("path", head.target());
-        line.text(
-            "protocol",
-            match head.version {
-                http::Version::HTTP_10 => "HTTP/1.0",
-                http::Version::HTTP_2 => "HTTP/2",
-                _ => "HTTP/1.1",
-            },
-        );
+        line.text("protocol", head.version_name());
         line.number("status", u64::from(self.status));
         if let Some(code) = self.grpc_status {
             line.number("grpc_status", u64::from(code));
         }
-        let flags = self
-            .flags()
-            .map(ResponseFlag::code)
-            .collect::<Vec<_>>()
-            .join(",");
+        let flags: Vec<_> = self.flags().map(ResponseFlag::code).collect();
+        let flags = flags.join(",");
         line.text("flags", if flags.is_empty() { "-" } else { &flags });
         if !self.details.is_empty() {
-            line.text("details", self.details);
+            line.text("details", &self.details);
         }
-        line.number("bytes_received", self.received);
-        line.number("bytes_sent", self.sent);
-        line.millis("duration_ms", took);
-        line.text("client", from.client);
-        line.text("peer", from.peer);
+        line.number("bytes_received", self.bytes_received);
+        line.number("bytes_sent", self.bytes_sent);
+        line.millis("duration_ms", duration);
+        line.text("client", &client.to_canonical().to_string());
+        line.text("peer", &peer.to_string());
         if let Some(route) = self.route {
             line.text("virtual_host", &route.virtual_host.to_string());
             line.number("route", route.index as u64);
@@ -174,43 +179,26 @@ impl Record<'_> {
         }
         if let Some(endpoint) = &self.endpoint {
             line.text("upstream", &endpoint.label);
-            line.number("tries", u64::from(self.tries));
+            line.number("attempts", u64::from(self.attempts));
+            // The name of the same field in 0.1.
+            line.number("tries", u64::from(self.attempts));
         }
         line.text("user_agent", &header(head, "user-agent"));
         line.text("request_id", &self.request_id);
-        line
+        worker.log.write(line);
+    }
+
+    fn flags(&self) -> impl Iterator<Item = ResponseFlag> {
+        let denied = self.retry_denied.filter(|flag| Some(*flag) != self.flag);
+        self.flag.into_iter().chain(denied)
     }
 }
 
-/// Writes a request of `peer` that ended then to the access log.
-pub(crate) fn log(
-    worker: &Worker,
-    slot: &WorkerListener,
-    peer: SocketAddr,
-    (head, record, now): (&RequestHead, &Record<'_>, Instant),
-) {
-    let trusted_hops = slot.trusted_hops(&worker.routing().config.defaults);
-    let client = client_address(&head.headers, peer.ip(), trusted_hops);
-    let from = From {
-        listener: &slot.active().label,
-        client: &client.to_canonical().to_string(),
-        peer: &peer.to_string(),
-    };
-    worker.log.write(record.line(head, &from, now));
-}
+/// The `details` that go with [`ResponseFlag::StreamDuration`].
+pub(crate) const MAX_STREAM_DURATION_EXPIRED: &str = "the route's max_stream_duration expired";
 
-/// Where a request came from.
-#[derive(Debug)]
-struct From<'a> {
-    listener: &'a str,
-    /// Whom it is from, through trusted proxies.
-    client: &'a str,
-    /// The other end of the connection.
-    peer: &'a str,
-}
-
-/// The index of a status among the classes from 1xx.
-pub(crate) fn class_of(status: u16) -> Option<usize> {
+/// The index of a status's class in the response counters, from 0 for 1xx.
+pub(crate) fn status_class(status: u16) -> Option<usize> {
     (100..600)
         .contains(&status)
         .then(|| usize::from(status / 100) - 1)

@@ -2,11 +2,11 @@
 //!
 //! Implements the precedence between the target and the `Host` header (RFC 9112, 3.2).
 
-use http::{HeaderValue, Method, Version, header};
-use proxy_config::compiled::UrlRules;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
+use proxy_config::compiled::{Rewrite, RewriteError, UrlRules};
 use proxy_config::{PathError, RequestPath, normalize_host};
 
-use crate::protocol::http1::{HeadError, RequestHead};
+use crate::protocol::message::{HeadError, RequestHead};
 
 /// A request's destination.
 #[derive(Debug, PartialEq, Eq)]
@@ -56,6 +56,24 @@ impl<'a> Target<'a> {
             path => RequestPath::new(path, rules).map_err(malformed)?,
         };
         Ok(Self { host, path, query })
+    }
+
+    /// The target that the upstream gets. `headers` are the ones that it gets.
+    pub(crate) fn rewrite(
+        &'a self,
+        rewrite: &'a Rewrite,
+        headers: &'a HeaderMap,
+    ) -> Result<Self, RewriteError> {
+        let single_value = |name: &HeaderName| {
+            let mut values = headers.get_all(name).iter();
+            let only = values.next().filter(|_| values.next().is_none());
+            only.and_then(|value| value.to_str().ok())
+        };
+        Ok(Self {
+            host: rewrite.host.apply(self.host, single_value),
+            path: RequestPath::from_normalized(rewrite.path.apply(&self.path)?),
+            query: self.query,
+        })
     }
 
     /// The target of CONNECT is a host and a port, and nothing else (RFC 9110, 9.3.6).

@@ -4,11 +4,14 @@
 //! upstream another. It never modifies a header.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
-use proxy_config::{Headers, first_scheme};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use proxy_config::compiled::{HttpListener, Route};
+use proxy_config::{Headers, RequestView, first_scheme};
 
-use super::forwarded::{Vouched, X_FORWARDED_PROTO};
+use super::forwarded::{X_FORWARDED_CLIENT_CERT, X_FORWARDED_PROTO};
+use super::target::Target;
 
 /// Headers that every request has in this view, whether or not the client sent them.
 pub(crate) const SUPPLIED: [&str; 2] = ["host", X_FORWARDED_PROTO];
@@ -16,30 +19,52 @@ pub(crate) const SUPPLIED: [&str; 2] = ["host", X_FORWARDED_PROTO];
 /// The received headers, without the values that cannot be trusted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TrustedHeaders<'a> {
-    pub(crate) headers: &'a HeaderMap,
+    pub(super) headers: &'a HeaderMap,
     /// The host of the request target, which overrides the `Host` header (RFC 9112, 3.2.2).
-    pub(crate) host: &'a str,
+    pub(super) host: &'a str,
     /// The scheme of the downstream connection.
-    pub(crate) scheme: &'static str,
-    /// Whether the peer is a trusted proxy, so that its `X-Forwarded-Proto` counts.
-    pub(crate) is_trusted: bool,
-    pub(crate) vouched: Vouched<'a>,
+    pub(super) scheme: &'static str,
+    /// The number of trusted proxies in front of this one. With any, `X-Forwarded-Proto` counts.
+    pub(crate) trusted_hops: u32,
+    pub(super) trusts_xfcc: bool,
 }
 
 impl TrustedHeaders<'_> {
+    /// The route that matches a request with these headers.
+    pub(crate) fn find_route<'l>(
+        &self,
+        listener: &'l HttpListener,
+        method: &Method,
+        target: &Target<'_>,
+    ) -> Option<&'l Arc<Route>> {
+        let found = listener.router.route(&RequestView {
+            host: target.host,
+            path: &target.path.normalized,
+            query: target.query.strip_prefix('?').unwrap_or_default(),
+            method: method.as_str(),
+            headers: self,
+        });
+        found.map(|found| found.route)
+    }
+
     /// The scheme that the client used towards the first proxy.
     pub(crate) fn first_scheme(&self) -> &'static str {
         first_scheme(&self.value(X_FORWARDED_PROTO).unwrap_or_default())
+    }
+
+    /// Whether a header is untrusted, and therefore treated as absent.
+    pub(crate) fn hides(&self, name: &str) -> bool {
+        !self.trusts_xfcc && name == X_FORWARDED_CLIENT_CERT
     }
 }
 
 impl Headers for TrustedHeaders<'_> {
     fn value(&self, name: &str) -> Option<Cow<'_, str>> {
-        let received = || joined_values(self.headers, name).filter(|_| !self.vouched.hides(name));
+        let received = || joined_values(self.headers, name).filter(|_| !self.hides(name));
         match name {
             "host" => Some(self.host.into()),
             X_FORWARDED_PROTO => {
-                let forwarded = self.is_trusted.then(received).flatten();
+                let forwarded = (self.trusted_hops > 0).then(received).flatten();
                 Some(forwarded.unwrap_or_else(|| self.scheme.into()))
             }
             _ => received(),
@@ -48,7 +73,7 @@ impl Headers for TrustedHeaders<'_> {
 
     fn names(&self, visit: &mut dyn FnMut(&str)) {
         let names = self.headers.keys().map(HeaderName::as_str);
-        let received = names.filter(|name| !SUPPLIED.contains(name) && !self.vouched.hides(name));
+        let received = names.filter(|name| !SUPPLIED.contains(name) && !self.hides(name));
         received.chain(SUPPLIED).for_each(visit);
     }
 }

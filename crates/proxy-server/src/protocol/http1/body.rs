@@ -7,9 +7,9 @@
 use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
 
-use super::framing::Framing;
 use super::head::LineEnds;
 use super::trailers::{TRAILER_BYTES_MAX, parse_trailers};
+use crate::protocol::message::{BodyError, Framing, Step};
 
 /// The limit of a chunk size line, including its extensions.
 const SIZE_LINE_BYTES_MAX: usize = 4096;
@@ -17,34 +17,6 @@ const SIZE_LINE_BYTES_MAX: usize = 4096;
 const EXTENSION_BYTES_MAX: usize = 16 * 1024;
 /// More hex digits exceed 60 bits, and no body is that large.
 const SIZE_DIGITS_MAX: usize = 15;
-
-/// Why receiving a body failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BodyError {
-    /// The chunk framing or the trailers are invalid.
-    #[error("{0}")]
-    Malformed(&'static str),
-    /// It is longer than its route takes; only who knows the route says so.
-    #[error("the body is too large")]
-    TooLarge,
-    /// The connection closed before the end of the body.
-    #[error("the body ended early")]
-    Truncated,
-    /// The sender reset the stream (HTTP/2).
-    #[error("the stream was reset")]
-    Reset,
-}
-
-/// What a body has available.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
-    /// This many bytes of data, at least 1. Use them, then consume them.
-    Data(usize),
-    /// Nothing yet: wait for more input.
-    Pending,
-    /// The body is complete.
-    End,
-}
 
 #[derive(Debug)]
 enum DecoderState {

@@ -4,25 +4,10 @@
 //! For requests this is stricter than the RFC: anything that two parsers could read differently is
 //! rejected.
 
-use std::time::Duration;
+use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use http::{HeaderMap, HeaderName, Method, Version};
 
-use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Version};
-
-use super::head::{HeadError, RequestHead, ResponseHead};
-
-/// How the end of a body is marked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Framing {
-    /// There is no body.
-    Empty,
-    /// A known length, at least 1.
-    Length(u64),
-    /// An unknown length: chunks in HTTP/1.1, frames in HTTP/2.
-    Chunked,
-    /// The connection closes (responses only).
-    UntilClose,
-}
+use crate::protocol::message::{Framing, HeadError, RequestHead, ResponseHead, parse_length};
 
 impl Framing {
     fn from_length(length: u64) -> Self {
@@ -127,69 +112,6 @@ fn check_request_coding(headers: &HeaderMap) -> Result<(), HeadError> {
     }
 }
 
-/// Whether a `Content-Length` value is safe to forward.
-pub(crate) fn is_valid_length(value: &[u8]) -> bool {
-    parse_length(value).is_some()
-}
-
-/// Digits only: no sign, no space, no list.
-fn parse_length(value: &[u8]) -> Option<u64> {
-    if value.is_empty() || value.len() > 19 || !value.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    // Nineteen digits fit.
-    Some(
-        value
-            .iter()
-            .fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0')),
-    )
-}
-
-/// The tokens of all `Connection` fields, in their original case. Values that are not text are
-/// skipped.
-pub(crate) fn connection_tokens(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    headers.get_all(CONNECTION).iter().flat_map(tokens)
-}
-
-/// Like [`connection_tokens`], but skips the common value `keep-alive` without splitting it.
-pub(crate) fn tokens_except_keep_alive(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let values = headers.get_all(CONNECTION).iter();
-    values
-        .filter(|value| *value != "keep-alive")
-        .flat_map(tokens)
-}
-
-fn tokens(value: &HeaderValue) -> impl Iterator<Item = &str> {
-    let tokens = value.to_str().unwrap_or_default().split(',');
-    tokens.map(str::trim).filter(|token| !token.is_empty())
-}
-
-/// Whether the sender closes the connection after this message.
-pub(crate) fn wants_close(headers: &HeaderMap) -> bool {
-    tokens_except_keep_alive(headers).any(|token| token.eq_ignore_ascii_case("close"))
-}
-
-/// Whether an HTTP/1.0 sender asks to keep the connection.
-pub(crate) fn wants_keep_alive(headers: &HeaderMap) -> bool {
-    connection_tokens(headers).any(|token| token.eq_ignore_ascii_case("keep-alive"))
-}
-
-/// How long the sender keeps an idle connection open, by `Keep-Alive: timeout=SECONDS`.
-pub(crate) fn keep_alive_timeout(headers: &HeaderMap) -> Option<Duration> {
-    static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
-    let parameters = headers.get_all(&KEEP_ALIVE).iter().flat_map(tokens);
-    let parameters = parameters.flat_map(|parameter| parameter.split(';'));
-    let timeouts = parameters.filter_map(|parameter| {
-        let (name, value) = parameter.split_once('=')?;
-        let seconds = value.trim().trim_matches('"').parse().ok()?;
-        let timeout = Duration::try_from_secs_f64(seconds).ok()?;
-        name.trim()
-            .eq_ignore_ascii_case("timeout")
-            .then_some(timeout)
-    });
-    timeouts.min()
-}
-
 #[cfg(test)]
 mod tests {
     use http::StatusCode;
@@ -283,29 +205,5 @@ mod tests {
         assert_eq!(of(Method::GET, 200, &both), Ok(Framing::Chunked));
         let differing = [("content-length", "5"), ("content-length", "6")];
         assert!(of(Method::GET, 200, &differing).is_err());
-    }
-
-    #[test]
-    fn parses_keep_alive_timeouts_as_servers_write_them() {
-        for (value, millis) in [
-            ("timeout=5", Some(5000)),
-            ("max=100, Timeout = \"2\"", Some(2000)),
-            ("timeout=0.5; max=3", Some(500)),
-            ("timeout=9, timeout=0", Some(0)),
-            ("max=5", None),
-            ("timeout=-1", None),
-            ("timeout=inf", None),
-        ] {
-            let found = keep_alive_timeout(&map(&[("keep-alive", value)]));
-            assert_eq!(found, millis.map(Duration::from_millis), "{value}");
-        }
-    }
-
-    #[test]
-    fn connection_is_a_list_of_tokens() {
-        let headers = map(&[("connection", "Keep-Alive, x-a"), ("connection", " CLOSE ")]);
-        assert!(wants_close(&headers) && wants_keep_alive(&headers));
-        assert_eq!(connection_tokens(&headers).count(), 3);
-        assert!(!wants_close(&map(&[("connection", "closed")])));
     }
 }

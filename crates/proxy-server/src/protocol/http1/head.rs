@@ -5,48 +5,11 @@ use std::mem::MaybeUninit;
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 
-use super::connection_tokens;
+use crate::protocol::hop_by_hop::connection_tokens;
+use crate::protocol::message::{FIELDS_MAX, HeadError, RequestHead, ResponseHead, check_target};
 
-/// A request head with more fields is rejected.
-pub(crate) const FIELDS_MAX: usize = 100;
 /// The limit of tokens in a request's `Connection` fields.
 const CONNECTION_TOKENS_MAX: usize = 32;
-/// A longer path gets a 414, because regular expressions may scan all of it. The query is limited
-/// only by the size of the head.
-const PATH_BYTES_MAX: usize = 16 * 1024;
-
-/// Why a head is rejected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum HeadError {
-    /// It is invalid, or two parsers could read it differently.
-    #[error("{0}")]
-    Malformed(&'static str),
-    /// It has too many bytes or fields.
-    #[error("the header section is too large")]
-    TooLarge,
-    /// The target alone is too long.
-    #[error("the request target is too long")]
-    TargetTooLong,
-    /// Neither HTTP/1.0 nor HTTP/1.1.
-    #[error("the HTTP version is not supported on this port")]
-    Version,
-    /// A transfer coding other than `chunked`.
-    #[error("the transfer coding is not supported")]
-    TransferCoding,
-}
-
-impl HeadError {
-    /// Turns `TooLarge` into `TargetTooLong` if the limit was reached within the request target.
-    pub(crate) fn refine_for_request(self, received: &[u8], limits: HeadLimits) -> Self {
-        let within = &received[..received.len().min(limits.bytes_max)];
-        match self {
-            Self::TooLarge if within.contains(&b' ') && !within.contains(&b'\n') => {
-                Self::TargetTooLong
-            }
-            _ => self,
-        }
-    }
-}
 
 /// The limits for finding a head.
 #[derive(Debug, Clone, Copy)]
@@ -64,64 +27,6 @@ pub(crate) enum LineEnds {
     Strict,
     /// Also a bare LF, which old upstreams send.
     Lenient,
-}
-
-/// A request head.
-#[derive(Debug, Clone)]
-pub(crate) struct RequestHead {
-    pub(crate) method: Method,
-    /// As received: UTF-8 without white space, ASCII control characters and `#`.
-    pub(crate) target: Bytes,
-    pub(crate) version: Version,
-    pub(crate) headers: HeaderMap,
-    /// The whole head as received, to restore the case of its names. Empty for HTTP/2.
-    pub(crate) raw: Bytes,
-}
-
-impl Default for RequestHead {
-    fn default() -> Self {
-        Self {
-            method: Method::GET,
-            target: Bytes::new(),
-            version: Version::HTTP_11,
-            headers: HeaderMap::new(),
-            raw: Bytes::new(),
-        }
-    }
-}
-
-impl RequestHead {
-    /// The target as text.
-    pub(crate) fn target(&self) -> &str {
-        std::str::from_utf8(&self.target).expect("the parser accepts only UTF-8")
-    }
-}
-
-/// A response head.
-#[derive(Debug)]
-pub(crate) struct ResponseHead {
-    pub(crate) status: StatusCode,
-    /// The reason phrase as received.
-    pub(crate) reason: Bytes,
-    pub(crate) version: Version,
-    pub(crate) headers: HeaderMap,
-    /// The whole head as received, if the case of its names is to be preserved.
-    pub(crate) raw: Option<Bytes>,
-    /// It needed lenient parsing, so its sender may disagree about its framing.
-    pub(crate) is_repaired: bool,
-}
-
-impl Default for ResponseHead {
-    fn default() -> Self {
-        Self {
-            status: StatusCode::OK,
-            reason: Bytes::new(),
-            version: Version::HTTP_11,
-            headers: HeaderMap::new(),
-            raw: None,
-            is_repaired: false,
-        }
-    }
 }
 
 /// Splits a complete head off the front of `buffer`, or returns `None` if more bytes are needed.
@@ -171,24 +76,6 @@ fn find_end(buffer: &[u8], from: usize, ends: LineEnds) -> Result<Option<usize>,
         }
     }
     Ok(None)
-}
-
-/// Rejects a request target whose path is too long, or that is not a URI. Whether it may contain
-/// raw UTF-8 depends on the listener, and is checked during routing.
-pub(crate) fn check_target(target: &str) -> Result<(), HeadError> {
-    let path = &target[..target.find('?').unwrap_or(target.len())];
-    if path.len() > PATH_BYTES_MAX {
-        return Err(HeadError::TargetTooLong);
-    }
-    // Clients never send `#`, some servers treat `\` in a path as `/`, and RFC 3986 forbids the
-    // rest.
-    let is_forbidden = |byte: u8| byte.is_ascii_control() || byte == b' ' || byte == b'#';
-    if target.bytes().any(is_forbidden) || path.contains('\\') {
-        return Err(HeadError::Malformed(
-            "the request target contains a character that is invalid in a URI",
-        ));
-    }
-    Ok(())
 }
 
 /// Parses the result of [`take_head`] into `head`, reusing its header map.
@@ -337,6 +224,7 @@ fn head_error(error: httparse::Error, first_line: &'static str) -> HeadError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::message::PATH_BYTES_MAX;
 
     const STRICT: HeadLimits = HeadLimits {
         bytes_max: 1024,

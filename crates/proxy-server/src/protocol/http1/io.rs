@@ -9,19 +9,19 @@ use bytes::Bytes;
 use http::{HeaderMap, Method};
 use proxy_config::compiled::HttpOptions;
 
-use crate::http::forward::headers::{
-    ResponseOptions, wants_trailers, write_interim, write_response, write_upgrade_response,
-};
-use crate::http::forward::upgrade::Upgrade;
+use super::body::{BodyDecoder, write_chunk_end, write_chunk_start};
+use super::case::restore_case;
+use super::framing::response_framing;
+use super::head::{HeadLimits, LineEnds, parse_response, take_head};
+use super::response::{write_interim, write_response, write_upgrade_response};
+use super::trailers::write_trailers;
 use crate::net::io::{ReadSize, Reader, Writer};
-use crate::protocol::http1::{
-    BodyDecoder, BodyError, Framing, HeadLimits, LineEnds, RequestHead, ResponseHead, Step,
-    parse_response, response_framing, restore_case, take_head, write_chunk_end, write_chunk_start,
-    write_trailers,
-};
+use crate::protocol::hop_by_hop::wants_trailers;
 use crate::protocol::io::{
     BodySink, BodySource, RequestBody, ResponseError, ResponseReader, ResponseWriter,
 };
+use crate::protocol::message::{BodyError, Framing, RequestHead, ResponseHead, Step, Upgrade};
+use crate::protocol::response::ResponseOptions;
 
 /// Bodies longer than this use large reads.
 const LARGE_BODY_BYTES: u64 = 16 * 1024;

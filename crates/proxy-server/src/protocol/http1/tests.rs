@@ -4,6 +4,9 @@ use bytes::BytesMut;
 use proptest::prelude::*;
 
 use super::*;
+use crate::protocol::message::{
+    BodyError, FIELDS_MAX, Framing, HeadError, RequestHead, ResponseHead, Step,
+};
 
 const LIMITS: HeadLimits = HeadLimits {
     bytes_max: 512,

@@ -1,11 +1,11 @@
 //! Parses and writes the trailers of a chunked body.
 
 use bytes::{Buf, BytesMut};
-use http::{HeaderMap, HeaderName, header};
+use http::HeaderMap;
 
-use super::body::BodyError;
 use super::head::{HeadLimits, LineEnds, fill_header_map, take_head};
-use crate::protocol::lookalikes::{is_proxy_controlled, normalized};
+use crate::protocol::message::BodyError;
+use crate::protocol::trailers::is_allowed_trailer;
 
 pub(crate) const TRAILER_BYTES_MAX: usize = 16 * 1024;
 const TRAILER_FIELDS_MAX: usize = 32;
@@ -67,65 +67,6 @@ pub(crate) fn write_trailers(out: &mut Vec<u8>, trailers: Option<&HeaderMap>) {
         }
     }
     out.extend_from_slice(b"\r\n");
-}
-
-/// The kind of message that trailers belong to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MessageKind {
-    Request,
-    /// gRPC services may use any name for trailing metadata, and the upstream could have sent the
-    /// same fields in the head.
-    Response,
-}
-
-/// Removes the trailers that must not be sent over HTTP/2.
-pub(crate) fn without_forbidden(trailers: HeaderMap, kind: MessageKind) -> HeaderMap {
-    let may_pass = |name: &HeaderName| match kind {
-        MessageKind::Request => is_allowed_trailer(name),
-        MessageKind::Response => !is_framing_field(name),
-    };
-    if trailers.keys().all(may_pass) {
-        return trailers;
-    }
-    let fields = trailers.iter().filter(|(name, _)| may_pass(name));
-    let fields = fields.map(|(name, value)| (name.clone(), value.clone()));
-    fields.collect()
-}
-
-/// Excludes fields that frame, route or authenticate a message, or identify its sender. A recipient
-/// that merged them into the head would see a different message than the one that was checked.
-fn is_allowed_trailer(name: &HeaderName) -> bool {
-    if let Some(read) = normalized(name) {
-        return !is_proxy_controlled(&read) && is_allowed_trailer(&read);
-    }
-    let identifies_sender = matches!(
-        *name,
-        header::AUTHORIZATION | header::COOKIE | header::SET_COOKIE | header::FORWARDED
-    ) || matches!(
-        name.as_str(),
-        "x-envoy-original-path" | "x-real-ip" | "x-request-id"
-    ) || name.as_str().starts_with("x-forwarded-");
-    !identifies_sender && !is_framing_field(name)
-}
-
-/// Whether a field describes the message's format, its target or the current hop.
-fn is_framing_field(name: &HeaderName) -> bool {
-    matches!(
-        *name,
-        header::CONNECTION
-            | header::CONTENT_ENCODING
-            | header::CONTENT_LENGTH
-            | header::CONTENT_RANGE
-            | header::CONTENT_TYPE
-            | header::EXPECT
-            | header::HOST
-            | header::PROXY_AUTHENTICATE
-            | header::PROXY_AUTHORIZATION
-            | header::TE
-            | header::TRAILER
-            | header::TRANSFER_ENCODING
-            | header::UPGRADE
-    ) || matches!(name.as_str(), "keep-alive" | "proxy-connection")
 }
 
 #[cfg(test)]

@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use h2::{Reason, SendStream};
 use http::HeaderMap;
 
-use crate::protocol::http1::{MessageKind, without_forbidden};
 use crate::protocol::io::{BodySink, BodySource};
+use crate::protocol::trailers::{MessageKind, without_forbidden};
 
 /// A chunk below this size may be buffered until the next one.
 const SMALL_CHUNK_BYTES: usize = 1024;

@@ -8,11 +8,9 @@ use h2::ext::Protocol;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Version, header};
 
-use crate::protocol::http1::{
-    FIELDS_MAX, Framing, HeadError, RequestHead, check_target, is_proxy_controlled,
-    remove_lookalikes,
-};
-use crate::protocol::http2::{INVALID_NAME, has_invalid_name};
+use super::fields::{INVALID_NAME, has_invalid_name};
+use crate::protocol::lookalikes::{is_proxy_controlled, remove_lookalikes};
+use crate::protocol::message::{FIELDS_MAX, Framing, HeadError, RequestHead, check_target};
 
 /// Returns the head, and either the framing of its body or why the head is invalid.
 pub(crate) fn request_head(

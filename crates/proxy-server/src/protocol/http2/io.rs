@@ -12,19 +12,17 @@ use h2::Reason;
 use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header};
 
-use crate::http::forward::headers::{ResponseOptions, interim_fields, response_fields};
-use crate::http::forward::upgrade::Upgrade;
+use super::body_writer::{Http2BodyWriter, closed};
+use super::fields::{INVALID_NAME, has_invalid_name};
+use super::inbox::{Body, PendingResponse};
+use super::opener::{ResponseLimits, StreamOpener};
 use crate::net::timer::Progress;
-use crate::protocol::http1::{
-    BodyError, Framing, HeadError, MessageKind, RequestHead, ResponseHead, Step,
-};
-use crate::protocol::http2::{
-    Body, INVALID_NAME, PendingResponse, ResponseLimits, StreamOpener, has_invalid_name,
-};
 use crate::protocol::io::{BodySource, RequestBody, ResponseError, ResponseReader, ResponseWriter};
-
-pub(crate) use crate::protocol::http2::body_writer::Http2BodyWriter;
-use crate::protocol::http2::body_writer::closed;
+use crate::protocol::message::{
+    BodyError, Framing, HeadError, RequestHead, ResponseHead, Step, Upgrade,
+};
+use crate::protocol::response::{ResponseOptions, interim_fields, response_fields};
+use crate::protocol::trailers::MessageKind;
 
 /// The error text for a stream that `h2` has reset because of the peer.
 const PROTOCOL_VIOLATION: &str = "HTTP/2 protocol violation";
@@ -407,7 +405,7 @@ fn classify_error(error: &h2::Error) -> ResponseError {
         ResponseError::StreamReset
     } else if error.is_library() {
         tracing::debug!(%error, "malformed HTTP/2 response from an upstream");
-        ResponseError::Malformed(HeadError::Malformed("HTTP/2 protocol violation"))
+        ResponseError::Malformed(HeadError::Malformed(PROTOCOL_VIOLATION))
     } else {
         ResponseError::ConnectionClosed
     }

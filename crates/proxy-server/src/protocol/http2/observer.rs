@@ -9,11 +9,11 @@ use h2::Reason;
 use tokio::time::Instant;
 
 use super::PREFACE;
-use super::allowance::TokenBucket;
 use super::frames::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, Event, HEADER_BYTES, HEADERS, Header, PADDED,
     RST_STREAM, Scanner, TYPE_OFFSET,
 };
+use super::token_bucket::TokenBucket;
 
 /// A DATA frame below this size costs much more memory in `h2`'s queue than it has bytes: a queue
 /// entry, and the whole read buffer that it points into.

@@ -1,101 +1,93 @@
-//! Gets the connection or stream for one attempt.
-//!
-//! Owns the choice of HTTP version and whether the connection is private. Never sends the request.
+//! Gets the connection or stream for one attempt: chooses the HTTP version, and whether the
+//! connection is private to the client.
 
-use http::Method;
 use proxy_config::compiled::UpstreamHttp;
 
 use crate::cluster::{
     ConnectDeadline, ConnectError, Connection, ConnectionScope, Negotiated, Reuse, StreamSlot,
-    Upstream, acquire_stream, connect,
+    acquire_stream, connect,
 };
-use crate::http::forward::upgrade::Upgrade;
-use crate::http::request::deadlines::Job;
-use crate::http::route::own_host;
+use crate::http::forward::request::UpstreamRequest;
 use crate::net::timer::Timer;
-use crate::protocol::grpc;
-use crate::protocol::http1::Framing;
+use crate::protocol::message::Upgrade;
 
-/// Where a try can send its request.
+/// The transport of an attempt.
 #[derive(Debug)]
 pub(super) enum Opened {
     Http1(Connection),
     Http2(StreamSlot),
-    /// No HTTP is spoken there.
-    Bytes(Connection),
+    /// For CONNECT.
+    Tcp(Connection),
 }
 
-/// `is_wary`: no idle connection will do.
+/// `needs_new_connection` rules out the pooled ones.
 pub(super) async fn open(
-    job: &Job<'_>,
+    request: &UpstreamRequest<'_>,
     timer: &mut Timer,
-    (upstream, endpoint): (&Upstream, usize),
-    is_wary: bool,
+    endpoint: usize,
+    needs_new_connection: bool,
 ) -> Result<Opened, ConnectError> {
-    let limit = ConnectDeadline(&|| job.wait_limit());
-    // By its own name an endpoint is called where nothing else is said.
-    let host = upstream.auto_sni(job.additions.target.host);
-    let host = host.filter(|_| own_host(job, &upstream.endpoints[endpoint]).is_none());
-    if job.authenticates_connection {
-        job.session.pin(&upstream.endpoints[endpoint]);
+    let (context, upstream) = (request.context, request.upstream);
+    let deadline = ConnectDeadline(&|| context.deadlines.before_attempt().map(|it| it.at));
+    let (session, chosen) = (&context.connection.session, &upstream.endpoints[endpoint]);
+    // Without an SNI from the request, the endpoint's own name is used.
+    let sni = upstream.auto_sni(request.target.host);
+    let sni = sni.filter(|_| request.endpoint_host(chosen).is_none());
+    if request.authenticates_connection {
+        session.pin(chosen);
     }
-    let owner = job.session.owner_at(&upstream.endpoints[endpoint]);
-    let whose = ConnectionScope {
-        addresses: Some(&job.between),
-        host: host.as_deref(),
+    let owner = session.owner_at(chosen);
+    let scope = |http1_only| ConnectionScope {
+        addresses: Some(&context.connection.addresses),
+        host: sni.as_deref(),
         owner: owner.as_ref(),
-        http1_only: false,
+        http1_only,
     };
-    if job.additions.switches_to(Upgrade::Connect) {
-        return connect(upstream, endpoint, Reuse::Never(whose), timer, limit)
-            .await
-            .map(Opened::Bytes);
+    let upgrade = request.upgrade.as_ref().map(|handshake| handshake.upgrade);
+    if upgrade == Some(Upgrade::Connect) {
+        let reuse = Reuse::Never(scope(false));
+        let connection = connect(upstream, endpoint, reuse, timer, deadline).await;
+        return connection.map(Opened::Tcp);
     }
-    let wanted = |http1_only| match is_wary {
-        true => Reuse::Never(ConnectionScope {
-            http1_only,
-            ..whose
-        }),
-        false => Reuse::Allowed(ConnectionScope {
-            http1_only,
-            ..whose
-        }),
+    let reuse = |http1_only| match needs_new_connection {
+        true => Reuse::Never(scope(http1_only)),
+        false => Reuse::Allowed(scope(http1_only)),
     };
     let is_auto = upstream.cluster.http == UpstreamHttp::Auto;
     // Servers refuse connection-based authentication over HTTP/2 (RFC 9113, 7: HTTP_1_1_REQUIRED).
-    let needs_http1 = is_auto && owner.is_some() && !grpc::is_call(job.head);
+    let needs_http1 = is_auto && owner.is_some() && !request.is_grpc;
     if upstream.cluster.http != UpstreamHttp::H1 && !needs_http1 {
-        let place = match Box::pin(acquire_stream(
+        let acquiring = Box::pin(acquire_stream(
             upstream,
-            (endpoint, wanted(false)),
+            (endpoint, reuse(false)),
             timer,
-            limit,
-        ))
-        .await?
-        {
+            deadline,
+        ));
+        let slot = match acquiring.await? {
             Negotiated::Http1(connection) => return Ok(Opened::Http1(connection)),
-            Negotiated::Http2(place) => place,
+            Negotiated::Http2(slot) => slot,
         };
-        let is_upgrade = job.additions.switching.is_some();
-        if !(is_auto && is_upgrade) || Box::pin(can_upgrade(job, &place, timer)).await? {
-            return Ok(Opened::Http2(place));
+        let may_fall_back = is_auto && upgrade.is_some();
+        if !may_fall_back || Box::pin(can_upgrade(request, &slot, timer, deadline)).await? {
+            return Ok(Opened::Http2(slot));
         }
     }
-    let connection = connect(upstream, endpoint, wanted(is_auto), timer, limit).await;
+    let connection = connect(upstream, endpoint, reuse(is_auto), timer, deadline).await;
     connection.map(Opened::Http1)
 }
 
-/// Whether this upgrade can be made on an HTTP/2 stream (RFC 8441).
+/// Whether the request's upgrade can be made on an HTTP/2 stream (RFC 8441).
 async fn can_upgrade(
-    job: &Job<'_>,
-    place: &StreamSlot,
+    request: &UpstreamRequest<'_>,
+    slot: &StreamSlot,
     timer: &mut Timer,
+    deadline: ConnectDeadline<'_>,
 ) -> Result<bool, ConnectError> {
-    if job.additions.framing != Framing::Empty || job.head.method != Method::GET {
+    if !request.fits_extended_connect() {
         return Ok(false);
     }
-    let supported = timer
-        .until(|| job.wait_limit(), place.supports_extended_connect())
-        .await;
-    supported.map_err(|_| ConnectError::DeadlineExceeded)
+    let is_supported = timer.until(deadline.0, slot.supports_extended_connect());
+    is_supported
+        .await
+        .map_err(|_| ConnectError::DeadlineExceeded)
 }

@@ -1,7 +1,6 @@
 //! Tests of the request head that upstreams receive.
 
-use bytes::Bytes;
-use http::{HeaderName, StatusCode};
+use http::HeaderName;
 use proxy_config::RequestPath;
 
 use super::*;
@@ -25,45 +24,24 @@ fn request(method: Method, fields: &[(&'static str, &str)], framing: Framing) ->
         path: RequestPath::from_normalized("/p".into()),
         query: "?q",
     };
-    let add = Additions {
-        scheme: "http",
+    let outgoing = OutgoingHead {
+        head: &head,
+        host: target.host,
         target: &target,
-        original: None,
+        original_target: None,
         framing,
-        peer: "1.2.3.4",
-        trusted: false,
-        vouched: Vouched::default(),
+        peer_ip: "1.2.3.4",
+        scheme: "http",
+        trusts_proto: false,
+        trusts_xfcc: false,
+        xfcc_element: None,
         request_id: "id",
         forwards_expect: false,
-        switching: None,
+        upgrade: None,
     };
     let mut out = Vec::new();
-    write_request(&mut out, &head, add.target.host, &add);
+    outgoing.write_http1(&mut out);
     String::from_utf8(out).unwrap()
-}
-
-fn response(
-    method: Method,
-    status: u16,
-    fields: &[(&'static str, &str)],
-    framing: Framing,
-) -> String {
-    let head = ResponseHead {
-        status: StatusCode::from_u16(status).unwrap(),
-        reason: Bytes::from_static(b"Why"),
-        headers: map(fields),
-        ..ResponseHead::default()
-    };
-    let mut clock = WallClock::default();
-    let options = ResponseOptions {
-        framing,
-        connection: ConnectionOption::KeepAlive,
-        clock: &mut clock,
-    };
-    let mut out = Vec::new();
-    write_response(&mut out, &method, &head, options);
-    let now = clock.date();
-    String::from_utf8(out).unwrap().replace(now, "now")
 }
 
 #[test]
@@ -122,51 +100,5 @@ fn forwarded_fields_are_appended_and_cannot_be_forged() {
         "content-length: 0\r\n",
     ] {
         assert_eq!(written.matches(expected).count(), 1, "{written}");
-    }
-}
-
-#[test]
-fn response_gets_new_framing() {
-    let fields = [
-        ("connection", "x-hop"),
-        ("x-hop", "1"),
-        ("transfer-encoding", "chunked"),
-        ("content-length", "9"),
-        ("server", "s"),
-    ];
-    assert_eq!(
-        response(Method::GET, 200, &fields, Framing::Length(5)),
-        "HTTP/1.1 200 Why\r\nserver: s\r\ndate: now\r\ncontent-length: 5\r\n\r\n"
-    );
-    let dated = response(Method::GET, 200, &[("date", "then")], Framing::Chunked);
-    assert_eq!(
-        dated,
-        "HTTP/1.1 200 Why\r\ndate: then\r\ntransfer-encoding: chunked\r\n\r\n"
-    );
-}
-
-#[test]
-fn bodiless_response_keeps_the_length_of_the_omitted_body() {
-    let sized = [("content-length", "5"), ("date", "d")];
-    let of = |method, status| response(method, status, &sized, Framing::Empty);
-    assert!(of(Method::HEAD, 200).contains("content-length: 5\r\n"));
-    assert!(of(Method::GET, 304).contains("content-length: 5\r\n"));
-    assert!(!of(Method::GET, 204).contains("content-length"));
-    assert!(of(Method::GET, 200).contains("content-length: 0\r\n"));
-    assert!(!response(Method::HEAD, 200, &[], Framing::Empty).contains("content-length"));
-}
-
-#[test]
-fn bodiless_response_drops_an_invalid_length() {
-    for (value, passes) in [("5", true), ("5, 7", false), ("-5", false), ("+5", false)] {
-        let head = response(
-            Method::HEAD,
-            200,
-            &[("content-length", value)],
-            Framing::Empty,
-        );
-        let line = format!("content-length: {value}\r\n");
-        assert_eq!(head.contains(&line), passes, "{head}");
-        assert_eq!(head.contains("content-length"), passes, "{head}");
     }
 }

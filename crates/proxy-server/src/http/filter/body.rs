@@ -1,0 +1,203 @@
+//! Passes a body through its filters.
+//!
+//! [`FilteredBody`] is a body source like any other, so the code that uploads and relays bodies does
+//! not know about filters. It reads the next chunk only when the previous one has been consumed,
+//! which preserves back-pressure. Without filters it delegates every call and copies nothing.
+
+use std::future::poll_fn;
+use std::task::{Context, Poll, Waker, ready};
+
+use bytes::{Buf as _, Bytes};
+use http::HeaderMap;
+
+use super::api::{BodyChunk, BodyFilter};
+use crate::http::reply::LocalReply;
+use crate::protocol::io::{BodySource, RequestBody};
+use crate::protocol::message::{BodyError, Framing, Step};
+
+/// The filters of one body, in the order in which they see it. Empty, it does not allocate.
+#[derive(Default)]
+pub(crate) struct BodyFilters(Option<Box<FilterState>>);
+
+/// The filters, and the chunk that is passing through them.
+#[derive(Default)]
+struct FilterState {
+    filters: Vec<Box<dyn BodyFilter>>,
+    chunk: BodyChunk,
+    /// The filter that gets `chunk` next; `None` when it has passed them all.
+    next: Option<usize>,
+    /// Bytes taken from the source.
+    bytes_read: u64,
+    is_rejected: bool,
+    reply: Option<Box<LocalReply>>,
+}
+
+impl BodyFilters {
+    pub(super) fn push(&mut self, filter: Option<Box<dyn BodyFilter>>) {
+        if let Some(filter) = filter {
+            self.0.get_or_insert_default().filters.push(filter);
+        }
+    }
+
+    /// The framing of the filtered body. Its length is unknown if any filter may change it.
+    pub(crate) fn output_framing(&self, input: Framing) -> Framing {
+        match &self.0 {
+            Some(state) if !state.filters.iter().all(|it| it.preserves_length()) => {
+                Framing::Chunked
+            }
+            _ => input,
+        }
+    }
+
+    /// Filters a body that is complete in memory.
+    pub(super) async fn apply(self, data: Bytes) -> Result<Bytes, Box<LocalReply>> {
+        let mut chunk = BodyChunk {
+            data,
+            is_last: true,
+            trailers: None,
+        };
+        for mut filter in self.0.into_iter().flat_map(|state| state.filters) {
+            poll_fn(|cx| filter.poll_chunk(cx, &mut chunk)).await?;
+        }
+        Ok(chunk.data)
+    }
+}
+
+impl FilterState {
+    /// Runs the filters that have not seen the current chunk.
+    fn poll_filters(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
+        while let Some(index) = self.next {
+            if self.is_rejected {
+                return Poll::Ready(Err(BodyError::Rejected));
+            }
+            match ready!(self.filters[index].poll_chunk(cx, &mut self.chunk)) {
+                Ok(()) => self.next = Some(index + 1).filter(|next| *next < self.filters.len()),
+                Err(reply) => (self.is_rejected, self.reply) = (true, Some(reply)),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn step(&mut self, source: &mut impl BodySource) -> Result<Step, BodyError> {
+        loop {
+            // A no-op waker is enough: a caller that wants to wait calls `fill`, which polls again.
+            let polled = self.poll_filters(&mut Context::from_waker(Waker::noop()))?;
+            if polled.is_pending() {
+                return Ok(Step::Pending);
+            }
+            if !self.chunk.data.is_empty() {
+                return Ok(Step::Data(self.chunk.data.len()));
+            }
+            if self.chunk.is_last {
+                return Ok(Step::End);
+            }
+            match source.step()? {
+                Step::Pending => return Ok(Step::Pending),
+                Step::Data(count) => {
+                    self.bytes_read += count as u64;
+                    self.chunk.data = source.take(count);
+                    self.chunk.is_last = source.is_finished();
+                }
+                Step::End => self.chunk.is_last = true,
+            }
+            if self.chunk.is_last {
+                self.chunk.trailers = source.take_trailers();
+            }
+            self.next = Some(0);
+        }
+    }
+}
+
+/// The output of a body's filters.
+pub(crate) struct FilteredBody<'a, S> {
+    source: &'a mut S,
+    state: Option<Box<FilterState>>,
+}
+
+impl<'a, S> FilteredBody<'a, S> {
+    pub(crate) fn new(source: &'a mut S, filters: BodyFilters) -> Self {
+        Self {
+            source,
+            state: filters.0,
+        }
+    }
+
+    /// The size of the filters' input so far; `None` if there are no filters.
+    pub(crate) fn bytes_read(&self) -> Option<u64> {
+        self.state.as_ref().map(|state| state.bytes_read)
+    }
+
+    /// The reply of the filter that caused a [`BodyError::Rejected`].
+    pub(crate) fn take_reply(&mut self) -> Option<Box<LocalReply>> {
+        self.state.as_mut()?.reply.take()
+    }
+}
+
+impl<S: BodySource> BodySource for FilteredBody<'_, S> {
+    #[inline]
+    fn step(&mut self) -> Result<Step, BodyError> {
+        match &mut self.state {
+            None => self.source.step(),
+            Some(state) => state.step(self.source),
+        }
+    }
+
+    async fn fill(&mut self) -> Result<(), BodyError> {
+        match &mut self.state {
+            Some(state) if state.next.is_some() => poll_fn(|cx| state.poll_filters(cx)).await,
+            _ => self.source.fill().await,
+        }
+    }
+
+    fn data(&self, count: usize) -> &[u8] {
+        match &self.state {
+            None => self.source.data(count),
+            Some(state) => &state.chunk.data[..count],
+        }
+    }
+
+    fn consume(&mut self, count: usize) {
+        match &mut self.state {
+            None => self.source.consume(count),
+            Some(state) => state.chunk.data.advance(count),
+        }
+    }
+
+    fn take(&mut self, count: usize) -> Bytes {
+        match &mut self.state {
+            None => self.source.take(count),
+            Some(state) => state.chunk.data.split_to(count),
+        }
+    }
+
+    fn is_finished(&self) -> bool {
+        let Some(state) = &self.state else {
+            return self.source.is_finished();
+        };
+        let chunk = &state.chunk;
+        state.next.is_none() && chunk.is_last && chunk.data.is_empty() && chunk.trailers.is_none()
+    }
+
+    fn take_trailers(&mut self) -> Option<HeaderMap> {
+        match &mut self.state {
+            None => self.source.take_trailers(),
+            Some(state) => state.chunk.trailers.take(),
+        }
+    }
+}
+
+impl<S: RequestBody> RequestBody for FilteredBody<'_, S> {
+    fn is_untouched(&self) -> bool {
+        self.source.is_untouched() && self.bytes_read().is_none_or(|count| count == 0)
+    }
+
+    /// Tunnel data is not a body, so it bypasses the filters.
+    fn upgrade(&mut self) {
+        self.state = None;
+        self.source.upgrade();
+    }
+
+    fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.source.poll_disconnect(cx)
+    }
+}

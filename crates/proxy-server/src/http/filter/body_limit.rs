@@ -1,0 +1,65 @@
+//! The filter for a route's `max_request_body`.
+//!
+//! A body with a known length is checked before anything is forwarded. Any other is counted as it
+//! streams through.
+
+use std::task::{Context, Poll};
+
+use super::api::{BodyChunk, BodyFilter, Decision, Filter};
+use crate::http::reply::{LocalReply, ReplyReason};
+use crate::http::request::context::RequestContext;
+use crate::protocol::message::Framing;
+
+/// Rejects a request body of more than `bytes_max` bytes with a 413.
+pub(super) struct BodyLimit {
+    bytes_max: u64,
+}
+
+impl BodyLimit {
+    /// `None` unless the request has a body, and its route forwards it and has a limit.
+    pub(super) fn for_request(context: &RequestContext<'_>) -> Option<Self> {
+        let route = context.route;
+        let bytes_max = route.limits.body?;
+        let applies = context.framing != Framing::Empty && route.action.split().is_some();
+        applies.then_some(Self { bytes_max })
+    }
+}
+
+impl Filter for BodyLimit {
+    fn on_request<'a>(&'a self, context: &'a mut RequestContext<'_>) -> Decision<'a> {
+        match context.framing {
+            Framing::Length(length) if length > self.bytes_max => {
+                Decision::Reply(LocalReply::error(ReplyReason::BodyTooLarge))
+            }
+            _ => Decision::Continue,
+        }
+    }
+
+    fn request_body(&self, context: &RequestContext<'_>) -> Option<Box<dyn BodyFilter>> {
+        match context.framing {
+            Framing::Length(_) => None,
+            _ => Some(Box::new(RemainingBytes(self.bytes_max))),
+        }
+    }
+}
+
+/// How many more bytes the body may have.
+struct RemainingBytes(u64);
+
+impl BodyFilter for RemainingBytes {
+    fn poll_chunk(
+        &mut self,
+        _: &mut Context<'_>,
+        chunk: &mut BodyChunk,
+    ) -> Poll<Result<(), Box<LocalReply>>> {
+        let Some(remaining) = self.0.checked_sub(chunk.data.len() as u64) else {
+            return Poll::Ready(Err(LocalReply::error(ReplyReason::BodyTooLarge)));
+        };
+        self.0 = remaining;
+        Poll::Ready(Ok(()))
+    }
+
+    fn preserves_length(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,177 @@
+//! Selects the filters of a request, and runs their hooks in order.
+
+use std::cell::Cell;
+use std::pin::pin;
+use std::time::Duration;
+
+use http::StatusCode;
+use proxy_config::compiled::Cluster;
+use tokio::time::Instant;
+
+use super::api::{Decision, Filter, Response};
+use super::body::BodyFilters;
+use super::body_limit::BodyLimit;
+use super::header_edits::HeaderEdits;
+use crate::http::reply::{LocalReply, ReplyReason};
+use crate::http::request::context::RequestContext;
+use crate::http::request::deadlines::{Deadline, Timeout, within};
+use crate::http::request::head::CowHead;
+use crate::net::timer::Timer;
+use crate::protocol::message::Framing;
+
+/// How long the filters may wait over a local reply. The request's own deadline cannot serve here,
+/// because the reply may be reporting that it has passed.
+const LOCAL_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The filters of one request. An empty chain does not allocate.
+#[derive(Default)]
+pub(crate) struct FilterChain<'a> {
+    filters: Vec<Box<dyn Filter + 'a>>,
+    /// How many filters, from the end, have seen a response. None of them sees a second one.
+    responded: Cell<usize>,
+}
+
+impl<'a> FilterChain<'a> {
+    /// Instantiates the filters that the config enables for a request.
+    pub(crate) fn new(context: &RequestContext<'a>) -> Self {
+        let mut filters: Vec<Box<dyn Filter + 'a>> = Vec::new();
+        if let Some(filter) = BodyLimit::for_request(context) {
+            filters.push(Box::new(filter));
+        }
+        #[cfg(test)]
+        filters.extend(super::tests::requested_filters(context));
+        // Last, like Envoy's router: next to the upstream for both the request and the response.
+        if let Some(filter) = HeaderEdits::for_request(context) {
+            filters.push(Box::new(filter));
+        }
+        Self {
+            filters,
+            responded: Cell::new(0),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.filters.is_empty()
+    }
+
+    /// Runs [`Filter::on_request`] until a filter replies.
+    pub(crate) async fn on_request(
+        &self,
+        context: &mut RequestContext<'_>,
+        timer: &mut Timer,
+    ) -> Result<(), Box<LocalReply>> {
+        let deadlines = context.deadlines.clone();
+        let mut has_waited = false;
+        for filter in &self.filters {
+            let decision = filter.on_request(context);
+            has_waited |= matches!(decision, Decision::Wait(_));
+            resolve(decision, timer, || deadlines.before_attempt()).await?;
+        }
+        if has_waited {
+            context.was_delayed = true;
+            context.upload.progress.mark();
+        }
+        Ok(())
+    }
+
+    /// Collects the filters for the request body, and adjusts `context.framing` to their output.
+    #[inline]
+    pub(crate) fn request_body(&self, context: &mut RequestContext<'_>) -> BodyFilters {
+        let mut body_filters = BodyFilters::default();
+        if context.framing != Framing::Empty {
+            for filter in &self.filters {
+                body_filters.push(filter.request_body(context));
+            }
+            context.framing = body_filters.output_framing(context.framing);
+        }
+        body_filters
+    }
+
+    /// The head to send to `cluster`, after [`Filter::on_upstream_request`].
+    #[inline]
+    pub(crate) fn upstream_head<'c>(
+        &self,
+        context: &'c RequestContext<'_>,
+        cluster: &Cluster,
+    ) -> CowHead<'c> {
+        let mut head = context.head.fork();
+        for filter in &self.filters {
+            filter.on_upstream_request(context, cluster, &mut head);
+        }
+        head
+    }
+
+    /// Runs [`Filter::on_response`] in reverse order. Returns the filters for the response body, or
+    /// the reply that replaces the response.
+    pub(crate) async fn on_response(
+        &self,
+        context: &RequestContext<'_>,
+        mut response: Response<'_>,
+        timer: &mut Timer,
+        deadline: impl Fn() -> Option<Deadline>,
+    ) -> Result<BodyFilters, Box<LocalReply>> {
+        let mut body_filters = BodyFilters::default();
+        for filter in self.filters.iter().rev().skip(self.responded.get()) {
+            self.responded.update(|count| count + 1);
+            resolve(filter.on_response(context, &mut response), timer, &deadline).await?;
+            if response.has_body {
+                body_filters.push(filter.response_body(context, &mut response));
+            }
+        }
+        Ok(body_filters)
+    }
+
+    /// Passes a local reply through the response hooks, or returns the reply that replaces it.
+    /// `status` becomes [`Response::status`].
+    pub(crate) async fn on_local_reply(
+        &self,
+        context: &RequestContext<'_>,
+        reply: &mut LocalReply,
+        status: StatusCode,
+        timer: &mut Timer,
+    ) -> Result<(), Box<LocalReply>> {
+        if self.is_empty() {
+            return Ok(());
+        }
+        let deadline = Timeout::Route.at(Some(Instant::now() + LOCAL_REPLY_TIMEOUT));
+        let response = Response {
+            status,
+            headers: &mut reply.headers,
+            endpoint: None,
+            has_body: !reply.body.is_empty(),
+        };
+        let body_filters = self
+            .on_response(context, response, timer, || deadline)
+            .await?;
+        let filtering = pin!(body_filters.apply(std::mem::take(&mut reply.body)));
+        let filtered = within(timer, || deadline, filtering).await;
+        reply.body = filtered.map_err(timeout_reply)??;
+        Ok(())
+    }
+}
+
+/// Waits until a filter has either continued or replied.
+async fn resolve(
+    mut decision: Decision<'_>,
+    timer: &mut Timer,
+    deadline: impl Fn() -> Option<Deadline>,
+) -> Result<(), Box<LocalReply>> {
+    loop {
+        decision = match decision {
+            Decision::Continue => return Ok(()),
+            Decision::Reply(reply) => return Err(reply),
+            Decision::Wait(mut future) => {
+                let decided = within(timer, &deadline, future.as_mut()).await;
+                decided.map_err(timeout_reply)?
+            }
+        };
+    }
+}
+
+fn timeout_reply(cause: Timeout) -> Box<LocalReply> {
+    LocalReply::error(match cause {
+        Timeout::Drain => ReplyReason::Drained,
+        Timeout::Request => ReplyReason::RequestTimeout,
+        _ => ReplyReason::FilterTimeout,
+    })
+}

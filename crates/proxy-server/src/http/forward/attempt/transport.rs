@@ -1,0 +1,151 @@
+//! Runs an exchange over an HTTP/1.1 connection, an HTTP/2 stream or a raw TCP connection.
+
+use std::pin::pin;
+
+use super::http2_request::http2_request;
+use crate::cluster::{Connection, StreamSlot};
+use crate::http::forward::exchange::Exchange;
+use crate::http::forward::outcome::ExchangeEnd;
+use crate::http::forward::reuse::UpstreamReuse;
+use crate::http::forward::tunnel::tunnel;
+use crate::http::forward::upload::Upload;
+use crate::http::reply::{LocalReply, ReplyReason};
+use crate::http::request::deadlines::within;
+use crate::protocol::http1::io::{Http1BodyWriter, Http1ResponseReader};
+use crate::protocol::http1::restore_case;
+use crate::protocol::http2::io::Http2ResponseReader;
+use crate::protocol::io::{RequestBody, ResponseError, ResponseWriter};
+use crate::protocol::message::{Framing, INVALID_TARGET};
+
+/// The delivery state of a request, which decides whether it can be sent again.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Delivery {
+    /// It is certain that nothing was sent.
+    pub(super) is_unsent: bool,
+    /// The connection had served an earlier request.
+    pub(super) is_reused: bool,
+}
+
+/// Returns the connection to its pool afterwards if it can be reused.
+pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
+    exchange: &mut Exchange<'_, '_, '_, '_, W>,
+    upload: &mut Upload<'_, B>,
+    mut connection: Connection,
+) -> (ExchangeEnd, Delivery) {
+    let request = exchange.request;
+    let (context, upstream) = (request.context, request.upstream);
+    let endpoint = &upstream.endpoints[exchange.endpoint];
+    let options = &upstream.cluster.http_options;
+    let written_before = connection.writer.written;
+    let pending = &mut connection.writer.pending;
+    request.outgoing_head(endpoint).write_http1(pending);
+    if options.preserve_header_case {
+        restore_case(pending, &request.head.raw);
+    }
+    let reader = &mut connection.reader;
+    let mut reader = Http1ResponseReader { reader, options };
+    let mut writer = Http1BodyWriter::new(&mut connection.writer, context.framing);
+    let mut end = {
+        let uploading = pin!(upload.run(&mut writer));
+        exchange.run(&mut reader, uploading).await
+    };
+    let ended = exchange.finish();
+    if matches!(end, ExchangeEnd::Upgraded) {
+        upstream.tunnel_established(&mut connection._permit);
+        // Boxed, so that it does not enlarge the future of every other request.
+        end = Box::pin(tunnel(exchange, &mut upload.body, &mut reader, &mut writer)).await;
+    }
+    let delivery = Delivery {
+        is_unsent: connection.writer.written == written_before,
+        is_reused: connection.reused,
+    };
+    let is_clean = context.upload.is_delivered.get() && connection.reader.buffer.is_empty();
+    if let ExchangeEnd::Complete(UpstreamReuse::Yes { until }) = end
+        && is_clean
+    {
+        connection.reusable_until = until;
+        if connection.owner.is_none() {
+            // A challenge in the response may have pinned the client.
+            connection.owner = context.connection.session.owner_at(endpoint);
+        }
+        upstream.release(endpoint, connection, ended);
+    } else {
+        drop(connection);
+        upstream.wake_one();
+    }
+    (end, delivery)
+}
+
+pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
+    exchange: &mut Exchange<'_, '_, '_, '_, W>,
+    upload: &mut Upload<'_, B>,
+    slot: StreamSlot,
+) -> (ExchangeEnd, Delivery) {
+    let request = exchange.request;
+    let is_upgrade = request.upgrade.is_some();
+    let mut delivery = Delivery {
+        is_unsent: true,
+        is_reused: slot.reused,
+    };
+    if is_upgrade {
+        let started = exchange.started;
+        let deadline = || request.context.deadlines.response_head(started);
+        let is_supported = pin!(slot.supports_extended_connect());
+        match within(exchange.client.timer, deadline, is_supported).await {
+            Ok(true) if request.fits_extended_connect() => {}
+            Ok(_) => return (ExchangeEnd::UpgradeDeclined, delivery),
+            Err(cause) => return (ExchangeEnd::TimedOut(cause), delivery),
+        }
+    }
+    let Some(head) = http2_request(request, &request.upstream.endpoints[exchange.endpoint]) else {
+        let reply = LocalReply::error(ReplyReason::InvalidBody(INVALID_TARGET));
+        return (ExchangeEnd::Reply(reply), delivery);
+    };
+    let end_stream = request.context.framing == Framing::Empty && !is_upgrade;
+    let mut body_bytes = 0;
+    let sent = Http2ResponseReader::send_request(slot.opener(), head, end_stream, &mut body_bytes);
+    let Ok((mut reader, mut writer)) = sent else {
+        return (
+            ExchangeEnd::NoResponse(ResponseError::NotProcessed),
+            delivery,
+        );
+    };
+    // `h2` does not report whether the head was written before a connection failed.
+    delivery.is_unsent = false;
+    if is_upgrade {
+        writer.keep_open();
+    }
+    let mut end = {
+        let uploading = pin!(upload.run(&mut writer));
+        exchange.run(&mut reader, uploading).await
+    };
+    exchange.finish();
+    if matches!(end, ExchangeEnd::Upgraded) {
+        end = Box::pin(tunnel(exchange, &mut upload.body, &mut reader, &mut writer)).await;
+    }
+    (end, delivery)
+}
+
+/// Serves a CONNECT: the endpoint gets the client's bytes without any HTTP.
+pub(super) async fn over_tcp<W: ResponseWriter, B: RequestBody>(
+    exchange: &mut Exchange<'_, '_, '_, '_, W>,
+    upload: &mut Upload<'_, B>,
+    mut connection: Connection,
+) -> (ExchangeEnd, Delivery) {
+    let upstream = exchange.request.upstream;
+    upstream.record_response(exchange.endpoint, 200, exchange.started);
+    upstream.tunnel_established(&mut connection._permit);
+    let mut reader = Http1ResponseReader {
+        reader: &mut connection.reader,
+        options: &upstream.cluster.http_options,
+    };
+    let mut writer = Http1BodyWriter::new(&mut connection.writer, Framing::UntilClose);
+    let end = tunnel(exchange, &mut upload.body, &mut reader, &mut writer).await;
+    drop(connection);
+    upstream.wake_one();
+    let delivery = Delivery {
+        is_unsent: true,
+        is_reused: false,
+    };
+    (end, delivery)
+}

@@ -1,0 +1,92 @@
+//! Decides whether a failed attempt counts against its endpoint in outlier detection.
+//!
+//! A client can make a healthy endpoint fail, with a short deadline or a slow upload. Such failures
+//! must not count, or any client could get endpoints ejected.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::outcome::AttemptResult;
+use super::request::UpstreamRequest;
+use super::retry_policy::AttemptFailure;
+use super::retry_state::RetryState;
+use crate::cluster::{AttemptOutcome, ConnectError};
+use crate::http::reply::ReplyReason;
+use crate::http::request::context::RequestContext;
+
+/// A timeout says nothing about an endpoint if the client left it less time than this.
+const FAIR_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// An endpoint that fails sooner than this did not give up on a slow upload: servers wait longer.
+const SERVER_READ_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// How an attempt that started at `started` counts against its endpoint, if it does.
+pub(super) fn endpoint_failure(
+    context: &RequestContext<'_>,
+    result: &AttemptResult,
+    started: Instant,
+) -> Option<AttemptOutcome> {
+    match result {
+        AttemptResult::Failed(AttemptFailure::TimedOut, _)
+        | AttemptResult::Aborted(ReplyReason::ResponseTimeout) => {
+            let blames_client = context.upload.awaits_client() || is_cut_short(context, started);
+            (!blames_client).then_some(AttemptOutcome::LocalFailure)
+        }
+        AttemptResult::Failed(..) => {
+            // Every server eventually gives up on a body that is withheld or trickles in. It does
+            // not matter which side the upload was waiting for: a slow client can choose that, too.
+            let blames_client =
+                !context.upload.is_complete() && started.elapsed() >= SERVER_READ_TIMEOUT_MIN;
+            (!blames_client).then_some(AttemptOutcome::Broken)
+        }
+        _ => None,
+    }
+}
+
+/// Records a failure to get a connection to `endpoint`.
+pub(super) fn record_connect_error(
+    request: &UpstreamRequest<'_>,
+    endpoint: usize,
+    error: &ConnectError,
+    retries: &RetryState<'_>,
+) {
+    let upstream = request.upstream;
+    match *error {
+        ConnectError::SniMismatch(_) | ConnectError::Overflow => return,
+        ConnectError::DeadlineExceeded => return upstream.counters().timeouts.increment(),
+        ConnectError::DeadlineWhileConnecting(since) => {
+            upstream.counters().timeouts.increment();
+            if !had_time_to_connect(request.context, since) {
+                return;
+            }
+            upstream.endpoints[endpoint].backoff.record(false);
+        }
+        ConnectError::Failed(_) | ConnectError::Tls(_) | ConnectError::TimedOut => {}
+    }
+    if !retries.is_reported_slow() {
+        upstream.record_failure(endpoint, AttemptOutcome::LocalFailure, Duration::default);
+    }
+}
+
+/// Whether a connect that started at `since` had a second, or most of the request's time.
+fn had_time_to_connect(context: &RequestContext<'_>, since: Instant) -> bool {
+    let deadlines = &context.deadlines;
+    let is_drained = deadlines.drain().is_some_and(|it| it.has_passed());
+    let enough = FAIR_TIMEOUT_MIN.min(since - context.started);
+    let deadline = deadlines.before_attempt();
+    let had_enough = deadline.is_some_and(|deadline| deadline.at - since >= enough);
+    had_enough && !is_drained && !is_cut_short(context, since)
+}
+
+/// Whether the request has reached its fixed end, and the client left too little of that time to an
+/// attempt that started at `started`: with a short `grpc-timeout`, or by using it up for its body.
+fn is_cut_short(context: &RequestContext<'_>, started: Instant) -> bool {
+    let Some(end) = context.deadlines.expired_end() else {
+        return false;
+    };
+    let completed = context.upload.completed.get().unwrap_or(context.started);
+    let available = end.at.saturating_duration_since(completed.max(started));
+    let is_clients_choice =
+        context.deadlines.is_end_from_client() || available < completed - context.started;
+    is_clients_choice && available < FAIR_TIMEOUT_MIN
+}

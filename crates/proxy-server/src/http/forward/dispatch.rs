@@ -1,0 +1,137 @@
+//! The retry loop: picks an endpoint and makes an attempt, until one decides the request.
+
+use std::pin::pin;
+
+use proxy_balance::PickContext;
+use tokio::time::sleep;
+
+use super::attempt::{attempt, wait_timeout_reason};
+use super::hedge::{self, Choice};
+use super::outcome::{AttemptResult, Outcome};
+use super::request::UpstreamRequest;
+use super::retry_policy::AttemptFailure;
+use super::retry_state::RetryState;
+use super::upload::Upload;
+use crate::http::reply::ReplyReason;
+use crate::http::request::client::{Client, unless_disconnected};
+use crate::http::request::deadlines::within;
+use crate::http::request::record::RequestRecord;
+use crate::protocol::io::{RequestBody, ResponseWriter};
+use crate::stats::counters::GaugeGuard;
+
+/// How many pooled connections may turn out to be closed before that counts as a failed attempt.
+const STALE_CONNECTIONS_MAX: u32 = 3;
+
+/// Makes attempts until a response is relayed or no retry is left.
+pub(super) async fn dispatch<W: ResponseWriter, B: RequestBody>(
+    request: &UpstreamRequest<'_>,
+    client: &mut Client<'_, W>,
+    upload: &mut Upload<'_, B>,
+    retries: &mut RetryState<'_>,
+    record: &mut RequestRecord<'_>,
+) -> Outcome {
+    let (context, upstream) = (request.context, request.upstream);
+    let _active = GaugeGuard::new(&upstream.counters().requests_active);
+    let tunnel_permit = request.upgrade.as_ref().map(|_| upstream.tunnel_permit());
+    let Ok(_tunnel_permit) = tunnel_permit.transpose() else {
+        return ReplyReason::TunnelOverflow.into();
+    };
+    let Ok(permit) = upstream.request_permit() else {
+        return ReplyReason::Overflow.into();
+    };
+    retries.request_permit = permit;
+    let group = upstream.group(request.subset);
+    let mut stale_connections = 0;
+    loop {
+        let Some(choice) = group.and_then(|group| pick(request, retries, group)) else {
+            upstream.counters().none_healthy.increment();
+            return ReplyReason::NoHealthyUpstream.into();
+        };
+        record.endpoint = Some(upstream.endpoints[choice.endpoint].clone());
+        record.attempts += 1;
+        let result = if retries.allows_hedging() && can_hedge(request, choice.endpoint) {
+            // Boxed, so that it does not enlarge the future of every other request.
+            Box::pin(hedge::race(
+                request, client, upload, choice, retries, record,
+            ))
+            .await
+        } else {
+            attempt(request, client, upload, choice.endpoint, retries, record).await
+        };
+        stale_connections += u32::from(matches!(result, AttemptResult::Stale(..)));
+        let is_unprocessed = match result {
+            AttemptResult::Finished(outcome) => {
+                if matches!(outcome, Outcome::Relayed) {
+                    retries.finish();
+                    record.retry_denied = retries.denied;
+                }
+                return outcome;
+            }
+            AttemptResult::Aborted(reason) => return reason.into(),
+            AttemptResult::Retry => false,
+            AttemptResult::Stale(failure, _)
+                if stale_connections <= STALE_CONNECTIONS_MAX
+                    && retries.claim_resend(failure, context.upload) =>
+            {
+                continue;
+            }
+            AttemptResult::Stale(failure, reason) | AttemptResult::Failed(failure, reason) => {
+                if !retries.claim(failure, context.upload) {
+                    record.retry_denied = retries.denied;
+                    return reason.into();
+                }
+                matches!(failure, AttemptFailure::NotSent | AttemptFailure::Refused)
+            }
+        };
+        retries.avoid(choice.endpoint);
+        // A request that no upstream has processed can go to another endpoint at once.
+        if !(is_unprocessed && upstream.has_other_than(choice.group, &retries.failed))
+            && let Err(outcome) = back_off(request, client, upload, retries, record).await
+        {
+            return outcome;
+        }
+    }
+}
+
+/// Picks the endpoint for the next attempt. A client that authenticates its connection stays at its
+/// endpoint, unless the request has failed there or a hash decides.
+fn pick(request: &UpstreamRequest<'_>, retries: &RetryState<'_>, group: usize) -> Option<Choice> {
+    let (context, upstream) = (request.context, request.upstream);
+    let pick = PickContext {
+        key: request.affinity.key,
+        avoid: &retries.failed,
+    };
+    let pinned = context.connection.session.endpoint_in(upstream, group);
+    let endpoint = pinned
+        .filter(|pinned| pick.key.is_none() && !pick.avoid.contains(pinned))
+        .or_else(|| upstream.pick(&mut context.worker().rng(), group, pick))?;
+    Some(Choice { group, endpoint })
+}
+
+/// Whether the request can be in flight at two endpoints at once.
+fn can_hedge(request: &UpstreamRequest<'_>, endpoint: usize) -> bool {
+    // Another endpoint would not know a client that authenticates its connection, and its quick
+    // 401 would win the race.
+    let session = &request.context.connection.session;
+    let owner = session.owner_at(&request.upstream.endpoints[endpoint]);
+    let is_pinned = request.authenticates_connection || owner.is_some();
+    !is_pinned && request.upgrade.is_none() && !request.expects_continue
+}
+
+/// Waits before a retry. Fails if the client disconnects or the deadline passes first.
+async fn back_off<W: ResponseWriter, B: RequestBody>(
+    request: &UpstreamRequest<'_>,
+    client: &mut Client<'_, W>,
+    upload: &mut Upload<'_, B>,
+    retries: &RetryState<'_>,
+    record: &mut RequestRecord<'_>,
+) -> Result<(), Outcome> {
+    let context = request.context;
+    let delay = pin!(sleep(retries.delay(context)));
+    let waiting = within(client.timer, || context.deadlines.before_attempt(), delay);
+    match unless_disconnected(client.writer, &mut upload.body, waiting).await {
+        Some(Ok(())) => Ok(()),
+        Some(Err(cause)) => Err(wait_timeout_reason(cause, record).into()),
+        None => Err(Outcome::Disconnected),
+    }
+}

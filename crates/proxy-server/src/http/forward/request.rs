@@ -1,0 +1,144 @@
+//! A request as it is sent to one cluster.
+
+use std::rc::Rc;
+
+use http::{Method, Version, header};
+use proxy_config::compiled::{Cluster, HeaderChange, HostChange, Labels, PathChange};
+use smallvec::SmallVec;
+
+use super::affinity::{Affinity, HashInput};
+use super::connection_auth::has_credentials;
+use super::headers::OutgoingHead;
+use super::upgrade::UpgradeHandshake;
+use crate::cluster::{Endpoint, Upstream};
+use crate::http::filter::chain::FilterChain;
+use crate::http::request::context::RequestContext;
+use crate::http::request::head::CowHead;
+use crate::http::request::target::Target;
+use crate::protocol::grpc;
+use crate::protocol::message::{Framing, RequestHead, Upgrade};
+
+/// What all attempts at one cluster share. Each mirror has one of its own.
+#[derive(Clone)]
+pub(crate) struct UpstreamRequest<'a> {
+    pub(super) context: &'a RequestContext<'a>,
+    /// The chain that the response passes through.
+    pub(super) filters: &'a FilterChain<'a>,
+    pub(super) upstream: &'a Rc<Upstream>,
+    /// Restricts the choice to the endpoints with these labels.
+    pub(crate) subset: Option<&'a Labels>,
+    /// The head after all filters.
+    pub(super) head: &'a RequestHead,
+    /// The target after the route's rewrite.
+    pub(super) target: &'a Target<'a>,
+    pub(super) affinity: Affinity,
+    pub(super) upgrade: Option<UpgradeHandshake<'a>>,
+    pub(super) is_grpc: bool,
+    /// The request has credentials that authenticate the connection that it is sent on.
+    pub(super) authenticates_connection: bool,
+    /// The client waits for 100 Continue before it sends the body.
+    pub(super) expects_continue: bool,
+    /// The upstream responds to `Expect`, instead of Skein.
+    pub(super) forwards_expect: bool,
+    trusts_xfcc: bool,
+}
+
+impl<'a> UpstreamRequest<'a> {
+    #[inline]
+    pub(crate) fn new(
+        context: &'a RequestContext<'a>,
+        filters: &'a FilterChain<'a>,
+        upstream: &'a Rc<Upstream>,
+        head: &'a CowHead<'a>,
+        target: &'a Target<'a>,
+    ) -> Self {
+        // An HTTP/1.0 request's expectation must be ignored (RFC 9110, 10.1.1).
+        let may_expect = head.version != Version::HTTP_10;
+        let expects_continue = may_expect && context.framing != Framing::Empty && {
+            let value = context.received.headers.get(header::EXPECT);
+            value.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+        };
+        Self {
+            context,
+            filters,
+            upstream,
+            subset: None,
+            head,
+            target,
+            affinity: affinity(context, &upstream.cluster, head),
+            upgrade: None,
+            is_grpc: grpc::is_call(head),
+            authenticates_connection: has_credentials(&head.headers),
+            expects_continue,
+            forwards_expect: may_expect && upstream.cluster.http_options.forward_expect,
+            trusts_xfcc: head.trusts_xfcc(),
+        }
+    }
+
+    /// Makes the request ask the upstream for `upgrade`.
+    pub(crate) fn set_upgrade(&mut self, upgrade: Upgrade<'a>) {
+        let rng = &mut *self.context.worker().rng();
+        self.upgrade = Some(UpgradeHandshake::new(upgrade, self.head.version, rng));
+    }
+
+    /// Whether an upgrade can be sent as an extended CONNECT (RFC 8441). That would turn a body
+    /// into the first bytes of the tunnel, and any method into GET.
+    pub(super) fn fits_extended_connect(&self) -> bool {
+        self.context.framing == Framing::Empty && self.head.method == Method::GET
+    }
+
+    /// The endpoint's own host name, if the route rewrites the host to that.
+    pub(super) fn endpoint_host<'e>(&self, endpoint: &'e Endpoint) -> Option<&'e str> {
+        match self.context.route.rewrite.host {
+            HostChange::FromEndpoint => endpoint.hostname.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// The head to write for `endpoint`.
+    #[inline]
+    pub(super) fn outgoing_head<'e>(&'e self, endpoint: &'e Endpoint) -> OutgoingHead<'e> {
+        let (context, connection) = (self.context, self.context.connection);
+        let is_rewritten = context.route.rewrite.path != PathChange::Keep;
+        let certificate = connection.certificate.as_deref();
+        let certificate = certificate.filter(|_| context.client_cert.adds_peer());
+        OutgoingHead {
+            head: self.head,
+            host: self.endpoint_host(endpoint).unwrap_or(self.target.host),
+            target: self.target,
+            original_target: is_rewritten.then_some(context.target),
+            framing: context.framing,
+            peer_ip: &connection.peer_ip,
+            scheme: connection.scheme(),
+            trusts_proto: context.trusted_headers.trusted_hops > 0,
+            trusts_xfcc: self.trusts_xfcc,
+            xfcc_element: certificate.map(|certificate| &*certificate.xfcc_element),
+            request_id: &context.request_id,
+            forwards_expect: self.forwards_expect,
+            upgrade: self.upgrade.as_ref(),
+        }
+    }
+}
+
+/// The hash key of a request to `cluster`, if that cluster balances by hash.
+fn affinity(context: &RequestContext<'_>, cluster: &Cluster, head: &RequestHead) -> Affinity {
+    if !cluster.balance.is_hashing() {
+        return Affinity::default();
+    }
+    let edits = context.header_edits(Some(cluster));
+    let overwritten: SmallVec<[_; 8]> = edits
+        .flat_map(|level| &level.request)
+        .filter(|edit| matches!(edit, HeaderChange::Set(..)))
+        .map(|edit| edit.name().as_str())
+        .collect();
+    let input = HashInput {
+        received: &context.received.headers,
+        forwarded: &head.headers,
+        overwritten: &overwritten,
+        query: context.target.query,
+        peer: &context.connection.peer_ip,
+        trusted_hops: context.trusted_headers.trusted_hops,
+    };
+    let rng = &mut *context.worker().rng();
+    Affinity::for_cluster(cluster, &context.route.hash, &input, rng)
+}

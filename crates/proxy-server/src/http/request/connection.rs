@@ -1,0 +1,89 @@
+//! The properties of a downstream connection that all its requests share.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use tls::{PeerIdentity, Session};
+
+use crate::cluster::ClientSession;
+use crate::context::{Worker, WorkerListener};
+use crate::net::io::Stream;
+use crate::net::proxy_protocol::AddressPair;
+use crate::stats::rejection::RejectReason;
+
+/// A downstream HTTP/1 or HTTP/2 connection, without its socket.
+#[derive(Debug)]
+pub(crate) struct ConnectionInfo {
+    pub(crate) worker: Rc<Worker>,
+    pub(crate) listener: Rc<WorkerListener>,
+    /// `local` starts as the listener's address. Finding the actual one takes a system call, so
+    /// HTTP/1 does that only if a cluster sends PROXY headers.
+    pub(crate) addresses: AddressPair,
+    /// The peer's IP address, formatted once for `X-Forwarded-For`.
+    pub(crate) peer_ip: String,
+    pub(crate) is_tls: bool,
+    pub(crate) certificate: Option<Rc<ClientCertificate>>,
+    /// Identifies the connection to upstream pools, for NTLM and Negotiate.
+    pub(crate) session: ClientSession,
+}
+
+/// The verified certificate that a client presented.
+#[derive(Debug)]
+pub(crate) struct ClientCertificate {
+    pub(crate) identity: PeerIdentity,
+    /// `identity`, formatted once as an element of `X-Forwarded-Client-Cert`.
+    pub(crate) xfcc_element: String,
+}
+
+impl ConnectionInfo {
+    pub(crate) fn new(
+        worker: Rc<Worker>,
+        listener: Rc<WorkerListener>,
+        stream: &Stream,
+        peer: SocketAddr,
+        session: ClientSession,
+    ) -> Self {
+        let certificate = stream.session().and_then(Session::peer).map(|identity| {
+            Rc::new(ClientCertificate {
+                xfcc_element: identity.xfcc_element(),
+                identity,
+            })
+        });
+        Self {
+            addresses: AddressPair {
+                client: peer,
+                local: listener.active().address,
+            },
+            peer_ip: peer.ip().to_canonical().to_string(),
+            is_tls: stream.is_tls(),
+            certificate,
+            session,
+            worker,
+            listener,
+        }
+    }
+
+    /// A copy for a request that outlives the connection. It has a session of its own, so it never
+    /// uses the client's private upstream connections.
+    pub(crate) fn detached(&self) -> Self {
+        Self {
+            worker: self.worker.clone(),
+            listener: self.listener.clone(),
+            addresses: self.addresses,
+            peer_ip: self.peer_ip.clone(),
+            is_tls: self.is_tls,
+            certificate: self.certificate.clone(),
+            session: ClientSession::default(),
+        }
+    }
+
+    pub(crate) fn scheme(&self) -> &'static str {
+        if self.is_tls { "https" } else { "http" }
+    }
+
+    /// Counts a rejected request in the listener's metrics.
+    pub(crate) fn count_rejection(&self, reason: RejectReason) {
+        let active = self.listener.active();
+        active.counters(self.listener.worker).rejected[reason.index()].increment();
+    }
+}

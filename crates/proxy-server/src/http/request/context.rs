@@ -1,0 +1,183 @@
+//! The context of a routed request: what filters and the forwarding code know about it.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use proxy_config::compiled::{Cluster, HeaderChanges, HttpListener, Listener, Protocol, Route};
+use tls::PeerIdentity;
+use tokio::time::Instant;
+
+use super::connection::ConnectionInfo;
+use super::deadlines::Deadlines;
+use super::forwarded::ClientCertPolicy;
+use super::head::CowHead;
+use super::target::Target;
+use super::trusted_headers::TrustedHeaders;
+use super::upload_state::UploadState;
+use crate::cluster::Upstream;
+use crate::context::{Routing, Worker};
+use crate::protocol::grpc;
+use crate::protocol::message::{Framing, RequestHead};
+
+/// A request with a valid head, as a downstream connection hands it to the pipeline.
+///
+/// The listener has a lifetime of its own because the request's record borrows the route from it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct IncomingRequest<'a, 'l> {
+    pub(crate) connection: &'a ConnectionInfo,
+    /// The config that was active when the request arrived.
+    pub(crate) routing: &'a Routing,
+    pub(crate) listener: &'l HttpListener,
+    pub(crate) client_cert: ClientCertPolicy,
+    pub(crate) head: &'a RequestHead,
+    pub(crate) framing: Framing,
+    pub(crate) started: Instant,
+}
+
+impl<'a> IncomingRequest<'a, '_> {
+    /// The headers as routing sees them.
+    pub(crate) fn trusted_headers(&self, target: &Target<'a>) -> TrustedHeaders<'a> {
+        let defaults = &self.routing.config.defaults;
+        TrustedHeaders {
+            headers: &self.head.headers,
+            host: target.host,
+            scheme: self.connection.scheme(),
+            trusted_hops: self.listener.clients.trusted_hops(defaults),
+            trusts_xfcc: self.client_cert.trusts_received(),
+        }
+    }
+}
+
+/// Everything about a request that has been routed.
+#[derive(Debug)]
+pub(crate) struct RequestContext<'a> {
+    pub(crate) connection: &'a ConnectionInfo,
+    /// The config that was active when the request arrived.
+    pub(crate) routing: &'a Routing,
+    pub(crate) listener: &'a HttpListener,
+    pub(crate) route: &'a Arc<Route>,
+    /// The head as the client sent it.
+    pub(crate) received: &'a RequestHead,
+    /// The headers of `received`, without the values that cannot be trusted.
+    pub(crate) trusted_headers: TrustedHeaders<'a>,
+    /// The normalised host, path and query of `received`, before any rewrite.
+    pub(crate) target: &'a Target<'a>,
+    /// The head to forward, which request filters may edit.
+    pub(crate) head: CowHead<'a>,
+    /// The framing of the body to forward.
+    pub(crate) framing: Framing,
+    pub(crate) client_cert: ClientCertPolicy,
+    pub(crate) request_id: Cow<'a, str>,
+    pub(crate) started: Instant,
+    /// A request filter has waited, so the first attempt starts later than the request did.
+    pub(crate) was_delayed: bool,
+    /// The cluster, once it has been chosen.
+    pub(crate) upstream: Option<Rc<Upstream>>,
+    pub(crate) upload: &'a UploadState,
+    pub(crate) deadlines: Deadlines<'a>,
+}
+
+impl<'a> RequestContext<'a> {
+    /// `route_drain` holds the request's drain deadline once its route is removed.
+    #[inline]
+    pub(crate) fn new(
+        request: &IncomingRequest<'a, 'a>,
+        route: &'a Arc<Route>,
+        target: &'a Target<'a>,
+        request_id: String,
+        upload: &'a UploadState,
+        route_drain: &'a Cell<Option<Instant>>,
+    ) -> Self {
+        let listener = &request.connection.listener;
+        let timeouts = listener.timeouts(&request.routing.config.defaults);
+        let mut deadlines = Deadlines::new(listener, timeouts, route, upload, route_drain);
+        if grpc::is_call(request.head) {
+            deadlines.apply_grpc_timeout(request.head, route);
+        }
+        Self {
+            connection: request.connection,
+            routing: request.routing,
+            listener: request.listener,
+            route,
+            received: request.head,
+            trusted_headers: request.trusted_headers(target),
+            target,
+            head: CowHead::new(request.head, request.client_cert.trusts_received()),
+            framing: request.framing,
+            client_cert: request.client_cert,
+            request_id: request_id.into(),
+            started: request.started,
+            was_delayed: false,
+            upstream: None,
+            upload,
+            deadlines,
+        }
+    }
+
+    /// The context for one of several concurrent attempts, each of which uploads the body itself.
+    pub(crate) fn for_hedged_attempt<'b>(&'b self, upload: &'b UploadState) -> RequestContext<'b> {
+        RequestContext {
+            head: self.head.fork(),
+            request_id: Cow::Borrowed(&self.request_id),
+            upstream: self.upstream.clone(),
+            upload,
+            deadlines: self.deadlines.for_hedged_attempt(upload),
+            ..*self
+        }
+    }
+
+    pub(crate) fn worker(&self) -> &'a Worker {
+        &self.connection.worker
+    }
+
+    /// The identity in the client's verified certificate, if it presented one.
+    pub(crate) fn peer_identity(&self) -> Option<&'a PeerIdentity> {
+        let certificate = self.connection.certificate.as_deref()?;
+        let is_verified = self.client_cert.is_verified();
+        is_verified.then_some(&certificate.identity)
+    }
+
+    /// Records the cluster that the request is forwarded to.
+    pub(crate) fn set_upstream(&mut self, upstream: &Rc<Upstream>) {
+        self.deadlines.set_cluster(upstream);
+        self.upstream = Some(upstream.clone());
+    }
+
+    /// The header edits of the listener, the virtual host, the route and `cluster`, in the order
+    /// in which they apply.
+    pub(crate) fn header_edits<'b>(
+        &'b self,
+        cluster: Option<&'b Cluster>,
+    ) -> impl Iterator<Item = &'b HeaderChanges> {
+        let [virtual_host, route] = &self.route.headers;
+        let levels: [&HeaderChanges; 3] = [&self.listener.headers, virtual_host, route];
+        let cluster = cluster.map(|cluster| &cluster.headers);
+        levels.into_iter().chain(cluster)
+    }
+
+    /// The route that this request would take at another version of its listener.
+    pub(crate) fn route_in<'l>(&self, listener: &'l Listener) -> Option<&'l Route> {
+        let Protocol::Http(http) = &listener.protocol else {
+            return None;
+        };
+        let method = &self.received.method;
+        let route = self.trusted_headers.find_route(http, method, self.target)?;
+        Some(route)
+    }
+
+    /// Starts to drain the request if no active route matches it any more, and cancels that drain
+    /// if one does. Any route will do: shifting traffic must not cut off a download.
+    #[cold]
+    pub(crate) fn recheck_route(&self) {
+        let active = self.connection.listener.active();
+        match self.route_in(&active.config) {
+            Some(_) => self.deadlines.cancel_route_drain(),
+            None => {
+                let timeout = self.worker().routing().config.defaults.drain_timeout;
+                self.deadlines.start_route_drain(timeout);
+            }
+        }
+    }
+}

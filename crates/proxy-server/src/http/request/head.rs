@@ -1,0 +1,132 @@
+//! The request head on its way upstream, copied only when something edits it.
+
+use std::ops::Deref;
+
+use http::{HeaderMap, HeaderValue, header};
+
+use super::forwarded::X_FORWARDED_CLIENT_CERT;
+use crate::protocol::hop_by_hop::connection_tokens;
+use crate::protocol::message::RequestHead;
+
+/// The `Connection` tokens that upgrades, keep-alive and trailers still need after an edit.
+const CONNECTION_OPTIONS: [&str; 4] = ["close", "keep-alive", "te", "upgrade"];
+
+/// A copy-on-write request head.
+#[derive(Debug)]
+pub(crate) struct CowHead<'a> {
+    original: &'a RequestHead,
+    copy: Option<Box<RequestHead>>,
+    trusts_xfcc: bool,
+}
+
+impl<'a> CowHead<'a> {
+    /// `trusts_xfcc` is whether an `X-Forwarded-Client-Cert` in `head` may be forwarded.
+    pub(crate) fn new(head: &'a RequestHead, trusts_xfcc: bool) -> Self {
+        Self {
+            original: head,
+            copy: None,
+            trusts_xfcc,
+        }
+    }
+
+    /// A head that starts out as this one, and whose edits do not affect it.
+    pub(crate) fn fork(&self) -> CowHead<'_> {
+        CowHead::new(self, self.trusts_xfcc)
+    }
+
+    /// Whether an `X-Forwarded-Client-Cert` in this head may be forwarded.
+    pub(crate) fn trusts_xfcc(&self) -> bool {
+        self.trusts_xfcc
+    }
+
+    /// The headers, for editing. The first call copies the head.
+    ///
+    /// The copy lacks what would otherwise be dropped later: an untrusted
+    /// `X-Forwarded-Client-Cert`, and the fields that `Connection` lists. So a header that is set
+    /// here always reaches the upstream, whatever the client sent.
+    pub(crate) fn headers_mut(&mut self) -> &mut HeaderMap {
+        let copy = self.copy.get_or_insert_with(|| {
+            let mut copy = Box::new(self.original.clone());
+            if !std::mem::replace(&mut self.trusts_xfcc, true) {
+                copy.headers.remove(X_FORWARDED_CLIENT_CERT);
+            }
+            remove_connection_fields(&mut copy.headers);
+            copy
+        });
+        &mut copy.headers
+    }
+
+    pub(crate) fn into_owned(self) -> RequestHead {
+        match self.copy {
+            Some(copy) => *copy,
+            None => self.original.clone(),
+        }
+    }
+}
+
+impl Deref for CowHead<'_> {
+    type Target = RequestHead;
+
+    fn deref(&self) -> &RequestHead {
+        self.copy.as_deref().unwrap_or(self.original)
+    }
+}
+
+/// Removes the fields that `Connection` lists (RFC 9110, 7.6.1) and their tokens, so that the
+/// sender cannot use `Connection` to remove a field that is set afterwards.
+pub(crate) fn remove_connection_fields(headers: &mut HeaderMap) {
+    if !headers.contains_key(header::CONNECTION) {
+        return;
+    }
+    let (options, names): (Vec<String>, Vec<String>) = connection_tokens(headers)
+        .map(str::to_ascii_lowercase)
+        .partition(|token| CONNECTION_OPTIONS.contains(&&**token));
+    for name in &names {
+        headers.remove(name);
+    }
+    headers.remove(header::CONNECTION);
+    if let Ok(value) = HeaderValue::from_str(&options.join(", "))
+        && !options.is_empty()
+    {
+        headers.insert(header::CONNECTION, value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_listed_in_connection_are_removed_with_their_tokens() {
+        let mut headers = HeaderMap::new();
+        for (name, value) in [
+            ("connection", "keep-alive, X-Tenant"),
+            ("connection", "close,upgrade, x y"),
+            ("x-tenant", "forged"),
+            ("stays", "1"),
+        ] {
+            headers.append(name, value.parse().unwrap());
+        }
+        remove_connection_fields(&mut headers);
+        assert_eq!(headers["connection"], "keep-alive, close, upgrade");
+        assert!(!headers.contains_key("x-tenant") && headers.contains_key("stays"));
+        let mut plain = HeaderMap::new();
+        plain.insert("connection", "x-a".parse().unwrap());
+        remove_connection_fields(&mut plain);
+        assert!(plain.is_empty());
+    }
+
+    #[test]
+    fn head_is_copied_only_on_write() {
+        let mut received = RequestHead::default();
+        let forged = "Hash=forged".parse().unwrap();
+        received.headers.insert(X_FORWARDED_CLIENT_CERT, forged);
+        let mut head = CowHead::new(&received, false);
+        assert!(std::ptr::eq(&*head.fork(), &received) && !head.trusts_xfcc());
+
+        head.headers_mut().insert("x-a", "1".parse().unwrap());
+        assert!(!head.headers.contains_key(X_FORWARDED_CLIENT_CERT) && head.trusts_xfcc());
+        assert!(head.fork().headers.contains_key("x-a"));
+        assert!(!received.headers.contains_key("x-a"));
+    }
+}

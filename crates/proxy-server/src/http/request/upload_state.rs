@@ -1,0 +1,62 @@
+//! The progress of a request body, shared between its upload and the code that runs beside it.
+
+use std::cell::Cell;
+
+use tokio::time::Instant;
+
+use crate::net::timer::Progress;
+use crate::protocol::message::Framing;
+
+/// The side that an upload is waiting for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WaitingFor {
+    Client,
+    Upstream,
+}
+
+/// How far the upload of a request has come.
+#[derive(Debug)]
+pub(crate) struct UploadState {
+    /// When the request head arrived.
+    pub(crate) started: Instant,
+    /// When the last byte of the request was read from the client.
+    pub(crate) completed: Cell<Option<Instant>>,
+    /// The whole request was handed to the upstream of the current attempt. Otherwise that
+    /// connection cannot be reused, whatever the response.
+    pub(crate) is_delivered: Cell<bool>,
+    pub(crate) waiting_for: Cell<WaitingFor>,
+    /// When data last moved, in either direction.
+    pub(crate) progress: Progress,
+    /// Bytes of body read so far.
+    pub(crate) received: Cell<u64>,
+    /// Everything read so far is buffered, so that a retry can send it again.
+    pub(crate) is_replayable: Cell<bool>,
+    /// 100 Continue was sent to the client.
+    pub(crate) has_sent_continue: Cell<bool>,
+}
+
+impl UploadState {
+    /// The state of a request whose head arrived at `started`.
+    pub(crate) fn new(framing: Framing, started: Instant) -> Self {
+        Self {
+            started,
+            completed: Cell::new((framing == Framing::Empty).then_some(started)),
+            is_delivered: Cell::new(false),
+            waiting_for: Cell::new(WaitingFor::Client),
+            progress: Progress::new(started),
+            received: Cell::new(0),
+            is_replayable: Cell::new(true),
+            has_sent_continue: Cell::new(false),
+        }
+    }
+
+    /// Whether the whole request has been read from the client.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.completed.get().is_some()
+    }
+
+    /// Whether the upload is waiting for more of the body from the client.
+    pub(crate) fn awaits_client(&self) -> bool {
+        !self.is_complete() && self.waiting_for.get() == WaitingFor::Client
+    }
+}

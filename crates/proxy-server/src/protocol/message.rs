@@ -1,0 +1,193 @@
+//! The version-independent parts of an HTTP message: heads, framing, and the errors in them.
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, StatusCode, Version};
+
+/// A request head with more fields is rejected.
+pub(crate) const FIELDS_MAX: usize = 100;
+/// A longer path gets a 414, because regular expressions may scan all of it. The query is limited
+/// only by the size of the head.
+pub(super) const PATH_BYTES_MAX: usize = 16 * 1024;
+
+/// The error text for a request target that is not a URI.
+pub(crate) const INVALID_TARGET: &str =
+    "the request target contains a character that is invalid in a URI";
+
+/// A request head.
+#[derive(Debug, Clone)]
+pub(crate) struct RequestHead {
+    pub(crate) method: Method,
+    /// As received: UTF-8 without white space, ASCII control characters and `#`.
+    pub(crate) target: Bytes,
+    pub(crate) version: Version,
+    pub(crate) headers: HeaderMap,
+    /// The whole head as received, to restore the case of its names. Empty for HTTP/2.
+    pub(crate) raw: Bytes,
+}
+
+impl Default for RequestHead {
+    fn default() -> Self {
+        Self {
+            method: Method::GET,
+            target: Bytes::new(),
+            version: Version::HTTP_11,
+            headers: HeaderMap::new(),
+            raw: Bytes::new(),
+        }
+    }
+}
+
+impl RequestHead {
+    /// The target as text.
+    pub(crate) fn target(&self) -> &str {
+        std::str::from_utf8(&self.target).expect("the parser accepts only UTF-8")
+    }
+
+    /// The version as the access log and `%PROTOCOL%` show it.
+    pub(crate) fn version_name(&self) -> &'static str {
+        match self.version {
+            Version::HTTP_10 => "HTTP/1.0",
+            Version::HTTP_2 => "HTTP/2",
+            _ => "HTTP/1.1",
+        }
+    }
+}
+
+/// A response head.
+#[derive(Debug)]
+pub(crate) struct ResponseHead {
+    pub(crate) status: StatusCode,
+    /// The reason phrase as received.
+    pub(crate) reason: Bytes,
+    pub(crate) version: Version,
+    pub(crate) headers: HeaderMap,
+    /// The whole head as received, if the case of its names is to be preserved.
+    pub(crate) raw: Option<Bytes>,
+    /// It needed lenient parsing, so its sender may disagree about its framing.
+    pub(crate) is_repaired: bool,
+}
+
+impl Default for ResponseHead {
+    fn default() -> Self {
+        Self {
+            status: StatusCode::OK,
+            reason: Bytes::new(),
+            version: Version::HTTP_11,
+            headers: HeaderMap::new(),
+            raw: None,
+            is_repaired: false,
+        }
+    }
+}
+
+/// How the end of a body is marked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Framing {
+    /// There is no body.
+    Empty,
+    /// A known length, at least 1.
+    Length(u64),
+    /// An unknown length: chunks in HTTP/1.1, frames in HTTP/2.
+    Chunked,
+    /// The connection closes (responses only).
+    UntilClose,
+}
+
+/// What a body has available.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// This many bytes of data, at least 1. Use them, then consume them.
+    Data(usize),
+    /// Nothing yet: wait for more input.
+    Pending,
+    /// The body is complete.
+    End,
+}
+
+/// What a connection or stream is upgraded to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Upgrade<'a> {
+    /// The protocol with this upgrade token, such as `websocket`.
+    Protocol(&'a str),
+    /// A TCP tunnel to an endpoint, requested with CONNECT.
+    Connect,
+}
+
+/// Why a head is rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum HeadError {
+    /// It is invalid, or two parsers could read it differently.
+    #[error("{0}")]
+    Malformed(&'static str),
+    /// It has too many bytes or fields.
+    #[error("the header section is too large")]
+    TooLarge,
+    /// The target alone is too long.
+    #[error("the request target is too long")]
+    TargetTooLong,
+    /// Neither HTTP/1.0 nor HTTP/1.1.
+    #[error("the HTTP version is not supported on this port")]
+    Version,
+    /// A transfer coding other than `chunked`.
+    #[error("the transfer coding is not supported")]
+    TransferCoding,
+}
+
+impl HeadError {
+    /// Turns `TooLarge` into `TargetTooLong` if the limit was reached within the request target.
+    pub(crate) fn refine_for_request(self, received: &[u8], bytes_max: usize) -> Self {
+        let within = &received[..received.len().min(bytes_max)];
+        match self {
+            Self::TooLarge if within.contains(&b' ') && !within.contains(&b'\n') => {
+                Self::TargetTooLong
+            }
+            _ => self,
+        }
+    }
+}
+
+/// Why receiving a body failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum BodyError {
+    /// The chunk framing or the trailers are invalid.
+    #[error("{0}")]
+    Malformed(&'static str),
+    /// A filter rejected the body.
+    #[error("the body was rejected")]
+    Rejected,
+    /// The connection closed before the end of the body.
+    #[error("the body ended early")]
+    Truncated,
+    /// The sender reset the stream (HTTP/2).
+    #[error("the stream was reset")]
+    Reset,
+}
+
+/// Rejects a request target whose path is too long, or that is not a URI. Whether it may contain
+/// raw UTF-8 depends on the listener, and is checked during routing.
+pub(crate) fn check_target(target: &str) -> Result<(), HeadError> {
+    let path = &target[..target.find('?').unwrap_or(target.len())];
+    if path.len() > PATH_BYTES_MAX {
+        return Err(HeadError::TargetTooLong);
+    }
+    // Clients never send `#`, some servers treat `\` in a path as `/`, and RFC 3986 forbids the
+    // rest.
+    let is_forbidden = |byte: u8| byte.is_ascii_control() || byte == b' ' || byte == b'#';
+    if target.bytes().any(is_forbidden) || path.contains('\\') {
+        return Err(HeadError::Malformed(INVALID_TARGET));
+    }
+    Ok(())
+}
+
+/// Parses a `Content-Length` strictly: digits only, without a sign, spaces or a list.
+pub(crate) fn parse_length(value: &[u8]) -> Option<u64> {
+    if value.is_empty() || value.len() > 19 || !value.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    // Nineteen digits fit.
+    Some(
+        value
+            .iter()
+            .fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0')),
+    )
+}
