@@ -62,18 +62,7 @@ pub(crate) fn respond(query: &Query, source: &dyn AdminSource) -> Response<Full<
     }
     match path {
         "/" => build_response(StatusCode::OK, TEXT, INDEX.to_owned()),
-        "/ready" => match source.readiness() {
-            Readiness::Ready { warning: fault } => build_response(
-                StatusCode::OK,
-                JSON,
-                json!({ "ready": true, "fault": fault }).to_string(),
-            ),
-            Readiness::NotReady(reason) => build_response(
-                StatusCode::SERVICE_UNAVAILABLE,
-                JSON,
-                json!({ "ready": false, "why": reason }).to_string(),
-            ),
-        },
+        "/ready" => ready(source.readiness()),
         "/metrics" => metrics(query.exposition, source),
         _ if !query.is_trusted => {
             let error = json!({ "error": UNTRUSTED });
@@ -87,7 +76,22 @@ pub(crate) fn respond(query: &Query, source: &dyn AdminSource) -> Response<Full<
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 const UNTRUSTED: &str = "only /ready and /metrics are served to remote clients; connect over loopback, or start the \
-     node with --admin-trusted-ca-file and present a client certificate";
+     source with --admin-trusted-ca-file and present a client certificate";
+
+/// `fault` and `why` are deprecated aliases of `error` and `reason`.
+fn ready(readiness: Readiness) -> Response<Full<Bytes>> {
+    let (status, body) = match readiness {
+        Readiness::Ready { warning } => (
+            StatusCode::OK,
+            json!({ "ready": true, "error": warning, "fault": warning }),
+        ),
+        Readiness::NotReady(reason) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            json!({ "ready": false, "reason": reason, "why": reason }),
+        ),
+    };
+    build_response(status, JSON, body.to_string())
+}
 
 fn metrics(exposition: Exposition, source: &dyn AdminSource) -> Response<Full<Bytes>> {
     let mut response = build_response(StatusCode::OK, TEXT, exposition.body(source.metrics()));
@@ -123,6 +127,8 @@ fn build_response(
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::BodyExt as _;
+
     use super::*;
 
     struct FixedSource(Readiness);
@@ -142,8 +148,8 @@ mod tests {
         }
     }
 
-    fn status_of(method: Method, path: &str, node: &FixedSource) -> StatusCode {
-        respond(&query(method, path, true), node).status()
+    fn status_of(method: Method, path: &str, source: &FixedSource) -> StatusCode {
+        respond(&query(method, path, true), source).status()
     }
 
     fn query(method: Method, path: &str, is_trusted: bool) -> Query {
@@ -157,8 +163,8 @@ mod tests {
 
     #[test]
     fn untrusted_clients_get_only_readiness_and_metrics() {
-        let node = FixedSource(Readiness::Ready { warning: None });
-        let status = |path| respond(&query(Method::GET, path, false), &node).status();
+        let source = FixedSource(Readiness::Ready { warning: None });
+        let status = |path| respond(&query(Method::GET, path, false), &source).status();
         assert_eq!(["/ready", "/metrics"].map(status), [200; 2]);
         assert_eq!(["/config_dump", "/status"].map(status), [403; 2]);
     }
@@ -178,13 +184,26 @@ mod tests {
         assert_eq!(status_of(Method::GET, "/ready", &starting), 503);
     }
 
+    #[tokio::test]
+    async fn readiness_keeps_the_released_field_names_beside_the_standard_ones() {
+        let body = async |readiness| {
+            let collected = ready(readiness).into_body().collect().await.unwrap();
+            serde_json::from_slice::<Value>(&collected.to_bytes()).unwrap()
+        };
+        let warning = Some("no store".to_owned());
+        let expected = json!({ "ready": true, "error": "no store", "fault": "no store" });
+        assert_eq!(body(Readiness::Ready { warning }).await, expected);
+        let expected = json!({ "ready": false, "reason": "stopping", "why": "stopping" });
+        assert_eq!(body(Readiness::NotReady("stopping".into())).await, expected);
+    }
+
     #[test]
     fn rejects_writes_and_unknown_paths() {
-        let node = FixedSource(Readiness::Ready { warning: None });
+        let source = FixedSource(Readiness::Ready { warning: None });
         for path in ["/", "/ready", "/metrics", "/config_dump", "/status"] {
-            assert_eq!(status_of(Method::GET, path, &node), 200, "{path}");
-            assert_eq!(status_of(Method::POST, path, &node), 405, "{path}");
+            assert_eq!(status_of(Method::GET, path, &source), 200, "{path}");
+            assert_eq!(status_of(Method::POST, path, &source), 405, "{path}");
         }
-        assert_eq!(status_of(Method::GET, "/quitquitquit", &node), 404);
+        assert_eq!(status_of(Method::GET, "/quitquitquit", &source), 404);
     }
 }

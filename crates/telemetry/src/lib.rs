@@ -4,6 +4,7 @@
 //! metrics.
 
 mod exposition;
+mod log_aliases;
 mod log_fields;
 mod log_queue;
 mod logging;

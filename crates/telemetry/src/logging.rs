@@ -8,6 +8,7 @@ use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::time::SystemTime;
 
+use crate::log_aliases::WithAliases;
 use crate::log_fields::EscapedFields;
 use crate::log_queue::LogQueue;
 
@@ -86,7 +87,11 @@ pub fn init_logging(format: LogFormat) -> Result<(), LoggingError> {
             .with_ansi(std::io::stderr().is_terminal())
             .fmt_fields(EscapedFields)
             .try_init(),
-        LogFormat::Json => lines.json().flatten_event(true).try_init(),
+        LogFormat::Json => lines
+            .json()
+            .flatten_event(true)
+            .map_event_format(WithAliases)
+            .try_init(),
     }
     .map_err(|_| LoggingError::AlreadyInitialized)?;
     QUEUE
