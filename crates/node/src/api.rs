@@ -3,4 +3,4 @@
 pub(crate) mod admin_pages;
 pub(crate) mod control;
 pub(crate) mod ports;
-pub(crate) mod readiness;
+mod readiness;

@@ -18,7 +18,7 @@ use store_disk::{Archive, PartialFile};
 use store_raft::{PendingArchive, Store};
 
 use crate::options::SnapshotSchedule;
-use crate::runtime::parts::Parts;
+use crate::state::store::StoreHandle;
 
 /// A snapshot is skipped if it would leave less free space than this, which the store may need.
 const RESERVED_BYTES: u64 = 256 << 20;
@@ -38,56 +38,73 @@ pub(crate) struct BackupStats {
     pub(crate) failures: AtomicI64,
 }
 
-/// Saves snapshots if there is a schedule; never returns.
-pub(crate) async fn save(parts: Arc<Parts>) {
-    let Some(schedule) = parts.options.snapshots.clone() else {
-        return std::future::pending().await;
-    };
-    let store = parts.opened().await;
+/// Saves snapshots of the store under the node's `name`; never returns.
+pub(crate) async fn run(
+    schedule: SnapshotSchedule,
+    name: NodeName,
+    store: StoreHandle,
+    stats: Arc<BackupStats>,
+) {
+    let store = store.opened().await;
     // Do not snapshot a state that is still catching up.
     store.caught_up().await;
     let backup_dir = BackupDir {
         dir: schedule.dir.clone(),
-        name: parts.options.name.clone(),
+        name,
     };
-    let mut failed = None;
-    let mut last: Option<Instant> = None;
+    let mut failed_at = None;
+    let mut saved_at: Option<Instant> = None;
     loop {
-        let since = last.map(|last| last.elapsed());
-        let delay = backup_dir.time_until_due(&schedule, SystemTime::now(), (since, failed));
+        let attempts = Attempts {
+            since_success: saved_at.map(|at| at.elapsed()),
+            failed_at,
+        };
+        let delay = backup_dir.time_until_due(&schedule, SystemTime::now(), attempts);
         if !delay.is_zero() {
             tokio::time::sleep(delay.min(POLL_INTERVAL)).await;
             continue;
         }
         let saved = attempt(&store, backup_dir.clone(), schedule.keep).await;
-        failed = saved.is_err().then(SystemTime::now);
+        failed_at = saved.is_err().then(SystemTime::now);
         match saved {
             Ok((path, bytes)) => {
-                last = Some(Instant::now());
+                saved_at = Some(Instant::now());
                 let now = seconds(SystemTime::now());
                 let now = i64::try_from(now).unwrap_or(i64::MAX);
-                parts.snapshots.saved_unix.store(now, Ordering::Relaxed);
+                stats.saved_unix.store(now, Ordering::Relaxed);
                 tracing::info!(path = %path.display(), bytes, "saved a snapshot");
             }
             Err(error) => {
-                parts.snapshots.failures.fetch_add(1, Ordering::Relaxed);
+                stats.failures.fetch_add(1, Ordering::Relaxed);
                 let dir = backup_dir.dir.display();
-                tracing::error!(fault = %error, %dir, "failed to save a scheduled snapshot; check the directory's free space and \
-                     permissions");
+                tracing::error!(
+                    fault = %error,
+                    %dir,
+                    "failed to save a scheduled snapshot; check free space and permissions"
+                );
             }
         }
     }
 }
 
 async fn attempt(store: &Store, backup_dir: BackupDir, keep: usize) -> io::Result<(PathBuf, u64)> {
-    let outgoing = store.archive().await;
+    let archive = store.archive().await;
     let work = move || {
-        let path = backup_dir.write(&outgoing, SystemTime::now())?;
+        let path = backup_dir.write(&archive, SystemTime::now())?;
         backup_dir.prune(keep)?;
-        Ok((path, outgoing.bytes()))
+        Ok((path, archive.bytes()))
     };
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(io::Error::other)?
+}
+
+/// The recent attempts of this process to save a snapshot.
+#[derive(Debug, Clone, Copy, Default)]
+struct Attempts {
+    /// Measured on the monotonic clock.
+    since_success: Option<Duration>,
+    /// Set if the last attempt failed.
+    failed_at: Option<SystemTime>,
 }
 
 /// One node's snapshots in a directory that other nodes may share.
@@ -104,15 +121,15 @@ impl BackupDir {
         &self,
         schedule: &SnapshotSchedule,
         now: SystemTime,
-        (saved, failed): (Option<Duration>, Option<SystemTime>),
+        attempts: Attempts,
     ) -> Duration {
         // A time in the future means that a clock is or was wrong; treat it as overdue.
         let since = |then: SystemTime| now.duration_since(then).unwrap_or(schedule.interval);
         let retry = RETRY_DELAY.min(schedule.interval);
-        if let Some(failed) = failed {
+        if let Some(failed) = attempts.failed_at {
             return retry.saturating_sub(since(failed));
         }
-        if let Some(saved) = saved {
+        if let Some(saved) = attempts.since_success {
             return schedule.interval.saturating_sub(saved);
         }
         // If the directory is unreadable, the write reports that.
@@ -124,14 +141,14 @@ impl BackupDir {
     }
 
     /// Writes and verifies a snapshot atomically. Blocks.
-    fn write(&self, outgoing: &PendingArchive, now: SystemTime) -> io::Result<PathBuf> {
+    fn write(&self, archive: &PendingArchive, now: SystemTime) -> io::Result<PathBuf> {
         let mut builder = fs::DirBuilder::new();
         builder.recursive(true).mode(0o700).create(&self.dir)?;
         self.remove_leftovers()?;
-        check_free_space(&self.dir, outgoing.bytes())?;
+        check_free_space(&self.dir, archive.bytes())?;
         let stamp = timestamp(seconds(now));
         let path = self.dir.join(format!("{}-{stamp}{EXTENSION}", self.name));
-        let file = outgoing.write(PartialFile::create(&path)?)?;
+        let file = archive.write(PartialFile::create(&path)?)?;
         file.sync()?;
         // Verify the file by reading it back.
         Archive::open(file.path()).map_err(|error| io::Error::other(error.to_string()))?;
@@ -237,7 +254,7 @@ mod tests {
         }
     }
 
-    fn outgoing() -> PendingArchive {
+    fn archive() -> PendingArchive {
         let image = Image::default();
         PendingArchive::new(image, 1, None, NodeId(1), SystemTime::now())
     }
@@ -262,7 +279,7 @@ mod tests {
         let dir = temp.path().join("made");
         let backups = backup_dir(&dir);
         for day in 0..5 {
-            let path = backups.write(&outgoing(), at(day * 86_400)).unwrap();
+            let path = backups.write(&archive(), at(day * 86_400)).unwrap();
             assert!(Archive::open(&path).is_ok());
         }
         let others = [
@@ -276,7 +293,7 @@ mod tests {
         }
         let leftover = dir.join(".n1-19700101T000000Z.skein.77.part");
         fs::write(&leftover, "x").unwrap();
-        backups.write(&outgoing(), at(4 * 86_400)).unwrap();
+        backups.write(&archive(), at(4 * 86_400)).unwrap();
         assert!(!leftover.exists());
         backups.prune(2).unwrap();
         let remaining = backups.files().unwrap();
@@ -301,13 +318,13 @@ mod tests {
             keep: 3,
         };
         let now = SystemTime::now();
-        let never = (None, None);
+        let never = Attempts::default();
         assert_eq!(
             backups.time_until_due(&schedule, now, never),
             Duration::ZERO
         );
         // A snapshot from an earlier run counts too.
-        backups.write(&outgoing(), now).unwrap();
+        backups.write(&archive(), now).unwrap();
         let delay = backups.time_until_due(&schedule, now + Duration::from_secs(600), never);
         assert!(
             delay > Duration::from_secs(2_900) && delay <= schedule.interval,
@@ -320,7 +337,14 @@ mod tests {
         );
         // A failure is not retried immediately.
         assert_eq!(
-            backups.time_until_due(&schedule, later, (None, Some(later))),
+            backups.time_until_due(
+                &schedule,
+                later,
+                Attempts {
+                    failed_at: Some(later),
+                    ..never
+                }
+            ),
             RETRY_DELAY
         );
         // If the clock is behind the file times, the newest file is in the future.
@@ -329,7 +353,10 @@ mod tests {
             backups.time_until_due(&schedule, before, never),
             Duration::ZERO
         );
-        let saved = (Some(Duration::from_secs(600)), None);
+        let saved = Attempts {
+            since_success: Some(Duration::from_secs(600)),
+            ..never
+        };
         assert_eq!(
             backups.time_until_due(&schedule, before, saved).as_secs(),
             3_000

@@ -2,8 +2,9 @@
 //!
 //! Each target panics if its invariant is violated. They are not part of a release.
 
-use crate::last_known_good::changes::{self, first_line, frame_line};
-use crate::last_known_good::{ConfigWriter, FILE, HEADER, LastKnownGood, framed};
+use crate::last_known_good::file::framed;
+use crate::last_known_good::journal::{self, first_line, frame_line};
+use crate::last_known_good::{ConfigWriter, FILE, HEADER, LastKnownGood};
 use crate::secrets::data_keys::check_round_trip;
 
 type Feed = fn(&[u8]);
@@ -23,12 +24,12 @@ fn last_known_good(bytes: &[u8]) {
         return;
     };
     let split = script.iter().position(|&byte| byte == 0);
-    let (whole, lines) = script.split_at(split.unwrap_or(script.len()));
+    let (base, lines) = script.split_at(split.unwrap_or(script.len()));
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     let dir = dir.expect("a temporary directory");
     let lines = lines.get(1..).unwrap_or_default();
-    let (file, changed) = if flags.is_multiple_of(2) {
-        let (file, sum) = framed(HEADER, whole);
+    let (file, journal_bytes) = if flags.is_multiple_of(2) {
+        let (file, sum) = framed(HEADER, base);
         let lines = lines.split(|&byte| byte == b'\n').flat_map(frame_line);
         (
             file,
@@ -39,18 +40,18 @@ fn last_known_good(bytes: &[u8]) {
                 .collect(),
         )
     } else {
-        (whole.to_vec(), lines.to_vec())
+        (base.to_vec(), lines.to_vec())
     };
-    for (name, bytes) in [(FILE, file), (changes::FILE, changed)] {
+    for (name, bytes) in [(FILE, file), (journal::FILE, journal_bytes)] {
         std::fs::write(dir.path().join(name), bytes).expect("written");
     }
     let Ok(Some(found)) = LastKnownGood::load(dir.path()) else {
         return;
     };
-    let copy = ConfigWriter::new(dir.path().to_owned());
-    copy.compact().expect("compaction succeeds");
-    let again = LastKnownGood::load(dir.path()).expect("the compacted file loads");
-    assert_eq!(again, Some(found));
+    let writer = ConfigWriter::new(dir.path().to_owned());
+    writer.compact().expect("compaction succeeds");
+    let compacted = LastKnownGood::load(dir.path()).expect("the compacted file loads");
+    assert_eq!(compacted, Some(found));
 }
 
 #[cfg(test)]

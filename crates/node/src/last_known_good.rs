@@ -3,7 +3,8 @@
 //!
 //! It consists of a base file and a journal of changes since the base was written.
 
-pub(crate) mod changes;
+pub(crate) mod file;
+pub(crate) mod journal;
 #[cfg(test)]
 mod tests;
 
@@ -12,10 +13,10 @@ use std::sync::{Mutex, PoisonError};
 
 use model::{ConfigRevision, MeshId};
 use proxy_config::ConfigSet;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use changes::{Journal, JournalEntry};
+use file::{LoadError, read, write};
+use journal::{Journal, JournalEntry};
 
 /// The file's name in the data directory.
 pub(crate) const FILE: &str = "last-known-good.json";
@@ -35,23 +36,11 @@ pub(crate) struct LastKnownGood {
     pub(crate) resources: Vec<(String, String)>,
 }
 
-/// The file exists but cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum LoadError {
-    #[error("failed to read {path}: {source}")]
-    Read {
-        path: PathBuf,
-        source: std::io::Error,
-    },
-    #[error("{path} is corrupt ({error}); it is ignored, and will be rebuilt from live data")]
-    Corrupt { path: PathBuf, error: String },
-}
-
 impl LastKnownGood {
     /// Loads the base and replays the journal. Returns `None` if the node has never run a config.
     pub(crate) fn load(data_dir: &Path) -> Result<Option<Self>, LoadError> {
         let loaded = read(data_dir.join(FILE), HEADER)?;
-        Ok(loaded.map(|(base, checksum)| changes::replay(data_dir, checksum, base)))
+        Ok(loaded.map(|(base, checksum)| journal::replay(data_dir, checksum, base)))
     }
 }
 
@@ -83,16 +72,21 @@ impl ConfigWriter {
     pub(crate) fn save(
         &self,
         resources: &ConfigSet,
-        (mesh_id, config_revision): (Option<MeshId>, ConfigRevision),
+        mesh_id: Option<MeshId>,
+        config_revision: ConfigRevision,
     ) -> std::io::Result<()> {
-        let text = |item: &proxy_config::Resource| {
-            String::from_utf8_lossy(&item.canonical_json()).into_owned()
+        let text = |resource: &proxy_config::Resource| {
+            String::from_utf8_lossy(&resource.canonical_json()).into_owned()
         };
         let mut guard = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(mut written) = guard.take() {
             let changed = resources.changed_since(&written.resources);
-            let changed =
-                changed.map(|id| (id.key(), resources.resource(&id).map(|item| text(item))));
+            let changed = changed.map(|id| {
+                (
+                    id.key(),
+                    resources.resource(&id).map(|resource| text(resource)),
+                )
+            });
             let entry = JournalEntry {
                 mesh_id,
                 config_revision,
@@ -106,7 +100,9 @@ impl ConfigWriter {
                 return Ok(());
             }
         }
-        let all = resources.resources().map(|item| (item.key(), text(item)));
+        let all = resources
+            .resources()
+            .map(|resource| (resource.key(), text(resource)));
         let mut all: Vec<_> = all.collect();
         // Sort as replay does, so that equal configs give equal files.
         all.sort_unstable();
@@ -115,11 +111,11 @@ impl ConfigWriter {
             config_revision,
             resources: all,
         };
-        let (sum, bytes) = write(&self.data_dir.join(FILE), HEADER, &base)?;
+        let (checksum, bytes) = write(&self.data_dir.join(FILE), HEADER, &base)?;
         *guard = Some(Written {
             resources: resources.clone(),
             bytes,
-            journal: Journal::create(&self.data_dir, sum)?,
+            journal: Journal::create(&self.data_dir, checksum)?,
         });
         Ok(())
     }
@@ -129,71 +125,14 @@ impl ConfigWriter {
         let mut guard = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         let path = self.data_dir.join(FILE);
         // An unreadable file was already reported at startup.
-        let Ok(Some((base, sum))) = read::<LastKnownGood>(path.clone(), HEADER) else {
+        let Ok(Some((base, checksum))) = read::<LastKnownGood>(path.clone(), HEADER) else {
             return Ok(());
         };
-        let newest = changes::replay(&self.data_dir, sum, base.clone());
+        let newest = journal::replay(&self.data_dir, checksum, base.clone());
         if newest != base {
             *guard = None;
             write(&path, HEADER, &newest)?;
         }
         Ok(())
     }
-}
-
-/// Loads a file; `None` if it does not exist.
-pub(crate) fn load<T: DeserializeOwned>(
-    path: PathBuf,
-    header: &str,
-) -> Result<Option<T>, LoadError> {
-    Ok(read(path, header)?.map(|(content, _)| content))
-}
-
-/// Replaces a file atomically and durably.
-pub(crate) fn save<T: Serialize>(path: &Path, header: &str, content: &T) -> std::io::Result<()> {
-    write(path, header, content).map(drop)
-}
-
-/// Like [`load`], and also returns the checksum.
-fn read<T: DeserializeOwned>(path: PathBuf, header: &str) -> Result<Option<(T, u32)>, LoadError> {
-    let bytes = match std::fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(LoadError::Read { path, source }),
-    };
-    match decode(&bytes, header) {
-        Ok(found) => Ok(Some(found)),
-        Err(error) => Err(LoadError::Corrupt { path, error }),
-    }
-}
-
-/// Like [`save`], and returns the checksum and size of the file.
-fn write<T: Serialize>(path: &Path, header: &str, content: &T) -> std::io::Result<(u32, usize)> {
-    let (bytes, sum) = framed(header, &serde_json::to_vec(content)?);
-    store_disk::replace_file(path, &bytes)?;
-    Ok((sum, bytes.len()))
-}
-
-/// The bytes of a file with this body, and its checksum.
-pub(crate) fn framed(header: &str, body: &[u8]) -> (Vec<u8>, u32) {
-    let sum = crc32fast::hash(body);
-    let header = format!("{header}{sum:08x}\n");
-    ([header.as_bytes(), body].concat(), sum)
-}
-
-fn decode<T: DeserializeOwned>(bytes: &[u8], prefix: &str) -> Result<(T, u32), String> {
-    let end = bytes
-        .iter()
-        .position(|&byte| byte == b'\n')
-        .ok_or("it has no header line")?;
-    let (header, body) = (&bytes[..end], &bytes[end + 1..]);
-    let stored = header
-        .strip_prefix(prefix.as_bytes())
-        .ok_or("its format is unknown")?;
-    let sum = crc32fast::hash(body);
-    if stored != format!("{sum:08x}").as_bytes() {
-        return Err("its checksum does not match".to_owned());
-    }
-    let content = serde_json::from_slice(body).map_err(|error| error.to_string())?;
-    Ok((content, sum))
 }

@@ -1,10 +1,26 @@
-//! One node: store, mesh and proxy, built and wired.
+//! A Skein node: the only crate that connects the store, gossip and the proxy.
 //!
-//! Owns what needs more than one plane: forming a mesh, admission, reconciling the proxy with the
-//! committed config, shared health, status. The only crate that knows all three planes.
+//! Each module uses only those above it:
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `options` | Settings and their validation |
+//! | `blocking` | Running work on the blocking pool |
+//! | `last_known_good` | The files for booting without the store |
+//! | `net` | Sockets and certificates of the node's own ports |
+//! | `state` | Handles to shared state: node info, phase, store and active config |
+//! | `secrets` | Sealing of Secrets, and the data keys |
+//! | `discovery` | DNS names, registered endpoints and health checks |
+//! | `config` | Admission, config sources and the reconciler |
+//! | `membership` | Bootstrapping, joining and rejoining the store cluster |
+//! | `backup` | Scheduled snapshots |
+//! | `status` | Gossiped metadata, mesh status and metrics |
+//! | `api` | The client, peer and admin ports |
+//! | `runtime` | Startup, wiring, restarts and shutdown |
 
 mod api;
 mod backup;
+mod blocking;
 mod config;
 mod discovery;
 #[cfg(any(test, fuzzing))]
@@ -21,7 +37,8 @@ mod status;
 pub use net::sockets::default_route_ip;
 pub use options::addresses::{AddressFlags, Addresses, PortAddresses, PortFlags};
 pub use options::{NodeOptions, OptionsError, SnapshotSchedule, TlsFiles};
-pub use runtime::{RunError, run};
+pub use runtime::error::RunError;
+pub use runtime::run;
 pub use secrets::data_keys::{DataKeyError, DataKeyFile};
 pub use secrets::seal::{secret_warning, validate_secret};
 pub use store_server::{HistoryLimits, Limits, PasswordError, hash_password};

@@ -3,5 +3,45 @@
 pub(crate) mod bootstrap;
 pub(crate) mod generation;
 pub(crate) mod known_peers;
-pub(crate) mod record;
+pub(crate) mod liveness;
+mod record;
 pub(crate) mod rejoin;
+
+use std::sync::Arc;
+
+use mesh_gossip::Gossip;
+use store_raft::Store;
+use tokio::sync::watch;
+
+use crate::state::info::NodeInfo;
+
+/// The progress and problems of the membership task.
+#[derive(Debug, Default)]
+pub(crate) struct MembershipStatus {
+    /// Why the store cluster rejects this node: it was removed, or its new addresses were refused.
+    pub(crate) error: Option<String>,
+    /// The number of bootstrap promises saved since the start. Each must be gossiped.
+    pub(crate) promises: u64,
+}
+
+/// The task that makes this node a member of the store cluster.
+pub(crate) struct Membership {
+    pub(crate) info: Arc<NodeInfo>,
+    pub(crate) gossip: Arc<Gossip>,
+    pub(crate) store: Store,
+    /// The output.
+    pub(crate) status: watch::Sender<MembershipStatus>,
+}
+
+impl Membership {
+    /// Bootstraps, joins or resumes membership, then keeps the member record up to date. Never
+    /// returns.
+    pub(crate) async fn run(self) {
+        let stay_member = async {
+            self.become_member().await;
+            self.maintain_record().await;
+        };
+        tokio::join!(self.sync_addresses(), stay_member);
+        std::future::pending().await
+    }
+}

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use model::{HostPort, NodeName};
+use proxy_config::compiled::TargetNode;
 use store_raft::{CORRUPTION_CHECK_INTERVAL, Timings};
 use store_server::{LEASE_TTL_MIN, Limits, QUOTA_BYTES, REQUEST_BYTES, TXN_OPS};
 use tls::PemSource;
@@ -341,6 +342,19 @@ impl NodeOptions {
             }
         }
         self.validate_limits()
+    }
+
+    /// What resources select this node by: its name and labels, including the label `zone`.
+    pub(crate) fn target(&self) -> TargetNode {
+        let mut labels = self.labels.clone();
+        if let Some(zone) = &self.zone {
+            labels.insert("zone".to_owned(), zone.clone());
+        }
+        TargetNode {
+            node: self.name.clone(),
+            labels,
+            proxy_ip: self.proxy_ip,
+        }
     }
 
     /// The client port's TLS files, if it uses TLS.

@@ -1,89 +1,75 @@
-//! What the admin address answers, from this node's parts.
+//! The content of the admin port's pages.
 //!
-//! Owns the JSON of the config dump and of the status. Never changes anything.
+//! The JSON fields `fault`, `store_fault` and `answered_by` are deprecated. They stay for
+//! compatibility with Skein 0.1, beside `error`, `store_error` and `reported_by`.
 
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use admin::{AdminSource, Readiness};
 use control_api::v1;
 use prometheus_client::encoding::text::encode;
+use proxy_server::ListenerOutcome;
 use serde_json::{Value, json};
-use store_raft::Store;
 use telemetry::Registry;
+use tokio::sync::watch;
 
 use crate::api::readiness::Conditions;
-use crate::runtime::parts::Parts;
+use crate::state::active_config::ActiveConfig;
+use crate::state::phase::{Phase, PhaseHandle};
+use crate::state::store::StoreHandle;
 use crate::status::board::failure_tolerance;
-use crate::status::metrics;
+use crate::status::handle::StatusHandle;
 
-/// Answers for one node.
 pub(crate) struct AdminPages {
-    parts: Arc<Parts>,
-    /// Collectors may keep state between scrapes.
-    registry: Mutex<Registry>,
+    pub(crate) status: StatusHandle,
+    pub(crate) store: StoreHandle,
+    pub(crate) phase: PhaseHandle,
+    pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
+    /// Mutable because the store registers its metrics only once it is open.
+    pub(crate) registry: Mutex<Registry>,
 }
 
 impl AdminPages {
-    /// Answers from `parts`, with the metrics of `registry` and the node's own.
-    pub(crate) fn new(parts: &Arc<Parts>, mut registry: Registry) -> Self {
-        metrics::register(parts, &mut registry);
-        Self {
-            parts: Arc::clone(parts),
-            registry: Mutex::new(registry),
-        }
-    }
-
-    /// Adds the metrics of a part that came later.
-    pub(crate) fn add_metrics(&self, register: impl FnOnce(&mut Registry)) {
-        register(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner));
+    pub(super) fn registry(&self) -> MutexGuard<'_, Registry> {
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl AdminSource for AdminPages {
     fn metrics(&self) -> String {
-        let registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
         let mut text = String::new();
-        match encode(&mut text, &registry) {
+        match encode(&mut text, &self.registry()) {
             Ok(()) => text,
-            Err(error) => format!("# the metrics cannot be written: {error}\n# EOF\n"),
+            Err(error) => format!("# failed to encode the metrics: {error}\n# EOF\n"),
         }
     }
 
     fn readiness(&self) -> Readiness {
-        let parts = &self.parts;
-        let active = parts.active.borrow().clone();
-        let member = |store: Store| store.status().is_member();
+        let active = self.active.borrow().clone();
         let conditions = Conditions {
-            is_stopping: parts.leaving.load(Ordering::Relaxed)
-                || parts.stopping.load(Ordering::Relaxed),
-            is_member: parts.store().is_some_and(member),
-            has_config: active.compiled.config.config_revision.0 > 0,
-            mesh_has_config: parts.committed().max(parts.board.newest()).0 > 0,
-            never_opened: &active.never_opened.0,
+            is_stopping: self.phase.get() != Phase::Running,
+            is_member: self.store.get().is_some_and(|it| it.status().is_member()),
+            has_config: active.has_config(),
+            mesh_has_config: self.status.newest_revision().0 > 0,
+            never_opened: &active.never_opened,
         };
         match conditions.unready_reason() {
             Some(reason) => Readiness::NotReady(reason),
-            // Traffic needs no store, so its fault is told and turns nobody away.
+            // The proxy does not need the store, so a store error is only a warning.
             None => Readiness::Ready {
-                warning: parts.store_fault(),
+                warning: self.status.store_error(),
             },
         }
     }
 
     fn config_dump(&self) -> Value {
-        let active = self.parts.active.borrow().clone();
+        let active = self.active.borrow().clone();
         let resources: Vec<Value> = (active.compiled.applied().resources())
             .filter_map(|resource| serde_json::from_slice(&resource.canonical_json()).ok())
             .collect();
-        let listeners: Vec<Value> = (active.listeners.iter())
-            .map(|item| {
-                let error = item.result.as_ref().err().map(ToString::to_string);
-                json!({ "name": item.name.to_string(), "bind": item.bind, "fault": error })
-            })
-            .collect();
+        let listeners: Vec<Value> = active.listeners.iter().map(listener).collect();
         json!({
-            "config_revision": active.compiled.config.config_revision,
+            "config_revision": active.revision(),
             "mesh_id": active.mesh_id,
             "resources": resources,
             "refused": active.compiled.rejected,
@@ -92,15 +78,16 @@ impl AdminSource for AdminPages {
     }
 
     fn status(&self) -> Value {
-        let status = self.parts.status();
+        let status = self.status.mesh_status();
         let nodes: Vec<Value> = status.nodes.iter().map(node).collect();
-        let raft = self.parts.store().map(|store| store.status());
+        let raft = self.store.get().map(|store| store.status());
         json!({
             "failure_tolerance": raft.and_then(|raft| failure_tolerance(&raft, &status)),
             "mesh_id": format!("{:016x}", status.mesh_id),
             "leader": status.leader,
             "has_quorum": status.has_quorum,
             "config_revision": status.config_revision,
+            "reported_by": status.answered_by,
             "answered_by": status.answered_by,
             "cluster_version": status.cluster_version,
             "downgrade": status.downgrade,
@@ -112,6 +99,16 @@ impl AdminSource for AdminPages {
     }
 }
 
+fn listener(outcome: &ListenerOutcome) -> Value {
+    let error = outcome.result.as_ref().err().map(ToString::to_string);
+    json!({
+        "name": outcome.name.to_string(),
+        "bind": outcome.bind,
+        "error": error,
+        "fault": error,
+    })
+}
+
 fn node(node: &v1::NodeStatus) -> Value {
     let strip = |text: &str, prefix: &str| text.trim_start_matches(prefix).to_owned();
     json!({
@@ -121,6 +118,7 @@ fn node(node: &v1::NodeStatus) -> Value {
         "state": strip(node.state().as_str_name(), "CONFIG_STATE_"),
         "config_revision": node.config_revision,
         "version": node.version,
+        "store_error": node.store_fault,
         "store_fault": node.store_fault,
     })
 }

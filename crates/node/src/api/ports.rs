@@ -12,12 +12,12 @@ use control_api::MESSAGE_BYTES_MAX;
 use control_api::v1::config_server::ConfigServer;
 use control_api::v1::mesh_server::MeshServer;
 use futures_util::future::join_all;
-use lifecycle::{Shutdown, ShutdownTrigger, Tasks};
+use lifecycle::{Executor, Shutdown, ShutdownTrigger, Tasks};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use rpc::{MessageLimits, Protocols, Services};
 use store_raft::Store;
-use store_server::{MetricsText, StoreServer};
+use store_server::{MetricsText, NodeDescription, StoreServer};
 use telemetry::Registry;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -26,8 +26,12 @@ use tokio::time::timeout;
 use crate::api::admin_pages::AdminPages;
 use crate::api::control::config::ConfigService;
 use crate::api::control::mesh::MeshService;
+use crate::config::admission::ConfigAdmission;
+use crate::net::certificates::Certificates;
 use crate::net::sockets::Sockets;
-use crate::runtime::parts::Parts;
+use crate::secrets::data_keys::DataKeys;
+use crate::state::info::NodeInfo;
+use crate::state::store::StoreHandle;
 
 use gate::Gate;
 
@@ -46,6 +50,137 @@ const PEER_CALLS_MAX: u32 = 200;
 const CLIENT_CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// How long peer connections get to finish their in-flight responses.
 const PEER_CLOSE_GRACE: Duration = Duration::from_millis(500);
+
+/// What the ports serve, apart from the store itself.
+pub(crate) struct Api {
+    pub(crate) info: Arc<NodeInfo>,
+    pub(crate) store: StoreHandle,
+    pub(crate) certificates: Certificates,
+    pub(crate) data_keys: DataKeys,
+    pub(crate) admission: Arc<ConfigAdmission>,
+    pub(crate) admin_pages: Arc<AdminPages>,
+    pub(crate) mesh_service: MeshService,
+}
+
+impl Api {
+    /// Starts serving all ports: the admin port on `admin_executor`, and the others on the current
+    /// runtime. The client port stops on `shutdown`, and the peer port on [`Servers::close_peers`].
+    pub(crate) fn serve(
+        self,
+        sockets: Sockets,
+        tasks: &Tasks,
+        admin_executor: &Executor,
+        shutdown: &Shutdown,
+    ) -> (Ports, Servers) {
+        let [client_mismatches, peer_mismatches, admin_mismatches] =
+            protocol_mismatch_counters(&mut self.admin_pages.registry());
+        let [abusive_clients, abusive_peers] = abuse_counters(&mut self.admin_pages.registry());
+        let options = &self.info.options;
+        let admin = AdminServer {
+            source: self.admin_pages.clone(),
+            tls: self.certificates.admin.clone(),
+            trusts_remote_clients: options.trusts_remote_admin_clients(),
+            protocol_mismatches: admin_mismatches,
+        };
+        for listener in sockets.admin {
+            admin_executor
+                .enter(|| tasks.spawn("admin port", serve_admin(admin.clone(), listener)));
+        }
+
+        let storeless = Services::default().with(self.mesh_server());
+        let client = Gate::for_clients(self.store.clone(), storeless, options.limits.leader_wait);
+        let port = rpc::Port {
+            // The first bytes of a connection distinguish gRPC from the JSON gateway's HTTP/1.1.
+            protocols: Protocols::Http1Or2,
+            tls: self.certificates.client.clone(),
+            calls_max: CLIENT_CALLS_MAX,
+            mismatches: client_mismatches,
+            abusive: abusive_clients,
+        };
+        let client_server = serve_all(sockets.client, port, Arc::new(client.clone()), shutdown);
+
+        let peer = Gate::for_peers(self.store.clone());
+        let port = rpc::Port {
+            protocols: Protocols::Http2,
+            tls: self.certificates.peer.clone(),
+            calls_max: PEER_CALLS_MAX,
+            mismatches: peer_mismatches,
+            abusive: abusive_peers,
+        };
+        let (stop_peer, peer_shutdown) = ShutdownTrigger::new();
+        let peer_server = serve_all(sockets.peer, port, Arc::new(peer.clone()), &peer_shutdown);
+
+        let servers = Servers {
+            client: spawn(tasks, "client port", client_server),
+            peer: spawn(tasks, "peer port", peer_server),
+            stop_peer,
+        };
+        (
+            Ports {
+                api: self,
+                client,
+                peer,
+            },
+            servers,
+        )
+    }
+
+    fn mesh_server(&self) -> MeshServer<MeshService> {
+        MeshServer::new(self.mesh_service.clone()).with_limits(CONTROL_MESSAGES)
+    }
+}
+
+/// The client and peer ports, to be opened once the store is ready.
+pub(crate) struct Ports {
+    api: Api,
+    client: Gate,
+    peer: Gate,
+}
+
+impl Ports {
+    /// Starts serving the store on the client port.
+    pub(crate) fn open_to_clients(&self, server: &StoreServer) {
+        let config = ConfigService {
+            server: server.clone(),
+            admission: Arc::clone(&self.api.admission),
+            keys: self.api.data_keys.clone(),
+        };
+        let config = ConfigServer::new(config).with_limits(CONTROL_MESSAGES);
+        let pages = Arc::clone(&self.api.admin_pages);
+        server.register(&mut pages.registry());
+        let metrics: MetricsText = Arc::new(move || pages.metrics());
+        let control = Services::default()
+            .with(config)
+            .with(self.api.mesh_server());
+        self.client.open(server.client_services(metrics, control));
+    }
+
+    /// Starts serving the store on the peer port.
+    pub(crate) fn open_to_peers(&self, store: &Store, server: &StoreServer) {
+        let info = Arc::clone(&self.api.info);
+        let describe = Arc::new(move || NodeDescription {
+            node: info.member(),
+            is_bootstrapping: info.data_dir.commitment().is_some(),
+        });
+        let services = Services::default()
+            .with(store.peer_service())
+            .with(server.forward_service(describe, Arc::new(self.api.data_keys.clone())));
+        self.peer.open(Arc::new(services));
+    }
+}
+
+#[cfg(test)]
+impl Ports {
+    /// Opens the client port with a custom handler.
+    pub(crate) fn serve_clients_with(&self, handler: Arc<dyn rpc::Handler>) {
+        self.client.open(handler);
+    }
+
+    /// Makes a call to the client port.
+    pub(crate) fn call(&self, call: rpc::Call) -> rpc::Answering {
+        rpc::Handler::handle(&self.client, call)
+    }
+}
 
 /// Handles for stopping the client and peer servers in order. Each receiver fires when its server
 /// exits.
@@ -74,11 +209,10 @@ impl Servers {
 /// a port scanner could fill the disk.
 fn protocol_mismatch_counters(registry: &mut Registry) -> [Counter; 3] {
     let family = Family::<[(&str, &str); 1], Counter>::default();
-    registry.register(
-        "skein_port_strangers",
-        "Connections that did not speak the port's protocol and were closed",
-        family.clone(),
-    );
+    let help = "Connections closed for using the wrong protocol";
+    registry.register("skein_port_protocol_mismatches", help, family.clone());
+    let help = "Deprecated alias of skein_port_protocol_mismatches_total";
+    registry.register("skein_port_strangers", help, family.clone());
     ["client", "peer", "admin"].map(|port| family.get_or_create_owned(&[("port", port)]))
 }
 
@@ -93,129 +227,11 @@ fn abuse_counters(registry: &mut Registry) -> [Counter; 2] {
     ["client", "peer"].map(|port| family.get_or_create_owned(&[("port", port)]))
 }
 
-/// The client and peer ports, to be opened once the store is ready.
-pub(crate) struct Ports {
-    parts: Arc<Parts>,
-    admin_pages: Arc<AdminPages>,
-    client: Gate,
-    peer: Gate,
-}
-
-impl Ports {
-    /// Starts serving the store on the client port.
-    pub(crate) fn open_to_clients(&self, server: &StoreServer) {
-        let config = ConfigService {
-            server: server.clone(),
-            admission: Arc::new(self.parts.admission()),
-            keys: self.parts.data_keys.clone(),
-        };
-        let config = ConfigServer::new(config).with_limits(CONTROL_MESSAGES);
-        self.admin_pages
-            .add_metrics(|registry| server.register(registry));
-        let answers = Arc::clone(&self.admin_pages);
-        let metrics: MetricsText = Arc::new(move || answers.metrics());
-        let own = Services::default().with(config).with(mesh(&self.parts));
-        self.client.open(server.client_services(metrics, own));
-    }
-
-    /// Starts serving the store on the peer port.
-    pub(crate) fn open_to_peers(&self, store: &Store, server: &StoreServer) {
-        let introduced = Arc::clone(&self.parts);
-        let introduction = Arc::new(move || introduced.introduction());
-        let peer = Services::default()
-            .with(store.peer_service())
-            .with(server.forward_service(introduction, Arc::new(self.parts.data_keys.clone())));
-        self.peer.open(Arc::new(peer));
-    }
-}
-
-#[cfg(test)]
-impl Ports {
-    /// Opens the client port with a custom handler.
-    pub(crate) fn serve_clients_with(&self, handler: Arc<dyn rpc::Handler>) {
-        self.client.open(handler);
-    }
-
-    /// Makes a call to the client port.
-    pub(crate) fn call(&self, call: rpc::Call) -> rpc::Answering {
-        rpc::Handler::handle(&self.client, call)
-    }
-}
-
-fn mesh(parts: &Arc<Parts>) -> MeshServer<MeshService> {
-    MeshServer::new(MeshService(Arc::clone(parts))).with_limits(CONTROL_MESSAGES)
-}
-
-/// Starts serving all ports. The client port stops on `shutdown`, and the peer port on
-/// [`Servers::close_peers`].
-pub(crate) fn start(
-    parts: &Arc<Parts>,
-    sockets: Sockets,
-    mut registry: Registry,
-    shutdown: &Shutdown,
-) -> (Ports, Servers) {
-    let [at_client, at_peer, at_admin] = protocol_mismatch_counters(&mut registry);
-    let [abusive_clients, abusive_peers] = abuse_counters(&mut registry);
-    let answers = Arc::new(AdminPages::new(parts, registry));
-    let admin = AdminServer {
-        source: answers.clone(),
-        tls: parts.certificates.admin.clone(),
-        trusts_remote_clients: parts.options.trusts_remote_admin_clients(),
-        protocol_mismatches: at_admin,
-    };
-    serve_admin(parts, &admin, sockets.admin);
-    let ports = Ports {
-        parts: Arc::clone(parts),
-        admin_pages: answers,
-        client: Gate::for_clients(Arc::clone(parts), Services::default().with(mesh(parts))),
-        peer: Gate::for_peers(Arc::clone(parts)),
-    };
-    let client = serve_all(
-        sockets.client,
-        rpc::Port {
-            // The first bytes of a connection distinguish gRPC from the JSON gateway's HTTP/1.1.
-            protocols: Protocols::Http1Or2,
-            tls: parts.certificates.client.clone(),
-            calls_max: CLIENT_CALLS_MAX,
-            mismatches: at_client,
-            abusive: abusive_clients,
-        },
-        Arc::new(ports.client.clone()),
-        shutdown,
-    );
-    let (stop_peer, peer_shutdown) = ShutdownTrigger::new();
-    let peer = serve_all(
-        sockets.peer,
-        rpc::Port {
-            protocols: Protocols::Http2,
-            tls: parts.certificates.peer.clone(),
-            calls_max: PEER_CALLS_MAX,
-            mismatches: at_peer,
-            abusive: abusive_peers,
-        },
-        Arc::new(ports.peer.clone()),
-        &peer_shutdown,
-    );
-    let serving = Servers {
-        client: spawn(&parts.tasks, "client port", client),
-        peer: spawn(&parts.tasks, "peer port", peer),
-        stop_peer,
-    };
-    (ports, serving)
-}
-
-fn serve_admin(parts: &Parts, admin: &AdminServer, listeners: Vec<TcpListener>) {
-    for listener in listeners {
-        let admin = admin.clone();
-        let serving = async move {
-            // Moves the socket to this runtime, so that `/ready` does not depend on the store's threads.
-            match listener.into_std().and_then(TcpListener::from_std) {
-                Ok(listener) => admin.serve(listener).await,
-                Err(error) => tracing::error!(%error, "failed to serve the admin port"),
-            }
-        };
-        let start = || parts.tasks.spawn("admin", serving);
-        parts.mesh_executor.enter(start);
+async fn serve_admin(admin: AdminServer, listener: TcpListener) {
+    // Move the socket to this runtime, so that `/ready` does not depend on the store's threads.
+    match listener.into_std().and_then(TcpListener::from_std) {
+        Ok(listener) => admin.serve(listener).await,
+        Err(error) => tracing::error!(%error, "failed to serve the admin port"),
     }
 }
 

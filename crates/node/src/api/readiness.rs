@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 
 use proxy_config::compiled::ResourceName;
-use proxy_server::ListenerOutcome;
 
 /// The inputs of the readiness decision.
 #[derive(Debug, Clone, Copy)]
@@ -37,23 +36,6 @@ impl Conditions<'_> {
             }
             (false, true, true) => Some("this node has not applied the config yet".to_owned()),
         }
-    }
-}
-
-/// The listeners of a config that have never been open in this process.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct NeverOpened(pub(crate) BTreeSet<ResourceName>);
-
-impl NeverOpened {
-    /// The set after `current` replaces `previous`. A listener that fails to change keeps serving its
-    /// previous version, so it still counts as opened.
-    pub(crate) fn after(&self, previous: &[ListenerOutcome], current: &[ListenerOutcome]) -> Self {
-        let was_open = |name: &ResourceName| {
-            previous.iter().any(|it| it.name == *name) && !self.0.contains(name)
-        };
-        let failed = current.iter().filter(|it| it.result.is_err());
-        let never = failed.map(|it| &it.name).filter(|name| !was_open(name));
-        Self(never.cloned().collect())
     }
 }
 

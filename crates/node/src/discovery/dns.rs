@@ -12,10 +12,11 @@ use proxy_config::DnsName;
 use proxy_config::compiled::{Cluster, CompiledConfig, DiscoveryTarget};
 use proxy_dns::{DnsDiscovery, NameStatus, RefreshTimings, Resolver, SavedName};
 use proxy_server::{ProxyServer, timestamp};
+use tokio::sync::watch;
 
-use crate::last_known_good::{self, LoadError};
+use crate::last_known_good::file::{self, LoadError};
 use crate::options::NodeOptions;
-use crate::runtime::parts::Parts;
+use crate::state::info::NodeInfo;
 
 /// The file's name in the data directory.
 const FILE: &str = "last-known-names.json";
@@ -38,11 +39,11 @@ pub(crate) fn start(
 ) -> DnsDiscovery {
     let resolver = Resolver::new(options.dns_servers.clone());
     let proxy = Arc::clone(proxy);
-    let names = DnsDiscovery::new(resolver, RefreshTimings::default(), saved, move |found| {
+    let discovery = DnsDiscovery::new(resolver, RefreshTimings::default(), saved, move |found| {
         proxy.set_discovered(found);
     });
-    names.add(&names_in(config.clusters.values()));
-    names
+    discovery.add(&names_in(config.clusters.values()));
+    discovery
 }
 
 /// The results cached by the previous run.
@@ -54,7 +55,7 @@ pub(crate) fn from_disk(options: &NodeOptions) -> Vec<SavedName> {
 }
 
 fn load(data_dir: &Path) -> Result<Vec<SavedName>, LoadError> {
-    let saved = last_known_good::load(data_dir.join(FILE), HEADER)?;
+    let saved = file::load(data_dir.join(FILE), HEADER)?;
     Ok(saved.unwrap_or_default())
 }
 
@@ -71,62 +72,71 @@ fn names_in<'a>(clusters: impl Iterator<Item = &'a Arc<Cluster>>) -> Vec<DnsName
 /// Starts resolving the names that a new config adds, and waits briefly for the results. Call it
 /// before applying the config.
 pub(crate) async fn resolve_added(
-    names: &DnsDiscovery,
-    before: &CompiledConfig,
-    now: &CompiledConfig,
+    discovery: &DnsDiscovery,
+    old: &CompiledConfig,
+    new: &CompiledConfig,
 ) {
-    let changes = now.clusters.changed_since(&before.clusters);
+    let changes = new.clusters.changed_since(&old.clusters);
     let added = names_in(changes.filter_map(|change| change.after));
-    names.add_and_wait(&added, FIRST_LOOKUP_TIMEOUT).await;
+    discovery.add_and_wait(&added, FIRST_LOOKUP_TIMEOUT).await;
 }
 
 /// Releases the names of the previous config. Call it after applying the new one.
-pub(crate) fn forget_removed(names: &DnsDiscovery, before: &CompiledConfig, now: &CompiledConfig) {
-    let changes = now.clusters.changed_since(&before.clusters);
-    names.remove(&names_in(changes.filter_map(|change| change.before)));
+pub(crate) fn forget_removed(discovery: &DnsDiscovery, old: &CompiledConfig, new: &CompiledConfig) {
+    let changes = new.clusters.changed_since(&old.clusters);
+    discovery.remove(&names_in(changes.filter_map(|change| change.before)));
 }
 
 /// Keeps the cache on disk up to date; never returns.
-pub(crate) async fn save(parts: Arc<Parts>) {
-    let mut changes = parts.names.changes();
-    loop {
-        if changes.changed().await.is_err() {
-            return std::future::pending().await;
-        }
-        let saving = Arc::clone(&parts);
-        let saved = tokio::task::spawn_blocking(move || {
-            let path = saving.options.data_dir.join(FILE);
-            last_known_good::save(&path, HEADER, &saving.names.saved())
-        });
-        match saved.await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                tracing::error!(fault = %error, "failed to save the DNS results; a restart would use older endpoints");
-                changes.mark_changed();
-            }
-            Err(ended) => std::panic::resume_unwind(ended.into_panic()),
+pub(crate) async fn persist(discovery: Arc<DnsDiscovery>, info: Arc<NodeInfo>) {
+    let mut changes = discovery.changes();
+    while changes.changed().await.is_ok() {
+        let discovery = Arc::clone(&discovery);
+        let save = move |dir: &Path| file::save(&dir.join(FILE), HEADER, &discovery.saved());
+        if let Err(error) = info.with_data_dir(save).await {
+            tracing::error!(
+                fault = %error,
+                "failed to save the DNS results; a restart would use older endpoints"
+            );
+            changes.mark_changed();
         }
         tokio::time::sleep(SAVE_INTERVAL).await;
-    }
-}
-
-/// Tells the others when a name begins to fail, and when it no longer does.
-pub(crate) async fn tell(parts: Arc<Parts>) {
-    let mut answers = parts.names.lookups();
-    let mut told = Vec::new();
-    while answers.changed().await.is_ok() {
-        let warnings = warnings(&parts.names);
-        if warnings != told {
-            told = warnings;
-            parts.publish();
-        }
     }
     std::future::pending().await
 }
 
+/// Observes the result of [`warnings`].
+pub(crate) struct WarningWatch {
+    discovery: Arc<DnsDiscovery>,
+    lookups: watch::Receiver<u64>,
+    current: Vec<Warning>,
+}
+
+impl WarningWatch {
+    pub(crate) fn new(discovery: Arc<DnsDiscovery>) -> Self {
+        Self {
+            lookups: discovery.lookups(),
+            discovery,
+            current: Vec::new(),
+        }
+    }
+
+    /// Waits until a lookup changes the warnings. Cancel safe.
+    pub(crate) async fn changed(&mut self) {
+        while self.lookups.changed().await.is_ok() {
+            let warnings = warnings(&self.discovery);
+            if warnings != self.current {
+                self.current = warnings;
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+}
+
 /// Warnings for the first few names that fail to resolve.
-pub(crate) fn warnings(names: &DnsDiscovery) -> Vec<Warning> {
-    let failing = names.failing(WARNINGS_MAX);
+pub(crate) fn warnings(discovery: &DnsDiscovery) -> Vec<Warning> {
+    let failing = discovery.failing(WARNINGS_MAX);
     let warnings = failing.iter().filter_map(|status| {
         Some(Warning {
             about: format!("name {}", status.name),
@@ -148,9 +158,9 @@ fn describe_failure(status: &NameStatus) -> Option<String> {
 }
 
 /// Describes a cluster's source of endpoints for `explain`, including any DNS failure.
-pub(crate) fn describe_origin(names: &DnsDiscovery, origin: &DiscoveryTarget) -> String {
+pub(crate) fn describe_origin(discovery: &DnsDiscovery, origin: &DiscoveryTarget) -> String {
     let status = match origin {
-        DiscoveryTarget::Name(name) => names.status(name),
+        DiscoveryTarget::Name(name) => discovery.status(name),
         DiscoveryTarget::Service(_) => None,
     };
     match status.as_ref().and_then(describe_failure) {
@@ -159,14 +169,24 @@ pub(crate) fn describe_origin(names: &DnsDiscovery, origin: &DiscoveryTarget) ->
     }
 }
 
-/// How many names there are, how many of them fail, and for how many seconds the first of these does.
-pub(crate) fn count(names: &DnsDiscovery) -> (usize, usize, u64) {
-    let failing = names.failing(usize::MAX);
-    let errors = failing.iter().filter_map(|item| item.error.as_ref());
-    let since: Vec<SystemTime> = errors.map(|(since, _)| *since).collect();
-    let longest = since.iter().min().and_then(|since| since.elapsed().ok());
-    let seconds = longest.map_or(0, |longest| longest.as_secs());
-    (names.count(), since.len(), seconds)
+/// The values of the DNS metrics.
+pub(crate) struct DnsStats {
+    pub(crate) names: usize,
+    pub(crate) failing: usize,
+    /// Zero if no name is failing.
+    pub(crate) longest_failure: Duration,
+}
+
+pub(crate) fn stats(discovery: &DnsDiscovery) -> DnsStats {
+    let failing = discovery.failing(usize::MAX);
+    let errors = failing.iter().filter_map(|status| status.error.as_ref());
+    let starts: Vec<SystemTime> = errors.map(|(since, _)| *since).collect();
+    let longest = starts.iter().min().and_then(|since| since.elapsed().ok());
+    DnsStats {
+        names: discovery.count(),
+        failing: starts.len(),
+        longest_failure: longest.unwrap_or_default(),
+    }
 }
 
 #[cfg(test)]
@@ -183,7 +203,7 @@ mod tests {
             whole: "".into(),
         }];
         let path = dir.path().join(FILE);
-        last_known_good::save(&path, HEADER, &saved).unwrap();
+        file::save(&path, HEADER, &saved).unwrap();
         assert_eq!(load(dir.path()).unwrap(), saved);
         std::fs::write(&path, b"skein last-known-names 1 00000000\n[]").unwrap();
         assert!(matches!(load(dir.path()), Err(LoadError::Corrupt { .. })));

@@ -7,15 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mesh_health::{EndpointKey, Health, Merger, Probed};
+use mesh_gossip::Gossip;
+use mesh_health::{EndpointKey, Health, HealthView, Merger, Probed};
 use model::NodeId;
 use proxy_config::Verdict;
 use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, HealthCheck};
-use proxy_server::probe::HealthChecker;
+use proxy_server::ProxyServer;
+use proxy_server::health_check::HealthChecker;
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 
-use crate::runtime::parts::Parts;
+use crate::state::active_config::ActiveConfig;
 
 /// The longest time between two rounds: reports expire, and this node's lease needs renewing.
 const MERGE_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,64 +26,77 @@ const MERGE_INTERVAL: Duration = Duration::from_secs(1);
 /// encoded and merged once per endpoint.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
-/// Probes, reports and merges; never returns. The work of a round is proportional to what changed,
-/// except that a change of the live nodes affects every probed cluster.
-pub(crate) async fn run(parts: Arc<Parts>, prober: HealthChecker) {
-    let mut active = parts.active.subscribe();
-    let mut peers = parts.mesh.peers();
-    let mut reports = parts.reports.clone();
-    let mut endpoint_changes = parts.proxy.cluster_updates();
-    let mut assignments = Assignments::new(parts.node_id, prober);
-    loop {
-        let config = active.borrow_and_update().compiled.config.clone();
-        let known = peers.borrow_and_update().clone();
-        let moved = endpoint_changes.take();
-        let stale = assignments.advance(config, known.alive_ids(), moved.is_none());
-        for key in &stale {
-            assignments.reassign(key, probes_of(&parts, key));
-            consume_budget().await;
-        }
-        for key in BTreeSet::from_iter(moved.unwrap_or_default()).difference(&stale) {
-            assignments.update_endpoints(key, probes_of(&parts, key));
-            consume_budget().await;
-        }
-        let own = reports.borrow_and_update().clone();
-        parts.mesh.publish_reports(&own);
-        let merger = &mut assignments.merger;
-        let version = merger.view().version;
-        merger.set_local_reports(&own);
-        merger.set_peers(known.reports());
-        merger.merge(Instant::now());
-        if merger.view().version != version {
-            let view = Arc::new(merger.view().clone());
-            parts.proxy.set_health(Arc::clone(&view));
-            parts.health.send_replace(view);
-        }
-        tokio::time::sleep(BATCH_DELAY).await;
-        tokio::select! {
-            () = wait_for_change(&mut active, &mut peers, &mut reports) => {}
-            true = endpoint_changes.changed() => {}
+/// The task that probes, reports and merges.
+pub(crate) struct HealthTask {
+    pub(crate) local_id: NodeId,
+    pub(crate) gossip: Arc<Gossip>,
+    pub(crate) proxy: Arc<ProxyServer>,
+    pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
+    pub(crate) checker: HealthChecker,
+    /// The output: the view that was last passed to the proxy.
+    pub(crate) view: watch::Sender<Arc<HealthView>>,
+}
+
+impl HealthTask {
+    /// Never returns. The work of a round is proportional to what changed, except that a change of
+    /// the live nodes affects every probed cluster.
+    pub(crate) async fn run(mut self) {
+        let mut peers = self.gossip.peers();
+        let mut reports = self.checker.reports();
+        let mut cluster_updates = self.proxy.cluster_updates();
+        let mut assignments = Assignments::new(self.local_id, self.checker);
+        loop {
+            let config = self.active.borrow_and_update().compiled.config.clone();
+            let current_peers = peers.borrow_and_update().clone();
+            // `None` means that any cluster may have changed.
+            let updated = cluster_updates.take();
+            let stale = assignments.advance(config, current_peers.alive_ids(), updated.is_none());
+            for key in &stale {
+                assignments.reassign(key, probes_of(&self.proxy, key));
+                consume_budget().await;
+            }
+            for key in BTreeSet::from_iter(updated.unwrap_or_default()).difference(&stale) {
+                assignments.update_endpoints(key, probes_of(&self.proxy, key));
+                consume_budget().await;
+            }
+            let local_reports = reports.borrow_and_update().clone();
+            self.gossip.publish_reports(&local_reports);
+            let merger = &mut assignments.merger;
+            let version = merger.view().version;
+            merger.set_local_reports(&local_reports);
+            merger.set_peers(current_peers.reports());
+            merger.merge(Instant::now());
+            if merger.view().version != version {
+                let view = Arc::new(merger.view().clone());
+                self.proxy.set_health(Arc::clone(&view));
+                self.view.send_replace(view);
+            }
+            tokio::time::sleep(BATCH_DELAY).await;
+            tokio::select! {
+                () = wait_for_change(&mut self.active, &mut peers, &mut reports) => {}
+                true = cluster_updates.changed() => {}
+            }
         }
     }
 }
 
-/// The assignment of probers, kept consistent between the prober and the merger.
+/// The assignment of probers, kept consistent between the health checker and the merger.
 struct Assignments {
     local_id: NodeId,
     config: Arc<CompiledConfig>,
     /// The live nodes, this one included.
     live: BTreeSet<NodeId>,
-    prober: HealthChecker,
+    checker: HealthChecker,
     merger: Merger,
 }
 
 impl Assignments {
-    fn new(local_id: NodeId, prober: HealthChecker) -> Self {
+    fn new(local_id: NodeId, checker: HealthChecker) -> Self {
         Self {
             local_id,
             config: Arc::default(),
             live: BTreeSet::from([local_id]),
-            prober,
+            checker,
             merger: Merger::new(local_id),
         }
     }
@@ -128,7 +143,7 @@ impl Assignments {
         self.assign_local_probes(key, probes);
     }
 
-    /// Gives the prober the endpoints of one cluster that are assigned to this node.
+    /// Gives the health checker the endpoints of one cluster that are assigned to this node.
     fn assign_local_probes(
         &mut self,
         key: &Arc<str>,
@@ -140,13 +155,13 @@ impl Assignments {
                 .probers(key, endpoint.address)
                 .contains(&self.local_id)
         });
-        self.prober.assign_cluster(key, probes);
+        self.checker.assign_cluster(key, probes);
     }
 }
 
 /// The probes of one cluster, including those of its discovered endpoints.
-fn probes_of(parts: &Parts, key: &str) -> BTreeMap<EndpointKey, HealthCheck> {
-    let cluster = parts.proxy.cluster(key);
+fn probes_of(proxy: &ProxyServer, key: &str) -> BTreeMap<EndpointKey, HealthCheck> {
+    let cluster = proxy.cluster(key);
     let endpoints = cluster.iter().flat_map(|cluster| cluster.endpoints.iter());
     endpoints
         .filter_map(|endpoint| probe(cluster.as_deref()?, endpoint))

@@ -13,14 +13,17 @@ use lifecycle::block_in_place;
 use model::{ENDPOINT_PREFIX, MeshId};
 use proxy_config::compiled::{DiscoveryTarget, Endpoint, ResourceName};
 use proxy_config::{Change, Diagnostic, Registry};
+use proxy_server::ProxyServer;
 use serde::{Deserialize, Serialize};
 use store_mvcc::{Image, KeyRange};
 use store_raft::Store;
 use tokio::sync::watch;
 
-use crate::last_known_good::{self, LoadError};
-use crate::runtime::parts::Parts;
+use crate::last_known_good::file::{self, LoadError};
 use crate::state::images::{ImageStream, VerifiedImage};
+use crate::state::info::NodeInfo;
+use crate::state::phase::PhaseHandle;
+use crate::state::store::StoreHandle;
 
 /// The file's name in the data directory.
 const FILE: &str = "last-known-endpoints.json";
@@ -48,6 +51,7 @@ pub(crate) struct Registrations {
     state: Mutex<State>,
     /// Incremented whenever endpoints change.
     changed: watch::Sender<u64>,
+    errors_changed: watch::Sender<()>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -73,7 +77,7 @@ struct Saved {
 impl Registrations {
     /// Loads the cache of the previous run; empty on a new node.
     pub(crate) fn from_disk(data_dir: &Path) -> Result<Self, LoadError> {
-        let saved: Saved = last_known_good::load(data_dir.join(FILE), HEADER)?.unwrap_or_default();
+        let saved: Saved = file::load(data_dir.join(FILE), HEADER)?.unwrap_or_default();
         let mut registry = Registry::default();
         for (key, value, mod_revision) in &saved.rows {
             registry.apply(Change {
@@ -101,6 +105,7 @@ impl Registrations {
         Self {
             state: Mutex::new(state),
             changed: watch::Sender::new(0),
+            errors_changed: watch::Sender::new(()),
         }
     }
 
@@ -162,6 +167,11 @@ impl Registrations {
     /// The errors of the first `limit` invalid registrations.
     pub(crate) fn errors(&self, limit: usize) -> Vec<Diagnostic> {
         self.registry().errors().take(limit).cloned().collect()
+    }
+
+    /// Notifies when the result of [`Self::errors`] may have changed.
+    pub(crate) fn watch_errors(&self) -> watch::Receiver<()> {
+        self.errors_changed.subscribe()
     }
 
     fn saved(&self) -> Saved {
@@ -240,37 +250,41 @@ impl State {
 }
 
 /// Follows the store and updates the proxy; never returns.
-pub(crate) async fn follow(parts: Arc<Parts>) {
-    let store = parts.opened().await;
-    wait_for_saved_revision(&parts, &store).await;
+pub(crate) async fn follow(
+    registrations: Arc<Registrations>,
+    info: Arc<NodeInfo>,
+    store: StoreHandle,
+    proxy: Arc<ProxyServer>,
+    phase: PhaseHandle,
+) {
+    let store = store.opened().await;
+    wait_for_saved_revision(&registrations, &info, &store).await;
     let mut images = ImageStream::of(&store);
     loop {
-        let VerifiedImage {
-            image,
-            repaired: healed,
-        } = images.next(&parts).await;
-        if healed {
-            parts.registrations.state().needs_reload = true;
+        let VerifiedImage { image, repaired } = images.next().await;
+        phase.park_if_stopping().await;
+        if repaired {
+            registrations.state().needs_reload = true;
         }
-        let update = parts.registrations.advance(&image, parts.data.mesh());
+        let update = registrations.advance(&image, info.mesh_id());
         if !update.endpoints.is_empty() {
-            parts.proxy.set_discovered(update.endpoints);
+            proxy.set_discovered(update.endpoints);
         }
         if update.errors_changed {
-            parts.publish();
+            registrations.errors_changed.send_replace(());
         }
     }
 }
 
 /// Waits until the store has reached the cached revision, so that log replay does not bring back
 /// old endpoints.
-async fn wait_for_saved_revision(parts: &Parts, store: &Store) {
+async fn wait_for_saved_revision(registrations: &Registrations, info: &NodeInfo, store: &Store) {
     let (mesh_id, revision) = {
-        let state = parts.registrations.state();
+        let state = registrations.state();
         (state.mesh_id, state.revision)
     };
     let mut images = store.images();
-    let is_known = revision > 0 && mesh_id == parts.data.mesh();
+    let is_known = revision > 0 && mesh_id == info.mesh_id();
     let reached = images.wait_for(|image| is_known && image.revision() >= revision);
     tokio::select! {
         _ = reached => {}
@@ -282,27 +296,21 @@ async fn wait_for_saved_revision(parts: &Parts, store: &Store) {
 }
 
 /// Keeps the cache on disk up to date; never returns.
-pub(crate) async fn save(parts: Arc<Parts>) {
-    let mut changed = parts.registrations.changed.subscribe();
-    loop {
-        if changed.changed().await.is_err() {
-            return std::future::pending().await;
-        }
-        let saving = Arc::clone(&parts);
-        let saved = tokio::task::spawn_blocking(move || {
-            let path = saving.options.data_dir.join(FILE);
-            last_known_good::save(&path, HEADER, &saving.registrations.saved())
-        });
-        match saved.await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                tracing::error!(fault = %error, "failed to save the registered endpoints; a restart would use older ones");
-                changed.mark_changed();
-            }
-            Err(ended) => std::panic::resume_unwind(ended.into_panic()),
+pub(crate) async fn persist(registrations: Arc<Registrations>, info: Arc<NodeInfo>) {
+    let mut changes = registrations.changed.subscribe();
+    while changes.changed().await.is_ok() {
+        let registrations = Arc::clone(&registrations);
+        let save = move |dir: &Path| file::save(&dir.join(FILE), HEADER, &registrations.saved());
+        if let Err(error) = info.with_data_dir(save).await {
+            tracing::error!(
+                fault = %error,
+                "failed to save the registered endpoints; a restart would use older ones"
+            );
+            changes.mark_changed();
         }
         tokio::time::sleep(SAVE_INTERVAL).await;
     }
+    std::future::pending().await
 }
 
 #[cfg(test)]

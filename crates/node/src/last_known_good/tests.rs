@@ -17,8 +17,9 @@ fn set(ports: &[u16]) -> ConfigSet {
 }
 
 fn saved(data_dir: &Path, writer: &ConfigWriter, revision: u64, ports: &[u16]) -> LastKnownGood {
-    let from = (MESH, ConfigRevision(revision));
-    writer.save(&set(ports), from).unwrap();
+    writer
+        .save(&set(ports), MESH, ConfigRevision(revision))
+        .unwrap();
     let resources = set(ports);
     let resources = resources.resources();
     let text = |json: Vec<u8>| String::from_utf8(json).unwrap();
@@ -63,10 +64,12 @@ fn the_journal_is_compacted_periodically() {
     let (mut largest, mut compactions) = (0, 0);
     for revision in 1..=1000 {
         let ports = [80, 1000 + u16::try_from(revision).unwrap()];
-        let before = std::fs::metadata(dir.path().join(changes::FILE)).map_or(0, |it| it.len());
-        let from = (MESH, ConfigRevision(revision));
-        writer.save(&set(&ports), from).unwrap();
-        let bytes = std::fs::metadata(dir.path().join(changes::FILE))
+        let before = std::fs::metadata(dir.path().join(journal::FILE)).map_or(0, |it| it.len());
+
+        writer
+            .save(&set(&ports), MESH, ConfigRevision(revision))
+            .unwrap();
+        let bytes = std::fs::metadata(dir.path().join(journal::FILE))
             .unwrap()
             .len();
         largest = largest.max(bytes);
@@ -83,7 +86,7 @@ fn the_journal_is_compacted_periodically() {
 fn detects_any_bit_flip_or_truncation_of_the_base() {
     let dir = tempfile::tempdir().unwrap();
     ConfigWriter::new(dir.path().to_owned())
-        .save(&set(&[80]), (MESH, ConfigRevision(1)))
+        .save(&set(&[80]), MESH, ConfigRevision(1))
         .unwrap();
     let path = dir.path().join(FILE);
     let good = std::fs::read(&path).unwrap();
@@ -109,7 +112,7 @@ fn a_corrupt_journal_yields_an_earlier_config() {
     let active: Vec<_> = std::iter::zip(1.., steps)
         .map(|(revision, ports)| saved(dir.path(), &writer, revision, ports))
         .collect();
-    let path = dir.path().join(changes::FILE);
+    let path = dir.path().join(journal::FILE);
     let good = std::fs::read(&path).unwrap();
     let mut seen = [0; 4];
     let mut check = |bytes: &[u8], what: &str, at: usize| {
@@ -134,7 +137,7 @@ fn ignores_the_journal_of_another_base() {
     let writer = ConfigWriter::new(dir.path().to_owned());
     saved(dir.path(), &writer, 1, &[80]);
     saved(dir.path(), &writer, 2, &[81]);
-    let path = dir.path().join(changes::FILE);
+    let path = dir.path().join(journal::FILE);
     let older = std::fs::read(&path).unwrap();
     let writer = ConfigWriter::new(dir.path().to_owned());
     let newest = saved(dir.path(), &writer, 3, &[82]);
@@ -151,7 +154,7 @@ fn compaction_leaves_the_newest_config_in_the_base() {
     saved(dir.path(), &writer, 1, &[80]);
     let newest = saved(dir.path(), &writer, 2, &[81]);
     writer.compact().unwrap();
-    let base = || load::<LastKnownGood>(dir.path().join(FILE), HEADER);
+    let base = || file::load::<LastKnownGood>(dir.path().join(FILE), HEADER);
     assert_eq!(base().unwrap().as_ref(), Some(&newest));
     assert_eq!(LastKnownGood::load(dir.path()).unwrap(), Some(newest));
     // Saving still works after compaction.

@@ -3,7 +3,7 @@
 //! This covers the time from the first start until the node is a member. `record` takes over from
 //! there.
 
-pub(crate) mod plan;
+mod plan;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,14 +12,15 @@ use std::time::Duration;
 use mesh_gossip::{BootstrapMember, GOSSIP_INTERVAL, HEARD_WITHIN_INTERVALS, Identity, Peers};
 use model::{HostPort, MeshId, NodeId};
 use store_disk::BootstrapCommitment;
-use store_raft::{Member, Store};
+use store_raft::{Member, RaftStatus};
 use store_server::JoinError;
 
+use crate::blocking;
 use crate::membership::bootstrap::plan::{
     BootstrapSet, LocalNode, PeerNode, Step, Waiting, next_step,
 };
-use crate::membership::record;
-use crate::runtime::parts::{Parts, client_address};
+use crate::membership::{Membership, record};
+use crate::state::info::client_address;
 
 /// How often the gossip view is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -36,63 +37,165 @@ const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// How long a store that has just opened may take to load its members from the log.
 const MEMBERS_LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Bootstraps, joins or resumes membership, then keeps the member record up to date.
-pub(crate) async fn be_member(parts: &Parts) {
-    let store = &parts.opened().await;
-    let place = async {
-        become_member(parts, store).await;
-        record::maintain(parts, store).await;
-    };
-    tokio::join!(record::sync_addresses(parts, store), place);
-}
-
-/// Returns once this node is, or has ever been, a member.
-async fn become_member(parts: &Parts, store: &Store) {
-    if parts.data.mesh().is_some() {
-        // This times out if an interrupted join left the node out of its own log.
-        let mut status = store.status_watch();
-        let known = status.wait_for(record::was_member);
-        let _ = tokio::time::timeout(MEMBERS_LOAD_TIMEOUT, known).await;
-    }
-    // A seed node that lost its disk also lists only itself, and must wait for its mesh.
-    let only_joins = !parts.options.join.is_empty() && !parts.options.is_bootstrap_expect_given;
-    let has_seeds = parts.knew_peers || only_joins || joins_another_node(parts).await;
-    let mut listened = Duration::ZERO;
-    let mut logged = String::new();
-    loop {
-        if record::was_member(&store.status()) {
-            return;
+impl Membership {
+    /// Returns once this node is, or has ever been, a member.
+    pub(super) async fn become_member(&self) {
+        if self.info.mesh_id().is_some() {
+            // This times out if an interrupted join left the node out of its own log.
+            let mut status = self.store.status_watch();
+            let loaded = status.wait_for(record::was_member);
+            let _ = tokio::time::timeout(MEMBERS_LOAD_TIMEOUT, loaded).await;
         }
-        let peers = parts.mesh.peers().borrow().clone();
-        let local = LocalNode {
-            has_seeds,
-            listened: listened >= LISTEN_PERIOD,
-            ..local_node(parts)
-        };
-        let result = match next_step(&local, &peer_nodes(&peers)) {
-            Step::Wait(waiting) => Err(Pending {
-                reason: wait_reason(parts, &waiting),
-                delay: POLL_INTERVAL,
-            }),
-            Step::Promise(set) => promise(parts, &set).await,
-            Step::Bootstrap(set) => bootstrap(parts, store, &set, &peers).await,
-            Step::Join {
-                mesh,
-                peer_addrs: through,
-            } => join(parts, store, mesh, &through).await,
-        };
-        listened += POLL_INTERVAL;
-        match result {
-            Ok(()) => tokio::time::sleep(POLL_INTERVAL).await,
-            Err(pending) => {
-                // Log each reason once, not on every attempt.
-                if logged != pending.reason {
-                    tracing::info!(why = %pending.reason, "not a member of a mesh yet");
-                    logged = pending.reason;
+        let options = &self.info.options;
+        // A seed node that lost its disk also lists only itself, and must wait for its mesh.
+        let only_joins = !options.join.is_empty() && !options.is_bootstrap_expect_given;
+        let has_seeds = self.info.has_known_peers || only_joins || self.joins_another_node().await;
+        let mut listened = Duration::ZERO;
+        let mut logged = String::new();
+        while !record::was_member(&self.store.status()) {
+            let peers = self.gossip.peers().borrow().clone();
+            let local = LocalNode {
+                id: self.info.id,
+                peer_addr: options.addresses.peer.advertise.clone(),
+                expect: options.bootstrap_expect,
+                mesh: self.info.mesh_id(),
+                has_seeds,
+                listened: listened >= LISTEN_PERIOD,
+                promise: self.info.data_dir.commitment().as_ref().and_then(from_disk),
+            };
+            let result = match next_step(&local, &peer_nodes(&peers)) {
+                Step::Wait(waiting) => Err(Pending {
+                    reason: self.wait_reason(&waiting),
+                    delay: POLL_INTERVAL,
+                }),
+                Step::Promise(set) => self.promise(&set).await,
+                Step::Bootstrap(set) => self.bootstrap(&set, &peers).await,
+                Step::Join { mesh, peer_addrs } => self.join(mesh, &peer_addrs).await,
+            };
+            listened += POLL_INTERVAL;
+            match result {
+                Ok(()) => tokio::time::sleep(POLL_INTERVAL).await,
+                Err(pending) => {
+                    // Log each reason once, not on every attempt.
+                    if logged != pending.reason {
+                        tracing::info!(why = %pending.reason, "not a member of a mesh yet");
+                        logged = pending.reason;
+                    }
+                    tokio::time::sleep(pending.delay).await;
                 }
-                tokio::time::sleep(pending.delay).await;
             }
         }
+    }
+
+    /// Explains the wait. If nodes are missing, an unreachable seed is the more useful explanation.
+    fn wait_reason(&self, waiting: &Waiting) -> String {
+        let is_missing_nodes = matches!(waiting, Waiting::ForMesh | Waiting::ForNodes { .. });
+        match self.gossip.unreachable_seeds().first() {
+            Some(error) if is_missing_nodes => error.to_string(),
+            _ => waiting.to_string(),
+        }
+    }
+
+    /// Whether `--join` lists any node but this one. A name that does not resolve may be another
+    /// node.
+    async fn joins_another_node(&self) -> bool {
+        let (options, advertised) = (&self.info.options, self.gossip.address());
+        let is_local = |seed: &SocketAddr| {
+            let listens = |bound: &HostPort| {
+                let covers = bound.host().is_wildcard() && seed.ip().is_loopback();
+                bound.port() == seed.port() && (covers || bound.socket_addr() == Some(*seed))
+            };
+            *seed == advertised || options.addresses.gossip.listen.iter().any(listens)
+        };
+        // `localhost` also has an address of the other IP version. Any other may be a peer's.
+        let is_alias =
+            |it: &SocketAddr| it.ip().is_loopback() && it.is_ipv4() != advertised.is_ipv4();
+        for seed in &options.join {
+            let found = tokio::net::lookup_host(seed).await;
+            let found: Vec<SocketAddr> = found.into_iter().flatten().collect();
+            if !found.iter().any(is_local) || !found.iter().all(|it| is_local(it) || is_alias(it)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn promise(&self, set: &BootstrapSet) -> Result<(), Pending> {
+        let members = set.0.iter().map(|(id, address)| (*id, address.to_string()));
+        let commitment = BootstrapCommitment {
+            members: members.collect(),
+        };
+        let data_dir = self.info.data_dir.clone();
+        let saved = blocking::run(move || data_dir.save_commitment(commitment)).await;
+        saved.map_err(Pending::retry)?;
+        tracing::info!(
+            nodes = set.0.len(),
+            "promised to bootstrap a mesh with exactly these nodes"
+        );
+        self.status.send_modify(|status| status.promises += 1);
+        Ok(())
+    }
+
+    async fn bootstrap(&self, set: &BootstrapSet, peers: &Peers) -> Result<(), Pending> {
+        let members = (set.0.iter()).map(|(id, address)| self.initial_member(*id, address, peers));
+        let Some(members) = members.collect::<Option<Vec<Member>>>() else {
+            return Err(Pending::retry(
+                "a node of the bootstrap set is no longer visible in gossip",
+            ));
+        };
+        let mesh = set.mesh_id();
+        let initialized = self.store.initialize(members, mesh).await;
+        initialized.map_err(Pending::retry)?;
+        tracing::info!(%mesh, nodes = set.0.len(), "bootstrapped a mesh");
+        self.wait_for_membership().await;
+        Ok(())
+    }
+
+    /// The id and peer address come from the promise, and the rest from gossip.
+    fn initial_member(&self, id: NodeId, address: &HostPort, peers: &Peers) -> Option<Member> {
+        if id == self.info.id {
+            return Some(self.info.member());
+        }
+        let identity = &peers.peer(id)?.metadata.identity;
+        Some(Member {
+            id,
+            name: identity.name.to_string(),
+            peer_addr: address.to_string(),
+            client_addr: identity
+                .client()
+                .map(|address| client_address(&address, identity.client_tls))
+                .unwrap_or_default(),
+        })
+    }
+
+    async fn join(&self, mesh: MeshId, peer_addrs: &[HostPort]) -> Result<(), Pending> {
+        let peer_addrs: Vec<String> = peer_addrs.iter().map(ToString::to_string).collect();
+        let joined = store_server::request_join(
+            self.store.peer_tls(),
+            &peer_addrs,
+            &self.info.member(),
+            self.store.version(),
+            Some(mesh),
+        )
+        .await;
+        let joined = joined.map_err(|error| match error {
+            JoinError::Refused(reason) | JoinError::Removed(reason) => Pending {
+                reason,
+                delay: REFUSED_RETRY_DELAY,
+            },
+            JoinError::Unavailable(_) => Pending::retry(error),
+        })?;
+        tracing::info!(%mesh, members = joined.members.len(), "joined a mesh as a learner");
+        self.wait_for_membership().await;
+        Ok(())
+    }
+
+    /// After a bootstrap or an accepted join, the membership arrives through the log.
+    async fn wait_for_membership(&self) {
+        let mut status = self.store.status_watch();
+        let arrived = status.wait_for(RaftStatus::is_member);
+        // On a timeout the caller's loop tries again.
+        let _ = tokio::time::timeout(Duration::from_secs(5), arrived).await;
     }
 }
 
@@ -108,54 +211,6 @@ impl Pending {
             reason: error.to_string(),
             delay: RETRY_DELAY,
         }
-    }
-}
-
-/// Explains the wait. If nodes are missing, an unreachable seed is the more useful explanation.
-fn wait_reason(parts: &Parts, waiting: &Waiting) -> String {
-    let is_missing_nodes = matches!(waiting, Waiting::ForMesh | Waiting::ForNodes { .. });
-    match parts.mesh.unreachable_seeds().first() {
-        Some(error) if is_missing_nodes => error.to_string(),
-        _ => waiting.to_string(),
-    }
-}
-
-/// Whether `--join` lists any node but this one. A name that does not resolve may be another node.
-async fn joins_another_node(parts: &Parts) -> bool {
-    let gossip = &parts.options.addresses.gossip;
-    let is_local = |seed: &SocketAddr| {
-        let listens = |bound: &HostPort| {
-            let covers = bound.host().is_wildcard() && seed.ip().is_loopback();
-            bound.port() == seed.port() && (covers || bound.socket_addr() == Some(*seed))
-        };
-        *seed == parts.mesh.address() || gossip.listen.iter().any(listens)
-    };
-    for seed in &parts.options.join {
-        let found = tokio::net::lookup_host(seed).await;
-        let found: Vec<SocketAddr> = found.into_iter().flatten().collect();
-        // `localhost` also has an address of the other IP version; any other address may be a peer's.
-        let is_alias = |it: &SocketAddr| {
-            it.ip().is_loopback() && it.is_ipv4() != parts.mesh.address().is_ipv4()
-        };
-        if !found.iter().any(is_local) || !found.iter().all(|it| is_local(it) || is_alias(it)) {
-            return true;
-        }
-    }
-    false
-}
-
-fn local_node(parts: &Parts) -> LocalNode {
-    LocalNode {
-        id: parts.node_id,
-        peer_addr: parts.options.addresses.peer.advertise.clone(),
-        expect: parts.options.bootstrap_expect,
-        mesh: parts.data.mesh(),
-        has_seeds: true,
-        listened: false,
-        promise: parts
-            .data
-            .commitment()
-            .and_then(|promise| from_disk(&promise)),
     }
 }
 
@@ -196,7 +251,7 @@ fn from_gossip(promised: &[BootstrapMember]) -> Option<BootstrapSet> {
     parse_set(
         promised
             .iter()
-            .map(|item| (item.node_id, item.peer_addr.as_str())),
+            .map(|member| (member.node_id, member.peer_addr.as_str())),
     )
 }
 
@@ -212,104 +267,4 @@ fn from_disk(promise: &BootstrapCommitment) -> Option<BootstrapSet> {
 fn parse_set<'a>(members: impl Iterator<Item = (NodeId, &'a str)>) -> Option<BootstrapSet> {
     let parsed = members.map(|(id, address)| Some((id, address.parse::<HostPort>().ok()?)));
     parsed.collect::<Option<BTreeMap<_, _>>>().map(BootstrapSet)
-}
-
-async fn promise(parts: &Parts, set: &BootstrapSet) -> Result<(), Pending> {
-    let members = set
-        .0
-        .iter()
-        .map(|(id, address)| (*id, address.to_string()))
-        .collect();
-    let (data, promise) = (parts.data.clone(), BootstrapCommitment { members });
-    blocking(move || data.save_commitment(promise))
-        .await
-        .map_err(Pending::retry)?;
-    tracing::info!(
-        nodes = set.0.len(),
-        "promised to bootstrap a mesh with exactly these nodes"
-    );
-    parts.publish();
-    Ok(())
-}
-
-async fn bootstrap(
-    parts: &Parts,
-    store: &Store,
-    set: &BootstrapSet,
-    peers: &Peers,
-) -> Result<(), Pending> {
-    let initial_members = set
-        .0
-        .iter()
-        .map(|(id, address)| initial_member(parts, *id, address, peers));
-    let Some(members) = initial_members.collect::<Option<Vec<Member>>>() else {
-        return Err(Pending::retry(
-            "a node of the bootstrap set is no longer visible in gossip",
-        ));
-    };
-    let mesh = set.mesh_id();
-    let initialized = store.initialize(members, mesh).await;
-    initialized.map_err(Pending::retry)?;
-    tracing::info!(%mesh, nodes = set.0.len(), "bootstrapped a mesh");
-    wait_for_membership(store).await;
-    Ok(())
-}
-
-/// Builds an initial member: the id and peer address come from the promise, the rest from gossip.
-fn initial_member(parts: &Parts, id: NodeId, address: &HostPort, peers: &Peers) -> Option<Member> {
-    if id == parts.node_id {
-        return Some(parts.own_member());
-    }
-    let identity = &peers.peer(id)?.metadata.identity;
-    Some(Member {
-        id,
-        name: identity.name.to_string(),
-        peer_addr: address.to_string(),
-        client_addr: identity
-            .client()
-            .map(|address| client_address(&address, identity.client_tls))
-            .unwrap_or_default(),
-    })
-}
-
-async fn join(
-    parts: &Parts,
-    store: &Store,
-    mesh: MeshId,
-    through: &[HostPort],
-) -> Result<(), Pending> {
-    let through: Vec<String> = through.iter().map(ToString::to_string).collect();
-    let joined = store_server::request_join(
-        store.peer_tls(),
-        &through,
-        &parts.own_member(),
-        store.version(),
-        Some(mesh),
-    )
-    .await;
-    let joined = joined.map_err(|error| match error {
-        JoinError::Refused(reason) | JoinError::Removed(reason) => Pending {
-            reason,
-            delay: REFUSED_RETRY_DELAY,
-        },
-        JoinError::Unavailable(_) => Pending::retry(error),
-    })?;
-    tracing::info!(%mesh, members = joined.members.len(), "joined a mesh as a learner");
-    wait_for_membership(store).await;
-    Ok(())
-}
-
-/// After a bootstrap or an accepted join, the membership arrives through the log.
-async fn wait_for_membership(store: &Store) {
-    let mut status = store.status_watch();
-    let arrived = status.wait_for(store_raft::RaftStatus::is_member);
-    // On a timeout the caller's loop tries again.
-    let _ = tokio::time::timeout(Duration::from_secs(5), arrived).await;
-}
-
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
-        Err(ended) => std::panic::resume_unwind(ended.into_panic()),
-    }
 }

@@ -8,7 +8,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::runtime::parts::Parts;
+use mesh_gossip::Peers;
+use tokio::sync::watch;
+
+use crate::state::info::NodeInfo;
 
 /// The file's name in the data directory.
 const FILE: &str = "known-peers";
@@ -29,9 +32,8 @@ pub(crate) fn load(data_dir: &Path) -> Vec<String> {
 
 /// Keeps the file up to date; never returns. The file is not emptied when all peers are gone, as
 /// those are the ones to look for.
-pub(crate) async fn persist(parts: Arc<Parts>) {
-    let mut peers = parts.mesh.peers();
-    let mut kept = BTreeSet::new();
+pub(crate) async fn persist(mut peers: watch::Receiver<Arc<Peers>>, info: Arc<NodeInfo>) {
+    let mut saved = BTreeSet::new();
     loop {
         let alive: BTreeSet<SocketAddr> = peers
             .borrow_and_update()
@@ -39,16 +41,12 @@ pub(crate) async fn persist(parts: Arc<Parts>) {
             .filter_map(|peer| peer.metadata.identity.gossip_addr)
             .take(PEERS_MAX)
             .collect();
-        if !alive.is_empty() && !alive.is_subset(&kept) {
+        if !alive.is_empty() && !alive.is_subset(&saved) {
             let text: String = alive.iter().map(|address| format!("{address}\n")).collect();
-            let path = parts.options.data_dir.join(FILE);
-            let saved = tokio::task::spawn_blocking(move || {
-                store_disk::replace_file(&path, text.as_bytes())
-            });
-            match saved.await {
-                Ok(Ok(())) => kept = alive,
-                Ok(Err(error)) => tracing::warn!(fault = %error, "failed to save the known peers"),
-                Err(ended) => std::panic::resume_unwind(ended.into_panic()),
+            let save = move |dir: &Path| store_disk::replace_file(&dir.join(FILE), text.as_bytes());
+            match info.with_data_dir(save).await {
+                Ok(()) => saved = alive,
+                Err(error) => tracing::warn!(fault = %error, "failed to save the known peers"),
             }
         }
         if peers.changed().await.is_err() {

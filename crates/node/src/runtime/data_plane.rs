@@ -1,75 +1,84 @@
-//! The part of a node that carries traffic: the proxy, and what it goes by.
+//! The data plane: the proxy and everything that it needs to serve.
 //!
-//! Owns its start, before anything else is up. It can outlive everything else of a node, which `rejoin` needs.
+//! It starts first, from the files on disk, and outlives restarts of the control plane.
 
 use std::sync::Arc;
 
 use mesh_gossip::KeyRing;
 use proxy_dns::DnsDiscovery;
 use proxy_server::{ProxyOptions, ProxyServer};
+use tokio::sync::watch;
 
-use crate::api::readiness::NeverOpened;
-use crate::config::reconcile;
-use crate::config::reconcile::InForce;
+use crate::config::persist;
 use crate::discovery::dns;
 use crate::discovery::registrations::Registrations;
 use crate::options::NodeOptions;
+use crate::runtime::error::RunError;
+use crate::runtime::file_limit;
 use crate::secrets::data_keys::DataKeys;
-use crate::status::process;
+use crate::state::active_config::ActiveConfig;
 
-/// What connections hang on. A clone is another handle.
+/// Clones share the same proxy.
 #[derive(Clone)]
-pub(crate) struct DataPlane {
-    pub(crate) proxy: Arc<ProxyServer>,
-    pub(crate) gossip_keys: KeyRing,
-    /// What the private keys of certificates are sealed under.
-    pub(crate) data_keys: DataKeys,
-    pub(crate) active: Arc<InForce>,
-    pub(crate) registrations: Arc<Registrations>,
-    pub(crate) names: Arc<DnsDiscovery>,
+pub(super) struct DataPlane {
+    pub(super) proxy: Arc<ProxyServer>,
+    pub(super) gossip_keys: KeyRing,
+    pub(super) data_keys: DataKeys,
+    pub(super) active: watch::Sender<Arc<ActiveConfig>>,
+    pub(super) registrations: Arc<Registrations>,
+    pub(super) dns: Arc<DnsDiscovery>,
 }
 
 impl DataPlane {
-    /// A proxy with what this node ran last.
-    pub(crate) async fn start(
-        options: &NodeOptions,
-        gossip_keys: KeyRing,
-    ) -> Result<Self, proxy_server::StartError> {
+    /// Starts the proxy with the last-known-good config and endpoints.
+    pub(super) async fn start(options: &NodeOptions) -> Result<Self, RunError> {
+        let gossip_keys = match &options.gossip_key_file {
+            Some(file) => KeyRing::load(file)?,
+            None => KeyRing::development(),
+        };
         let data_keys = DataKeys::load(&options.data_dir, gossip_keys.clone());
         let proxy = Arc::new(ProxyServer::start(ProxyOptions {
             workers: options.workers,
-            connections: process::clients_max(),
+            connections: file_limit::clients_max(),
             private_keys: Arc::new(data_keys.clone()),
             ..ProxyOptions::default()
         })?);
-        let mut active = match reconcile::from_disk(options) {
-            Ok(active) => active,
-            Err(error) => {
-                tracing::error!(fault = %error, "no last-known-good config");
-                reconcile::nothing(options)
-            }
-        };
+        let mut active = persist::restore(options);
         let registrations = Registrations::from_disk(&options.data_dir).unwrap_or_else(|error| {
-            tracing::error!(fault = %error, "no registered endpoints of before");
+            tracing::error!(fault = %error, "failed to load the cached registered endpoints");
             Registrations::empty()
         });
         proxy.set_discovered(registrations.endpoints());
         let config = Arc::clone(&active.compiled.config);
-        let names = dns::start(options, &proxy, &config, dns::from_disk(options));
-        if config.config_revision.0 > 0 {
-            active.listeners = proxy.apply(Arc::clone(&config)).await;
-            active.never_opened = NeverOpened::default().after(&[], &active.listeners);
-            reconcile::tell_failed(&active.listeners);
-            let (revision, listeners) = (config.config_revision, active.listeners.len());
+        let dns = dns::start(options, &proxy, &config, dns::from_disk(options));
+        if active.has_config() {
+            active.set_listeners(proxy.apply(config).await);
+            active.log_failed_listeners();
+            let (revision, listeners) = (active.revision(), active.listeners.len());
             tracing::info!(%revision, listeners, "serving the last-known-good config");
         }
         Ok(Self {
             proxy,
             gossip_keys,
             data_keys,
-            active: Arc::new(active),
+            active: watch::Sender::new(Arc::new(active)),
             registrations: Arc::new(registrations),
-            names: Arc::new(names),
+            dns: Arc::new(dns),
         })
+    }
+
+    pub(super) fn has_config(&self) -> bool {
+        self.active.borrow().has_config()
+    }
+
+    /// The data plane for the next run of the control plane. DNS discovery starts over from its
+    /// current results, because its lookups in flight are aborted with this run.
+    pub(super) fn for_restart(&self, options: &NodeOptions) -> Self {
+        let config = Arc::clone(&self.active.borrow().compiled.config);
+        let dns = dns::start(options, &self.proxy, &config, self.dns.saved());
+        Self {
+            dns: Arc::new(dns),
+            ..self.clone()
+        }
     }
 }

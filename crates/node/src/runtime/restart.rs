@@ -1,6 +1,6 @@
-//! The lives of a node within one process: traffic goes on from one to the next.
+//! Restarts the control plane within the process, while the data plane keeps serving.
 //!
-//! Owns when there is another one, and what it takes over. How each goes is `run`'s.
+//! It restarts after a full disk and to rejoin with a new log. A failed start is retried.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -8,130 +8,106 @@ use std::time::Duration;
 
 use lifecycle::{supervisor, terminate_signal};
 
-use super::{Assembled, RunError, assemble, drain, end_when_asked_again, gossip_keys};
-use crate::membership::rejoin;
 use crate::net::sockets::AddressError;
 use crate::options::NodeOptions;
 use crate::runtime::data_plane::DataPlane;
+use crate::runtime::error::RunError;
+use crate::runtime::node::{Exit, Handover, Node, Startup};
+use crate::runtime::{control_plane, data_dir, shutdown};
 
-/// The pause after an attempt to begin again that failed.
-const RETRY: Duration = Duration::from_secs(5);
+/// The delay after the control plane failed to start.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// How a life of the node ended.
-pub(super) enum End {
-    /// It was told to stop.
-    Stopped,
-    /// Its log is damaged, and it returns as a new member.
-    Anew,
-    /// Its disk was full, and has room again. Clients may have read what was applied up to this entry.
-    Again { applied: u64 },
-}
-
-/// What an earlier life left.
-#[derive(Clone)]
-pub(super) struct Earlier {
-    pub(super) traffic: DataPlane,
-    /// Up to which entry clients may have read.
-    pub(super) applied: u64,
-}
-
-/// Lives once, and again after each loss of what it had promised to the others, or of room on its disk.
-pub(super) async fn live(options: NodeOptions) -> Result<(), RunError> {
-    // One for all lives: a signal between two of them counts.
+/// Runs the control plane, as often as it takes, until the node is stopped.
+pub(super) async fn run(options: NodeOptions) -> Result<(), RunError> {
+    // One future for all runs, so that a signal between two of them is not lost.
     let mut signal = pin!(terminate_signal());
-    let mut earlier: Option<Earlier> = None;
-    let mut told = String::new();
+    let mut handover: Option<Handover> = None;
+    let mut logged = String::new();
     loop {
-        let ready = match begin(&options, earlier.as_ref()).await {
-            Ok(assembled) => {
-                let parts = Arc::clone(&assembled.parts);
-                let end = super::live(assembled, signal.as_mut()).await?;
-                let left = |applied| Earlier {
-                    traffic: parts.traffic(),
-                    applied,
-                };
-                match end {
-                    End::Stopped => return Ok(()),
-                    End::Anew => {
-                        earlier = Some(left(parts.applied_before.unwrap_or(0)));
-                        drop(parts);
-                        rejoin::begin_anew(&options.data_dir).await
-                    }
-                    End::Again { applied } => {
-                        earlier = Some(left(applied));
-                        drop(parts);
-                        rejoin::let_go(&options.data_dir).await
-                    }
+        let result = match assemble(&options, handover.as_ref()).await {
+            Ok((node, startup)) => {
+                let needs_new_log =
+                    match control_plane::run(&node, startup, signal.as_mut()).await? {
+                        Exit::Stopped => return Ok(()),
+                        Exit::Rejoin => true,
+                        Exit::DiskSpaceRecovered => false,
+                    };
+                handover = Some(node.handover());
+                drop(node);
+                if needs_new_log {
+                    data_dir::replace(&options.data_dir).await
+                } else {
+                    data_dir::wait_until_unlocked(&options.data_dir).await
                 }
             }
             Err(error) => {
-                if earlier.is_none() {
-                    earlier = traffic_alone(&options, &error).await;
+                if handover.is_none() {
+                    handover = start_proxy_only(&options, &error).await;
                 }
                 Err(error)
             }
         };
-        let Err(error) = ready else {
+        let Err(error) = result else {
             continue;
         };
-        let Some(Earlier { traffic, .. }) = &earlier else {
+        let Some(Handover { data_plane, .. }) = &handover else {
             return Err(error);
         };
-        // Connections hang on this process. It says so once, however often it tries.
+        // Exiting would drop client connections, so keep retrying. Log each error once.
         let text = error.to_string();
-        if text != told {
+        if text != logged {
             tracing::error!(
                 fault = text,
-                "all but the traffic of this node waits until that is mended"
+                "the control plane failed to start; the proxy keeps serving; retrying every 5 s"
             );
             supervisor::ready();
             supervisor::status(&format!("only the proxy is running: {text}"));
-            told = text;
+            logged = text;
         }
         tokio::select! {
             signal = signal.as_mut() => {
                 tracing::info!(signal = signal?, "stopping");
                 supervisor::stopping();
-                tokio::spawn(end_when_asked_again());
-                drain(&traffic.proxy, options.drain_time).await;
+                tokio::spawn(shutdown::exit_on_second_signal());
+                shutdown::drain(&data_plane.proxy, options.drain_time).await;
                 return Err(error);
             }
-            () = tokio::time::sleep(RETRY) => {}
+            () = tokio::time::sleep(RETRY_DELAY) => {}
         }
     }
 }
 
-/// Begins a life. Where that fails, nobody probes endpoints any more: those that the life before found
-/// unhealthy would stay out for as long as it lasts, so what it found no longer counts.
-pub(super) async fn begin(
+/// Assembles the next run. If that fails, the health view is cleared: without health checks, an
+/// endpoint that was unhealthy would never get traffic again.
+pub(super) async fn assemble(
     options: &NodeOptions,
-    earlier: Option<&Earlier>,
-) -> Result<Assembled, RunError> {
-    let start = assemble(options.clone(), earlier.cloned()).await;
-    if let (Err(_), Some(earlier)) = (&start, earlier) {
-        earlier.traffic.proxy.set_health(Arc::default());
+    handover: Option<&Handover>,
+) -> Result<(Node, Startup), RunError> {
+    let result = Node::assemble(options.clone(), handover.cloned()).await;
+    if let (Err(_), Some(handover)) = (&result, handover) {
+        handover.data_plane.proxy.set_health(Arc::default());
     }
-    start
+    result
 }
 
-/// What this node ran last, if nothing but its disk, DNS, or the certificates of its own ports, keeps it from more than that:
-/// those expire, and a reboot must not cost the traffic then.
-async fn traffic_alone(options: &NodeOptions, error: &RunError) -> Option<Earlier> {
+/// Starts the proxy from the last-known-good config if `error` affects only the control plane: an
+/// unwritable disk, a DNS failure, or a port's certificate. A reboot after such a certificate has
+/// expired must not stop the traffic.
+async fn start_proxy_only(options: &NodeOptions, error: &RunError) -> Option<Handover> {
     use store_disk::OpenError::{Io, NotWritable};
-    let is_apart = matches!(
+    let spares_the_proxy = matches!(
         error,
         RunError::DataDir(NotWritable { .. } | Io { .. })
             | RunError::Tls(_)
             | RunError::Address(AddressError::Resolve { .. })
     );
-    if !is_apart {
+    if !spares_the_proxy {
         return None;
     }
-    let traffic = DataPlane::start(options, gossip_keys(options).ok()?).await;
-    let has_config = |it: &DataPlane| it.active.compiled.config.config_revision.0 > 0;
-    let traffic = traffic.ok().filter(has_config)?;
-    Some(Earlier {
-        traffic,
+    let data_plane = DataPlane::start(options).await.ok()?;
+    data_plane.has_config().then_some(Handover {
+        data_plane,
         applied: 0,
     })
 }

@@ -1,67 +1,170 @@
-//! The long-running tasks of a node, and the thread that each runs on.
+//! The node's long-running tasks: the handles that each one gets, and the thread that it runs on.
 //!
-//! Owns the separation of the planes: the control runtime runs Raft, the store's ports and the tasks
-//! that call them. Work that grows with the config or the mesh runs elsewhere and cannot starve Raft.
+//! The control runtime runs Raft, the store's ports and the tasks that call the store. Work that
+//! grows with the config or the mesh runs on other threads, where it cannot starve Raft.
 
 use std::sync::Arc;
 
-use proxy_server::probe::HealthChecker;
+use lifecycle::TaskFailure;
+use store_raft::Store;
+use store_server::StoreServer;
+use tokio::sync::watch;
 
-use crate::backup;
-use crate::config::reconcile;
-use crate::discovery::{dns, health, registrations};
-use crate::membership::{bootstrap, known_peers};
-use crate::runtime::parts::Parts;
-use crate::secrets::data_keys;
-use crate::status::{events, load, publish};
+use crate::backup::{self, BackupStats};
+use crate::config::persist;
+use crate::config::reconcile::Reconciler;
+use crate::config::store_source::StoreSource;
+use crate::discovery::health::HealthTask;
+use crate::discovery::{dns, registrations};
+use crate::membership::{Membership, MembershipStatus, known_peers};
+use crate::runtime::node::{Node, TaskOutputs};
+use crate::secrets::data_keys::{self, Rotation};
+use crate::state::phase::PhaseHandle;
+use crate::status::handle::StatusHandle;
+use crate::status::load::{self, Load};
+use crate::status::{events, publish};
 
-/// Starts all tasks that need no open store. Call it on the control runtime.
-pub(super) fn start(parts: &Arc<Parts>, prober: HealthChecker) {
-    start_store_tasks(parts);
-    parts.mesh_executor.enter(|| start_mesh_tasks(parts));
-    let health = health::run(Arc::clone(parts), prober);
-    let start_health = || parts.tasks.spawn("health", health);
-    parts.health_executor.enter(start_health);
+/// Starts all tasks except those of the store's server. Call it on the control runtime.
+pub(super) fn start(node: &Node, status: StatusHandle, outputs: TaskOutputs) {
+    start_config_tasks(node);
+    start_member_tasks(node, outputs.membership, outputs.backups);
+    node.mesh_executor.enter(|| {
+        start_persistence_tasks(node);
+        start_status_tasks(node, status, outputs.load);
+        node.certificates.spawn_reloaders(&node.tasks);
+        let (dns, gossip) = (node.data_plane.dns.clone(), node.gossip.clone());
+        node.tasks
+            .spawn("DNS discovery", async move { dns.run().await });
+        monitor(node, "gossip monitor", async move { gossip.ended().await });
+    });
+    let health = HealthTask {
+        local_id: node.info.id,
+        gossip: node.gossip.clone(),
+        proxy: node.data_plane.proxy.clone(),
+        active: node.data_plane.active.subscribe(),
+        checker: outputs.checker,
+        view: outputs.health,
+    };
+    let start_health = || node.tasks.spawn("health checks", health.run());
+    node.health_executor.enter(start_health);
 }
 
-fn start_store_tasks(parts: &Arc<Parts>) {
-    let tasks = &parts.tasks;
-    tasks.spawn("reconcile", reconcile::follow(Arc::clone(parts)));
-    tasks.spawn("data keys", data_keys::replicate(Arc::clone(parts)));
-    tasks.spawn("endpoints", registrations::follow(Arc::clone(parts)));
-    tasks.spawn("scheduled snapshots", backup::save(Arc::clone(parts)));
-    let forming = Arc::clone(parts);
-    tasks.spawn("forming", async move {
-        bootstrap::be_member(&forming).await;
-        std::future::pending().await
-    });
-}
-
-fn start_mesh_tasks(parts: &Arc<Parts>) {
-    let tasks = &parts.tasks;
-    let mesh = Arc::clone(parts);
-    tasks.spawn("watch over gossip", async move {
-        mesh.tasks.record(mesh.mesh.ended().await);
-        std::future::pending().await
-    });
-    parts.certificates.spawn_reloaders(tasks);
-    tasks.spawn("last-known-good", reconcile::save(Arc::clone(parts)));
-    tasks.spawn(
-        "last-known endpoints",
-        registrations::save(Arc::clone(parts)),
+/// Starts the tasks that need the store's server.
+pub(super) fn start_store_server(node: &Node, store: &Store, server: &StoreServer) {
+    node.tasks.spawn("watch hub", server.watch_task());
+    node.tasks.spawn("autopilot", server.autopilot_task());
+    node.tasks.spawn("lease clock", server.lease_task());
+    let rotation = Rotation {
+        info: node.info.clone(),
+        keys: node.data_plane.data_keys.clone(),
+        server: server.clone(),
+    };
+    node.tasks.spawn("data key rotation", rotation.run());
+    let store = store.clone();
+    monitor(
+        node,
+        "store monitor",
+        async move { store.task_failed().await },
     );
-    let asking = Arc::clone(parts);
-    tasks.spawn("names", async move { asking.names.run().await });
-    tasks.spawn("last-known names", dns::save(Arc::clone(parts)));
-    tasks.spawn("names that fail", dns::tell(Arc::clone(parts)));
-    tasks.spawn("load", load::measure(Arc::clone(parts)));
-    tasks.spawn("known peers", known_peers::persist(Arc::clone(parts)));
-    tasks.spawn("facts", publish::tell_facts(Arc::clone(parts)));
-    tasks.spawn("revisions", publish::note_revisions(Arc::clone(parts)));
-    tasks.spawn("peer log", events::log_peers(parts.mesh.peers()));
-    let logging = Arc::clone(parts);
+}
+
+/// The tasks that feed committed config and endpoints to the proxy.
+fn start_config_tasks(node: &Node) {
+    let (info, data_plane) = (&node.info, &node.data_plane);
+    let source = StoreSource::new(
+        info.clone(),
+        node.store_handle(),
+        node.config_cache.clone(),
+        data_plane.has_config(),
+    );
+    let reconciler = Reconciler {
+        target: info.options.target(),
+        proxy: data_plane.proxy.clone(),
+        dns: data_plane.dns.clone(),
+        phase: PhaseHandle::new(&node.phase),
+        data_key_changes: data_plane.data_keys.changes(),
+        active: data_plane.active.clone(),
+    };
+    node.tasks.spawn("reconciler", reconciler.run(source));
+    let endpoints = registrations::follow(
+        data_plane.registrations.clone(),
+        info.clone(),
+        node.store_handle(),
+        data_plane.proxy.clone(),
+        PhaseHandle::new(&node.phase),
+    );
+    node.tasks.spawn("registered endpoints", endpoints);
+}
+
+/// The duties of a store member.
+fn start_member_tasks(
+    node: &Node,
+    status: watch::Sender<MembershipStatus>,
+    backups: Arc<BackupStats>,
+) {
+    let (info, gossip, store) = (node.info.clone(), node.gossip.clone(), node.store_handle());
+    node.tasks.spawn("membership", async move {
+        let membership = Membership {
+            info,
+            gossip,
+            store: store.opened().await,
+            status,
+        };
+        membership.run().await;
+    });
+    let replication = data_keys::replicate(node.data_plane.data_keys.clone(), node.store_handle());
+    node.tasks.spawn("data key replication", replication);
+    let options = &node.info.options;
+    if let Some(schedule) = options.snapshots.clone() {
+        let snapshots = backup::run(schedule, options.name.clone(), node.store_handle(), backups);
+        node.tasks.spawn("scheduled snapshots", snapshots);
+    }
+}
+
+/// The tasks that save what the next start needs.
+fn start_persistence_tasks(node: &Node) {
+    let (info, data_plane, tasks) = (&node.info, &node.data_plane, &node.tasks);
+    let (writer, active) = (node.config_writer.clone(), data_plane.active.subscribe());
+    tasks.spawn(
+        "last-known-good config",
+        persist::run(info.clone(), writer, active),
+    );
+    let endpoints = registrations::persist(data_plane.registrations.clone(), info.clone());
+    tasks.spawn("endpoint cache", endpoints);
+    tasks.spawn(
+        "DNS cache",
+        dns::persist(data_plane.dns.clone(), info.clone()),
+    );
+    tasks.spawn(
+        "known peers",
+        known_peers::persist(node.gossip.peers(), info.clone()),
+    );
+}
+
+fn start_status_tasks(node: &Node, status: StatusHandle, load: watch::Sender<Load>) {
+    let (tasks, store) = (&node.tasks, node.store_handle());
+    tasks.spawn(
+        "load sampler",
+        load::measure(node.data_plane.proxy.clone(), load),
+    );
+    tasks.spawn("status publisher", publish::gossip_metadata(status.clone()));
+    tasks.spawn("revision tracker", publish::track_revisions(status));
+    tasks.spawn("peer log", events::log_peers(node.gossip.peers()));
     tasks.spawn("election log", async move {
-        let statuses = logging.opened().await.status_watch();
+        let statuses = store.opened().await.status_watch();
         events::log_raft(statuses).await;
+    });
+}
+
+/// Records the first task failure of a component that supervises its own tasks.
+fn monitor(
+    node: &Node,
+    name: &'static str,
+    failure: impl Future<Output = TaskFailure> + Send + 'static,
+) {
+    let tasks = node.tasks.clone();
+    node.tasks.spawn(name, async move {
+        tasks.record(failure.await);
+        std::future::pending().await
     });
 }

@@ -2,20 +2,26 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
 
 use admin::{AdminSource, Readiness};
-use mesh_health::Health;
+use lifecycle::ShutdownTrigger;
+use mesh_health::{Health, HealthView};
 use model::ConfigRevision;
 use proxy_config::ConfigSet;
+use proxy_server::ProxyServer;
 use rpc::{Answering, Call, Handler};
+use store_disk::DataDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tonic::body::Body;
 use tonic::codegen::http;
 
 use super::*;
-use crate::api::admin_pages::AdminPages;
-use crate::{Addresses, PortAddresses};
+use crate::last_known_good::ConfigWriter;
+use crate::options::addresses::{Addresses, PortAddresses};
+use crate::runtime::node::Node;
+use crate::status::publish;
 
 /// Options with ephemeral ports, and a last-known-good config with one listener.
 fn options(dir: &std::path::Path) -> NodeOptions {
@@ -29,9 +35,9 @@ fn options(dir: &std::path::Path) -> NodeOptions {
     let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let bind = free.local_addr().unwrap();
     let (key, json) = resource("Listener", &format!(r#""bind":"{bind}","protocol":"http""#));
-    let kept = ConfigSet::from_pairs([(key, json, 0)]);
-    let copy = ConfigWriter::new(dir.to_owned());
-    copy.save(&kept, (None, ConfigRevision(3))).unwrap();
+    let resources = ConfigSet::from_pairs([(key, json, 0)]);
+    let writer = ConfigWriter::new(dir.to_owned());
+    writer.save(&resources, None, ConfigRevision(3)).unwrap();
     drop(free);
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     NodeOptions {
@@ -48,7 +54,7 @@ fn options(dir: &std::path::Path) -> NodeOptions {
 }
 
 /// Whether the proxy responds. The config has no virtual host, so the response is a 404.
-fn answers(address: SocketAddr) -> bool {
+fn responds(address: SocketAddr) -> bool {
     let mut stream = TcpStream::connect(address).unwrap();
     let request = b"GET / HTTP/1.1\r\nhost: any\r\nconnection: close\r\n\r\n";
     stream.write_all(request).unwrap();
@@ -64,8 +70,10 @@ fn finishes_an_interrupted_data_directory_replacement() {
     let old = DataDir::open(path).unwrap().identity();
     std::fs::write(path.join("REPLACING"), "out kept\n").unwrap();
     let runtime = control_runtime(1).unwrap();
-    let assembled = runtime.block_on(assemble(options(path), None)).unwrap();
-    assert_ne!(assembled.parts.node_id, old.node_id);
+    let (node, _) = runtime
+        .block_on(Node::assemble(options(path), None))
+        .unwrap();
+    assert_ne!(node.info.id, old.node_id);
     assert_eq!(DataDir::open(path.join("kept")).unwrap().identity(), old);
 }
 
@@ -73,29 +81,35 @@ fn finishes_an_interrupted_data_directory_replacement() {
 fn a_task_panic_is_reported_and_the_proxy_outlives_the_control_runtime() {
     let dir = tempfile::tempdir().unwrap();
     let runtime = control_runtime(1).unwrap();
-    let assembled = runtime
-        .block_on(assemble(options(dir.path()), None))
+    let (node, startup) = runtime
+        .block_on(Node::assemble(options(dir.path()), None))
         .unwrap();
-    let parts = Arc::clone(&assembled.parts);
-    let address = *parts.active.borrow().listeners[0].result.as_ref().unwrap();
-    assert!(answers(address));
+    let active = node.data_plane.active.borrow().clone();
+    let address = *active.listeners[0].result.as_ref().unwrap();
+    assert!(responds(address));
 
     runtime.block_on(async {
         let doomed = async { panic!("out of luck") };
-        parts.tasks.spawn("doomed", doomed);
-        parts.tasks.first_failure().await;
+        node.tasks.spawn("doomed", doomed);
+        node.tasks.first_failure().await;
     });
-    let told = "the task `doomed` exited: it panicked: out of luck; restart this node";
-    assert_eq!(parts.status().nodes[0].store_fault, told);
-    let admin = AdminPages::new(&parts, assembled.registry);
-    let error = Some(told.to_owned());
-    assert_eq!(admin.readiness(), Readiness::Ready { warning: error });
-    assert!(admin.metrics().contains("skein_task_faults 1"));
-    assert!(answers(address));
+    let expected = "the task `doomed` exited: it panicked: out of luck; restart this node";
+    assert_eq!(startup.status.mesh_status().nodes[0].store_fault, expected);
+    let admin = &startup.api.admin_pages;
+    let warning = Some(expected.to_owned());
+    assert_eq!(admin.readiness(), Readiness::Ready { warning });
+    let (metrics, status) = (admin.metrics(), admin.status());
+    for name in ["skein_task_failures", "skein_task_faults"] {
+        assert!(metrics.contains(&format!("\n{name} 1\n")), "{name}");
+    }
+    for field in ["store_error", "store_fault"] {
+        assert_eq!(status["nodes"][0][field], expected);
+    }
+    assert!(responds(address));
 
     // Stop the whole control plane.
     runtime.shutdown_background();
-    assert!(answers(address));
+    assert!(responds(address));
 }
 
 /// The DNS cache may be missing, or older than the config.
@@ -106,23 +120,23 @@ fn tracks_the_dns_names_of_the_saved_config_before_the_store_opens() {
     let key = "/skein/config/default/Cluster/shop";
     let json = r#"{"schema":1,"kind":"Cluster","namespace":"default","name":"shop",
         "endpoints":["shop.test:80"]}"#;
-    let copy = ConfigWriter::new(dir.path().to_owned());
-    let kept = ConfigSet::from_pairs([(key, json, 0)]);
-    copy.save(&kept, (None, ConfigRevision(3))).unwrap();
+    let writer = ConfigWriter::new(dir.path().to_owned());
+    let resources = ConfigSet::from_pairs([(key, json, 0)]);
+    writer.save(&resources, None, ConfigRevision(3)).unwrap();
     let runtime = control_runtime(1).unwrap();
-    let assembled = runtime.block_on(assemble(options, None)).unwrap();
+    let (node, _) = runtime.block_on(Node::assemble(options, None)).unwrap();
     let name = "shop.test:80".parse().unwrap();
-    assert!(assembled.parts.names.status(&name).is_some());
+    assert!(node.data_plane.dns.status(&name).is_some());
 }
 
 /// Waits until the cluster `shop` enters or leaves panic mode.
-async fn panics(proxy: &ProxyServer, wanted: bool) {
-    let panics = async {
+async fn wait_for_panic_mode(proxy: &ProxyServer, wanted: bool) {
+    let reached = async {
         while proxy.is_in_panic_mode("default/shop", None) != wanted {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let seen = tokio::time::timeout(Duration::from_secs(20), panics).await;
+    let seen = tokio::time::timeout(Duration::from_secs(20), reached).await;
     seen.unwrap_or_else(|_| panic!("never {wanted}"));
 }
 
@@ -133,25 +147,22 @@ fn health_verdicts_are_cleared_when_a_restart_fails() {
     let key = "/skein/config/default/Cluster/shop";
     let json = r#"{"schema":1,"kind":"Cluster","namespace":"default","name":"shop",
         "endpoints":["127.0.0.1:1"],"probe":{"tcp":true}}"#;
-    let copy = ConfigWriter::new(dir.path().to_owned());
-    let kept = ConfigSet::from_pairs([(key, json, 0)]);
-    copy.save(&kept, (None, ConfigRevision(3))).unwrap();
+    let writer = ConfigWriter::new(dir.path().to_owned());
+    let resources = ConfigSet::from_pairs([(key, json, 0)]);
+    writer.save(&resources, None, ConfigRevision(3)).unwrap();
     control_runtime(1).unwrap().block_on(async {
-        let assembled = restart::begin(&options, None).await.unwrap();
-        let proxy = &assembled.parts.proxy;
+        let (node, _startup) = restart::assemble(&options, None).await.unwrap();
+        let proxy = &node.data_plane.proxy;
         let endpoints = [("127.0.0.1:1".parse().unwrap(), Health::Unhealthy)].into();
         proxy.set_health(Arc::new(HealthView {
             version: 1,
             clusters: [("default/shop".into(), endpoints)].into(),
         }));
-        panics(proxy, true).await;
-        let earlier = Earlier {
-            traffic: assembled.parts.traffic(),
-            applied: 0,
-        };
+        wait_for_panic_mode(proxy, true).await;
+        let handover = node.handover();
         // The data directory is in use.
-        assert!(restart::begin(&options, Some(&earlier)).await.is_err());
-        panics(proxy, false).await;
+        assert!(restart::assemble(&options, Some(&handover)).await.is_err());
+        wait_for_panic_mode(proxy, false).await;
     });
 }
 
@@ -176,26 +187,28 @@ impl Handler for Gated {
 fn a_call_that_started_before_the_store_opened_goes_through_authentication() {
     let dir = tempfile::tempdir().unwrap();
     control_runtime(1).unwrap().block_on(async {
-        let assembled = assemble(options(dir.path()), None).await.unwrap();
-        let parts = Arc::clone(&assembled.parts);
+        let (node, startup) = Node::assemble(options(dir.path()), None).await.unwrap();
         let (_stop, shutdown) = ShutdownTrigger::new();
-        let (sockets, registry) = (assembled.sockets, assembled.registry);
-        let (ports, _serving) = ports::start(&parts, sockets, registry, &shutdown);
+        let (ports, _servers) =
+            startup
+                .api
+                .serve(startup.sockets, &node.tasks, &node.mesh_executor, &shutdown);
         let graph = || {
             let empty = Body::new("\0\0\0\0\0".to_owned());
             let call = http::Request::post("/skein.v1.Mesh/Graph");
             ports.call(call.body(empty).unwrap())
         };
-        let told = |response: http::Response<Body>| response.headers().contains_key("content-type");
-        assert!(told(graph().await), "served without authentication");
-        let start = graph();
+        let is_grpc =
+            |response: http::Response<Body>| response.headers().contains_key("content-type");
+        assert!(is_grpc(graph().await), "served without authentication");
+        let in_flight = graph();
         let gated = Gated {
             called: Arc::default(),
             gate: watch::channel(true).1,
         };
         ports.serve_clients_with(Arc::new(gated));
-        assert!(!told(start.await));
-        parts.tasks.stop();
+        assert!(!is_grpc(in_flight.await));
+        node.tasks.stop();
     });
 }
 
@@ -205,11 +218,12 @@ fn a_call_fails_before_its_deadline_if_the_store_does_not_open() {
     let mut options = options(dir.path());
     options.limits.leader_wait = Duration::from_secs(3_600);
     control_runtime(1).unwrap().block_on(async {
-        let assembled = assemble(options, None).await.unwrap();
-        let parts = Arc::clone(&assembled.parts);
+        let (node, startup) = Node::assemble(options, None).await.unwrap();
         let (_stop, shutdown) = ShutdownTrigger::new();
-        let (sockets, registry) = (assembled.sockets, assembled.registry);
-        let (ports, _serving) = ports::start(&parts, sockets, registry, &shutdown);
+        let (ports, _servers) =
+            startup
+                .api
+                .serve(startup.sockets, &node.tasks, &node.mesh_executor, &shutdown);
         let call = http::Request::post("/etcdserverpb.KV/Put")
             .header("content-type", "application/grpc")
             .header("grpc-timeout", "80m");
@@ -217,7 +231,53 @@ fn a_call_fails_before_its_deadline_if_the_store_does_not_open() {
         let refused = tokio::time::timeout(Duration::from_secs(20), refused).await;
         let refused = refused.expect("it is refused");
         assert_eq!(refused.headers()["grpc-status"], "14", "unavailable");
-        parts.tasks.stop();
+        node.tasks.stop();
+    });
+}
+
+#[test]
+fn admin_pages_keep_the_released_field_names_beside_the_standard_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = options(dir.path());
+    let blocker = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let bind = blocker.local_addr().unwrap();
+    let yaml = format!("{{kind: Listener, name: web, bind: '{bind}', protocol: http}}");
+    let resources = proxy_config::parse_documents("test", &yaml).unwrap();
+    let writer = ConfigWriter::new(dir.path().to_owned());
+    writer
+        .save(&resources.into_iter().collect(), None, ConfigRevision(3))
+        .unwrap();
+    let runtime = control_runtime(1).unwrap();
+    let (_node, startup) = runtime.block_on(Node::assemble(options, None)).unwrap();
+    let admin = &startup.api.admin_pages;
+    let (status, dump) = (admin.status(), admin.config_dump());
+    assert_eq!([&status["reported_by"], &status["answered_by"]], ["n1"; 2]);
+    let listener = &dump["listeners"][0];
+    assert!(listener["error"].is_string(), "{listener}");
+    assert_eq!(listener["error"], listener["fault"]);
+}
+
+#[test]
+fn a_task_output_is_gossiped_without_the_task_calling_the_publisher() {
+    let dir = tempfile::tempdir().unwrap();
+    control_runtime(1).unwrap().block_on(async {
+        let (node, startup) = Node::assemble(options(dir.path()), None).await.unwrap();
+        let other_dir = tempfile::tempdir().unwrap();
+        let mut joining = options(other_dir.path());
+        joining.join = vec![node.gossip.address().to_string()];
+        let (observer, _) = Node::assemble(joining, None).await.unwrap();
+        tokio::spawn(publish::gossip_metadata(startup.status));
+        let mut peers = observer.gossip.peers();
+        for error in ["first", "second"] {
+            let membership = &startup.outputs.membership;
+            membership.send_modify(|status| status.error = Some(error.to_owned()));
+            let gossiped = peers.wait_for(|peers| {
+                let peer = peers.peer(node.info.id);
+                peer.is_some_and(|it| it.metadata.state.store_fault.as_deref() == Some(error))
+            });
+            let gossiped = tokio::time::timeout(Duration::from_secs(30), gossiped).await;
+            assert!(gossiped.is_ok_and(|result| result.is_ok()), "{error}");
+        }
     });
 }
 
@@ -234,11 +294,12 @@ fn the_client_port_drains_before_the_peer_port_closes() {
     options.addresses.client = PortAddresses::at(client);
     options.addresses.peer = PortAddresses::at(peer);
     control_runtime(1).unwrap().block_on(async {
-        let assembled = assemble(options, None).await.unwrap();
-        let parts = Arc::clone(&assembled.parts);
+        let (node, startup) = Node::assemble(options, None).await.unwrap();
         let (stop, shutdown) = ShutdownTrigger::new();
-        let (sockets, registry) = (assembled.sockets, assembled.registry);
-        let (ports, serving) = ports::start(&parts, sockets, registry, &shutdown);
+        let (ports, servers) =
+            startup
+                .api
+                .serve(startup.sockets, &node.tasks, &node.mesh_executor, &shutdown);
         let (open, gate) = watch::channel(false);
         let called = Arc::<Notify>::default();
         let gated = Gated {
@@ -250,9 +311,10 @@ fn the_client_port_drains_before_the_peer_port_closes() {
         let request = b"POST /gated/call HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n";
         call.write_all(request).await.unwrap();
         called.notified().await;
-        let ending = tokio::spawn({
-            let parts = Arc::clone(&parts);
-            async move { end_ports(&parts, &stop, serving, false).await }
+        let node = Arc::new(node);
+        let closing = tokio::spawn({
+            let node = Arc::clone(&node);
+            async move { shutdown::close_ports(&node, &stop, servers, false).await }
         });
         while accepts(client).await {
             tokio::task::yield_now().await;
@@ -262,8 +324,8 @@ fn the_client_port_drains_before_the_peer_port_closes() {
         let mut response = String::new();
         call.read_to_string(&mut response).await.unwrap();
         assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
-        ending.await.unwrap();
+        closing.await.unwrap();
         assert!(!accepts(peer).await);
-        parts.tasks.stop();
+        node.tasks.stop();
     });
 }

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 #[cfg(any(test, fuzzing))]
 pub(crate) use ring::check_round_trip;
 use ring::{DataKey, DataKeyRing, KeyRingError};
-pub(crate) use rotation::complete_rotations;
+pub(crate) use rotation::Rotation;
 pub(crate) use sharing::replicate;
 
 /// The file's name in the data directory.
@@ -156,10 +156,10 @@ impl DataKeys {
         [FORWARDED_PREFIX.as_bytes(), &envelope].concat()
     }
 
-    /// What [`seal_forwarded`](Self::seal_forwarded) sealed; `None` where the value travelled as it is.
+    /// Reverses [`seal_forwarded`](Self::seal_forwarded). Returns `None` if the value is not sealed.
     ///
     /// # Errors
-    /// It cannot be opened: what is wrong, and what helps.
+    /// The value was sealed under another gossip key.
     pub(crate) fn open_forwarded(
         &self,
         key: &str,

@@ -2,14 +2,9 @@
 //!
 //! After a repair, consumers must rebuild whatever they derived from earlier images.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
 use store_mvcc::Image;
 use store_raft::{Integrity, Store};
 use tokio::sync::watch;
-
-use crate::runtime::parts::Parts;
 
 /// One consumer's position in the sequence of images.
 pub(crate) struct ImageStream {
@@ -44,12 +39,11 @@ impl ImageStream {
         }
     }
 
-    /// The newest image, when there may be news. While the state is damaged, what is in force stands, as
-    /// without a store; and for ever once the node stops. Nothing is lost where this is dropped.
-    pub(crate) async fn next(&mut self, parts: &Arc<Parts>) -> VerifiedImage {
-        let sound = self.newest().await;
-        match sound.filter(|_| !parts.stopping.load(Ordering::Relaxed)) {
-            Some(sound) => sound,
+    /// Waits until there may be a new image, and returns the newest. Never returns once the store
+    /// has shut down. Cancel safe.
+    pub(crate) async fn next(&mut self) -> VerifiedImage {
+        match self.newest().await {
+            Some(image) => image,
             None => std::future::pending().await,
         }
     }
@@ -110,14 +104,14 @@ mod tests {
         let second = write();
         assert_eq!((next(), next()), (Some((second, false)), None));
 
-        integrity.send_modify(|known| known.corruption = Some("it differs".into()));
+        integrity.send_modify(|state| state.corruption = Some("it differs".into()));
         write();
         assert_eq!(next(), None);
         let third = write();
-        integrity.send_modify(|known| (known.corruption, known.repairs) = (None, 1));
+        integrity.send_modify(|state| (state.corruption, state.repairs) = (None, 1));
         assert_eq!((next(), next()), (Some((third, true)), None));
         // A repair is reported even if the image is unchanged.
-        integrity.send_modify(|known| known.repairs = 2);
+        integrity.send_modify(|state| state.repairs = 2);
         assert_eq!((next(), next()), (Some((third, true)), None));
     }
 }

@@ -1,9 +1,11 @@
-//! The state of the local store: opening, open or failed.
+//! The state of the local store, and the handle through which tasks reach it.
 
 use std::sync::Arc;
 
+use model::ConfigRevision;
 use store_api::verdict::Proposed;
 use store_raft::{Role, Store};
+use tokio::sync::watch;
 use tonic::Status;
 
 /// The reason given for a store that stopped without recording an error.
@@ -59,5 +61,44 @@ impl StoreState {
         let reason = self.stop_reason();
         let reason = reason.unwrap_or_else(|| self.not_ready_reason().to_owned());
         Proposed::No.mark(Status::unavailable(format!("skein: {reason}")))
+    }
+}
+
+/// A read-only view of the local store, which may not be open yet. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct StoreHandle(watch::Receiver<StoreState>);
+
+impl StoreHandle {
+    pub(crate) fn new(state: &watch::Sender<StoreState>) -> Self {
+        Self(state.subscribe())
+    }
+
+    pub(crate) fn state(&self) -> StoreState {
+        self.0.borrow().clone()
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<StoreState> {
+        self.0.clone()
+    }
+
+    /// The store, if it is open.
+    pub(crate) fn get(&self) -> Option<Store> {
+        self.0.borrow().store()
+    }
+
+    /// Waits until the store is open, which may be never.
+    pub(crate) async fn opened(&self) -> Store {
+        let mut states = self.subscribe();
+        let open = states.wait_for(|state| matches!(state, StoreState::Open(_)));
+        match open.await.ok().and_then(|state| state.store()) {
+            Some(store) => store,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// The config revision of the newest local image; 0 while the store is not open.
+    pub(crate) fn config_revision(&self) -> ConfigRevision {
+        let revision = self.get().map(|store| store.image().config_revision());
+        revision.unwrap_or_default()
     }
 }

@@ -13,7 +13,7 @@ use model::{ConfigRevision, HostPort, NodeId};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role};
 
-use crate::runtime::parts::client_address;
+use crate::state::info::client_address;
 use crate::status::revision_clock::RevisionClock;
 
 /// Builds the mesh status, and remembers when each config revision was first seen.
@@ -109,8 +109,12 @@ impl StatusBoard {
 }
 
 /// The config state of a live node.
-fn config_state(facts: &NodeMetadata, revisions: &RevisionClock, now: Instant) -> v1::ConfigState {
-    let state = &facts.state;
+fn config_state(
+    metadata: &NodeMetadata,
+    revisions: &RevisionClock,
+    now: Instant,
+) -> v1::ConfigState {
+    let state = &metadata.state;
     // A node whose store has stopped will miss future changes, even if it is current now.
     if state.store_stopped || revisions.is_stale(state.config_revision, now) {
         v1::ConfigState::Stale
@@ -127,13 +131,13 @@ fn without_store(inputs: &Inputs<'_>) -> BTreeSet<NodeId> {
     let others = inputs.peers.alive().map(|peer| &peer.metadata);
     std::iter::once(inputs.local)
         .chain(others)
-        .filter(|facts| facts.state.store_stopped)
-        .map(|facts| facts.identity.node_id)
+        .filter(|metadata| metadata.state.store_stopped)
+        .map(|metadata| metadata.identity.node_id)
         .collect()
 }
 
-fn describe(facts: &NodeMetadata, since: SystemTime) -> v1::NodeStatus {
-    let (identity, state) = (&facts.identity, &facts.state);
+fn describe(metadata: &NodeMetadata, since: SystemTime) -> v1::NodeStatus {
+    let (identity, state) = (&metadata.identity, &metadata.state);
     v1::NodeStatus {
         name: identity.name.to_string(),
         id: identity.node_id.0,
@@ -141,7 +145,7 @@ fn describe(facts: &NodeMetadata, since: SystemTime) -> v1::NodeStatus {
         version: identity.version.clone(),
         zone: identity.zone.clone().unwrap_or_default(),
         labels: identity.labels.clone().into_iter().collect(),
-        addresses: Some(addresses(facts)),
+        addresses: Some(addresses(metadata)),
         listeners: state.listeners.iter().map(listener).collect(),
         refused: state.refused.iter().map(refusal).collect(),
         warnings: state.warnings.iter().map(warning).collect(),
@@ -153,9 +157,9 @@ fn describe(facts: &NodeMetadata, since: SystemTime) -> v1::NodeStatus {
 }
 
 /// The addresses that a node advertises; empty strings for unknown ones.
-pub(crate) fn addresses(facts: &NodeMetadata) -> v1::Addresses {
+pub(crate) fn addresses(metadata: &NodeMetadata) -> v1::Addresses {
     let text = |address: Option<HostPort>| address.map(|it| it.to_string()).unwrap_or_default();
-    let identity = &facts.identity;
+    let identity = &metadata.identity;
     v1::Addresses {
         client: identity
             .client()
@@ -167,14 +171,14 @@ pub(crate) fn addresses(facts: &NodeMetadata) -> v1::Addresses {
     }
 }
 
-fn listener(fact: &mesh_gossip::ListenerInfo) -> v1::ListenerStatus {
+fn listener(info: &mesh_gossip::ListenerInfo) -> v1::ListenerStatus {
     let mut status = v1::ListenerStatus {
-        name: fact.name.clone(),
-        bind: fact.bind.to_string(),
-        fault: fact.fault.clone().unwrap_or_default(),
+        name: info.name.clone(),
+        bind: info.bind.to_string(),
+        fault: info.fault.clone().unwrap_or_default(),
         ..v1::ListenerStatus::default()
     };
-    status.set_state(match fact.state.as_str() {
+    status.set_state(match info.state.as_str() {
         "listening" => v1::ListenerState::Listening,
         "draining" => v1::ListenerState::Draining,
         _ => v1::ListenerState::Failed,

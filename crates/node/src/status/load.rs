@@ -1,29 +1,41 @@
 //! Samples the utilization of the proxy workers from the busy time that their runtimes record.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::runtime::parts::Parts;
+use proxy_server::ProxyServer;
+use tokio::sync::watch;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The smallest change that is gossiped, as every change reaches every node.
 const PUBLISH_STEP_PERCENT: u8 = 5;
 
+/// The utilization of the proxy workers.
+#[derive(Debug, Default)]
+pub(crate) struct Load {
+    /// The latest sample.
+    pub(crate) percent: u8,
+    /// The value to gossip. Subscribers are notified only when this changes.
+    pub(crate) published_percent: u8,
+}
+
 /// Samples the load; never returns.
-pub(crate) async fn measure(parts: Arc<Parts>) {
-    let (mut before, mut at) = (parts.proxy.busy_time(), Instant::now());
+pub(crate) async fn measure(proxy: Arc<ProxyServer>, output: watch::Sender<Load>) {
+    let (mut before, mut sampled_at) = (proxy.busy_time(), Instant::now());
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
-        let (busy, now) = (parts.proxy.busy_time(), Instant::now());
-        let load = percent(&before, &busy, now - at);
-        (before, at) = (busy, now);
-        parts.load_percent.store(load, Ordering::Relaxed);
-        if should_publish(parts.load_told.load(Ordering::Relaxed), load) {
-            parts.load_told.store(load, Ordering::Relaxed);
-            parts.publish();
-        }
+        let (busy, now) = (proxy.busy_time(), Instant::now());
+        let sample = percent(&before, &busy, now - sampled_at);
+        (before, sampled_at) = (busy, now);
+        output.send_if_modified(|load| {
+            load.percent = sample;
+            let is_significant = should_publish(load.published_percent, sample);
+            if is_significant {
+                load.published_percent = sample;
+            }
+            is_significant
+        });
     }
 }
 

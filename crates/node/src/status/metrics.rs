@@ -1,10 +1,8 @@
-//! The metrics of the node as a whole: config, store, membership.
-//!
-//! Owns their names. Reads the parts when scraped; nothing is counted here.
+//! The node-level metrics: config, discovery, store and Raft. All are read at scrape time.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -13,18 +11,45 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use store_raft::{Role, Store};
 use telemetry::Registry;
 
-use crate::runtime::parts::Parts;
+use crate::backup::BackupStats;
+use crate::discovery::dns;
+use crate::status::board::failure_tolerance;
+use crate::status::handle::StatusHandle;
 use crate::status::process::ProcessCollector;
 
-/// Adds the node's metrics to `registry`.
-pub(crate) fn register(parts: &Arc<Parts>, registry: &mut Registry) {
-    registry.register_collector(Box::new(NodeCollector(Arc::downgrade(parts))));
-    registry.register_collector(Box::new(ProcessCollector {
-        started: parts.started,
-    }));
+/// Metrics that are also exported under the name that Skein 0.1 used.
+const DEPRECATED_ALIASES: &[(&str, &str)] = &[
+    ("skein_dns_names", "skein_names"),
+    ("skein_dns_names_failing", "skein_names_failing"),
+    (
+        "skein_dns_names_failing_seconds",
+        "skein_names_failing_seconds",
+    ),
+    ("skein_store_corrupt", "skein_store_damaged"),
+    (
+        "skein_store_corruption_no_majority",
+        "skein_store_undecided",
+    ),
+    ("skein_store_error", "skein_store_fault"),
+    ("skein_store_repairs", "skein_store_heals"),
+    (
+        "skein_store_verified_unix_seconds",
+        "skein_store_agreed_unix_seconds",
+    ),
+    ("skein_task_failures", "skein_task_faults"),
+];
+
+/// Registers the node's metrics and the process metrics.
+pub(crate) fn register(registry: &mut Registry, status: StatusHandle, backups: Arc<BackupStats>) {
+    let started = status.sources.info.started;
+    registry.register_collector(Box::new(NodeCollector { status, backups }));
+    registry.register_collector(Box::new(ProcessCollector { started }));
 }
 
-struct NodeCollector(Weak<Parts>);
+struct NodeCollector {
+    status: StatusHandle,
+    backups: Arc<BackupStats>,
+}
 
 impl fmt::Debug for NodeCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -32,212 +57,131 @@ impl fmt::Debug for NodeCollector {
     }
 }
 
-/// A metric's name, help and value.
-type Gauge = (&'static str, &'static str, i64);
-
 impl Collector for NodeCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Some(parts) = self.0.upgrade() else {
-            return Ok(());
-        };
-        let mut figures = Vec::from(config(&parts));
-        figures.push(load(&parts));
-        figures.extend(registrations(&parts));
-        figures.extend(names(&parts));
-        if parts.options.snapshots.is_some() {
-            figures.extend(snapshots(&parts));
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut out = Gauges(encoder);
+        self.encode_node(&mut out)?;
+        self.encode_discovery(&mut out)?;
+        if self.status.sources.info.options.snapshots.is_some() {
+            encode_backups(&mut out, &self.backups)?;
         }
-        if let Some(open) = parts.store() {
-            figures.extend(store(&open));
-            figures.extend(raft(&open));
-            figures.extend(soundness(&open));
-            figures.extend(tolerance(&parts, &open));
-        }
-        for (name, help, value) in figures {
-            let gauge = ConstGauge::new(value);
-            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
+        if let Some(store) = self.status.sources.store.get() {
+            encode_store(&mut out, &store)?;
+            encode_integrity(&mut out, &store)?;
+            self.encode_raft(&mut out, &store)?;
         }
         let dropped = ConstCounter::new(telemetry::dropped_log_lines());
-        let help = "Log lines that were dropped because stderr was blocked or failed";
-        let kind = dropped.metric_type();
-        dropped.encode(encoder.encode_descriptor("skein_log_lines_dropped", help, None, kind)?)
+        let help = "Log lines dropped because stderr was blocked or failed";
+        let (name, kind) = ("skein_log_lines_dropped", dropped.metric_type());
+        dropped.encode(out.0.encode_descriptor(name, help, None, kind)?)
     }
 }
 
-fn tolerance(parts: &Parts, store: &Store) -> Option<Gauge> {
-    let spare = crate::status::board::failure_tolerance(&store.status(), &parts.status())?;
-    let help = "How many more voters may fail before the store loses its quorum";
-    Some(("skein_raft_failure_tolerance", help, count(spare)))
+impl NodeCollector {
+    fn encode_node(&self, out: &mut Gauges<'_>) -> fmt::Result {
+        let sources = &self.status.sources;
+        let active = sources.active.borrow().clone();
+        let help = "The config revision that is active on this node";
+        out.put("skein_config_revision", help, active.revision().0)?;
+        let help = "Errors in resources that this node could not apply";
+        let refused = self.status.refused(&active).len();
+        out.put("skein_config_refused", help, refused)?;
+        let help = "Internal tasks that exited unexpectedly";
+        let failures = sources.task_failures.borrow().len();
+        out.put("skein_task_failures", help, failures)?;
+        let help = "1 if this node's store has stopped or failed to open";
+        let has_stopped = sources.store.state().stop_reason().is_some();
+        out.put("skein_store_error", help, has_stopped)?;
+        let help = "Utilization of the proxy workers in the last second";
+        let percent = sources.load.borrow().percent;
+        out.put("skein_load_percent", help, percent)
+    }
+
+    fn encode_discovery(&self, out: &mut Gauges<'_>) -> fmt::Result {
+        let (valid, invalid) = self.status.sources.registrations.count();
+        let help = "Valid endpoint registrations";
+        out.put("skein_endpoints_registered", help, valid)?;
+        let help = "Invalid endpoint registrations, which are ignored";
+        out.put("skein_endpoints_refused", help, invalid)?;
+        let stats = dns::stats(&self.status.sources.dns);
+        let help = "DNS names that this node resolves for its clusters";
+        out.put("skein_dns_names", help, stats.names)?;
+        let help = "Names that fail to resolve; their last known endpoints stay in use";
+        out.put("skein_dns_names_failing", help, stats.failing)?;
+        let help = "Duration of the longest current DNS failure; 0 if there is none";
+        let seconds = stats.longest_failure.as_secs();
+        out.put("skein_dns_names_failing_seconds", help, seconds)
+    }
+
+    fn encode_raft(&self, out: &mut Gauges<'_>, store: &Store) -> fmt::Result {
+        let raft = store.status();
+        let is_leader = raft.role == Role::Leader;
+        out.put("skein_raft_is_leader", "1 on the leader", is_leader)?;
+        let help = "1 while this node can reach a leader that has a quorum";
+        out.put("skein_raft_has_quorum", help, raft.quorum)?;
+        out.put("skein_raft_term", "The current term", raft.term)?;
+        let help = "Index of the last log entry";
+        out.put("skein_raft_last_log_index", help, raft.last_log)?;
+        let help = "Index of the last applied entry";
+        out.put("skein_raft_applied_index", help, raft.applied)?;
+        let members = raft.voters.len() + raft.learners.len();
+        out.put("skein_raft_members", "Voters and learners", members)?;
+        if let Some(tolerance) = failure_tolerance(&raft, &self.status.mesh_status()) {
+            let help = "How many more voters may fail before the store loses its quorum";
+            out.put("skein_raft_failure_tolerance", help, tolerance)?;
+        }
+        Ok(())
+    }
 }
 
-fn config(parts: &Parts) -> [Gauge; 4] {
-    let active = parts.active.borrow().clone();
-    let refused = parts.refused(&active).len();
-    let (revision, errors) = ("skein_config_revision", parts.tasks.failures().len());
-    let help = "The config revision in force on this node";
-    [
-        (
-            revision,
-            help,
-            number(active.compiled.config.config_revision.0),
-        ),
-        (
-            "skein_config_refused",
-            "Faults of resources in an older version",
-            count(refused),
-        ),
-        (
-            "skein_task_faults",
-            "Tasks that ended and should not have",
-            count(errors),
-        ),
-        (
-            "skein_store_fault",
-            "1 when this node's store has stopped, or cannot be opened",
-            i64::from(parts.store_stopped().is_some()),
-        ),
-    ]
+fn encode_backups(out: &mut Gauges<'_>, stats: &BackupStats) -> fmt::Result {
+    let help = "When the last scheduled snapshot was saved; 0 if none since the start";
+    let saved = stats.saved_unix.load(Ordering::Relaxed);
+    out.put("skein_snapshot_saved_unix_seconds", help, saved)?;
+    let help = "Scheduled snapshots that failed since the start";
+    let failures = stats.failures.load(Ordering::Relaxed);
+    out.put("skein_snapshot_failures", help, failures)
 }
 
-fn load(parts: &Parts) -> Gauge {
-    let help = "The share of the proxy workers' time that was used in the last second";
-    let percent = parts.load_percent.load(Ordering::Relaxed);
-    ("skein_load_percent", help, i64::from(percent))
-}
-
-fn registrations(parts: &Parts) -> [Gauge; 2] {
-    let (good, bad) = parts.registrations.count();
-    [
-        (
-            "skein_endpoints_registered",
-            "Registered endpoints that this node knows",
-            count(good),
-        ),
-        (
-            "skein_endpoints_refused",
-            "Keys of registered endpoints that cannot be read, and are not used",
-            count(bad),
-        ),
-    ]
-}
-
-fn names(parts: &Parts) -> [Gauge; 3] {
-    let (all, failing, seconds) = crate::discovery::dns::count(&parts.names);
-    [
-        (
-            "skein_names",
-            "Names of DNS that clusters of this node have endpoints by",
-            count(all),
-        ),
-        (
-            "skein_names_failing",
-            "Those of them that DNS has no answer to now; their endpoints of before are used",
-            count(failing),
-        ),
-        (
-            "skein_names_failing_seconds",
-            "For how long the first of them has failed; 0 for none",
-            number(seconds),
-        ),
-    ]
-}
-
-fn snapshots(parts: &Parts) -> [Gauge; 2] {
-    let tally = &parts.snapshots;
-    [
-        (
-            "skein_snapshot_saved_unix_seconds",
-            "When the last scheduled snapshot was saved; 0 for none since the start",
-            tally.saved_unix.load(Ordering::Relaxed),
-        ),
-        (
-            "skein_snapshot_failures",
-            "Scheduled snapshots that were not saved, since the start",
-            tally.failures.load(Ordering::Relaxed),
-        ),
-    ]
-}
-
-fn store(store: &Store) -> [Gauge; 4] {
+fn encode_store(out: &mut Gauges<'_>, store: &Store) -> fmt::Result {
     let image = store.image();
-    let resident = number(image.resident_bytes());
-    [
-        (
-            "skein_config_revision_committed",
-            "That of the store's newest image",
-            number(image.config_revision().0),
-        ),
-        (
-            "skein_store_revision",
-            "The store's revision on this node",
-            image.revision(),
-        ),
-        ("skein_store_keys", "Keys in the store", count(image.len())),
-        (
-            "skein_store_resident_bytes",
-            "Bytes of keys, values and history in memory",
-            resident,
-        ),
-    ]
+    let help = "The newest config revision in this node's store";
+    let committed = image.config_revision().0;
+    out.put("skein_config_revision_committed", help, committed)?;
+    let help = "The store revision on this node";
+    out.put("skein_store_revision", help, image.revision())?;
+    out.put("skein_store_keys", "Keys in the store", image.len())?;
+    let help = "Memory used by keys, values and history";
+    out.put("skein_store_resident_bytes", help, image.resident_bytes())
 }
 
-fn raft(store: &Store) -> [Gauge; 6] {
-    let raft = store.status();
-    let leads = i64::from(raft.role == Role::Leader);
-    let members = raft.voters.len() + raft.learners.len();
-    [
-        ("skein_raft_is_leader", "1 on the leader", leads),
-        (
-            "skein_raft_has_quorum",
-            "1 while writes should work",
-            i64::from(raft.quorum),
-        ),
-        ("skein_raft_term", "The Raft term", number(raft.term)),
-        (
-            "skein_raft_last_log_index",
-            "The last entry in the log",
-            number(raft.last_log),
-        ),
-        (
-            "skein_raft_applied_index",
-            "The last entry applied",
-            number(raft.applied),
-        ),
-        ("skein_raft_members", "Voters and learners", count(members)),
-    ]
+fn encode_integrity(out: &mut Gauges<'_>, store: &Store) -> fmt::Result {
+    let state = store.integrity().borrow().clone();
+    let help = "1 while this member's state differs from the majority's";
+    out.put("skein_store_corrupt", help, state.corruption.is_some())?;
+    let help = "1 while the members' states differ and no majority agrees";
+    let no_majority = state.no_majority.is_some();
+    out.put("skein_store_corruption_no_majority", help, no_majority)?;
+    let help = "Times this member's state was replaced with the leader's since the store opened";
+    out.put("skein_store_repairs", help, state.repairs)?;
+    let help = "When the corruption check last confirmed this member's state; 0 if it never has";
+    let verified = state.verified_unix;
+    out.put("skein_store_verified_unix_seconds", help, verified)
 }
 
-fn soundness(store: &Store) -> [Gauge; 4] {
-    let known = store.integrity();
-    let known = known.borrow();
-    [
-        (
-            "skein_store_damaged",
-            "1 while this node's state differs from the one that a majority has, and answers nothing",
-            i64::from(known.corruption.is_some()),
-        ),
-        (
-            "skein_store_undecided",
-            "1 while members' states differ and no majority agrees",
-            i64::from(known.no_majority.is_some()),
-        ),
-        (
-            "skein_store_heals",
-            "How often this node got another's state in place of its own, since the start",
-            number(known.repairs),
-        ),
-        (
-            "skein_store_agreed_unix_seconds",
-            "When this node's state was last found to be that of a majority; 0 for never yet",
-            number(known.verified_unix),
-        ),
-    ]
-}
+/// Encodes gauges without labels.
+struct Gauges<'a>(DescriptorEncoder<'a>);
 
-fn number(value: u64) -> i64 {
-    i64::try_from(value).unwrap_or(i64::MAX)
-}
-
-fn count(value: usize) -> i64 {
-    i64::try_from(value).unwrap_or(i64::MAX)
+impl Gauges<'_> {
+    /// Encodes one gauge, and its deprecated alias if it has one.
+    fn put(&mut self, name: &str, help: &str, value: impl TryInto<i64>) -> fmt::Result {
+        let gauge = ConstGauge::new(value.try_into().unwrap_or(i64::MAX));
+        let kind = || gauge.metric_type();
+        gauge.encode(self.0.encode_descriptor(name, help, None, kind())?)?;
+        if let Some((_, alias)) = DEPRECATED_ALIASES.iter().find(|(it, _)| *it == name) {
+            let help = format!("Deprecated alias of {name}");
+            gauge.encode(self.0.encode_descriptor(alias, &help, None, kind())?)?;
+        }
+        Ok(())
+    }
 }

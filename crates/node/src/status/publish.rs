@@ -1,66 +1,147 @@
-//! What a node tells of itself to the others, and notes of them, kept up to date.
-//!
-//! Owns the pace. What there is to tell is `parts`'.
+//! The tasks that keep the status current: one gossips this node's metadata whenever one of its
+//! sources changes, and one records when each config revision is first seen.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use store_raft::Store;
+use lifecycle::TaskFailure;
+use mesh_gossip::Peers;
+use model::NodeId;
+use proxy_server::ClusterError;
+use store_raft::{Integrity, RaftStatus};
 use tokio::sync::watch;
 use tokio::sync::watch::error::RecvError;
 
-use crate::runtime::parts::Parts;
+use crate::discovery::dns::WarningWatch;
+use crate::membership::MembershipStatus;
+use crate::state::active_config::ActiveConfig;
+use crate::state::store::StoreState;
+use crate::status::handle::{StatusHandle, StatusSources};
+use crate::status::load::Load;
 
-/// The least time between two tellings of this node's state.
-const TELL_EVERY: Duration = Duration::from_millis(50);
+/// How long changes of the [`Batched`] sources are collected before they are published.
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 
-/// Keeps what the others know of this node up to date.
-pub(crate) async fn tell_facts(parts: Arc<Parts>) {
-    let mut store = parts.store.subscribe();
-    let (mut status, mut soundness) = (None, None);
-    let mut peers = parts.mesh.peers();
-    let mut errors = parts.tasks.watch_failures();
-    let mut cluster_errors = parts.proxy.cluster_errors();
-    let mut protocol_mismatches = BTreeSet::new();
+/// Gossips this node's metadata whenever it may have changed; never returns.
+pub(crate) async fn gossip_metadata(status: StatusHandle) {
+    let mut immediate = Immediate::new(&status.sources);
+    let mut batched = Batched::new(&status.sources);
+    let mut foreign_nodes = BTreeSet::new();
     loop {
-        if status.is_none() {
-            let open = store.borrow_and_update().store();
-            soundness = open.as_ref().map(Store::integrity);
-            status = open.map(|store| store.status_watch());
+        batched.subscribe_to_store();
+        if let Err(error) = status.sources.gossip.publish(|| status.metadata()) {
+            tracing::warn!(fault = %error, "failed to gossip this node's state");
         }
-        parts.publish();
-        for peer in peers.borrow_and_update().iter().filter(|peer| peer.foreign) {
-            let identity = &peer.metadata.identity;
-            if protocol_mismatches.insert(identity.node_id) {
-                tracing::warn!(
-                    name = %identity.name,
-                    mesh = ?identity.mesh_id,
-                    "a node of another mesh gossips here; the meshes do not merge"
-                );
-            }
-        }
+        log_foreign_nodes(&batched.peers.borrow_and_update(), &mut foreign_nodes);
         tokio::select! {
-            // A part that ended closes its channel; what the others tell goes on.
-            Ok(()) = changed(&mut status) => {}
-            Ok(()) = changed(&mut soundness) => {}
-            Ok(()) = store.changed(), if status.is_none() => {}
-            Ok(()) = peers.changed() => {}
-            Ok(()) = errors.changed() => {}
-            Ok(()) = cluster_errors.changed() => {}
-            else => return std::future::pending().await,
+            () = immediate.changed() => {}
+            () = batched.changed() => {}
         }
-        // The store's state changes with every write; the others need it a few times a second.
-        tokio::time::sleep(TELL_EVERY).await;
     }
 }
 
-/// Takes note of when each config revision is first heard of, asked or not.
-pub(crate) async fn note_revisions(parts: Arc<Parts>) {
-    let mut peers = parts.mesh.peers();
-    let mut store = parts.store.subscribe();
+/// Sources whose changes are published without delay. `skein apply --wait`, for one, waits for the
+/// active revision.
+struct Immediate {
+    active: watch::Receiver<Arc<ActiveConfig>>,
+    membership: watch::Receiver<MembershipStatus>,
+    load: watch::Receiver<Load>,
+    registration_errors: watch::Receiver<()>,
+    dns_warnings: WarningWatch,
+}
+
+impl Immediate {
+    fn new(sources: &StatusSources) -> Self {
+        Self {
+            active: sources.active.clone(),
+            membership: sources.membership.clone(),
+            load: sources.load.clone(),
+            registration_errors: sources.registrations.watch_errors(),
+            dns_warnings: WarningWatch::new(Arc::clone(&sources.dns)),
+        }
+    }
+
+    /// A closed channel disables only its own branch.
+    async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.active.changed() => {}
+            Ok(()) = self.membership.changed() => {}
+            Ok(()) = self.load.changed() => {}
+            Ok(()) = self.registration_errors.changed() => {}
+            () = self.dns_warnings.changed() => {}
+        }
+    }
+}
+
+/// Sources that may change far more often than peers need to know, such as with every write.
+struct Batched {
+    store: watch::Receiver<StoreState>,
+    /// `None` until the store is open, as is `integrity`.
+    raft: Option<watch::Receiver<RaftStatus>>,
+    integrity: Option<watch::Receiver<Integrity>>,
+    peers: watch::Receiver<Arc<Peers>>,
+    task_failures: watch::Receiver<Vec<TaskFailure>>,
+    cluster_errors: watch::Receiver<Vec<ClusterError>>,
+}
+
+impl Batched {
+    fn new(sources: &StatusSources) -> Self {
+        Self {
+            store: sources.store.subscribe(),
+            raft: None,
+            integrity: None,
+            peers: sources.gossip.peers(),
+            task_failures: sources.task_failures.clone(),
+            cluster_errors: sources.cluster_errors.clone(),
+        }
+    }
+
+    fn subscribe_to_store(&mut self) {
+        if self.raft.is_none()
+            && let Some(store) = self.store.borrow_and_update().store()
+        {
+            self.raft = Some(store.status_watch());
+            self.integrity = Some(store.integrity());
+        }
+    }
+
+    /// Returns [`BATCH_DELAY`] after the first change.
+    async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = changed(&mut self.raft) => {}
+            Ok(()) = changed(&mut self.integrity) => {}
+            Ok(()) = self.store.changed() => {}
+            Ok(()) = self.peers.changed() => {}
+            Ok(()) = self.task_failures.changed() => {}
+            Ok(()) = self.cluster_errors.changed() => {}
+            else => std::future::pending().await,
+        }
+        tokio::time::sleep(BATCH_DELAY).await;
+    }
+}
+
+/// Logs each node of another mesh once.
+fn log_foreign_nodes(peers: &Peers, logged: &mut BTreeSet<NodeId>) {
+    for peer in peers.iter().filter(|peer| peer.foreign) {
+        let identity = &peer.metadata.identity;
+        if logged.insert(identity.node_id) {
+            tracing::warn!(
+                name = %identity.name,
+                mesh = ?identity.mesh_id,
+                "received gossip from a node of another mesh; the meshes do not merge"
+            );
+        }
+    }
+}
+
+/// Records when each config revision is first seen, so that staleness does not depend on when the
+/// status is requested. Never returns.
+pub(crate) async fn track_revisions(status: StatusHandle) {
+    let mut peers = status.sources.gossip.peers();
+    let mut store = status.sources.store.subscribe();
     let mut images = None;
-    let mut noted = None;
+    let mut recorded = None;
     loop {
         if images.is_none() {
             let open = store.borrow_and_update().store();
@@ -69,14 +150,15 @@ pub(crate) async fn note_revisions(parts: Arc<Parts>) {
         if let Some(images) = &mut images {
             images.borrow_and_update();
         }
-        let image = parts.committed();
-        let known = peers.borrow_and_update().clone();
-        if noted
-            .as_ref()
-            .is_none_or(|(i, p)| *i != image || !Arc::ptr_eq(p, &known))
-        {
-            parts.board.record_revisions(image, &known, Instant::now());
-            noted = Some((image, known));
+        let revision = status.sources.store.config_revision();
+        let current = peers.borrow_and_update().clone();
+        let is_recorded = recorded.as_ref().is_some_and(|(last, last_peers)| {
+            *last == revision && Arc::ptr_eq(last_peers, &current)
+        });
+        if !is_recorded {
+            let now = Instant::now();
+            status.board.record_revisions(revision, &current, now);
+            recorded = Some((revision, current));
         }
         tokio::select! {
             Ok(()) = changed(&mut images) => {}
@@ -87,10 +169,10 @@ pub(crate) async fn note_revisions(parts: Arc<Parts>) {
     }
 }
 
-/// Waits for news of the store; for ever while it is not open.
-async fn changed<T>(news: &mut Option<watch::Receiver<T>>) -> Result<(), RecvError> {
-    match news {
-        Some(news) => news.changed().await,
+/// Waits for a change of a channel that exists only once the store is open.
+async fn changed<T>(receiver: &mut Option<watch::Receiver<T>>) -> Result<(), RecvError> {
+    match receiver {
+        Some(receiver) => receiver.changed().await,
         None => std::future::pending().await,
     }
 }

@@ -7,40 +7,57 @@ use std::time::{Duration, Instant};
 use control_api::v1;
 use control_api::v1::mesh_server::Mesh;
 use mesh_gossip::{Liveness, Peer, Peers};
-use mesh_health::{HealthView, PeerReports, Report, Verdict};
+use mesh_health::{HealthView, PeerReports, Report, Reports, Verdict};
 use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, Labels};
 use proxy_config::{
     EndpointHealth, ExplainRequest, ExplainedEjection, HashInput, HashedEndpoint, LiveState, Time,
     explain_live,
 };
+use proxy_dns::DnsDiscovery;
+use proxy_server::ProxyServer;
+use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
-use crate::discovery::dns;
-use crate::runtime::parts::Parts;
+use crate::discovery::registrations::Registrations;
+use crate::discovery::{dns, health};
+use crate::state::active_config::ActiveConfig;
+use crate::state::info::NodeInfo;
 use crate::status::board::{addresses, unix_seconds};
+use crate::status::handle::StatusHandle;
 
 /// Serves this node's view of the mesh. Needs neither a quorum nor an open store.
 #[derive(Clone)]
-pub(crate) struct MeshService(pub(crate) Arc<Parts>);
+pub(crate) struct MeshService {
+    pub(crate) info: Arc<NodeInfo>,
+    pub(crate) status: StatusHandle,
+    pub(crate) proxy: Arc<ProxyServer>,
+    pub(crate) registrations: Arc<Registrations>,
+    pub(crate) dns: Arc<DnsDiscovery>,
+    pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
+    pub(crate) peers: watch::Receiver<Arc<Peers>>,
+    pub(crate) health: watch::Receiver<Arc<HealthView>>,
+    /// The results of this node's own health checks.
+    pub(crate) local_reports: watch::Receiver<Arc<Reports>>,
+}
 
 impl Mesh for MeshService {
     async fn status(
         &self,
         _: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        Ok(Response::new(self.0.status()))
+        Ok(Response::new(self.status.mesh_status()))
     }
 
     async fn peers(
         &self,
         _: Request<v1::PeersRequest>,
     ) -> Result<Response<v1::PeersResponse>, Status> {
-        let peers = self.0.mesh.peers().borrow().clone();
+        let peers = self.peers.borrow().clone();
         let local = Peer {
-            metadata: self.0.facts(),
-            generation: self.0.generation,
+            metadata: self.status.metadata(),
+            generation: self.info.generation,
             liveness: Liveness::Alive,
-            since: self.0.started,
+            since: self.info.started,
             foreign: false,
             reports: PeerReports::default(),
         };
@@ -49,7 +66,7 @@ impl Mesh for MeshService {
             .map(describe)
             .collect();
         all.sort_by(|a, b| a.name.cmp(&b.name).then(a.id.cmp(&b.id)));
-        let answered_by = self.0.options.name.to_string();
+        let answered_by = self.info.options.name.to_string();
         Ok(Response::new(v1::PeersResponse {
             peers: all,
             answered_by,
@@ -61,9 +78,9 @@ impl Mesh for MeshService {
         request: Request<v1::ExplainRequest>,
     ) -> Result<Response<v1::ExplainResponse>, Status> {
         let query = explain_query(request.into_inner())?;
-        let health = self.0.health.borrow().clone();
-        let active = self.0.active.borrow().clone();
-        let peers = self.0.mesh.peers().borrow().clone();
+        let health = self.health.borrow().clone();
+        let active = self.active.borrow().clone();
+        let peers = self.peers.borrow().clone();
         let live = NodeLiveState {
             service: self,
             health: &health,
@@ -72,7 +89,7 @@ impl Mesh for MeshService {
         let explanation = explain_live(&active.compiled.config, &query, &live);
         let json = serde_json::to_vec(&explanation)
             .map_err(|error| Status::internal(format!("skein: {error}")))?;
-        let answered_by = self.0.options.name.to_string();
+        let answered_by = self.info.options.name.to_string();
         Ok(Response::new(v1::ExplainResponse {
             json: json.into(),
             answered_by,
@@ -83,12 +100,12 @@ impl Mesh for MeshService {
         &self,
         _: Request<v1::GraphRequest>,
     ) -> Result<Response<v1::GraphResponse>, Status> {
-        let active = self.0.active.borrow().clone();
-        let found = |cluster: &Arc<Cluster>| self.resolved_cluster(cluster);
-        let graph = proxy_config::graph_with(&active.compiled.config, &found);
+        let active = self.active.borrow().clone();
+        let resolve = |cluster: &Arc<Cluster>| self.resolved_cluster(cluster);
+        let graph = proxy_config::graph_with(&active.compiled.config, &resolve);
         let json = serde_json::to_vec(&graph)
             .map_err(|error| Status::internal(format!("skein: {error}")))?;
-        let answered_by = self.0.options.name.to_string();
+        let answered_by = self.info.options.name.to_string();
         Ok(Response::new(v1::GraphResponse {
             json: json.into(),
             answered_by,
@@ -107,7 +124,7 @@ impl LiveState for NodeLiveState<'_> {
     fn health(&self, cluster: &Cluster, endpoint: &Endpoint) -> EndpointHealth {
         let (key, address) = (&cluster.key, endpoint.address);
         EndpointHealth {
-            verdict: crate::discovery::health::verdict(self.health.health(key, address)),
+            verdict: health::verdict(self.health.health(key, address)),
             unhealthy_by: match endpoint.socket {
                 None => self.service.unhealthy_reporters(self.peers, key, address),
                 // A Unix socket is local to each node, so the peers' reports do not apply.
@@ -116,7 +133,7 @@ impl LiveState for NodeLiveState<'_> {
                     .unhealthy_reporters(&Peers::default(), key, address),
             },
             ejected: self.service.ejection(key, address),
-            slow_start_percent: self.service.0.proxy.slow_start_percent(key, address),
+            slow_start_percent: self.service.proxy.slow_start_percent(key, address),
             connect_backoff: self.service.connect_backoff(key, address),
         }
     }
@@ -126,11 +143,11 @@ impl LiveState for NodeLiveState<'_> {
     }
 
     fn is_in_panic_mode(&self, cluster: &Cluster, subset: Option<&Labels>) -> bool {
-        self.service.0.proxy.is_in_panic_mode(&cluster.key, subset)
+        self.service.proxy.is_in_panic_mode(&cluster.key, subset)
     }
 
     fn is_held(&self, cluster: &Cluster, subset: Option<&Labels>, endpoint: &Endpoint) -> bool {
-        let proxy = &self.service.0.proxy;
+        let proxy = &self.service.proxy;
         proxy.is_held(&cluster.key, subset, endpoint.address)
     }
 
@@ -140,7 +157,7 @@ impl LiveState for NodeLiveState<'_> {
         subset: Option<&Labels>,
         request: Option<&HashInput<'_>>,
     ) -> Option<HashedEndpoint> {
-        let proxy = &self.service.0.proxy;
+        let proxy = &self.service.proxy;
         Some(match proxy.hashed_endpoint(&cluster.key, subset, request) {
             Ok(endpoint) => HashedEndpoint::Endpoint(endpoint),
             Err(reason) => HashedEndpoint::WhyNot(reason.to_owned()),
@@ -148,7 +165,7 @@ impl LiveState for NodeLiveState<'_> {
     }
 
     fn unused(&self, cluster: &Cluster) -> Vec<String> {
-        let registrations = &self.service.0.registrations;
+        let registrations = &self.service.registrations;
         let lookups = cluster.lookups.iter();
         let each = lookups.flat_map(|lookup| match &lookup.origin {
             DiscoveryTarget::Service(name) => registrations.unused(name),
@@ -158,10 +175,9 @@ impl LiveState for NodeLiveState<'_> {
     }
 
     fn discovery_targets(&self, cluster: &Cluster) -> Vec<String> {
-        let names = &self.service.0.names;
         let lookups = cluster.lookups.iter();
         lookups
-            .map(|lookup| dns::describe_origin(names, &lookup.origin))
+            .map(|lookup| dns::describe_origin(&self.service.dns, &lookup.origin))
             .collect()
     }
 }
@@ -169,13 +185,13 @@ impl LiveState for NodeLiveState<'_> {
 impl MeshService {
     /// The cluster with its discovered endpoints.
     fn resolved_cluster(&self, cluster: &Arc<Cluster>) -> Arc<Cluster> {
-        let served = self.0.proxy.cluster(&cluster.key);
-        served.unwrap_or_else(|| Arc::clone(cluster))
+        let resolved = self.proxy.cluster(&cluster.key);
+        resolved.unwrap_or_else(|| Arc::clone(cluster))
     }
 
     /// How much longer this node skips the endpoint after a failed connect.
     fn connect_backoff(&self, cluster: &str, address: SocketAddr) -> Option<Time> {
-        let remaining = self.0.proxy.connect_backoff(cluster, address)?;
+        let remaining = self.proxy.connect_backoff(cluster, address)?;
         // Round up to whole milliseconds, so that the result is never 0.
         Some(Time(Duration::from_millis(
             remaining.as_millis() as u64 + 1,
@@ -184,7 +200,7 @@ impl MeshService {
 
     /// The endpoint's outlier ejection on this node, if any.
     fn ejection(&self, cluster: &str, address: SocketAddr) -> Option<ExplainedEjection> {
-        let (reason, remaining) = self.0.proxy.ejection(cluster, address)?;
+        let (reason, remaining) = self.proxy.ejection(cluster, address)?;
         Some(ExplainedEjection {
             reason: reason.to_owned(),
             remaining: Time(Duration::from_secs(remaining.as_secs())),
@@ -201,8 +217,7 @@ impl MeshService {
         let is_unhealthy =
             |report: &Report| report.verdicts.get(&address) == Some(&Verdict::Unhealthy);
         let local = self
-            .0
-            .reports
+            .local_reports
             .borrow()
             .get(cluster)
             .is_some_and(is_unhealthy);
@@ -214,7 +229,7 @@ impl MeshService {
                     .is_some_and(is_unhealthy)
             })
             .map(|peer| peer.metadata.identity.name.to_string());
-        let local = local.then(|| self.0.options.name.to_string());
+        let local = local.then(|| self.info.options.name.to_string());
         let mut names: Vec<String> = local.into_iter().chain(others).collect();
         names.sort();
         names

@@ -11,13 +11,12 @@ use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::http;
 
-use crate::runtime::parts::Parts;
-use crate::state::store::StoreState;
+use crate::state::store::{StoreHandle, StoreState};
 
 /// The request handler of one port. Clones share the state.
 #[derive(Clone)]
 pub(super) struct Gate {
-    parts: Arc<Parts>,
+    store: StoreHandle,
     /// The services that work without the store.
     storeless: Arc<Services>,
     /// All services; set once the store is open.
@@ -30,9 +29,9 @@ pub(super) struct Gate {
 
 impl Gate {
     /// A gate that rejects all calls until it is opened.
-    pub(super) fn for_peers(parts: Arc<Parts>) -> Self {
+    pub(super) fn for_peers(store: StoreHandle) -> Self {
         Self {
-            parts,
+            store,
             storeless: Arc::default(),
             services: Arc::default(),
             opened: watch::Sender::new(false),
@@ -41,11 +40,11 @@ impl Gate {
     }
 
     /// A gate that serves only `storeless` until it is opened.
-    pub(super) fn for_clients(parts: Arc<Parts>, storeless: Services) -> Self {
+    pub(super) fn for_clients(store: StoreHandle, storeless: Services, wait: Duration) -> Self {
         Self {
-            wait: parts.options.limits.leader_wait,
+            wait,
             storeless: Arc::new(storeless),
-            ..Self::for_peers(parts)
+            ..Self::for_peers(store)
         }
     }
 
@@ -70,9 +69,9 @@ impl Gate {
 
     /// Handles a call that arrived before the store was open.
     async fn handle_when_open(self, call: Call) -> http::Response<Body> {
-        let (mut opened, mut states) = (self.opened.subscribe(), self.parts.store.subscribe());
+        let (mut opened, mut states) = (self.opened.subscribe(), self.store.subscribe());
         let deadline = rpc::response_timeout(call.headers());
-        let wait = deadline.map_or(self.wait, |told| told.min(self.wait));
+        let wait = deadline.map_or(self.wait, |deadline| deadline.min(self.wait));
         tokio::select! {
             _ = opened.wait_for(|opened| *opened) => {}
             _ = states.wait_for(|state| matches!(state, StoreState::Failed(_))) => {}
@@ -85,7 +84,7 @@ impl Gate {
     }
 
     fn refuse(&self, call: &Call) -> http::Response<Body> {
-        let status = self.parts.store.borrow().unavailable();
+        let status = self.store.state().unavailable();
         let kind = call.headers().get(http::header::CONTENT_TYPE);
         let grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         if grpc {

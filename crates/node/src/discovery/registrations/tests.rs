@@ -123,7 +123,7 @@ fn a_restart_restores_the_saved_endpoints() {
     put(&mut machine, "/skein/endpoints/default/web/2", "garbage");
     advance(&registrations, &machine);
     let path = dir.path().join(FILE);
-    last_known_good::save(&path, HEADER, &registrations.saved()).unwrap();
+    file::save(&path, HEADER, &registrations.saved()).unwrap();
     let reloaded = load().unwrap();
     assert_eq!(reloaded.endpoints(), registrations.endpoints());
     assert_eq!(reloaded.endpoints()[0].0, service("web"));

@@ -3,6 +3,7 @@
 //! A node purges a key once nothing that it holds is sealed under it. There is no coordinator: the
 //! current leader does whatever remains, so a rotation survives the failure of any node.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -16,8 +17,9 @@ use store_mvcc::{
 use store_server::{LeaderDeadline, StoreServer};
 
 use super::{DataKeyError, DataKeys};
+use crate::blocking;
 use crate::last_known_good::LastKnownGood;
-use crate::runtime::parts::Parts;
+use crate::state::info::NodeInfo;
 
 /// How often to check for remaining work during a rotation.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,7 +30,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
 const UNUSED_FOR: Duration = Duration::from_secs(15);
 
 impl DataKeys {
-    /// Starts a rotation and returns the id of the new key. [`complete_rotations`] does the rest.
+    /// Starts a rotation and returns the id of the new key. [`Rotation`] does the rest.
     ///
     /// # Errors
     /// The ring cannot be rotated or saved. It is left unchanged.
@@ -99,8 +101,8 @@ impl DataKeys {
     }
 
     /// Whether the last-known-good config needs a retired key. Blocks.
-    fn is_needed_at_start(&self, parts: &Parts) -> bool {
-        match LastKnownGood::load(&parts.options.data_dir) {
+    fn is_needed_at_start(&self, data_dir: &Path) -> bool {
+        match LastKnownGood::load(data_dir) {
             Ok(saved) => {
                 let resources = saved.unwrap_or_default().resources;
                 let mut resources = resources.iter();
@@ -111,118 +113,117 @@ impl DataKeys {
     }
 }
 
-/// Performs this node's part of every rotation. Never returns.
-pub(crate) async fn complete_rotations(parts: Arc<Parts>, server: StoreServer) {
-    parts.opened().await;
-    let keys = parts.data_keys.clone();
-    let mut versions = keys.0.version.subscribe();
-    let (mut version, mut unused_since, mut interval) = (0, None, POLL_INTERVAL);
-    loop {
-        let current = *versions.borrow_and_update();
-        if current != version {
-            // Another key may have been retired, so restart the grace period.
-            (version, unused_since, interval) = (current, None, POLL_INTERVAL);
-        }
-        if !keys.state().ring.has_retired() {
-            if versions.changed().await.is_err() {
-                return std::future::pending().await;
+/// The task that performs this node's part of every rotation.
+pub(crate) struct Rotation {
+    pub(crate) info: Arc<NodeInfo>,
+    pub(crate) keys: DataKeys,
+    pub(crate) server: StoreServer,
+}
+
+impl Rotation {
+    /// Never returns.
+    pub(crate) async fn run(self) {
+        let keys = &self.keys;
+        let mut versions = keys.0.version.subscribe();
+        let (mut version, mut unused_since, mut interval) = (0, None, POLL_INTERVAL);
+        loop {
+            let current = *versions.borrow_and_update();
+            if current != version {
+                // Another key may have been retired, so restart the grace period.
+                (version, unused_since, interval) = (current, None, POLL_INTERVAL);
             }
-            continue;
-        }
-        match pending_reseals(&parts, &server).await {
-            // The local state may be stale.
-            None => unused_since = None,
-            Some(commands) if !commands.is_empty() => {
-                unused_since = None;
-                reseal(&parts, &server, commands).await;
-            }
-            Some(_) if unused_since.get_or_insert_with(Instant::now).elapsed() < UNUSED_FOR => {}
-            Some(_) => match purge_retired(&parts, version).await {
-                Ok(()) => continue,
-                Err(reason) => {
-                    if interval == POLL_INTERVAL {
-                        tracing::warn!(why = reason, "cannot purge a retired data key yet");
-                    }
-                    interval = (2 * interval).min(POLL_INTERVAL_MAX);
+            if !keys.state().ring.has_retired() {
+                if versions.changed().await.is_err() {
+                    return std::future::pending().await;
                 }
-            },
-        }
-        tokio::select! {
-            () = tokio::time::sleep(interval) => {}
-            Ok(()) = versions.changed() => {}
+                continue;
+            }
+            match self.pending_reseals().await {
+                // The local state may be stale.
+                None => unused_since = None,
+                Some(commands) if !commands.is_empty() => {
+                    unused_since = None;
+                    self.reseal(commands).await;
+                }
+                Some(_) if unused_since.get_or_insert_with(Instant::now).elapsed() < UNUSED_FOR => {
+                }
+                Some(_) => match self.purge_retired(version).await {
+                    Ok(()) => continue,
+                    Err(reason) => {
+                        if interval == POLL_INTERVAL {
+                            tracing::warn!(why = reason, "cannot purge a retired data key yet");
+                        }
+                        interval = (2 * interval).min(POLL_INTERVAL_MAX);
+                    }
+                },
+            }
+            tokio::select! {
+                () = tokio::time::sleep(interval) => {}
+                Ok(()) = versions.changed() => {}
+            }
         }
     }
-}
 
-/// The commands that reseal the remaining Secrets; `None` if there is no leader or this node lags.
-/// The read must be linearizable, because a Secret may not have been replicated here yet.
-async fn pending_reseals(parts: &Parts, server: &StoreServer) -> Option<Vec<Command>> {
-    let deadline = LeaderDeadline::internal(&parts.options.limits);
-    let image = server.linearizable_image(deadline).await.ok()?;
-    let keys = parts.data_keys.clone();
-    Some(apart(move || keys.reseal_commands(&image)).await)
-}
+    /// The commands that reseal the remaining Secrets; `None` if there is no leader or this node lags.
+    /// The read must be linearizable, because a Secret may not have been replicated here yet.
+    async fn pending_reseals(&self) -> Option<Vec<Command>> {
+        let deadline = LeaderDeadline::internal(&self.info.options.limits);
+        let image = self.server.linearizable_image(deadline).await.ok()?;
+        let keys = self.keys.clone();
+        Some(blocking::run(move || keys.reseal_commands(&image)).await)
+    }
 
-/// Purges the retired keys, or returns why this node still needs one. Does nothing if the ring is
-/// no longer at `version`, because a key that was just retired is still in use.
-async fn purge_retired(parts: &Arc<Parts>, version: usize) -> Result<(), String> {
-    let parts = Arc::clone(parts);
-    let purge = move || {
-        let keys = &parts.data_keys;
-        if keys.is_needed_at_start(&parts) {
-            return Err(
-                "the last-known-good config still needs it or is unreadable; the next config \
+    /// Purges the retired keys, or returns why this node still needs one. Does nothing if the ring is
+    /// no longer at `version`, because a key that was just retired is still in use.
+    async fn purge_retired(&self, version: usize) -> Result<(), String> {
+        let keys = self.keys.clone();
+        let purge = move |data_dir: &Path| {
+            if keys.is_needed_at_start(data_dir) {
+                return Err(
+                    "the last-known-good config still needs it or is unreadable; the next config \
                  change rewrites that file"
-                    .to_owned(),
-            );
-        }
-        let purged = keys.update(|ring| {
-            if ring.version() == version {
-                ring.purge_retired();
+                        .to_owned(),
+                );
             }
-            Ok(())
-        });
-        purged.map_err(|error| error.to_string())
-    };
-    apart(purge).await
-}
-
-/// Does what blocks.
-async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
-        Err(ended) if ended.is_panic() => std::panic::resume_unwind(ended.into_panic()),
-        // The runtime ends, and this with it.
-        Err(_) => std::future::pending().await,
+            let purged = keys.update(|ring| {
+                if ring.version() == version {
+                    ring.purge_retired();
+                }
+                Ok(())
+            });
+            purged.map_err(|error| error.to_string())
+        };
+        self.info.with_data_dir(purge).await
     }
-}
 
-/// Submits `commands` only while this node has a sealing key, that is, on the leader. A write that
-/// waits for a key would block all other config writes.
-async fn reseal(parts: &Parts, server: &StoreServer, commands: Vec<Command>) {
-    let (mut sealed, limits) = (0, &parts.options.limits);
-    for change in commands {
-        if parts.data_keys.state().sealing.is_none() {
-            break;
-        }
-        let deadline = LeaderDeadline::internal(limits);
-        match server
-            .writer()
-            .submit(&Caller::Internal, change, deadline)
-            .await
-        {
-            Ok(_) => sealed += 1,
-            // The next poll retries it.
-            Err(status) => {
-                tracing::warn!(
-                    fault = status.message(),
-                    "failed to reseal a Secret; retrying"
-                )
+    /// Submits `commands` only while this node has a sealing key, that is, on the leader. A write that
+    /// waits for a key would block all other config writes.
+    async fn reseal(&self, commands: Vec<Command>) {
+        let (mut sealed, limits) = (0, &self.info.options.limits);
+        for change in commands {
+            if self.keys.state().sealing.is_none() {
+                break;
+            }
+            let deadline = LeaderDeadline::internal(limits);
+            match self
+                .server
+                .writer()
+                .submit(&Caller::Internal, change, deadline)
+                .await
+            {
+                Ok(_) => sealed += 1,
+                // The next poll retries it.
+                Err(status) => {
+                    tracing::warn!(
+                        fault = status.message(),
+                        "failed to reseal a Secret; retrying"
+                    )
+                }
             }
         }
-    }
-    if sealed > 0 {
-        tracing::info!(sealed, "resealed Secrets under the new data key");
+        if sealed > 0 {
+            tracing::info!(sealed, "resealed Secrets under the new data key");
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use model::NodeId;
 use store_raft::{Leader, Member, RaftStatus, Role, Store};
 
 use super::DataKeys;
-use crate::runtime::parts::Parts;
+use crate::state::store::StoreHandle;
 
 /// The Raft status changes with every write, so the topology is checked at most this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -56,9 +56,8 @@ impl Topology {
 }
 
 /// Replicates the data keys. Never returns.
-pub(crate) async fn replicate(parts: Arc<Parts>) {
-    let store = parts.opened().await;
-    let keys = parts.data_keys.clone();
+pub(crate) async fn replicate(keys: DataKeys, store: StoreHandle) {
+    let store = store.opened().await;
     let (mut status, mut versions) = (store.status_watch(), keys.0.version.subscribe());
     let mut replicator = Replicator {
         keys,

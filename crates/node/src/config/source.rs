@@ -1,0 +1,38 @@
+//! The interface through which committed config reaches the reconciler.
+//!
+//! It names no store type, so a source need not be backed by a local store.
+
+use model::{ConfigRevision, MeshId};
+use proxy_config::{Validated, ConfigSet};
+
+/// A stream of committed config revisions.
+pub(crate) trait ConfigSource: Send {
+    /// Waits until there may be a new revision. A source may skip revisions, repeat one, or yield
+    /// one that is older than the active config; the reconciler ignores what is not new.
+    ///
+    /// Must be cancel safe.
+    fn next(&mut self) -> impl Future<Output = ConfigUpdate> + Send;
+
+    /// Discards any cached state, so that the next load starts from scratch.
+    fn invalidate(&mut self);
+}
+
+/// Announces a config revision. Its resources are loaded only if it is going to be applied.
+pub(crate) struct ConfigUpdate {
+    /// The mesh that the config belongs to. Revisions of different meshes are not comparable.
+    pub(crate) mesh_id: Option<MeshId>,
+    /// 0 if the mesh has no config yet.
+    pub(crate) revision: ConfigRevision,
+    /// Earlier updates may have been wrong, so this one applies regardless of its revision.
+    pub(crate) is_correction: bool,
+    /// Loads this revision or a newer one. It runs on the blocking pool.
+    pub(crate) load: Box<dyn FnOnce() -> LoadedConfig + Send>,
+}
+
+/// The resources of one config revision.
+pub(crate) struct LoadedConfig {
+    pub(crate) revision: ConfigRevision,
+    pub(crate) resources: ConfigSet,
+    /// The linked form of `resources`, if the source has it. This saves linking them again.
+    pub(crate) linked: Option<Validated>,
+}

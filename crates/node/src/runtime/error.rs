@@ -1,0 +1,45 @@
+//! The errors that stop a node.
+
+use std::sync::Arc;
+
+use mesh_gossip::{KeyError, WrongKeyError};
+
+use crate::net::sockets::AddressError;
+
+/// A node failed to start, or could not continue.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// The data directory cannot be opened.
+    #[error("{0}")]
+    DataDir(#[from] store_disk::OpenError),
+    /// The contents of the data directory cannot be replaced.
+    #[error("{0}")]
+    DataDirReplacement(#[from] store_disk::StagingError),
+    /// The gossip key cannot be loaded.
+    #[error("{0}")]
+    GossipKey(#[from] KeyError),
+    /// A certificate, private key or CA cannot be loaded.
+    #[error("{0}")]
+    Tls(#[from] tls::LoadError),
+    /// Gossip failed to start.
+    #[error("{0}")]
+    Gossip(#[from] mesh_gossip::StartError),
+    /// The mesh that this node is joining does not accept its gossip key.
+    #[error("{0}")]
+    WrongKey(WrongKeyError),
+    /// An address cannot be resolved or bound.
+    #[error("{0}")]
+    Address(#[from] AddressError),
+    /// The store failed to start.
+    #[error("{0}")]
+    Store(#[from] store_raft::StartError),
+    /// The store failed to open, and the node served traffic without it until it was stopped.
+    #[error("this node ran without a store: {0}")]
+    NoStore(Arc<str>),
+    /// The proxy failed to start.
+    #[error("{0}")]
+    Proxy(#[from] proxy_server::StartError),
+    /// A thread, runtime or signal handler cannot be created.
+    #[error("failed to start: {0}")]
+    System(#[from] std::io::Error),
+}

@@ -1,0 +1,235 @@
+//! Assembles a node: creates its shared state and connects the handles to it. Spawns no task of the
+//! node; `control_plane` does.
+
+use std::sync::{Arc, Mutex};
+use std::time::SystemTime;
+
+use lifecycle::{Executor, Tasks};
+use mesh_gossip::{GOSSIP_INTERVAL, Gossip, GossipConfig, NodeMetadata, NodeState};
+use mesh_health::HealthView;
+use proxy_server::health_check::HealthChecker;
+use store_raft::Store;
+use telemetry::Registry;
+use tokio::sync::watch;
+
+use crate::api::admin_pages::AdminPages;
+use crate::api::control::mesh::MeshService;
+use crate::api::ports::Api;
+use crate::backup::BackupStats;
+use crate::config::admission::ConfigAdmission;
+use crate::config::cache::ConfigCache;
+use crate::last_known_good::ConfigWriter;
+use crate::membership::{MembershipStatus, generation, known_peers};
+use crate::net::certificates::Certificates;
+use crate::net::sockets::Sockets;
+use crate::options::NodeOptions;
+use crate::runtime::data_dir;
+use crate::runtime::data_plane::DataPlane;
+use crate::runtime::error::RunError;
+use crate::state::info::NodeInfo;
+use crate::state::phase::{Phase, PhaseHandle};
+use crate::state::store::{StoreHandle, StoreState};
+use crate::status::handle::{StatusHandle, StatusSources};
+use crate::status::load::Load;
+use crate::status::{metadata, metrics};
+
+/// One run of the control plane, with the data plane that it drives.
+pub(super) struct Node {
+    pub(super) info: Arc<NodeInfo>,
+    pub(super) data_plane: DataPlane,
+    pub(super) certificates: Certificates,
+    pub(super) gossip: Arc<Gossip>,
+    pub(super) store: watch::Sender<StoreState>,
+    pub(super) phase: watch::Sender<Phase>,
+    pub(super) config_cache: ConfigCache,
+    pub(super) config_writer: Arc<ConfigWriter>,
+    /// [`Handover::applied`] of the previous run; `None` in the process's first.
+    pub(super) previously_applied: Option<u64>,
+    pub(super) tasks: Tasks,
+    /// Runs gossip, DNS discovery and the admin port.
+    pub(super) mesh_executor: Executor,
+    /// Runs health checks and merges their results.
+    pub(super) health_executor: Executor,
+}
+
+/// What the servers and tasks take ownership of when they start.
+pub(super) struct Startup {
+    pub(super) sockets: Sockets,
+    pub(super) api: Api,
+    pub(super) status: StatusHandle,
+    pub(super) outputs: TaskOutputs,
+}
+
+/// The writing ends of the state that exactly one task updates.
+pub(super) struct TaskOutputs {
+    pub(super) checker: HealthChecker,
+    pub(super) health: watch::Sender<Arc<HealthView>>,
+    pub(super) membership: watch::Sender<MembershipStatus>,
+    pub(super) load: watch::Sender<Load>,
+    pub(super) backups: Arc<BackupStats>,
+}
+
+/// What one run of the control plane passes to the next.
+#[derive(Clone)]
+pub(super) struct Handover {
+    pub(super) data_plane: DataPlane,
+    /// The highest log index that clients may have read.
+    pub(super) applied: u64,
+}
+
+/// Why a run of the control plane ended.
+pub(super) enum Exit {
+    /// The node received a signal to stop.
+    Stopped,
+    /// The log is corrupt, and the node is ready to rejoin as a new member.
+    Rejoin,
+    /// The disk was full and has space again, so the store can be reopened.
+    DiskSpaceRecovered,
+}
+
+impl Node {
+    /// Opens the data directory, binds the ports, and starts gossip. Also starts the data plane,
+    /// unless it is handed over.
+    pub(super) async fn assemble(
+        options: NodeOptions,
+        handover: Option<Handover>,
+    ) -> Result<(Self, Startup), RunError> {
+        let data_dir = data_dir::open(&options.data_dir)?;
+        let certificates = Certificates::load(&options)?;
+        // Bind first, so that a port in use fails the start before any traffic is accepted.
+        let sockets = Sockets::bind(&options.addresses).await?;
+        let previously_applied = handover.as_ref().map(|it| it.applied);
+        let data_plane = match handover {
+            Some(handover) => handover.data_plane,
+            None => DataPlane::start(&options).await?,
+        };
+        let started = SystemTime::now();
+        let known_peers = known_peers::load(&options.data_dir);
+        let info = Arc::new(NodeInfo {
+            id: data_dir.identity().node_id,
+            data_dir,
+            generation: generation::next(&options.data_dir, started),
+            started,
+            has_known_peers: !known_peers.is_empty(),
+            options,
+        });
+        let gossip = GossipConfig {
+            generation: info.generation,
+            bind: sockets.gossip_bind,
+            seeds: [info.options.join.clone(), known_peers].concat(),
+            keys: data_plane.gossip_keys.clone(),
+            interval: GOSSIP_INTERVAL,
+            metadata: NodeMetadata {
+                identity: metadata::identity(&info, sockets.gossip_advertise),
+                state: NodeState::default(),
+            },
+        };
+        let mesh_executor = Executor::start("mesh")?;
+        let gossip = Arc::new(mesh_executor.enter(|| Gossip::start(gossip))?);
+        let running_config = data_plane.active.borrow().compiled.checked();
+        let node = Self {
+            config_cache: ConfigCache::starting_from(running_config),
+            config_writer: Arc::new(ConfigWriter::new(info.options.data_dir.clone())),
+            info,
+            data_plane,
+            certificates,
+            gossip,
+            store: watch::Sender::new(StoreState::Opening),
+            phase: watch::Sender::new(Phase::Running),
+            previously_applied,
+            tasks: Tasks::default(),
+            mesh_executor,
+            health_executor: Executor::start_low_priority("health")?,
+        };
+        let startup = node.startup(sockets);
+        Ok((node, startup))
+    }
+
+    /// The store, if it is open.
+    pub(super) fn store(&self) -> Option<Store> {
+        self.store.borrow().store()
+    }
+
+    pub(super) fn store_handle(&self) -> StoreHandle {
+        StoreHandle::new(&self.store)
+    }
+
+    pub(super) fn admission(&self) -> Arc<ConfigAdmission> {
+        let (cache, keys) = (self.config_cache.clone(), self.data_plane.data_keys.clone());
+        Arc::new(ConfigAdmission::new(cache, keys))
+    }
+
+    /// What the next run inherits. Call it after this run has stopped.
+    pub(super) fn handover(&self) -> Handover {
+        let applied = self.store().map(|store| store.applied());
+        Handover {
+            data_plane: self.data_plane.for_restart(&self.info.options),
+            applied: applied.max(self.previously_applied).unwrap_or(0),
+        }
+    }
+
+    fn startup(&self, sockets: Sockets) -> Startup {
+        let data_plane = &self.data_plane;
+        let outputs = TaskOutputs {
+            checker: HealthChecker::with_keys(Arc::new(data_plane.data_keys.clone())),
+            health: watch::Sender::default(),
+            membership: watch::Sender::default(),
+            load: watch::Sender::default(),
+            backups: Arc::default(),
+        };
+        let status = StatusHandle::new(StatusSources {
+            info: Arc::clone(&self.info),
+            store: self.store_handle(),
+            gossip: Arc::clone(&self.gossip),
+            certificates: self.certificates.clone(),
+            registrations: Arc::clone(&data_plane.registrations),
+            dns: Arc::clone(&data_plane.dns),
+            active: data_plane.active.subscribe(),
+            cluster_errors: data_plane.proxy.cluster_errors(),
+            membership: outputs.membership.subscribe(),
+            load: outputs.load.subscribe(),
+            task_failures: self.tasks.watch_failures(),
+        });
+        Startup {
+            sockets,
+            api: self.api(&status, &outputs),
+            status,
+            outputs,
+        }
+    }
+
+    fn api(&self, status: &StatusHandle, outputs: &TaskOutputs) -> Api {
+        let data_plane = &self.data_plane;
+        let mut registry = Registry::default();
+        data_plane.proxy.metrics().register(&mut registry);
+        self.gossip.counters().register(&mut registry);
+        self.certificates.register(&mut registry);
+        outputs.checker.register(&mut registry);
+        metrics::register(&mut registry, status.clone(), Arc::clone(&outputs.backups));
+        Api {
+            info: Arc::clone(&self.info),
+            store: self.store_handle(),
+            certificates: self.certificates.clone(),
+            data_keys: data_plane.data_keys.clone(),
+            admission: self.admission(),
+            admin_pages: Arc::new(AdminPages {
+                status: status.clone(),
+                store: self.store_handle(),
+                phase: PhaseHandle::new(&self.phase),
+                active: data_plane.active.subscribe(),
+                registry: Mutex::new(registry),
+            }),
+            mesh_service: MeshService {
+                info: Arc::clone(&self.info),
+                status: status.clone(),
+                proxy: Arc::clone(&data_plane.proxy),
+                registrations: Arc::clone(&data_plane.registrations),
+                dns: Arc::clone(&data_plane.dns),
+                active: data_plane.active.subscribe(),
+                peers: self.gossip.peers(),
+                health: outputs.health.subscribe(),
+                local_reports: outputs.checker.reports(),
+            },
+        }
+    }
+}
