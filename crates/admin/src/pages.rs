@@ -30,7 +30,14 @@ pub enum Readiness {
     NotReady(String),
 }
 
-const INDEX: &str = "skein admin (read-only)\n\n/ready        200 if this node should receive traffic, otherwise 503 with the reason\n/metrics      Prometheus text or OpenMetrics, selected by the Accept header\n/config_dump  the active config, as JSON\n/status       the status of every node in the mesh, as JSON\n";
+const INDEX: &str = "\
+skein admin (read-only)
+
+/ready        200 if this node should receive traffic, otherwise 503 with the reason
+/metrics      Prometheus text or OpenMetrics, selected by the Accept header
+/config_dump  the active config, as JSON
+/status       the status of every node in the mesh, as JSON
+";
 
 /// The parts of a request that the response depends on.
 #[derive(Debug)]
@@ -75,8 +82,8 @@ pub(crate) fn respond(query: &Query, source: &dyn AdminSource) -> Response<Full<
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
-const UNTRUSTED: &str = "only /ready and /metrics are served to remote clients; connect over loopback, or start the \
-     source with --admin-trusted-ca-file and present a client certificate";
+const UNTRUSTED: &str = "only /ready and /metrics are served to remote clients; connect over \
+    loopback, or start the node with --admin-trusted-ca-file and present a client certificate";
 
 /// `fault` and `why` are deprecated aliases of `error` and `reason`.
 fn ready(readiness: Readiness) -> Response<Full<Bytes>> {

@@ -79,7 +79,10 @@ impl AdminServer {
                     }));
                 }
                 Err(error) => {
-                    tracing::warn!(fault = %error, "failed to accept a connection on the admin port");
+                    tracing::warn!(
+                        fault = %error,
+                        "failed to accept a connection on the admin port"
+                    );
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }

@@ -2,8 +2,8 @@
 
 use crate::v1::{ConfigState, NodeStatus, Role, StatusResponse};
 
-/// The number of `voters` that may fail, besides those that already have, before the store loses its
-/// quorum. `None` if there are no voters.
+/// The number of `voters` that may fail, besides those that already have, before the store loses
+/// its quorum. `None` if there are no voters.
 pub fn failure_tolerance(status: &StatusResponse, voters: &[u64]) -> Option<usize> {
     // A node whose store has stopped has no role.
     let is_up = |node: &&NodeStatus| {

@@ -116,7 +116,11 @@ impl Tasks {
     pub fn record(&self, failure: TaskFailure) {
         let inner = self.lock();
         if !inner.stopping {
-            tracing::error!(task = failure.task, fault = %failure.error, "a task exited unexpectedly");
+            tracing::error!(
+                task = failure.task,
+                fault = %failure.error,
+                "a task exited unexpectedly"
+            );
             inner.failures.send_modify(|errors| errors.push(failure));
         }
     }

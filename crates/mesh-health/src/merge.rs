@@ -118,7 +118,7 @@ impl Merger {
         let mut changed = false;
         for cluster in dirty {
             let health =
-                Some(self.merge_cluster(&cluster, now)).filter(|judged| !judged.is_empty());
+                Some(self.merge_cluster(&cluster, now)).filter(|health| !health.is_empty());
             if health.as_ref() == self.view.clusters.get(&cluster) {
                 continue;
             }

@@ -1,7 +1,7 @@
 //! Adds standard names for log fields to the JSON format.
 //!
-//! Released field names cannot change, because log pipelines depend on them. So a JSON line has each
-//! field in [`ALIASES`] twice: under its released key and under the standard one.
+//! Released field names cannot change, because log pipelines depend on them. So a JSON line has
+//! each field in [`ALIASES`] twice: under its released key and under the standard one.
 
 use std::fmt;
 

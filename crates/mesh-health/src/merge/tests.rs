@@ -193,6 +193,17 @@ fn received(reports: &[(u64, Report, u64)]) -> Vec<Received<'_>> {
         .collect()
 }
 
+fn evidence<'a>(
+    local_reports: &'a BTreeMap<Arc<str>, Report>,
+    received: &'a [Received<'a>],
+) -> Evidence<'a> {
+    Evidence {
+        local_id: LOCAL,
+        local_reports,
+        received,
+    }
+}
+
 fn everything() -> Assignment {
     let live = (1..=NODES).map(NodeId).collect();
     let endpoints = (1..=PORTS).map(|port| EndpointKey {
@@ -205,24 +216,25 @@ fn everything() -> Assignment {
 proptest! {
     #[test]
     fn order_does_not_matter(
-        (words, shuffled) in peer_reports()
-            .prop_flat_map(|words| (Just(words.clone()), Just(words).prop_shuffle())),
+        orders in peer_reports()
+            .prop_flat_map(|reports| (Just(reports.clone()), Just(reports).prop_shuffle())),
     ) {
+        let (reports, shuffled) = orders;
         let local_reports = BTreeMap::new();
-        let of = |words: &[(u64, Report, u64)]| {
-            let received = received(words);
-            let evidence = Evidence { local_id: LOCAL, local_reports: &local_reports, received: &received };
+        let of = |reports: &[(u64, Report, u64)]| {
+            let received = received(reports);
+            let evidence = evidence(&local_reports, &received);
             merge(&evidence, &everything(), &HealthView::default())
         };
-        prop_assert_eq!(of(&words), of(&shuffled));
+        prop_assert_eq!(of(&reports), of(&shuffled));
     }
 
     #[test]
-    fn merging_is_idempotent(words in peer_reports(), own in peer_reports()) {
-        let received = received(&words);
-        let own_reports: BTreeMap<Arc<str>, Report> =
-            own.into_iter().take(1).map(|(_, report, _)| (CLUSTER.into(), report)).collect();
-        let evidence = Evidence { local_id: LOCAL, local_reports: &own_reports, received: &received };
+    fn merging_is_idempotent(reports in peer_reports(), local in peer_reports()) {
+        let received = received(&reports);
+        let local_reports: BTreeMap<Arc<str>, Report> =
+            local.into_iter().take(1).map(|(_, report, _)| (CLUSTER.into(), report)).collect();
+        let evidence = evidence(&local_reports, &received);
         let once = merge(&evidence, &everything(), &HealthView::default());
         let twice = merge(&evidence, &everything(), &once);
         prop_assert_eq!(&once, &twice);
@@ -238,26 +250,28 @@ proptest! {
         let assignment = everything();
         let probers = assignment.probers(CLUSTER, address(1));
         let liar = probers[liar.index(probers.len())];
-        let words: Vec<_> = probers
+        let reports: Vec<_> = probers
             .iter()
             .filter_map(|node| {
-                let word = if *node == liar { lie } else { Some(truth) };
-                word.map(|verdict| (node.0, report([(1, verdict)]), 0))
+                let verdict = if *node == liar { lie } else { Some(truth) };
+                verdict.map(|verdict| (node.0, report([(1, verdict)]), 0))
             })
             .collect();
-        let received = received(&words);
-        let evidence = Evidence { local_id: LOCAL, local_reports: &BTreeMap::new(), received: &received };
+        let received = received(&reports);
+        let local_reports = BTreeMap::new();
+        let evidence = evidence(&local_reports, &received);
         let view = merge(&evidence, &assignment, &HealthView::default());
         prop_assert_eq!(view.health(CLUSTER, address(1)), Health::from(truth));
     }
 
     #[test]
-    fn an_endpoint_without_verdicts_is_unknown(words in peer_reports()) {
-        let received = received(&words);
-        let evidence = Evidence { local_id: LOCAL, local_reports: &BTreeMap::new(), received: &received };
+    fn an_endpoint_without_verdicts_is_unknown(reports in peer_reports()) {
+        let received = received(&reports);
+        let local_reports = BTreeMap::new();
+        let evidence = evidence(&local_reports, &received);
         let view = merge(&evidence, &everything(), &HealthView::default());
         for port in 1..=PORTS {
-            let is_reported = words.iter().any(|(_, report, age)| {
+            let is_reported = reports.iter().any(|(_, report, age)| {
                 *age <= FRESH.as_secs() && report.verdicts.contains_key(&address(port))
             });
             if !is_reported {

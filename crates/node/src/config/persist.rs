@@ -36,7 +36,8 @@ pub(crate) async fn run(
     let mut saved: Option<Arc<ActiveConfig>> = None;
     loop {
         let newest = active.borrow_and_update().clone();
-        // Compare pointers, not revisions: a repair replaces a config with one of the same revision.
+        // Compare pointers, not revisions: a repair replaces a config with one of the same
+        // revision.
         let is_saved = saved.as_ref().is_some_and(|saved| {
             saved.mesh_id == newest.mesh_id
                 && Arc::ptr_eq(&saved.compiled.config, &newest.compiled.config)
@@ -52,7 +53,8 @@ pub(crate) async fn run(
                 Err(error) => {
                     tracing::error!(
                         fault = %error,
-                        "failed to save the last-known-good config; a restart would serve an older one"
+                        "failed to save the last-known-good config; a restart would serve an \
+                         older one"
                     );
                     failed = true;
                 }

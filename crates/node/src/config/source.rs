@@ -3,7 +3,7 @@
 //! It names no store type, so a source need not be backed by a local store.
 
 use model::{ConfigRevision, MeshId};
-use proxy_config::{Validated, ConfigSet};
+use proxy_config::{ConfigSet, Validated};
 
 /// A stream of committed config revisions.
 pub(crate) trait ConfigSource: Send {

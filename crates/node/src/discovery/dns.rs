@@ -200,7 +200,7 @@ mod tests {
         let saved = vec![SavedName {
             name: "api.internal:80".to_owned(),
             found: Vec::new(),
-            whole: "".into(),
+            fqdn: "".into(),
         }];
         let path = dir.path().join(FILE);
         file::save(&path, HEADER, &saved).unwrap();

@@ -202,7 +202,7 @@ impl State {
         let touched = match changes {
             Ok(changes) if is_incremental => {
                 let mut touched = BTreeSet::new();
-                for kv in changes.flat_map(|changes| changes.events.iter().map(|item| &item.kv)) {
+                for kv in changes.flat_map(|changes| changes.events.iter().map(|event| &event.kv)) {
                     if kv.key.starts_with(ENDPOINT_PREFIX.as_bytes()) {
                         let value = (!kv.is_tombstone()).then_some(&kv.value[..]);
                         let was_invalid = self.registry.error(&kv.key).is_some();
@@ -290,7 +290,9 @@ async fn wait_for_saved_revision(registrations: &Registrations, info: &NodeInfo,
         _ = reached => {}
         () = store.caught_up() => {}
         () = tokio::time::sleep(CATCH_UP_TIMEOUT), if !is_known => {
-            tracing::warn!("this node is still catching up; serving the endpoints that it has so far");
+            tracing::warn!(
+                "this node is still catching up; serving the endpoints that it has so far"
+            );
         }
     }
 }

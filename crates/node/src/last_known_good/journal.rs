@@ -83,8 +83,12 @@ pub(super) fn replay(data_dir: &Path, base_checksum: u32, base: LastKnownGood) -
         Ok(bytes) => bytes,
         Err(error) => {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(path = %path.display(), fault = %error, "failed to read the last-known-good journal; serving an older config until \
-                     the store is available");
+                tracing::warn!(
+                    path = %path.display(),
+                    fault = %error,
+                    "failed to read the last-known-good journal; serving an older config until \
+                     the store is available"
+                );
             }
             return base;
         }
@@ -101,8 +105,12 @@ pub(super) fn replay(data_dir: &Path, base_checksum: u32, base: LastKnownGood) -
     let mut resources: BTreeMap<String, String> = resources.into_iter().collect();
     for line in lines.split_inclusive(|&byte| byte == b'\n') {
         let Some(entry) = JournalEntry::read(line) else {
-            tracing::warn!(path = %path.display(), %config_revision, "the last-known-good journal has a torn entry, as after a power failure; serving \
-                 the preceding config until the store is available");
+            tracing::warn!(
+                path = %path.display(),
+                %config_revision,
+                "the last-known-good journal has a torn entry, as after a power failure; serving \
+                 the preceding config until the store is available"
+            );
             break;
         };
         (mesh_id, config_revision) = (entry.mesh_id, entry.config_revision);

@@ -24,7 +24,7 @@ fn saved(data_dir: &Path, writer: &ConfigWriter, revision: u64, ports: &[u16]) -
     let resources = resources.resources();
     let text = |json: Vec<u8>| String::from_utf8(json).unwrap();
     let mut resources: Vec<_> = resources
-        .map(|item| (item.key(), text(item.canonical_json())))
+        .map(|it| (it.key(), text(it.canonical_json())))
         .collect();
     resources.sort();
     let expected = LastKnownGood {

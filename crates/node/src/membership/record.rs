@@ -61,7 +61,10 @@ impl Membership {
                 }
                 Err(JoinError::Refused(reason)) => {
                     if self.set_error(Some(reason.clone())) {
-                        tracing::warn!(fault = %reason, "the mesh rejected this node's new addresses");
+                        tracing::warn!(
+                            fault = %reason,
+                            "the mesh rejected this node's new addresses"
+                        );
                     }
                     tokio::time::sleep(REFUSED_RETRY_DELAY).await;
                 }

@@ -80,7 +80,11 @@ impl Sockets {
         for (port, addresses) in addresses.by_name() {
             if addresses.exposed().is_some() && addresses.advertise.host().is_loopback() {
                 let address = &addresses.advertise;
-                tracing::warn!(port, %address, "other machines cannot reach the advertised address; set --advertise");
+                tracing::warn!(
+                    port,
+                    %address,
+                    "other machines cannot reach the advertised address; set --advertise"
+                );
             }
         }
         Ok(Self {
@@ -93,8 +97,8 @@ impl Sockets {
     }
 }
 
-/// The gossip address to advertise. Debian maps the machine's own name to 127.0.1.1, which would make
-/// every other node send to itself.
+/// The gossip address to advertise. Debian maps the machine's own name to 127.0.1.1, which would
+/// make every other node send to itself.
 fn reachable(
     given: &HostPort,
     resolved: SocketAddr,
@@ -155,7 +159,11 @@ async fn bind_port(
         let mut is_served = false;
         let found = resolve(flag, address).await?;
         if !address.host().is_loopback() && found.iter().all(is_loopback) {
-            tracing::warn!(flag, %address, "this name resolves to loopback here, so other machines cannot connect");
+            tracing::warn!(
+                flag,
+                %address,
+                "this name resolves to loopback here, so other machines cannot connect"
+            );
         }
         for resolved in found {
             match TcpListener::bind(resolved).await {

@@ -1,4 +1,5 @@
-//! One run of the control plane: starts the ports, the tasks and the store, and stops them in order.
+//! One run of the control plane: starts the ports, the tasks and the store, and stops them in
+//! order.
 
 use std::pin::Pin;
 

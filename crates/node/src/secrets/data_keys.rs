@@ -30,7 +30,7 @@ pub(crate) use sharing::replicate;
 /// The file's name in the data directory.
 const FILE: &str = "data-keys";
 /// The name given to a corrupt file.
-const DAMAGED: &str = "data-keys.damaged";
+const CORRUPT_FILE: &str = "data-keys.damaged";
 /// The authenticated context of an envelope of data keys, so that it cannot pass for another kind.
 const KEYS_CONTEXT: &str = "skein data keys 1";
 /// Marks a config value that is sealed for forwarding to the leader. With the resource's key
@@ -95,13 +95,19 @@ impl DataKeys {
         let (ring, is_unread) = match read(&path) {
             Ok(ring) => (ring, false),
             Err(error @ DataKeyError::Io { .. }) => {
-                tracing::error!(fault = %error, "failed to read the data keys; they are unavailable until the file is \
-                     readable");
+                tracing::error!(
+                    fault = %error,
+                    "failed to read the data keys; they are unavailable until the file is readable"
+                );
                 (DataKeyRing::default(), true)
             }
             Err(error @ DataKeyError::Content { .. }) => {
                 let moved = quarantine(data_dir);
-                tracing::error!(fault = %error, ?moved, "the data key file is corrupt; the keys will be fetched from other nodes");
+                tracing::error!(
+                    fault = %error,
+                    ?moved,
+                    "the data key file is corrupt; the keys will be fetched from other nodes"
+                );
                 (DataKeyRing::default(), moved.is_err())
             }
         };
@@ -156,7 +162,8 @@ impl DataKeys {
         [FORWARDED_PREFIX.as_bytes(), &envelope].concat()
     }
 
-    /// Reverses [`seal_forwarded`](Self::seal_forwarded). Returns `None` if the value is not sealed.
+    /// Reverses [`seal_forwarded`](Self::seal_forwarded). Returns `None` if the value is not
+    /// sealed.
     ///
     /// # Errors
     /// The value was sealed under another gossip key.
@@ -343,8 +350,8 @@ fn read(path: &Path) -> Result<DataKeyRing, DataKeyError> {
 /// Renames the file to an unused name and returns the new path. Earlier corrupt files are kept, as
 /// each may hold the last copy of a key.
 fn quarantine(data_dir: &Path) -> io::Result<PathBuf> {
-    let further = (2..).map(|number| format!("{DAMAGED}.{number}"));
-    let mut names = std::iter::once(DAMAGED.to_owned()).chain(further);
+    let further = (2..).map(|number| format!("{CORRUPT_FILE}.{number}"));
+    let mut names = std::iter::once(CORRUPT_FILE.to_owned()).chain(further);
     let free = names.find_map(|name| {
         let path = data_dir.join(name);
         (!path.exists()).then_some(path)
@@ -457,7 +464,7 @@ mod tests {
         std::fs::write(&path, [0xff]).unwrap();
         assert_eq!(node(dir.path(), "a").version(), 0);
         let kept = |name: &str| std::fs::read(dir.path().join(name)).unwrap();
-        assert_eq!(kept(DAMAGED), b"nonsense");
+        assert_eq!(kept(CORRUPT_FILE), b"nonsense");
         assert_eq!(kept("data-keys.damaged.2"), [0xff]);
         std::fs::write(&path, good).unwrap();
         // A copy of a valid file can be added to another directory.

@@ -100,7 +100,7 @@ fn seal_put(
     let Ok(secret) = parse_value(&key, &put.value) else {
         return Ok(());
     };
-    let mut secret = prepare_secret(keys, secret, image.get(&put.key).map(|row| &row.value))?;
+    let mut secret = prepare_secret(keys, secret, image.get(&put.key).map(|kv| &kv.value))?;
     let name = secret.name();
     if let Spec::Secret(spec) = &mut secret.spec
         && let Some(key) = &mut spec.private_key

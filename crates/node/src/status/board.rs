@@ -118,7 +118,7 @@ fn config_state(
     // A node whose store has stopped will miss future changes, even if it is current now.
     if state.store_stopped || revisions.is_stale(state.config_revision, now) {
         v1::ConfigState::Stale
-    } else if state.refused_count > 0 || state.listeners.iter().any(|item| item.fault.is_some()) {
+    } else if state.refused_count > 0 || state.listeners.iter().any(|it| it.fault.is_some()) {
         v1::ConfigState::Refused
     } else {
         v1::ConfigState::Synced
@@ -252,7 +252,8 @@ fn role(raft: &RaftStatus, id: NodeId, leader: Option<NodeId>) -> v1::Role {
     }
 }
 
-/// How many more voters may fail before the store loses its quorum; `None` while the members are not known.
+/// How many more voters may fail before the store loses its quorum; `None` while the members are
+/// not known.
 pub(crate) fn failure_tolerance(raft: &RaftStatus, status: &v1::StatusResponse) -> Option<usize> {
     let voters: Vec<u64> = raft.voters.iter().map(|voter| voter.id.0).collect();
     control_api::failure_tolerance(status, &voters)

@@ -72,7 +72,10 @@ impl Event {
                 supervisor::status(&format!("quorum, leader {leader}"));
             }
             Self::QuorumLost { last_leader } => {
-                tracing::warn!(%last_leader, "quorum lost; the store accepts no writes through this node");
+                tracing::warn!(
+                    %last_leader,
+                    "quorum lost; the store accepts no writes through this node"
+                );
                 supervisor::status("no quorum; the proxy keeps serving");
             }
             Self::QuorumRegained { leader } => {

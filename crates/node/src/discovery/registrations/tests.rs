@@ -28,7 +28,7 @@ fn delete(machine: &mut Machine, key: &str) {
 /// Advances to the machine's image. Returns the changed services with their endpoints' ports.
 fn advance(registrations: &Registrations, machine: &Machine) -> Vec<(String, Vec<u16>)> {
     let update = registrations.advance(&machine.image(), Some(MeshId(7)));
-    let ports = |endpoints: &[Endpoint]| endpoints.iter().map(|item| item.address.port()).collect();
+    let ports = |endpoints: &[Endpoint]| endpoints.iter().map(|it| it.address.port()).collect();
     let changed = update.endpoints.iter();
     changed
         .map(|(origin, endpoints)| (origin.to_string(), ports(endpoints)))

@@ -25,8 +25,10 @@ const RETIRED_MAX: usize = 1024;
 /// The prefix of a line that holds the id of a retired key.
 const RETIRED: &str = "retired";
 /// The comment at the top of the file.
-const HEADER: &str = "# Skein's data keys. They decrypt the mesh's Secrets, which cannot be recovered without \
-     them.\n# Keep a copy, but store it separately from snapshots.\n";
+const HEADER: &str = "\
+# Skein's data keys. They decrypt the mesh's Secrets, which cannot be recovered without them.
+# Keep a copy, but store it separately from snapshots.
+";
 
 /// One data key.
 #[derive(Clone)]

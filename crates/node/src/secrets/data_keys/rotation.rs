@@ -164,8 +164,8 @@ impl Rotation {
         }
     }
 
-    /// The commands that reseal the remaining Secrets; `None` if there is no leader or this node lags.
-    /// The read must be linearizable, because a Secret may not have been replicated here yet.
+    /// The commands that reseal the remaining Secrets; `None` if there is no leader or this node
+    /// lags. The read must be linearizable, because a Secret may not have been replicated here yet.
     async fn pending_reseals(&self) -> Option<Vec<Command>> {
         let deadline = LeaderDeadline::internal(&self.info.options.limits);
         let image = self.server.linearizable_image(deadline).await.ok()?;
@@ -173,8 +173,8 @@ impl Rotation {
         Some(blocking::run(move || keys.reseal_commands(&image)).await)
     }
 
-    /// Purges the retired keys, or returns why this node still needs one. Does nothing if the ring is
-    /// no longer at `version`, because a key that was just retired is still in use.
+    /// Purges the retired keys, or returns why this node still needs one. Does nothing if the ring
+    /// is no longer at `version`, because a key that was just retired is still in use.
     async fn purge_retired(&self, version: usize) -> Result<(), String> {
         let keys = self.keys.clone();
         let purge = move |data_dir: &Path| {
@@ -196,8 +196,8 @@ impl Rotation {
         self.info.with_data_dir(purge).await
     }
 
-    /// Submits `commands` only while this node has a sealing key, that is, on the leader. A write that
-    /// waits for a key would block all other config writes.
+    /// Submits `commands` only while this node has a sealing key, that is, on the leader. A write
+    /// that waits for a key would block all other config writes.
     async fn reseal(&self, commands: Vec<Command>) {
         let (mut sealed, limits) = (0, &self.info.options.limits);
         for change in commands {
@@ -266,8 +266,8 @@ mod tests {
             machine.image()
         };
         let value = |image: &Image| {
-            let row = image.get(KEY.as_bytes()).unwrap();
-            String::from_utf8(row.value.to_vec()).unwrap()
+            let kv = image.get(KEY.as_bytes()).unwrap();
+            String::from_utf8(kv.value.to_vec()).unwrap()
         };
         let before = write(secret());
         assert!(keys.reseal_commands(&before).is_empty());

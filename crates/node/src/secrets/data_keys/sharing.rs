@@ -151,7 +151,9 @@ impl Replicator {
                     Ok(()) = versions.changed() => continue,
                 };
                 match finished {
-                    Some((id, theirs)) => member_versions.extend(theirs.map(|told| (id, told))),
+                    Some((id, theirs)) => {
+                        member_versions.extend(theirs.map(|version| (id, version)))
+                    }
                     None => return members.iter().all(|member| has(member_versions, member)),
                 }
             }
@@ -177,7 +179,10 @@ async fn generate_first_key(keys: &DataKeys) -> bool {
     match tokio::task::spawn_blocking(move || keys.generate_first()).await {
         Ok(Ok(())) => true,
         Ok(Err(error)) => {
-            tracing::error!(fault = %error, "failed to save the data key; Secrets cannot be stored");
+            tracing::error!(
+                fault = %error,
+                "failed to save the data key; Secrets cannot be stored"
+            );
             false
         }
         // The runtime is shutting down.

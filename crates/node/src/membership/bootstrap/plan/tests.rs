@@ -304,11 +304,12 @@ proptest! {
     /// each other, all of them end up in it.
     #[test]
     fn every_interleaving_ends_in_one_mesh(
-        (expect, founders) in bootstrap_sizes(),
+        sizes in bootstrap_sizes(),
         joiners in 0usize..3,
         schedule in prop::collection::vec((0usize..8, any::<View>()), 0..100),
     ) {
-        let mut world = World::new(expect, founders, joiners);
+        let (expect, servers) = sizes;
+        let mut world = World::new(expect, servers, joiners);
         let count = world.nodes.len();
         for (at, view) in schedule {
             world.act(at % count, view.map(|age| age.map(|age| age % 4)))?;
