@@ -22,8 +22,8 @@ pub(crate) struct ConnectBackoffs(Mutex<BTreeSet<(SocketAddr, Instant)>>);
 impl ConnectBackoffs {
     /// The longest back-off remaining for this endpoint on any worker, if there is one.
     pub(crate) fn remaining(&self, address: SocketAddr, now: Instant) -> Option<Duration> {
-        let all = self.lock();
-        let entries = all.range((address, now)..);
+        let backoffs = self.lock();
+        let entries = backoffs.range((address, now)..);
         let (_, until) = entries.take_while(|(other, _)| *other == address).last()?;
         Some(*until - now)
     }

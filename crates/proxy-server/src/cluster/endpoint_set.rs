@@ -36,17 +36,17 @@ pub(crate) fn eligible_since(
 ) -> Box<[Option<Instant>]> {
     // A different host name at the same address is a different endpoint.
     let name = |endpoint: &Endpoint| (endpoint.address, endpoint.hostname.clone());
-    let known = before.into_iter().flat_map(|before| {
+    let previous = before.into_iter().flat_map(|before| {
         let endpoints = before.cluster.endpoints.iter();
         endpoints
             .map(name)
             .zip(before.eligible_since.iter().copied())
     });
-    let known: HashMap<_, _> = known.collect();
+    let previous: HashMap<_, _> = previous.collect();
     let mut since = vec![None; cluster.endpoints.len()];
     for index in groups.iter().flat_map(Eligible::indices) {
-        let known = known.get(&name(&cluster.endpoints[index])).copied();
-        since[index] = known.flatten().or(Some(now));
+        let previous = previous.get(&name(&cluster.endpoints[index])).copied();
+        since[index] = previous.flatten().or(Some(now));
     }
     since.into()
 }

@@ -84,7 +84,7 @@ impl ClusterManager {
 
     /// Updates endpoint health asynchronously.
     pub(crate) fn set_health(&self, view: Arc<HealthView>) {
-        self.submit(|orders| orders.health = Some(view));
+        self.submit(|inbox| inbox.health = Some(view));
     }
 
     /// Replaces the discovered endpoints of each of these origins asynchronously.
@@ -92,15 +92,15 @@ impl ClusterManager {
         &self,
         discovered: impl IntoIterator<Item = (DiscoveryTarget, Arc<[Endpoint]>)>,
     ) {
-        self.submit(|orders| orders.discovered.extend(discovered));
+        self.submit(|inbox| inbox.discovered.extend(discovered));
     }
 
     /// Applies a config's clusters, and returns when each of them has an endpoint set.
     pub(crate) async fn apply(&self, config: &Arc<CompiledConfig>, clusters: &SharedClusters) {
         let (ready, done) = oneshot::channel();
-        self.submit(|orders| {
-            orders.config = Some((config.clone(), clusters.clone()));
-            orders.waiting.push(ready);
+        self.submit(|inbox| {
+            inbox.config = Some((config.clone(), clusters.clone()));
+            inbox.waiting.push(ready);
         });
         let _ = done.await;
     }
@@ -120,8 +120,8 @@ impl Drop for ClusterManager {
 
 /// Ignores poisoning: every change is one assignment or adds entries, so a panic leaves the inbox
 /// consistent.
-fn lock(orders: &Mutex<Inbox>) -> MutexGuard<'_, Inbox> {
-    orders.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(inbox: &Mutex<Inbox>) -> MutexGuard<'_, Inbox> {
+    inbox.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The state of the cluster manager's thread.
@@ -160,12 +160,12 @@ struct ManagedCluster {
 impl ManagerThread {
     /// Must be called on the manager's thread, which the waker captures.
     fn new(
-        orders: Arc<Mutex<Inbox>>,
+        inbox: Arc<Mutex<Inbox>>,
         updates: channel::Sender<UpdateLog>,
         build_groups: Box<BuildGroups>,
     ) -> Self {
         Self {
-            inbox: orders,
+            inbox,
             updates,
             build_groups,
             unannounced: Vec::new(),
@@ -211,29 +211,29 @@ impl ManagerThread {
 
     /// Applies the pending inputs and queues the rebuilds that they require.
     fn process_inbox(&mut self) {
-        let orders = std::mem::take(&mut *lock(&self.inbox));
-        self.waiting.extend(orders.waiting);
-        if let Some(view) = orders.health {
+        let inbox = std::mem::take(&mut *lock(&self.inbox));
+        self.waiting.extend(inbox.waiting);
+        if let Some(view) = inbox.health {
             let before = std::mem::replace(&mut self.health, view);
             for change in self.health.clusters.changed_since(&before.clusters) {
-                let Some(known) = self.clusters.get_mut(change.cluster) else {
+                let Some(managed) = self.clusters.get_mut(change.cluster) else {
                     continue;
                 };
-                known.hold.update(&known.cluster, &self.health);
-                known.release_recovered(&before, &self.health);
-                if known.cluster.probe.is_some() && !known.is_up_to_date(&self.health) {
-                    self.queue.push(change.cluster.clone(), known.priority());
+                managed.hold.update(&managed.cluster, &self.health);
+                managed.release_recovered(&before, &self.health);
+                if managed.cluster.probe.is_some() && !managed.is_up_to_date(&self.health) {
+                    self.queue.push(change.cluster.clone(), managed.priority());
                 }
             }
         }
         let mut changed = BTreeSet::new();
-        for (origin, endpoints) in orders.discovered {
+        for (origin, endpoints) in inbox.discovered {
             if self.discovery.set(&origin, endpoints) {
                 changed.extend(self.discovery.subscribers(&origin));
             }
         }
         // A new cluster picks up its discovered endpoints when it is added.
-        if let Some((config, clusters)) = orders.config {
+        if let Some((config, clusters)) = inbox.config {
             self.apply_config(config, &clusters);
         }
         for key in changed {
@@ -247,7 +247,7 @@ impl ManagerThread {
         for change in config.clusters.changed_since(&before.clusters) {
             let previous = change
                 .before
-                .and_then(|left| self.clusters.remove(&left.key));
+                .and_then(|removed| self.clusters.remove(&removed.key));
             if let Some(previous) = &previous {
                 self.discovery.unsubscribe(&previous.configured);
                 self.sweeps.set(&previous.cluster.key, None);
@@ -269,47 +269,47 @@ impl ManagerThread {
     ) {
         self.discovery.subscribe(cluster);
         let (detector, passed) = previous
-            .map(|left| (left.detector, left.hold))
+            .map(|removed| (removed.detector, removed.hold))
             .unwrap_or_default();
-        let mut known = ManagedCluster {
+        let mut managed = ManagedCluster {
             configured: cluster.clone(),
             cluster: self.discovery.merge(cluster),
             shared: shared.clone(),
             detector,
             hold: passed,
         };
-        known.hold.update(&known.cluster, &self.health);
-        let priority = known.priority().min(Priority::BlocksApply);
+        managed.hold.update(&managed.cluster, &self.health);
+        let priority = managed.priority().min(Priority::BlocksApply);
         self.queue.push(cluster.key.clone(), priority);
-        self.clusters.insert(cluster.key.clone(), known);
+        self.clusters.insert(cluster.key.clone(), managed);
         self.update_detector(&cluster.key);
     }
 
     /// Updates a cluster's outlier detector for its current endpoints, and schedules its next
     /// sweep.
     fn update_detector(&mut self, key: &Arc<str>) {
-        let Some(known) = self.clusters.get_mut(key) else {
+        let Some(managed) = self.clusters.get_mut(key) else {
             return;
         };
-        known.update_detector(&self.waker);
+        managed.update_detector(&self.waker);
         self.sweeps.set(
             key,
-            known.detector.as_ref().map(OutlierDetector::next_sweep),
+            managed.detector.as_ref().map(OutlierDetector::next_sweep),
         );
     }
 
     /// Merges the latest discovered endpoints into a cluster.
     fn merge_discovered(&mut self, key: &Arc<str>) {
-        let Some(known) = self.clusters.get_mut(key) else {
+        let Some(managed) = self.clusters.get_mut(key) else {
             return;
         };
-        let cluster = self.discovery.merge(&known.configured);
-        if cluster.endpoints == known.cluster.endpoints {
+        let cluster = self.discovery.merge(&managed.configured);
+        if cluster.endpoints == managed.cluster.endpoints {
             return;
         }
-        known.cluster = cluster;
-        known.hold.update(&known.cluster, &self.health);
-        self.queue.push(key.clone(), known.priority());
+        managed.cluster = cluster;
+        managed.hold.update(&managed.cluster, &self.health);
+        self.queue.push(key.clone(), managed.priority());
         self.update_detector(key);
     }
 
@@ -323,17 +323,17 @@ impl ManagerThread {
             self.sweeps.due(now)
         };
         for key in &keys {
-            let Some(known) = self.clusters.get_mut(key) else {
+            let Some(managed) = self.clusters.get_mut(key) else {
                 continue;
             };
-            let Some(watch) = &mut known.detector else {
+            let Some(detector) = &mut managed.detector else {
                 continue;
             };
-            let changed = watch.detect(now, &mut self.rng);
-            self.sweeps.set(key, Some(watch.next_sweep()));
-            watch.publish(&known.cluster, &known.shared.ejections);
+            let changed = detector.detect(now, &mut self.rng);
+            self.sweeps.set(key, Some(detector.next_sweep()));
+            detector.publish(&managed.cluster, &managed.shared.ejections);
             if changed {
-                self.queue.push(key.clone(), known.priority());
+                self.queue.push(key.clone(), managed.priority());
             }
         }
     }
@@ -349,15 +349,15 @@ impl ManagerThread {
     /// Builds and publishes a cluster's endpoint set. After a panic the workers keep the previous
     /// set, and other clusters are unaffected.
     fn rebuild(&mut self, key: &Arc<str>) {
-        let Some(known) = self.clusters.get(key) else {
+        let Some(managed) = self.clusters.get(key) else {
             return;
         };
-        if known.is_published() && known.is_up_to_date(&self.health) {
+        if managed.is_published() && managed.is_up_to_date(&self.health) {
             // The change was reverted before it was processed.
             return;
         }
         let build = AssertUnwindSafe(|| {
-            known.build_endpoint_set(
+            managed.build_endpoint_set(
                 &self.build_groups,
                 &self.health,
                 self.config.zone.as_deref(),
@@ -365,7 +365,7 @@ impl ManagerThread {
         });
         match catch_unwind(build) {
             Ok(endpoint_set) => {
-                known.shared.endpoint_set.publish(Arc::new(endpoint_set));
+                managed.shared.endpoint_set.publish(Arc::new(endpoint_set));
                 self.unannounced.push(key.clone());
             }
             Err(_) => {
@@ -383,7 +383,7 @@ impl ManagedCluster {
         let workers = self.shared.workers.len();
         self.detector = OutlierDetector::new(&self.cluster, before, workers, waker, Instant::now());
         match &self.detector {
-            Some(watch) => watch.publish(&self.cluster, &self.shared.ejections),
+            Some(detector) => detector.publish(&self.cluster, &self.shared.ejections),
             None if had_detector => drop(self.shared.ejections.replace(Ejections::default())),
             None => {}
         }
@@ -399,20 +399,20 @@ impl ManagedCluster {
 
     fn fitness(&self, health: &HealthView) -> Availability {
         let ejected = |address| {
-            let watch = self.detector.as_ref();
-            watch.is_some_and(|watch| watch.is_ejected(address))
+            let detector = self.detector.as_ref();
+            detector.is_some_and(|detector| detector.is_ejected(address))
         };
         // Ignore the verdicts of a health check that has been removed: nothing would update them.
-        let fitness = match &self.cluster.probe {
+        let availability = match &self.cluster.probe {
             Some(_) => Availability::new(&self.cluster, health, ejected),
             None => Availability::new(&self.cluster, &HealthView::default(), ejected),
         };
-        self.hold.apply(&self.cluster, fitness)
+        self.hold.apply(&self.cluster, availability)
     }
 
     /// Ends the ejection of endpoints that health checks saw go from unhealthy to healthy.
     fn release_recovered(&mut self, before: &HealthView, after: &HealthView) {
-        let Some(watch) = &mut self.detector else {
+        let Some(detector) = &mut self.detector else {
             return;
         };
         let mut released = false;
@@ -420,11 +420,11 @@ impl ManagedCluster {
             let (key, address) = (&self.cluster.key, endpoint.address);
             let was_unhealthy = before.health(key, address) == Health::Unhealthy;
             if was_unhealthy && after.health(key, address) == Health::Healthy {
-                released |= watch.release(address);
+                released |= detector.release(address);
             }
         }
         if released {
-            watch.publish(&self.cluster, &self.shared.ejections);
+            detector.publish(&self.cluster, &self.shared.ejections);
         }
     }
 

@@ -63,14 +63,14 @@ struct Idle {
 }
 
 impl Idle {
-    /// Whether it can take another request under the idle timeout `limit`.
-    fn is_usable(&self, now: Instant, limit: Duration) -> bool {
+    /// Whether it can take another request under `idle_timeout`.
+    fn is_usable(&self, now: Instant, idle_timeout: Duration) -> bool {
         let connection = &self.connection;
-        let limit = match connection.proxied_client {
-            None => limit,
-            Some(_) => limit.min(PROXY_PROTOCOL_IDLE_TIMEOUT),
+        let idle_timeout = match connection.proxied_client {
+            None => idle_timeout,
+            Some(_) => idle_timeout.min(PROXY_PROTOCOL_IDLE_TIMEOUT),
         };
-        now - self.since < limit
+        now - self.since < idle_timeout
             && connection.reusable_until.is_none_or(|until| now < until)
             && !connection.lifetime.is_expired_at(now)
             && !connection.is_orphan()
@@ -169,13 +169,13 @@ impl Lifetime {
 
     /// Counts a finished HTTP/1.1 request. Returns whether the connection may be reused.
     pub(super) fn finish_request(&mut self, now: Instant) -> bool {
-        self.requests = self.requests.map(|left| left.saturating_sub(1));
+        self.requests = self.requests.map(|remaining| remaining.saturating_sub(1));
         self.requests != Some(0) && !self.is_expired_at(now)
     }
 
     /// Counts a new HTTP/2 stream. Returns whether another may be opened.
     pub(super) fn start_request(&mut self) -> bool {
-        self.requests = self.requests.map(|left| left.saturating_sub(1));
+        self.requests = self.requests.map(|remaining| remaining.saturating_sub(1));
         self.requests != Some(0)
     }
 
@@ -277,8 +277,10 @@ impl Endpoint {
     pub(super) fn take(&self, key: PoolKey<'_>, idle_limit: Duration) -> Option<Connection> {
         let mut idle = self.idle.borrow_mut();
         loop {
-            let at = idle.iter().rposition(|one| one.connection.key() == key)?;
-            let mut found = idle.remove(at);
+            let index = idle
+                .iter()
+                .rposition(|entry| entry.connection.key() == key)?;
+            let mut found = idle.remove(index);
             if found.is_usable(Instant::now(), idle_limit) {
                 found.connection.reused = true;
                 return Some(found.connection);
@@ -290,7 +292,7 @@ impl Endpoint {
     /// Whether it has a reusable connection whose server name satisfies the predicate.
     pub(super) fn has_connection(&self, matches_sni: impl Fn(Option<&str>) -> bool) -> bool {
         let idle = self.idle.borrow();
-        let mut idle = idle.iter().map(|one| one.connection.sni.as_deref());
+        let mut idle = idle.iter().map(|entry| entry.connection.sni.as_deref());
         idle.any(&matches_sni) || self.http2.has_any(matches_sni)
     }
 
@@ -313,11 +315,11 @@ impl Endpoint {
         }
     }
 
-    /// Closes the idle connections that are unused for longer than `limit`, have expired, or were
-    /// closed by the endpoint.
-    pub(super) fn sweep(&self, now: Instant, limit: Duration) {
-        self.retain_idle(|idle| idle.is_usable(now, limit));
-        self.http2.sweep(now, limit);
+    /// Closes the idle connections that have exceeded `idle_timeout` or their lifetime, or that the
+    /// endpoint has closed.
+    pub(super) fn sweep(&self, now: Instant, idle_timeout: Duration) {
+        self.retain_idle(|idle| idle.is_usable(now, idle_timeout));
+        self.http2.sweep(now, idle_timeout);
     }
 
     /// Closes the idle private connections of clients that have disconnected.

@@ -19,7 +19,7 @@ pub(crate) struct InFlightRequests {
 /// One request's entry. It takes a slot in the slab only when the request first waits.
 #[derive(Debug)]
 pub(crate) struct Entry<'a> {
-    all: &'a InFlightRequests,
+    requests: &'a InFlightRequests,
     key: Option<usize>,
     seen_generation: u32,
 }
@@ -28,7 +28,7 @@ impl InFlightRequests {
     /// Adds a request.
     pub(crate) fn enter(&self) -> Entry<'_> {
         Entry {
-            all: self,
+            requests: self,
             key: None,
             seen_generation: self.generation.get(),
         }
@@ -46,24 +46,24 @@ impl InFlightRequests {
 impl Entry<'_> {
     /// Whether [`InFlightRequests::wake_all`] has run since the last call.
     pub(crate) fn was_woken(&mut self) -> bool {
-        let generation = self.all.generation.get();
+        let generation = self.requests.generation.get();
         std::mem::replace(&mut self.seen_generation, generation) != generation
     }
 
     /// Registers the request's waker.
     pub(crate) fn register(&mut self, waker: &Waker) {
-        let mut all = self.all.wakers.borrow_mut();
+        let mut requests = self.requests.wakers.borrow_mut();
         match self.key {
-            Some(key) => all[key].clone_from(waker),
-            None => self.key = Some(all.insert(waker.clone())),
+            Some(key) => requests[key].clone_from(waker),
+            None => self.key = Some(requests.insert(waker.clone())),
         }
     }
 }
 
 impl Drop for Entry<'_> {
     fn drop(&mut self) {
-        if let Some(place) = self.key {
-            self.all.wakers.borrow_mut().remove(place);
+        if let Some(key) = self.key {
+            self.requests.wakers.borrow_mut().remove(key);
         }
     }
 }

@@ -49,8 +49,8 @@ impl RequestPacer {
             // The runtime polls the sockets, and the tasks that this wakes run first.
             yield_now().await;
             let mut queue = self.queue.borrow_mut();
-            let earned = started.elapsed().div_duration_f32(interval) as usize;
-            let admitted = BATCH_MIN.max(earned).min(queue.len());
+            let due = started.elapsed().div_duration_f32(interval) as usize;
+            let admitted = BATCH_MIN.max(due).min(queue.len());
             self.credits.set(BATCH_MIN.saturating_sub(admitted));
             for waiter in queue.drain(..admitted) {
                 let _ = waiter.send(());
@@ -75,17 +75,17 @@ mod tests {
         let mut builder = Builder::new_current_thread();
         let runtime = builder.enable_io().build_local(LocalOptions::default());
         runtime.unwrap().block_on(async {
-            let turns = Rc::new(RequestPacer::default());
-            let driver = turns.clone();
+            let pacer = Rc::new(RequestPacer::default());
+            let driver = pacer.clone();
             spawn_local(async move { driver.run(interval).await });
             let (upstream, here) = UnixDatagram::pair().unwrap();
             upstream.writable().await.unwrap();
             let (upstream, started) = (Rc::new(upstream), Rc::new(Cell::new(0)));
             let mut requests = JoinSet::new();
             for index in 0..count {
-                let (turns, upstream, started) = (turns.clone(), upstream.clone(), started.clone());
+                let (pacer, upstream, started) = (pacer.clone(), upstream.clone(), started.clone());
                 requests.spawn_local(async move {
-                    turns.admit().await;
+                    pacer.admit().await;
                     assert_eq!(started.replace(index + 1), index, "requests start in order");
                     if index == 0 {
                         upstream.try_send(b"200").unwrap();

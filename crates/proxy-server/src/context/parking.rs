@@ -57,8 +57,8 @@ impl ParkedConnections {
 
     /// Evicts all connections.
     pub(crate) fn evict_all(&self) {
-        let all = self.wakers.take();
-        all.into_values().for_each(Waker::wake);
+        let wakers = self.wakers.take();
+        wakers.into_values().for_each(Waker::wake);
     }
 }
 
@@ -89,27 +89,27 @@ mod tests {
 
     #[test]
     fn evicts_the_longest_idle_first_and_never_reuses_a_key() {
-        let (resting, now) = (ParkedConnections::default(), Instant::now());
+        let (parked, now) = (ParkedConnections::default(), Instant::now());
         let mut cx = Context::from_waker(Waker::noop());
         let at = |seconds| now + Duration::from_secs(seconds);
-        let tickets = [3, 1, 1, 2, 9].map(|seconds| resting.park(at(seconds)));
+        let tickets = [3, 1, 1, 2, 9].map(|seconds| parked.park(at(seconds)));
         let evicted = |cx: &mut Context<'_>| {
             tickets
                 .each_ref()
                 .map(|ticket| ticket.poll_evicted(cx).is_ready())
         };
 
-        resting.evict_oldest();
+        parked.evict_oldest();
         assert_eq!(evicted(&mut cx), [false, true, false, false, false]);
         // A new connection with the same idle time as the evicted one.
-        let other = resting.park(at(1));
+        let other = parked.park(at(1));
         assert!(tickets[1].poll_evicted(&cx).is_ready() && other.poll_evicted(&cx).is_pending());
-        resting.evict_until(at(2));
+        parked.evict_until(at(2));
         assert_eq!(evicted(&mut cx), [false, true, true, true, false]);
-        assert_eq!(resting.oldest(), Some(at(3)));
+        assert_eq!(parked.oldest(), Some(at(3)));
         drop(other);
-        resting.evict_all();
+        parked.evict_all();
         assert_eq!(evicted(&mut cx), [true; 5]);
-        assert_eq!(resting.oldest(), None);
+        assert_eq!(parked.oldest(), None);
     }
 }

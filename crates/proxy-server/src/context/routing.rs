@@ -89,9 +89,9 @@ impl Upstreams {
     }
 
     fn remove(&mut self, key: &str) {
-        if let Some(gone) = self.by_key.remove(key) {
-            self.by_pointer.remove(&address(&gone.configured));
-            gone.retire();
+        if let Some(removed) = self.by_key.remove(key) {
+            self.by_pointer.remove(&address(&removed.configured));
+            removed.retire();
         }
     }
 
@@ -133,11 +133,11 @@ impl Routing {
                 let end = Instant::now().checked_add(snapshot.config.defaults.drain_timeout);
                 previous.drain_deadlines.get(&before.key).set(end);
             }
-            let Some(known) = used.by_key.get(&before.key).cloned() else {
+            let Some(existing) = used.by_key.get(&before.key).cloned() else {
                 continue;
             };
             let shared = change.after.and_then(|now| snapshot.clusters.get(&now.key));
-            match shared.and_then(|shared| Upstream::new(shared.clone(), worker, Some(&known))) {
+            match shared.and_then(|shared| Upstream::new(shared.clone(), worker, Some(&existing))) {
                 Some(next) => drop(used.put(next)),
                 None => used.remove(&before.key),
             }

@@ -18,7 +18,7 @@ use crate::net::timer::earlier;
 /// How long connections get after the drain deadline to respond, log and close by themselves.
 pub(crate) const DRAIN_GRACE: Duration = Duration::from_millis(100);
 
-/// Tells a listener's task to stop accepting and to drain.
+/// Instructs a listener's task to stop accepting and to drain.
 #[derive(Debug)]
 pub(crate) struct CloseCommand {
     /// How long in-flight work may take.

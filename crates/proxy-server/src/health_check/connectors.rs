@@ -100,7 +100,7 @@ impl Connectors {
 
 impl Cache {
     fn shared_entry(&mut self, tls: &ClusterTls) -> Arc<Entry> {
-        if let Some((_, entry)) = self.distinct.iter().find(|(known, _)| known == tls) {
+        if let Some((_, entry)) = self.distinct.iter().find(|(existing, _)| existing == tls) {
             return entry.clone();
         }
         let entry = Arc::new(Entry {

@@ -42,12 +42,12 @@ async fn listen(address: &str) -> (TcpListener, SocketAddr) {
 
 async fn until(
     reports: &mut watch::Receiver<Arc<Reports>>,
-    what: &str,
+    description: &str,
     holds: impl Fn(&Reports) -> bool,
 ) -> Arc<Reports> {
     match tokio::time::timeout(TIMEOUT, reports.wait_for(|reports| holds(reports))).await {
         Ok(found) => Arc::clone(&found.unwrap()),
-        Err(_) => panic!("{what}: did not happen"),
+        Err(_) => panic!("{description}: did not happen"),
     }
 }
 
@@ -63,7 +63,7 @@ async fn detects_that_an_endpoint_fails_and_recovers() {
     let mut checker = HealthChecker::new();
     let mut reports = checker.reports();
     checker.assign(BTreeMap::from([(key("default/a", address), tcp(3))]));
-    let is = |wanted| move |reports: &Reports| verdict(reports, "default/a", address) == wanted;
+    let is = |expected| move |reports: &Reports| verdict(reports, "default/a", address) == expected;
     until(&mut reports, "healthy", is(Some(Verdict::Healthy))).await;
     drop(listener);
     until(&mut reports, "unhealthy", is(Some(Verdict::Unhealthy))).await;
@@ -126,8 +126,9 @@ async fn a_changed_check_starts_from_the_previous_verdict() {
     let mut reports = checker.reports();
     checker.assign(BTreeMap::from([(key("default/a", address), tcp(1))]));
     drop(listener);
-    let is =
-        |wanted| move |reports: &Reports| verdict(reports, "default/a", address) == Some(wanted);
+    let is = |expected| {
+        move |reports: &Reports| verdict(reports, "default/a", address) == Some(expected)
+    };
     until(&mut reports, "unhealthy", is(Verdict::Unhealthy)).await;
     let (_listener, _) = listen(&address.to_string()).await;
     // An endpoint without a verdict would need one success. This one needs `u32::MAX`.

@@ -118,36 +118,39 @@ impl BindError {
 /// Binds `sockets` sockets to one address. The returned address has the actual port if port 0 was
 /// requested.
 pub(crate) fn bind(
-    place: BindAddress,
+    requested: BindAddress,
     sockets: usize,
 ) -> Result<(BindAddress, Vec<ListenSocket>), BindError> {
-    bind_all(place, sockets).map_err(|error| BindError::new(place.address, &error))
+    bind_all(requested, sockets).map_err(|error| BindError::new(requested.address, &error))
 }
 
 /// Whether every socket that conflicts with this address has `SO_REUSEPORT` set and belongs to this
 /// user. If so, it may be one of our own that is about to close.
-pub(crate) fn is_shareable(place: BindAddress) -> bool {
+pub(crate) fn is_shareable(requested: BindAddress) -> bool {
     let bind_shared = || -> io::Result<()> {
-        let socket = open(place)?;
+        let socket = open(requested)?;
         socket.set_reuse_port(true)?;
-        socket.bind(&place.address.into())
+        socket.bind(&requested.address.into())
     };
     bind_shared().is_ok()
 }
 
-fn bind_all(place: BindAddress, count: usize) -> io::Result<(BindAddress, Vec<ListenSocket>)> {
-    let first = open(place)?;
-    first.bind(&place.address.into())?;
+fn bind_all(requested: BindAddress, count: usize) -> io::Result<(BindAddress, Vec<ListenSocket>)> {
+    let first = open(requested)?;
+    first.bind(&requested.address.into())?;
     first.set_reuse_port(true)?;
-    let address = first.local_addr()?.as_socket().unwrap_or(place.address);
-    let bound = BindAddress { address, ..place };
+    let address = first.local_addr()?.as_socket().unwrap_or(requested.address);
+    let bound = BindAddress {
+        address,
+        ..requested
+    };
     let sessions = Arc::default();
-    let mut sockets = vec![finish(first, place.transport, &sessions)?];
+    let mut sockets = vec![finish(first, requested.transport, &sessions)?];
     while sockets.len() < count {
         let sibling = open(bound)?;
         sibling.set_reuse_port(true)?;
         sibling.bind(&bound.address.into())?;
-        sockets.push(finish(sibling, place.transport, &sessions)?);
+        sockets.push(finish(sibling, requested.transport, &sessions)?);
     }
     Ok((bound, sockets))
 }
@@ -220,12 +223,12 @@ mod tests {
             let refused = bind(bound, 1).unwrap_err();
             assert_eq!(refused, BindError::InUse(bound.address));
             let everywhere = SocketAddr::from(([0, 0, 0, 0], bound.address.port()));
-            let all = BindAddress {
+            let wildcard = BindAddress {
                 address: everywhere,
                 ..bound
             };
-            assert_eq!(bind(all, 1).unwrap_err(), BindError::InUse(everywhere));
-            assert!(all.overlaps(bound));
+            assert_eq!(bind(wildcard, 1).unwrap_err(), BindError::InUse(everywhere));
+            assert!(wildcard.overlaps(bound));
             drop(sockets);
             assert!(bind(bound, 2).is_ok());
         }

@@ -117,12 +117,12 @@ fn server_name(data: &mut Cursor<'_>) -> Option<Box<str>> {
 
 /// Validates the ALPN extension and returns its list. No name may be empty or truncated.
 fn protocols<'a>(data: &mut Cursor<'a>) -> Option<&'a [u8]> {
-    let all = data.u16_prefixed()?;
-    let mut list = Cursor(all);
+    let protocols = data.u16_prefixed()?;
+    let mut list = Cursor(protocols);
     while !list.0.is_empty() {
         list.u8_prefixed().filter(|name| !name.is_empty())?;
     }
-    (data.0.is_empty() && !all.is_empty()).then_some(all)
+    (data.0.is_empty() && !protocols.is_empty()).then_some(protocols)
 }
 
 /// An incremental ClientHello parser.

@@ -204,8 +204,8 @@ impl Reader {
     pub(crate) fn is_quiet(&self) -> bool {
         let is_quiet = match &self.half {
             ReadHalf::Tcp(half) => {
-                let nothing = half.try_read(&mut [0]);
-                nothing.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+                let probe = half.try_read(&mut [0]);
+                probe.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
             }
             ReadHalf::Tls(tls) => tls.borrow_mut().is_quiet(),
         };

@@ -104,8 +104,8 @@ impl Progress {
     }
 
     /// When an idle timeout of this length expires.
-    pub(crate) fn deadline(&self, limit: Duration) -> Instant {
-        self.0.get() + limit
+    pub(crate) fn deadline(&self, timeout: Duration) -> Instant {
+        self.0.get() + timeout
     }
 }
 
@@ -130,8 +130,8 @@ mod tests {
         let mut timer = Timer::new(Instant::now());
         for millis in [20, 5, 40, 10] {
             let before = Instant::now();
-            let limit = before + MILLI * millis;
-            let ended = timer.until(|| Some(limit), pending::<()>()).await;
+            let deadline = before + MILLI * millis;
+            let ended = timer.until(|| Some(deadline), pending::<()>()).await;
             assert_eq!(ended, Err(Elapsed));
             assert!(before.elapsed() >= MILLI * millis);
         }
@@ -150,8 +150,8 @@ mod tests {
             }
             pending::<()>().await;
         };
-        let limit = || Some(progress.deadline(MILLI * 2000).min(start + MILLI * 100));
-        assert_eq!(timer.until(limit, work).await, Err(Elapsed));
+        let deadline = || Some(progress.deadline(MILLI * 2000).min(start + MILLI * 100));
+        assert_eq!(timer.until(deadline, work).await, Err(Elapsed));
         assert!(progress.0.get() - start >= MILLI * 50);
 
         let stalled = || Some(progress.deadline(MILLI * 10));

@@ -47,19 +47,19 @@ pub(crate) fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usiz
         let (fd, control) = (socket.as_raw_fd(), Some(&mut control.0[..]));
         let message = recvmsg::<SockaddrStorage>(fd, &mut slices, control, MsgFlags::empty())?;
         let client = message.address.as_ref().and_then(address_of);
-        let path = Flow {
+        let flow = Flow {
             client: client.ok_or(io::ErrorKind::InvalidData)?,
             destination: message.cmsgs()?.find_map(destination),
         };
-        Ok((message.bytes, path))
+        Ok((message.bytes, flow))
     })
 }
 
 /// Sends a datagram to the flow's client. Tokio's `try_send_to` would fail until the runtime has
 /// seen the socket become writable.
-pub(crate) fn send(socket: &UdpSocket, datagram: &[u8], path: Flow) -> io::Result<()> {
+pub(crate) fn send(socket: &UdpSocket, datagram: &[u8], flow: Flow) -> io::Result<()> {
     let send = |control: &[ControlMessage<'_>]| {
-        let (datagram, to) = ([IoSlice::new(datagram)], SockaddrStorage::from(path.client));
+        let (datagram, to) = ([IoSlice::new(datagram)], SockaddrStorage::from(flow.client));
         sendmsg(
             socket.as_raw_fd(),
             &datagram,
@@ -68,7 +68,7 @@ pub(crate) fn send(socket: &UdpSocket, datagram: &[u8], path: Flow) -> io::Resul
             Some(&to),
         )
     };
-    match path.destination {
+    match flow.destination {
         None => send(&[]),
         Some(IpAddr::V4(from)) => send(&[ControlMessage::Ipv4PacketInfo(&in_pktinfo {
             ipi_ifindex: 0,

@@ -110,14 +110,14 @@ impl LogQueue {
     pub(crate) fn start(mut output: Box<dyn Write + Send>) -> std::io::Result<Self> {
         let (queue, buffers) = sync_channel::<Buffer>(QUEUE_BUFFERS);
         let dropped = Arc::new(AtomicU64::new(0));
-        let lost = dropped.clone();
+        let dropped_by_writer = dropped.clone();
         thread::Builder::new()
             .name("access-log".into())
             .spawn(move || {
                 for buffer in buffers {
                     // A closed pipe or a full disk loses log lines but does not stop traffic.
                     if output.write_all(&buffer.bytes).is_err() || output.flush().is_err() {
-                        lost.fetch_add(buffer.lines, Ordering::Relaxed);
+                        dropped_by_writer.fetch_add(buffer.lines, Ordering::Relaxed);
                     }
                 }
             })?;

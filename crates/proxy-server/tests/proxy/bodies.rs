@@ -57,7 +57,7 @@ async fn echo() -> Backend {
 #[tokio::test]
 async fn large_bodies_pass_in_both_directions_and_framings() {
     let backend = echo().await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     let sent = pattern(LARGE);
     for (chunked, path) in [
         (false, "/whole"),
@@ -65,7 +65,7 @@ async fn large_bodies_pass_in_both_directions_and_framings() {
         (false, "/stream"),
         (true, "/stream"),
     ] {
-        let stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+        let stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
         let (mut sender, connection) = handshake.await.unwrap();
         tokio::spawn(connection);
@@ -101,12 +101,12 @@ async fn trailers_reach_only_clients_that_accept_them() {
             .to_vec()
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     for (te, expected) in [
         ("te: trailers\r\n", "2\r\nhi\r\n0\r\nx-sum: 7\r\n\r\n"),
         ("", "2\r\nhi\r\n0\r\n\r\n"),
     ] {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         client
             .send(&format!(
                 "GET / HTTP/1.1\r\nhost: a\r\n{te}connection: close\r\n\r\n"
@@ -136,8 +136,8 @@ async fn a_slow_client_applies_backpressure_to_the_upstream() {
         }
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     client.head().await.unwrap();
     // The client stops reading, so only a fraction of the body is accepted.
@@ -155,7 +155,7 @@ async fn the_client_detects_an_upstream_that_dies_mid_body() {
         let passed_on = Arc::new(Notify::new());
         let notified = passed_on.clone();
         let backend = Backend::raw(move |mut stream, _| {
-            let told = notified.clone();
+            let signal = notified.clone();
             async move {
                 read_head(&mut stream, &mut Vec::new()).await;
                 let bytes = format!("HTTP/1.1 200 OK\r\n{head}\r\n\r\n5\r\nhello\r\n");
@@ -163,7 +163,7 @@ async fn the_client_detects_an_upstream_that_dies_mid_body() {
                 if head == "connection: close" {
                     // Only a reset distinguishes this from a complete response, and it could
                     // overtake the data.
-                    told.notified().await;
+                    signal.notified().await;
                     socket2::SockRef::from(&stream)
                         .set_linger(Some(Duration::ZERO))
                         .unwrap();
@@ -171,14 +171,15 @@ async fn the_client_detects_an_upstream_that_dies_mid_body() {
             }
         })
         .await;
-        let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-        let mut client = rig.connect().await;
+        let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+        let mut client = proxy.connect().await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let first_bytes = timeout(TIMEOUT, client.stream.readable()).await;
-        first_bytes.expect("an answer in time").unwrap();
+        first_bytes.expect("a response in time").unwrap();
         passed_on.notify_one();
         assert!(client.try_response().await.is_none(), "{head}");
-        rig.wait_for_metric("http_downstream_rq_flags_total", "\"UC\"", 1.0)
+        proxy
+            .wait_for_metric("http_downstream_rq_flags_total", "\"UC\"", 1.0)
             .await;
     }
 }
@@ -193,8 +194,8 @@ async fn a_close_delimited_body_is_sent_chunked() {
             .unwrap();
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     for _ in 0..2 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let response = client.response().await;
@@ -225,8 +226,8 @@ async fn request_and_response_bodies_stream_concurrently() {
         }
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 6\r\n\r\n")
         .await;
@@ -254,11 +255,11 @@ async fn a_client_disconnect_closes_the_upstream_connection() {
         }
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     crate::harness::eventually("a request upstream", || {
-        rig.metric("cluster_upstream_rq_total", "") == 1.0
+        proxy.metric("cluster_upstream_rq_total", "") == 1.0
     })
     .await;
     drop(client);
@@ -267,10 +268,11 @@ async fn a_client_disconnect_closes_the_upstream_connection() {
         .expect("the upstream connection to close")
         .unwrap();
     crate::harness::eventually("the flag", || {
-        rig.metric("http_downstream_rq_flags_total", "\"DC\"") == 1.0
+        proxy.metric("http_downstream_rq_flags_total", "\"DC\"") == 1.0
     })
     .await;
-    rig.wait_for_metric("cluster_upstream_rq_active", "", 0.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_active", "", 0.0)
         .await;
 }
 
@@ -292,17 +294,18 @@ async fn stalled_bodies_time_out() {
     .await;
     let yaml = config("", "", &[backend.address])
         + "---\nkind: Defaults\nname: default\nstream_idle_timeout: 150ms\n";
-    let rig = TestProxy::start(&yaml).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&yaml).await;
+    let mut client = proxy.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 5\r\n\r\nab")
         .await;
     let response = client.response().await;
     assert_eq!(response.status, 408);
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(client.try_response().await.is_none());
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"SI\"", 2.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"SI\"", 2.0)
         .await;
 }
 
@@ -325,7 +328,7 @@ async fn a_connection_with_an_incomplete_request_is_not_reused() {
     let address = listener.local_addr().unwrap();
     let heads: Arc<Mutex<Vec<(usize, String)>>> = Arc::default();
     let seen = heads.clone();
-    let (answered, is_answered) = tokio::sync::watch::channel(false);
+    let (responded, has_responded) = tokio::sync::watch::channel(false);
     let active = tokio::spawn(async move {
         let mut open = tokio::task::JoinSet::new();
         for connection in 0.. {
@@ -343,9 +346,9 @@ async fn a_connection_with_an_incomplete_request_is_not_reused() {
             // Respond early, and do not read the rest of the body until the client has the
             // response.
             stream.write_all(&ok("early")).await.unwrap();
-            let (seen, mut is_answered) = (seen.clone(), is_answered.clone());
+            let (seen, mut has_responded) = (seen.clone(), has_responded.clone());
             open.spawn(async move {
-                is_answered.wait_for(|is| *is).await.ok()?;
+                has_responded.wait_for(|is| *is).await.ok()?;
                 while buffer.len() < BODY {
                     stream.read_buf(&mut buffer).await.ok().filter(|n| *n > 0)?;
                 }
@@ -357,14 +360,14 @@ async fn a_connection_with_an_incomplete_request_is_not_reused() {
             });
         }
     });
-    let rig = TestProxy::start(&config("", "", &[address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[address])).await;
+    let mut client = proxy.connect().await;
     let put = format!("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {BODY}\r\n\r\n");
     client.send(&(put + &"x".repeat(BODY))).await;
     assert_eq!(client.response().await.text(), "early");
-    answered.send_replace(true);
+    responded.send_replace(true);
     // On the same upstream connection, this would be read as the rest of the body.
-    let mut other = rig.connect().await;
+    let mut other = proxy.connect().await;
     other.send("GET /next HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(other.response().await.text(), "early");
     let heads = heads.lock().unwrap().clone();
@@ -379,7 +382,7 @@ async fn rejects_a_body_above_the_route_limit() {
     let plain = "upgrades: [websocket]\n    max_request_body: 1KiB";
     let hedge = "retry: { when: [gateway-error], times: 1, hedge: true, per_try_timeout: 5s }";
     for route in [plain, &format!("{plain}\n    {hedge}")] {
-        let rig = TestProxy::start(&config(route, "", &[backend.address])).await;
+        let proxy = TestProxy::start(&config(route, "", &[backend.address])).await;
         let (fits, more) = ("x".repeat(1024), "x".repeat(1025));
         for (framing, body, status) in [
             ("content-length: 1024", fits.clone(), 200),
@@ -403,7 +406,7 @@ async fn rejects_a_body_above_the_route_limit() {
                 413,
             ),
         ] {
-            let mut client = rig.connect().await;
+            let mut client = proxy.connect().await;
             let head = format!("PUT /whole HTTP/1.1\r\nhost: a\r\n{framing}\r\n\r\n");
             client.send(&(head + &body)).await;
             let response = client.response().await;
@@ -413,13 +416,14 @@ async fn rejects_a_body_above_the_route_limit() {
                 response.head
             );
         }
-        let client = http2::Client::connect(rig.address("edge")).await;
-        let put = || http2::ask("PUT", "/whole");
+        let client = http2::Client::connect(proxy.address("edge")).await;
+        let put = || http2::request_to("PUT", "/whole");
         let response = client.post(put(), fits.as_bytes(), None).await.unwrap();
         assert_eq!(response.status, 200);
         let response = client.post(put(), more.as_bytes(), None).await.unwrap();
         assert_eq!(response.status, 413);
-        rig.wait_for_metric("http_downstream_rq_refused_total", "body_too_large", 4.0)
+        proxy
+            .wait_for_metric("http_downstream_rq_refused_total", "body_too_large", 4.0)
             .await;
     }
 }
@@ -432,8 +436,8 @@ async fn a_route_may_override_the_default_body_limit() {
     let request = format!("PUT /whole HTTP/1.1\r\nhost: a\r\ncontent-length: 2000\r\n\r\n{body}");
     for (route, status) in [("", 413), ("max_request_body: 0B", 200)] {
         let text = config(route, "", &[backend.address]) + all;
-        let rig = TestProxy::start(&text).await;
-        let mut client = rig.connect().await;
+        let proxy = TestProxy::start(&text).await;
+        let mut client = proxy.connect().await;
         client.send(&request).await;
         assert_eq!(client.response().await.status, status, "{route}");
     }
@@ -444,7 +448,7 @@ async fn an_upload_that_exceeds_the_limit_after_the_response_started_is_aborted(
     let backend = Backend::raw(|mut stream, _| async move {
         read_head(&mut stream, &mut Vec::new()).await.unwrap();
         // The start of a response that never ends.
-        let started = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nbegun";
+        let started = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nfirst";
         stream.write_all(started).await.unwrap();
         while stream
             .read(&mut [0; 4096])
@@ -453,21 +457,23 @@ async fn an_upload_that_exceeds_the_limit_after_the_response_started_is_aborted(
         {}
     })
     .await;
-    let rig = TestProxy::start(&config("max_request_body: 1KiB", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("max_request_body: 1KiB", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client
         .send("PUT / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n1\r\nx\r\n")
         .await;
     let mut response = vec![0; 512];
     let mut seen = 0;
-    while !response[..seen].ends_with(b"begun") {
+    while !response[..seen].ends_with(b"first") {
         seen += client.stream.read(&mut response[seen..]).await.unwrap();
     }
     client
         .send(&format!("401\r\n{}\r\n", "x".repeat(1025)))
         .await;
-    rig.wait_for_metric("http_downstream_rq_refused_total", "body_too_large", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_refused_total", "body_too_large", 1.0)
         .await;
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"DPE\"", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"DPE\"", 1.0)
         .await;
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tokio_rustls::rustls::ClientConfig;
 
 use crate::harness::{Backend, Client, TIMEOUT, TestProxy, config};
-use crate::http2::{self, RST_STREAM, Raw, ask, read_response};
+use crate::http2::{self, RST_STREAM, Raw, read_response, request_to};
 use crate::pki::{Authority, Pair, connect, try_connect};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -44,8 +44,8 @@ trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
 
 impl KeptConnections {
-    async fn new(rig: &TestProxy, tls: Option<ClientConfig>) -> Self {
-        let edge = rig.address("edge");
+    async fn new(proxy: &TestProxy, tls: Option<ClientConfig>) -> Self {
+        let edge = proxy.address("edge");
         let tls = tls.map(Arc::new);
         let open = async || {
             let stream: Box<dyn Socket> = match &tls {
@@ -81,12 +81,12 @@ impl KeptConnections {
             assert!(self.http1.is_closed().await);
         }
         while let Ok(mut send) = self.http2.send.clone().ready().await {
-            let request = ask("GET", "/").body(()).unwrap();
+            let request = request_to("GET", "/").body(()).unwrap();
             let Ok((response, _)) = send.send_request(request, true) else {
                 break;
             };
             match read_response(response).await {
-                Ok(answer) => assert_eq!(answer.text(), "old"),
+                Ok(reply) => assert_eq!(reply.text(), "old"),
                 Err(error) => assert!(error.is_go_away() || error.is_io(), "{error}"),
             }
         }
@@ -138,10 +138,10 @@ async fn drains_clients_that_do_not_meet_the_new_requirements() {
     for (before, client, now) in cases {
         // Once with the same listener, and once with another that takes over its address.
         for name in ["edge", "stricter"] {
-            let mut rig = TestProxy::start(&listener(&before, "old")).await;
-            let kept = KeptConnections::new(&rig, client.clone()).await;
+            let mut proxy = TestProxy::start(&listener(&before, "old")).await;
+            let kept = KeptConnections::new(&proxy, client.clone()).await;
             let now = listener(&now, "new").replace("name: edge", &format!("name: {name}"));
-            rig.apply(&now).await;
+            proxy.apply(&now).await;
             kept.expect_drained().await;
         }
     }
@@ -160,8 +160,8 @@ async fn keeps_clients_that_would_still_be_admitted() {
     std::fs::write(&both, bundle.concat()).unwrap();
     let more = format!("trusted_ca: {}", both.display());
 
-    let mut rig = TestProxy::start(&listener(&tls(&own, Some(&trusting(&ca))), "old")).await;
-    let mut kept = KeptConnections::new(&rig, Some(ca.client(Some(&known)))).await;
+    let mut proxy = TestProxy::start(&listener(&tls(&own, Some(&trusting(&ca))), "old")).await;
+    let mut kept = KeptConnections::new(&proxy, Some(ca.client(Some(&known)))).await;
     for (settings, text) in [
         (tls(&other, Some(&trusting(&ca))), "new"),
         (tls(&own, Some(&more)), "old"),
@@ -169,7 +169,7 @@ async fn keeps_clients_that_would_still_be_admitted() {
         (tls(&own, None), "old"),
         (String::new(), "new"),
     ] {
-        rig.apply(&listener(&settings, text)).await;
+        proxy.apply(&listener(&settings, text)).await;
         kept.expect_responses(text).await;
     }
 }
@@ -182,8 +182,8 @@ async fn removing_a_ca_from_its_file_drains_its_clients() {
     let trusted = ca.path().join("clients.pem");
     std::fs::copy(ca.ca(), &trusted).unwrap();
     let terms = format!("trusted_ca: {}", trusted.display());
-    let rig = TestProxy::start(&listener(&tls(&own, Some(&terms)), "old")).await;
-    let edge = rig.address("edge");
+    let proxy = TestProxy::start(&listener(&tls(&own, Some(&terms)), "old")).await;
+    let edge = proxy.address("edge");
     let mut client = connect(ca.client(Some(&known)), edge, "a.example").await;
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "old");
@@ -200,8 +200,8 @@ async fn a_client_that_ignores_goaway_is_refused_new_streams() {
     let (ca, backend) = (Authority::new(), Backend::with_body("").await);
     let own = ca.issue("own", &["a.example"]);
     let yaml = config("", "", &[backend.address]);
-    let mut rig = TestProxy::start(&yaml).await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let mut proxy = TestProxy::start(&yaml).await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let head = [
         (":method", "HEAD"),
         (":scheme", "http"),
@@ -211,7 +211,9 @@ async fn a_client_that_ignores_goaway_is_refused_new_streams() {
     raw.get(1, &head).await;
     raw.next().await.unwrap();
     let secure = format!("protocol: http\n{}", tls(&own, None));
-    rig.apply(&yaml.replace("protocol: http\n", &secure)).await;
+    proxy
+        .apply(&yaml.replace("protocol: http\n", &secure))
+        .await;
     // The client never acknowledges the PING that confirms the GOAWAY.
     let deadline = Instant::now() + TIMEOUT;
     for stream in (3..).step_by(2) {
@@ -247,15 +249,15 @@ async fn a_tcp_connection_gets_the_drain_timeout() {
             backend.address
         )
     };
-    let mut rig = TestProxy::start(&yaml("")).await;
-    let mut client = rig.connect().await;
+    let mut proxy = TestProxy::start(&yaml("")).await;
+    let mut client = proxy.connect().await;
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "old");
-    rig.apply(&yaml(&tls(&own, None))).await;
+    proxy.apply(&yaml(&tls(&own, None))).await;
     assert!(client.is_closed().await);
     // Both workers keep accepting on their sockets.
     for _ in 0..16 {
-        let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
+        let mut client = connect(ca.client(None), proxy.address("edge"), "a.example").await;
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "old");
     }
@@ -277,15 +279,15 @@ async fn a_drain_uses_the_previous_routes_and_clusters() {
         .replace("to: web", "to: next");
     let secure = format!("protocol: http\n{}", tls(&own, None));
     let stricter = [&same_name, &after].map(|yaml| yaml.replace("protocol: http\n", &secure));
-    let (_, goes) = after.split_once("---\n").unwrap();
-    for next in [&stricter[0], &stricter[1], goes] {
-        let mut rig = TestProxy::start(&before).await;
-        let mut client = rig.connect().await;
+    let (_, removed) = after.split_once("---\n").unwrap();
+    for next in [&stricter[0], &stricter[1], removed] {
+        let mut proxy = TestProxy::start(&before).await;
+        let mut client = proxy.connect().await;
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "old");
         let (first, rest) = GET.split_at(9);
         client.send(first).await;
-        rig.apply(next).await;
+        proxy.apply(next).await;
         client.send(rest).await;
         let response = client.response().await;
         assert_eq!(response.text(), "old");

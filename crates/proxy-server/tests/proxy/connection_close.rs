@@ -53,20 +53,21 @@ async fn read<S: AsyncRead + AsyncWrite + Unpin>(raw: &mut Raw<S>, pause: Durati
 
 /// Requests a large response, which arrives while the listener drains.
 async fn drain<S: AsyncRead + AsyncWrite + Unpin>(
-    mut rig: TestProxy,
+    mut proxy: TestProxy,
     mut raw: Raw<S>,
     responses: &Semaphore,
 ) {
     raw.get(1, &GET).await;
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
-    rig.apply(NOTHING).await;
+    proxy.apply(NOTHING).await;
     responses.add_permits(1);
     // The pauses add up to more than the linger time for a silent client.
     let pause = Duration::from_millis(100);
     assert_eq!(read(&mut raw, pause).await, LARGE);
     // The client never closes its side, and the drain does not wait long for that.
-    let drained = timeout(TIMEOUT, rig.server.drain(Duration::from_secs(3600)));
+    let drained = timeout(TIMEOUT, proxy.server.drain(Duration::from_secs(3600)));
     drained
         .await
         .expect("the drain to finish although the client has not closed");
@@ -90,10 +91,10 @@ async fn gated_large_response() -> (Backend, Arc<Semaphore>) {
 #[tokio::test]
 async fn a_slow_client_receives_its_whole_response_during_a_drain() {
     let (backend, responses) = gated_large_response().await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     let raw = open(stream).await;
-    drain(rig, raw, &responses).await;
+    drain(proxy, raw, &responses).await;
 }
 
 /// A proxy with a TLS listener, and a connection to it.
@@ -102,41 +103,43 @@ async fn tls_proxy(backend: &Backend) -> (TestProxy, impl AsyncRead + AsyncWrite
     let pair = ca.issue("a", &["a"]);
     let tls = format!("protocol: http\ntls:\n  certificates: [{}]", pair.yaml());
     let yaml = config("", "", &[backend.address]).replace("protocol: http", &tls);
-    let rig = TestProxy::start(&yaml).await;
-    let stream = try_connect(ca.client(None), rig.address("edge"), "a").await;
-    (rig, stream.unwrap())
+    let proxy = TestProxy::start(&yaml).await;
+    let stream = try_connect(ca.client(None), proxy.address("edge"), "a").await;
+    (proxy, stream.unwrap())
 }
 
 #[tokio::test]
 async fn a_slow_tls_client_receives_its_whole_response_during_a_drain() {
     let (backend, responses) = gated_large_response().await;
-    let (rig, stream) = tls_proxy(&backend).await;
+    let (proxy, stream) = tls_proxy(&backend).await;
     let raw = open(stream).await;
-    drain(rig, raw, &responses).await;
+    drain(proxy, raw, &responses).await;
 }
 
 #[tokio::test]
 async fn a_drain_waits_for_a_client_that_has_not_read_yet() {
     // More than the kernel buffers, in responses small enough for the proxy to read completely.
-    const ANSWERS: u32 = 100;
+    const RESPONSES: u32 = 100;
     const SIZE: usize = 60_000;
     let backend = Backend::http(|_| ok(&"x".repeat(SIZE))).await;
-    let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let mut proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     let mut raw = open(stream).await;
-    for n in 0..ANSWERS {
+    for n in 0..RESPONSES {
         raw.get(2 * n + 1, &GET).await;
     }
-    rig.wait_for_metric("cluster_upstream_rq_total", "", f64::from(ANSWERS))
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", f64::from(RESPONSES))
         .await;
-    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_active", "", 0.0)
         .await;
-    rig.apply(NOTHING).await;
+    proxy.apply(NOTHING).await;
     // Longer than a draining connection's idle timeout.
     sleep(Duration::from_millis(1500)).await;
     assert_eq!(
         read(&mut raw, Duration::ZERO).await,
-        SIZE * ANSWERS as usize
+        SIZE * RESPONSES as usize
     );
 }
 
@@ -156,15 +159,16 @@ async fn a_drain_waits_even_if_only_one_frame_of_the_last_stream_is_unsent() {
         }
     })
     .await;
-    let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let mut proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     let mut raw = open(stream).await;
     raw.get(1, &GET).await;
     wait_for_backpressure(&sent).await;
     raw.send(&[Frame::new(RST_STREAM, 0, 1, &[0; 4])]).await;
-    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_active", "", 0.0)
         .await;
-    rig.apply(NOTHING).await;
+    proxy.apply(NOTHING).await;
     sleep(LONG_PAUSE).await;
     assert!(
         raw.until(GOAWAY).await.is_some(),
@@ -173,22 +177,24 @@ async fn a_drain_waits_even_if_only_one_frame_of_the_last_stream_is_unsent() {
 }
 
 /// Waits until the proxy has written the whole response to its socket.
-async fn response_written(rig: &TestProxy, responses: &Semaphore) {
+async fn response_written(proxy: &TestProxy, responses: &Semaphore) {
     responses.add_permits(1);
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
-    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_active", "", 0.0)
         .await;
 }
 
 #[tokio::test]
 async fn an_http2_client_may_pause_while_the_kernel_holds_its_response() {
     let (backend, responses) = gated_large_response().await;
-    let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut raw = open(rig.connect().await.stream).await;
+    let mut proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut raw = open(proxy.connect().await.stream).await;
     raw.get(1, &GET).await;
-    response_written(&rig, &responses).await;
-    rig.apply(NOTHING).await;
+    response_written(&proxy, &responses).await;
+    proxy.apply(NOTHING).await;
     sleep(LONG_PAUSE).await;
     assert_eq!(read(&mut raw, Duration::ZERO).await, LARGE);
 }
@@ -204,12 +210,13 @@ async fn pipeline_after_pause<S: AsyncRead + AsyncWrite + Unpin>(mut client: Cli
 #[tokio::test]
 async fn a_pipelined_request_does_not_truncate_a_response_sent_during_a_drain() {
     let (backend, responses) = gated_large_response().await;
-    let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let mut proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client.send(REQUEST).await;
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
-    rig.apply(NOTHING).await;
+    proxy.apply(NOTHING).await;
     responses.add_permits(1);
     pipeline_after_pause(client).await;
 }
@@ -217,19 +224,19 @@ async fn a_pipelined_request_does_not_truncate_a_response_sent_during_a_drain() 
 #[tokio::test]
 async fn a_pipelined_request_does_not_truncate_a_response_sent_before_a_drain() {
     let (backend, responses) = gated_large_response().await;
-    let (mut rig, stream) = tls_proxy(&backend).await;
+    let (mut proxy, stream) = tls_proxy(&backend).await;
     let mut client = Client::on(stream);
     client.send(REQUEST).await;
-    response_written(&rig, &responses).await;
-    rig.apply(NOTHING).await;
+    response_written(&proxy, &responses).await;
+    proxy.apply(NOTHING).await;
     pipeline_after_pause(client).await;
 }
 
 #[tokio::test]
 async fn a_client_cannot_prolong_a_drain_by_sending_after_its_response() {
     let backend = Backend::with_body("ok").await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client.send("nonsense\r\n\r\n").await;
     assert_eq!(client.response().await.status, 400);
     tokio::spawn(async move {
@@ -237,7 +244,7 @@ async fn a_client_cannot_prolong_a_drain_by_sending_after_its_response() {
             sleep(Duration::from_millis(50)).await;
         }
     });
-    let drained = timeout(TIMEOUT, rig.server.drain(Duration::from_secs(3600)));
+    let drained = timeout(TIMEOUT, proxy.server.drain(Duration::from_secs(3600)));
     drained
         .await
         .expect("the drain to finish although the client has not closed");
@@ -247,16 +254,18 @@ async fn a_client_cannot_prolong_a_drain_by_sending_after_its_response() {
 async fn a_cancelled_drain_does_not_truncate_a_response() {
     let (backend, responses) = gated_large_response().await;
     let yaml = config("", "", &[backend.address]);
-    let mut rig = TestProxy::start(&yaml).await;
-    let mut client = rig.connect().await;
+    let mut proxy = TestProxy::start(&yaml).await;
+    let mut client = proxy.connect().await;
     client.send(REQUEST).await;
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
-    rig.apply(&yaml.replace("EDGE", &fresh_address().to_string()))
+    proxy
+        .apply(&yaml.replace("EDGE", &fresh_address().to_string()))
         .await;
-    response_written(&rig, &responses).await;
+    response_written(&proxy, &responses).await;
     // Longer than the connection would linger without a drain.
     sleep(LONG_PAUSE).await;
-    rig.apply(&yaml).await;
+    proxy.apply(&yaml).await;
     pipeline_after_pause(client).await;
 }

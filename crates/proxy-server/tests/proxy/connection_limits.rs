@@ -16,8 +16,8 @@ use crate::http2::{self, GOAWAY, Raw};
 #[tokio::test]
 async fn the_connection_limit_is_per_node_and_requests_queue_for_it() {
     let open = Arc::new(AtomicUsize::new(0));
-    let most = Arc::new(AtomicUsize::new(0));
-    let (now, top) = (open.clone(), most.clone());
+    let peak = Arc::new(AtomicUsize::new(0));
+    let (now, top) = (open.clone(), peak.clone());
     let backend = Backend::raw(move |mut stream, _| {
         let (now, top) = (now.clone(), top.clone());
         async move {
@@ -35,8 +35,8 @@ async fn the_connection_limit_is_per_node_and_requests_queue_for_it() {
     })
     .await;
     let limits = "limits: { connections: 3, pending: 100 }";
-    let rig = TestProxy::start(&config("", limits, &[backend.address])).await;
-    let address = rig.address("edge");
+    let proxy = TestProxy::start(&config("", limits, &[backend.address])).await;
+    let address = proxy.address("edge");
     let mut clients = JoinSet::new();
     for _ in 0..20 {
         clients.spawn(async move {
@@ -51,9 +51,9 @@ async fn the_connection_limit_is_per_node_and_requests_queue_for_it() {
         ended.unwrap();
     }
     // A connection that the proxy closed may still be open at the other end for a moment.
-    let most = most.load(Ordering::SeqCst);
-    assert!((1..=5).contains(&most), "{most} connections");
-    assert!(rig.metric("cluster_upstream_cx_overflow_total", "") > 0.0);
+    let peak = peak.load(Ordering::SeqCst);
+    assert!((1..=5).contains(&peak), "{peak} connections");
+    assert!(proxy.metric("cluster_upstream_cx_overflow_total", "") > 0.0);
 }
 
 #[tokio::test]
@@ -74,24 +74,25 @@ async fn rejects_requests_beyond_the_pending_limit_immediately() {
     })
     .await;
     let limits = "limits: { connections: 1, pending: 1 }";
-    let rig = TestProxy::start(&config("", limits, &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", limits, &[backend.address])).await;
     let request = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
-    let mut first = rig.connect().await;
+    let mut first = proxy.connect().await;
     first.send(request).await;
     eventually("the first is sent", || {
-        rig.metric("cluster_upstream_rq_total", "") == 1.0
+        proxy.metric("cluster_upstream_rq_total", "") == 1.0
     })
     .await;
-    let mut second = rig.connect().await;
+    let mut second = proxy.connect().await;
     second.send(request).await;
     eventually("the second waits", || {
-        rig.metric("cluster_upstream_rq_pending_active", "") == 1.0
+        proxy.metric("cluster_upstream_rq_pending_active", "") == 1.0
     })
     .await;
-    let third = rig.get("/").await;
+    let third = proxy.get("/").await;
     assert_eq!(third.status, 503);
     assert!(third.header("proxy-status")[0].contains("error=connection_limit_reached"));
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UO\"", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"UO\"", 1.0)
         .await;
     gate.add_permits(2);
     assert_eq!(first.response().await.status, 200);
@@ -106,14 +107,14 @@ async fn a_pending_request_waits_at_most_the_connect_timeout() {
     })
     .await;
     let limits = "limits: { connections: 1, pending: 10 }\nconnect_timeout: 100ms";
-    let rig = TestProxy::start(&config("", limits, &[backend.address])).await;
-    let mut first = rig.connect().await;
+    let proxy = TestProxy::start(&config("", limits, &[backend.address])).await;
+    let mut first = proxy.connect().await;
     first.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     eventually("the first is sent", || {
-        rig.metric("cluster_upstream_rq_total", "") == 1.0
+        proxy.metric("cluster_upstream_rq_total", "") == 1.0
     })
     .await;
-    assert_eq!(rig.get("/").await.status, 503);
+    assert_eq!(proxy.get("/").await.status, 503);
 }
 
 /// An ordinary request.
@@ -129,12 +130,12 @@ async fn overloaded_proxy(backend: &Backend) -> (TestProxy, Vec<Client>, u32) {
     };
     let logged = "---\nkind: Defaults\naccess_log: json\n";
     let config = config("", "", &[backend.address]) + logged;
-    let rig = TestProxy::start_with(options, &config).await;
+    let proxy = TestProxy::start_with(options, &config).await;
     // The kernel chooses the worker, so it takes several connections to fill both.
     let mut served = Vec::new();
     let mut refused = 0;
     while refused < 20 || served.len() < 2 {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         client.send(REQUEST).await;
         let response = client.response().await;
         if response.status == 200 {
@@ -149,15 +150,15 @@ async fn overloaded_proxy(backend: &Backend) -> (TestProxy, Vec<Client>, u32) {
         assert_eq!(response.header("connection"), ["close"]);
     }
     assert_eq!(served.len(), 2);
-    (rig, served, refused)
+    (proxy, served, refused)
 }
 
 #[tokio::test]
 async fn an_overloaded_proxy_responds_503_immediately() {
     let backend = Backend::with_body("x").await;
-    let (rig, mut served, refused) = overloaded_proxy(&backend).await;
+    let (proxy, mut served, refused) = overloaded_proxy(&backend).await;
     let all = || {
-        let lines = rig.log.lines().into_iter();
+        let lines = proxy.log.lines().into_iter();
         lines
             .filter(|line| line["flags"] == "OM")
             .collect::<Vec<_>>()
@@ -165,15 +166,16 @@ async fn an_overloaded_proxy_responds_503_immediately() {
     eventually("the log", || all().len() == refused as usize).await;
     let line = &all()[0];
     assert_eq!((&line["status"], &line["host"]), (&503.into(), &"a".into()));
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let goaway = raw.until(GOAWAY).await.expect("a GOAWAY");
     assert_eq!(goaway.code(), h2::Reason::NO_ERROR);
-    rig.wait_for_metric(
-        "http_downstream_rq_flags_total",
-        "\"OM\"",
-        f64::from(refused + 1),
-    )
-    .await;
+    proxy
+        .wait_for_metric(
+            "http_downstream_rq_flags_total",
+            "\"OM\"",
+            f64::from(refused + 1),
+        )
+        .await;
     // Existing clients are still served, and freed capacity goes to new ones.
     for client in &mut served {
         client.send("host: a\r\n\r\n").await;
@@ -181,20 +183,20 @@ async fn an_overloaded_proxy_responds_503_immediately() {
     }
     drop(served);
     eventually("free capacity", || {
-        rig.metric("http_downstream_cx_active", "") == 0.0
+        proxy.metric("http_downstream_cx_active", "") == 0.0
     })
     .await;
-    assert_eq!(rig.get("/").await.status, 200);
+    assert_eq!(proxy.get("/").await.status, 200);
 }
 
 #[tokio::test]
 async fn rejected_clients_that_stay_connected_do_not_accumulate() {
     let backend = Backend::with_body("x").await;
-    let (rig, _served, _) = overloaded_proxy(&backend).await;
+    let (proxy, _served, _) = overloaded_proxy(&backend).await;
     let mut rejected = Vec::new();
     let until_one_is_closed = async {
         loop {
-            let mut client = rig.connect().await;
+            let mut client = proxy.connect().await;
             // The connection may already be closed.
             let _ = client.stream.write_all(REQUEST.as_bytes()).await;
             match client.stream.read(&mut [0; 12]).await {
@@ -217,22 +219,22 @@ async fn a_parked_connection_is_evicted_for_a_new_one() {
         connections: 2,
         ..ProxyOptions::default()
     };
-    let rig = TestProxy::start_with(options, &config("", "", &[backend.address])).await;
+    let proxy = TestProxy::start_with(options, &config("", "", &[backend.address])).await;
     let mut parked = Vec::new();
-    while rig.metric("http_downstream_cx_active", "") < 2.0 {
-        let mut client = rig.connect().await;
+    while proxy.metric("http_downstream_cx_active", "") < 2.0 {
+        let mut client = proxy.connect().await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         if client.response().await.status == 200 {
             parked.push(client);
         }
     }
     eventually("both connections to be parked", || {
-        rig.metric("http_downstream_cx_resting", "") == 2.0
+        proxy.metric("http_downstream_cx_parked", "") == 2.0
     })
     .await;
-    assert_eq!(rig.get("/").await.status, 200);
+    assert_eq!(proxy.get("/").await.status, 200);
     eventually("one connection to be evicted", || {
-        rig.metric("http_downstream_cx_active", "") == 1.0
+        proxy.metric("http_downstream_cx_active", "") == 1.0
     })
     .await;
 }
@@ -245,11 +247,11 @@ async fn an_idle_http2_connection_is_evicted_too() {
         connections: 2,
         ..ProxyOptions::default()
     };
-    let rig = TestProxy::start_with(options, &config("", "", &[backend.address])).await;
+    let proxy = TestProxy::start_with(options, &config("", "", &[backend.address])).await;
     // The kernel chooses the worker, but two of three connections must share one.
     let mut clients = Vec::new();
     for _ in 0..3 {
-        let client = http2::Client::connect(rig.address("edge")).await;
+        let client = http2::Client::connect(proxy.address("edge")).await;
         assert_eq!(client.get("/").await.status, 200);
         clients.push(client);
     }

@@ -28,16 +28,18 @@ fn connections(backend: &Backend) -> Vec<usize> {
 async fn max_requests_per_connection_limits_reuse() {
     let backend = Backend::with_body("hi").await;
     let limit = "connections: { max_requests_per_connection: 2 }";
-    let rig = TestProxy::start(&config("", limit, &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", limit, &[backend.address])).await;
     // One client is served by one worker, and so by one pool.
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     for _ in 0..5 {
         get(&mut client).await;
     }
     assert_eq!(connections(&backend), [0, 0, 1, 1, 2]);
-    rig.wait_for_metric("cluster_upstream_cx_total", "", 3.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_total", "", 3.0)
         .await;
-    rig.wait_for_metric("cluster_upstream_cx_active", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_active", "", 1.0)
         .await;
 }
 
@@ -45,14 +47,15 @@ async fn max_requests_per_connection_limits_reuse() {
 async fn an_expired_connection_is_closed_instead_of_reused() {
     let backend = Backend::with_body("hi").await;
     let limit = "connections: { max_connection_duration: 20ms }";
-    let rig = TestProxy::start(&config("", limit, &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", limit, &[backend.address])).await;
+    let mut client = proxy.connect().await;
     get(&mut client).await;
     // After this the connection has certainly expired.
     sleep(Duration::from_millis(25)).await;
     get(&mut client).await;
     assert_eq!(connections(&backend), [0, 1]);
-    rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_active", "", 0.0)
         .await;
 }
 
@@ -81,8 +84,8 @@ async fn max_requests_per_connection_limits_http2_streams() {
         let backend = connection_numbering_upstream().await;
         let limit =
             format!("http: h2\nconnections: {{ max_requests_per_connection: {max_requests} }}");
-        let rig = TestProxy::start(&config("", &limit, &[backend.address])).await;
-        let mut client = rig.connect().await;
+        let proxy = TestProxy::start(&config("", &limit, &[backend.address])).await;
+        let mut client = proxy.connect().await;
         let mut numbers = String::new();
         for _ in 0..5 {
             numbers += &connection_number(&mut client).await;
@@ -90,7 +93,8 @@ async fn max_requests_per_connection_limits_http2_streams() {
         assert_eq!(numbers, expected);
         // Exhausted connections are closed.
         let left = if max_requests == 2 { 1.0 } else { 0.0 };
-        rig.wait_for_metric("cluster_upstream_cx_active", "", left)
+        proxy
+            .wait_for_metric("cluster_upstream_cx_active", "", left)
             .await;
     }
 }
@@ -99,12 +103,13 @@ async fn max_requests_per_connection_limits_http2_streams() {
 async fn an_expired_http2_connection_is_closed_instead_of_reused() {
     let backend = connection_numbering_upstream().await;
     let limit = "http: h2\nconnections: { max_connection_duration: 20ms }";
-    let rig = TestProxy::start(&config("", limit, &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", limit, &[backend.address])).await;
+    let mut client = proxy.connect().await;
     assert_eq!(connection_number(&mut client).await, "0");
     sleep(Duration::from_millis(25)).await;
     assert_eq!(connection_number(&mut client).await, "1");
-    rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_active", "", 0.0)
         .await;
 }
 
@@ -127,8 +132,8 @@ async fn an_upstream_that_acknowledges_pings_keeps_its_connection() {
         while raw.next().await.is_some() {}
     })
     .await;
-    let rig = TestProxy::start(&config("", PINGS, &[backend.address])).await;
-    assert_eq!(rig.get("/").await.status, 204);
+    let proxy = TestProxy::start(&config("", PINGS, &[backend.address])).await;
+    assert_eq!(proxy.get("/").await.status, 204);
 }
 
 #[tokio::test]
@@ -139,15 +144,16 @@ async fn an_upstream_that_ignores_pings_loses_its_connection() {
     })
     .await;
     let route = "retry: { times: 0 }";
-    let rig = TestProxy::start(&config(route, PINGS, &[backend.address])).await;
-    let response = rig.get("/").await;
+    let proxy = TestProxy::start(&config(route, PINGS, &[backend.address])).await;
+    let response = proxy.get("/").await;
     assert_eq!(response.status, 502);
     assert!(
         response.head.contains("connection_terminated"),
         "{}",
         response.head
     );
-    rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_active", "", 0.0)
         .await;
 }
 
@@ -159,26 +165,30 @@ async fn closes_idle_connections_to_a_removed_endpoint_despite_an_in_flight_requ
     let backend = Backend::raw(|mut stream, number| async move {
         let mut buffer = Vec::new();
         while let Some(request) = read_request(&mut stream, &mut buffer, number).await {
-            let mut answer = ok("x");
+            let mut reply = ok("x");
             let is_long = request.head.contains(NEVER_ENDS);
-            answer.truncate(answer.len() - usize::from(is_long));
-            stream.write_all(&answer).await.unwrap();
+            reply.truncate(reply.len() - usize::from(is_long));
+            stream.write_all(&reply).await.unwrap();
         }
     })
     .await;
-    let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     // One connection stays on one worker.
-    let client = http2::Client::connect(rig.address("edge")).await;
-    let (response, _) = client.start(http2::ask("GET", NEVER_ENDS), true).await;
+    let client = http2::Client::connect(proxy.address("edge")).await;
+    let (response, _) = client
+        .start(http2::request_to("GET", NEVER_ENDS), true)
+        .await;
     let mut long = response.await.unwrap();
     assert_eq!(client.get("/").await.text(), "x");
-    rig.wait_for_metric("cluster_upstream_cx_active", "", 2.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_active", "", 2.0)
         .await;
     let next = Backend::with_body("next").await;
-    rig.apply(&config("", "", &[next.address])).await;
+    proxy.apply(&config("", "", &[next.address])).await;
     assert_eq!(client.get("/").await.text(), "next");
     // The connection of the long response, and the new one.
-    rig.wait_for_metric("cluster_upstream_cx_active", "", 2.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_active", "", 2.0)
         .await;
     assert!(!long.body_mut().is_end_stream());
 }
@@ -204,9 +214,11 @@ async fn at_the_limit_an_idle_connection_to_another_endpoint_is_closed() {
     ];
     let limit = "http: h2\nbalance: round_robin\nlimits: { connections: 2 }\nconnect_timeout: 1m";
     let endpoints = backends.each_ref().map(|backend| backend.address);
-    let rig = TestProxy::start(&config("", limit, &endpoints)).await;
-    let client = http2::Client::connect(rig.address("edge")).await;
-    let _long = client.start(http2::ask("GET", NEVER_ENDS), true).await;
+    let proxy = TestProxy::start(&config("", limit, &endpoints)).await;
+    let client = http2::Client::connect(proxy.address("edge")).await;
+    let _long = client
+        .start(http2::request_to("GET", NEVER_ENDS), true)
+        .await;
     // Every other request goes to the endpoint whose only stream is taken.
     for _ in 0..4 {
         assert_eq!(client.get("/").await.text(), "x");
@@ -217,17 +229,20 @@ async fn at_the_limit_an_idle_connection_to_another_endpoint_is_closed() {
 async fn a_starved_worker_does_not_take_a_connection_that_is_in_use() {
     let backend = responding_or_hanging(server::Builder::new()).await;
     let limit = "http: h2\nlimits: { connections: 1 }\nconnect_timeout: 1m";
-    let rig = TestProxy::start(&config("", limit, &[backend.address])).await;
-    let first = http2::Client::connect(rig.address("edge")).await;
-    let _long = first.start(http2::ask("GET", NEVER_ENDS), true).await;
-    rig.wait_for_metric("cluster_upstream_cx_active", "", 1.0)
+    let proxy = TestProxy::start(&config("", limit, &[backend.address])).await;
+    let first = http2::Client::connect(proxy.address("edge")).await;
+    let _long = first
+        .start(http2::request_to("GET", NEVER_ENDS), true)
+        .await;
+    proxy
+        .wait_for_metric("cluster_upstream_cx_active", "", 1.0)
         .await;
     // Connect until a client lands on the other worker.
     let mut others = Vec::new();
-    while rig.metric("cluster_upstream_rq_pending_active", "") == 0.0 {
+    while proxy.metric("cluster_upstream_rq_pending_active", "") == 0.0 {
         assert!(others.len() < 100, "all clients landed on the same worker");
-        let other = http2::Client::connect(rig.address("edge")).await;
-        let request = other.start(http2::ask("GET", "/"), true).await;
+        let other = http2::Client::connect(proxy.address("edge")).await;
+        let request = other.start(http2::request_to("GET", "/"), true).await;
         others.push((other, request));
         sleep(Duration::from_millis(10)).await;
     }
@@ -246,12 +261,13 @@ async fn at_the_limit_only_as_many_idle_connections_close_as_needed() {
     }
     let limit = "http: h2\nbalance: round_robin\nlimits: { connections: 3 }";
     let endpoints: Vec<_> = backends.iter().map(|backend| backend.address).collect();
-    let rig = TestProxy::start(&config("", limit, &endpoints)).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", limit, &endpoints)).await;
+    let mut client = proxy.connect().await;
     for _ in &backends {
         connection_number(&mut client).await;
     }
-    rig.wait_for_metric("cluster_upstream_cx_active", "", 3.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_active", "", 3.0)
         .await;
 }
 
@@ -264,8 +280,8 @@ async fn a_connection_whose_204_announces_a_body_is_not_reused() {
     ] {
         let response = format!("HTTP/1.1 204 No Content\r\n{field}\r\n\r\n");
         let backend = Backend::http(move |_| response.clone().into_bytes()).await;
-        let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-        let mut client = rig.connect().await;
+        let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+        let mut client = proxy.connect().await;
         for _ in 0..2 {
             client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
             assert!(client.head().await.unwrap().starts_with("HTTP/1.1 204"));

@@ -37,26 +37,26 @@ fn endpoint(address: SocketAddr) -> Endpoint {
 }
 
 /// Sets the discovered endpoints and waits until the cluster manager has published them.
-async fn discover(rig: &TestProxy, addresses: &[SocketAddr]) {
+async fn discover(proxy: &TestProxy, addresses: &[SocketAddr]) {
     let endpoints: Arc<[Endpoint]> = addresses.iter().copied().map(endpoint).collect();
-    let wanted = endpoints.len();
-    rig.server.set_discovered([(service("shop"), endpoints)]);
+    let expected = endpoints.len();
+    proxy.server.set_discovered([(service("shop"), endpoints)]);
     let served = || {
-        let cluster = rig.server.cluster("default/web").unwrap();
-        cluster.endpoints.len() == wanted
+        let cluster = proxy.server.cluster("default/web").unwrap();
+        cluster.endpoints.len() == expected
     };
     eventually("the endpoints to be published", served).await;
 }
 
 /// Waits until requests consistently get the expected status and body.
-async fn wait_for_responses(rig: &TestProxy, expected: (u16, &str)) {
+async fn wait_for_responses(proxy: &TestProxy, status: u16, body: &str) {
     let deadline = Instant::now() + TIMEOUT;
     // A connection may land on either worker; a streak of them covers both.
     let mut streak = 0;
     while streak < 16 {
-        let response = rig.get("/").await;
-        let good = (response.status, response.text()) == expected
-            || response.status == 503 && expected.0 == 503;
+        let response = proxy.get("/").await;
+        let good = (response.status, response.text()) == (status, body)
+            || response.status == 503 && status == 503;
         streak = if good { streak + 1 } else { 0 };
         assert!(
             Instant::now() < deadline,
@@ -73,29 +73,31 @@ async fn an_endpoint_serves_from_its_discovery_until_its_removal() {
         Backend::with_body("blue").await,
         Backend::with_body("green").await,
     ];
-    let rig = TestProxy::start(EDGE).await;
+    let proxy = TestProxy::start(EDGE).await;
     // There are no endpoints yet.
-    let response = rig.get("/").await;
+    let response = proxy.get("/").await;
     assert_eq!(response.status, 503);
     assert!(
         response.header("proxy-status")[0].contains("destination_unavailable"),
         "{}",
         response.head
     );
-    discover(&rig, &[blue.address]).await;
-    wait_for_responses(&rig, (200, "blue")).await;
-    rig.wait_for_metric("cluster_membership_endpoints", "default/web", 1.0)
+    discover(&proxy, &[blue.address]).await;
+    wait_for_responses(&proxy, 200, "blue").await;
+    proxy
+        .wait_for_metric("cluster_membership_endpoints", "default/web", 1.0)
         .await;
-    discover(&rig, &[green.address]).await;
-    wait_for_responses(&rig, (200, "green")).await;
+    discover(&proxy, &[green.address]).await;
+    wait_for_responses(&proxy, 200, "green").await;
     // Another service's endpoints have no effect.
-    rig.server
+    proxy
+        .server
         .set_discovered([(service("other"), [endpoint(blue.address)].into())]);
-    wait_for_responses(&rig, (200, "green")).await;
-    discover(&rig, &[]).await;
-    wait_for_responses(&rig, (503, "")).await;
+    wait_for_responses(&proxy, 200, "green").await;
+    discover(&proxy, &[]).await;
+    wait_for_responses(&proxy, 503, "").await;
     assert_eq!(
-        rig.metric("cluster_membership_endpoints", "default/web"),
+        proxy.metric("cluster_membership_endpoints", "default/web"),
         0.0
     );
 }
@@ -106,24 +108,25 @@ async fn a_new_cluster_starts_with_the_endpoints_already_discovered() {
         Backend::with_body("blue").await,
         Backend::with_body("green").await,
     ];
-    let mut rig =
+    let mut proxy =
         TestProxy::start(&EDGE.replace("service: shop", "endpoints: [10.255.255.1:1]")).await;
-    rig.server.set_discovered([
+    proxy.server.set_discovered([
         (service("shop"), [endpoint(blue.address)].into()),
         (service("other"), [endpoint(green.address)].into()),
     ]);
-    rig.apply(EDGE).await;
-    assert_eq!(rig.get("/").await.text(), "blue", "on its first request");
+    proxy.apply(EDGE).await;
+    assert_eq!(proxy.get("/").await.text(), "blue", "on its first request");
     // Another service, then a list, then the service again.
-    rig.apply(&EDGE.replace("service: shop", "service: other"))
+    proxy
+        .apply(&EDGE.replace("service: shop", "service: other"))
         .await;
-    assert_eq!(rig.get("/").await.text(), "green");
+    assert_eq!(proxy.get("/").await.text(), "green");
     let list = format!("endpoints: [\"{}\"]", green.address);
-    rig.apply(&EDGE.replace("service: shop", &list)).await;
-    rig.server.set_discovered([(service("shop"), [].into())]);
-    assert_eq!(rig.get("/").await.text(), "green");
-    rig.apply(EDGE).await;
-    assert_eq!(rig.get("/").await.status, 503);
+    proxy.apply(&EDGE.replace("service: shop", &list)).await;
+    proxy.server.set_discovered([(service("shop"), [].into())]);
+    assert_eq!(proxy.get("/").await.text(), "green");
+    proxy.apply(EDGE).await;
+    assert_eq!(proxy.get("/").await.status, 503);
 }
 
 #[tokio::test]
@@ -136,9 +139,9 @@ async fn static_and_discovered_endpoints_are_merged_without_duplicates() {
         "service: shop\nbalance: round_robin\nendpoints: [\"{}\"]",
         blue.address
     );
-    let rig = TestProxy::start(&EDGE.replace("service: shop", &list)).await;
-    assert_eq!(rig.get("/").await.text(), "blue");
-    rig.server.set_discovered([(
+    let proxy = TestProxy::start(&EDGE.replace("service: shop", &list)).await;
+    assert_eq!(proxy.get("/").await.text(), "blue");
+    proxy.server.set_discovered([(
         service("shop"),
         [
             endpoint(blue.address),
@@ -147,19 +150,19 @@ async fn static_and_discovered_endpoints_are_merged_without_duplicates() {
         ]
         .into(),
     )]);
-    let two = || rig.server.cluster("default/web").unwrap().endpoints.len() == 2;
+    let two = || proxy.server.cluster("default/web").unwrap().endpoints.len() == 2;
     eventually("two endpoints", two).await;
-    let cluster = rig.server.cluster("default/web").unwrap();
+    let cluster = proxy.server.cluster("default/web").unwrap();
     let sources: Vec<String> = cluster
         .endpoints
         .iter()
         .map(|e| e.source.to_string())
         .collect();
     assert_eq!(sources, ["written", "registered as 1"]);
-    for wanted in ["green", "blue"] {
+    for expected in ["green", "blue"] {
         let deadline = Instant::now() + TIMEOUT;
-        while rig.get("/").await.text() != wanted {
-            assert!(Instant::now() < deadline, "never {wanted}");
+        while proxy.get("/").await.text() != expected {
+            assert!(Instant::now() < deadline, "never {expected}");
         }
     }
 }
@@ -168,13 +171,13 @@ async fn static_and_discovered_endpoints_are_merged_without_duplicates() {
 async fn an_in_flight_request_outlives_its_endpoint_and_remaining_endpoints_keep_connections() {
     let gate = Arc::new(Semaphore::new(0));
     let (held, started) = (gate.clone(), Arc::new(Semaphore::new(0)));
-    let begins = started.clone();
+    let build_started = started.clone();
     let slow = Backend::raw(move |mut stream: TcpStream, number| {
-        let (held, begins) = (held.clone(), begins.clone());
+        let (held, build_started) = (held.clone(), build_started.clone());
         async move {
             let mut request = [0; 512];
             assert!(stream.read(&mut request).await.unwrap() > 0);
-            begins.add_permits(1);
+            build_started.add_permits(1);
             // A worker without the update may send more requests here. Do not block those.
             if number == 0 {
                 held.acquire().await.unwrap().forget();
@@ -184,41 +187,42 @@ async fn an_in_flight_request_outlives_its_endpoint_and_remaining_endpoints_keep
     })
     .await;
     let stays = Backend::with_body("stays").await;
-    let rig = TestProxy::start(EDGE).await;
-    discover(&rig, &[slow.address]).await;
+    let proxy = TestProxy::start(EDGE).await;
+    discover(&proxy, &[slow.address]).await;
     let in_flight = async {
-        let response = rig.get("/").await;
+        let response = proxy.get("/").await;
         assert_eq!((response.status, response.text()), (200, "slow"));
     };
     let change = async {
         let _permit = timeout(TIMEOUT, started.acquire()).await.unwrap().unwrap();
-        discover(&rig, &[stays.address]).await;
-        wait_for_responses(&rig, (200, "stays")).await;
+        discover(&proxy, &[stays.address]).await;
+        wait_for_responses(&proxy, 200, "stays").await;
         gate.add_permits(1);
     };
     tokio::join!(in_flight, change);
     // A downstream connection stays on one worker, and so uses one pool.
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     let mut get = async || {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         client.response().await.text().to_owned()
     };
     assert_eq!(get().await, "stays");
     let before = stays.seen().last().unwrap().connection;
-    let count = rig.metric("cluster_upstream_cx_total", "default/web");
+    let count = proxy.metric("cluster_upstream_cx_total", "default/web");
     // Add an endpoint whose lower priority gets it no traffic.
     let mut far = endpoint(fresh_address());
     far.priority = 1;
-    rig.server
+    proxy
+        .server
         .set_discovered([(service("shop"), [endpoint(stays.address), far].into())]);
-    let two = || rig.server.cluster("default/web").unwrap().endpoints.len() == 2;
+    let two = || proxy.server.cluster("default/web").unwrap().endpoints.len() == 2;
     eventually("two endpoints", two).await;
     for _ in 0..8 {
         assert_eq!(get().await, "stays");
     }
     assert_eq!(stays.seen().last().unwrap().connection, before);
     assert_eq!(
-        rig.metric("cluster_upstream_cx_total", "default/web"),
+        proxy.metric("cluster_upstream_cx_total", "default/web"),
         count
     );
 }
@@ -228,20 +232,20 @@ async fn an_ejection_survives_the_discovery_of_another_endpoint() {
     let bad = Backend::http(|_| status(500, "")).await;
     let good = Backend::with_body("good").await;
     let outlier = "service: shop\npanic_threshold: 0\noutlier: { base_ejection_time: 300s }";
-    let rig = TestProxy::start(&EDGE.replace("service: shop", outlier)).await;
-    discover(&rig, &[bad.address]).await;
+    let proxy = TestProxy::start(&EDGE.replace("service: shop", outlier)).await;
+    discover(&proxy, &[bad.address]).await;
     let active = "cluster_outlier_detection_ejections_active";
     let deadline = Instant::now() + TIMEOUT;
-    while rig.metric(active, "") != 1.0 {
+    while proxy.metric(active, "") != 1.0 {
         assert!(Instant::now() < deadline, "never ejected");
-        rig.get("/").await;
+        proxy.get("/").await;
     }
-    discover(&rig, &[bad.address, good.address]).await;
-    wait_for_responses(&rig, (200, "good")).await;
-    assert!(rig.server.ejection("default/web", bad.address).is_some());
+    discover(&proxy, &[bad.address, good.address]).await;
+    wait_for_responses(&proxy, 200, "good").await;
+    assert!(proxy.server.ejection("default/web", bad.address).is_some());
     // Removing an endpoint clears its ejection.
-    discover(&rig, &[good.address]).await;
-    assert!(rig.server.ejection("default/web", bad.address).is_none());
+    discover(&proxy, &[good.address]).await;
+    assert!(proxy.server.ejection("default/web", bad.address).is_none());
 }
 
 #[tokio::test]
@@ -251,16 +255,16 @@ async fn hash_tables_follow_discovery() {
         Backend::with_body("green").await,
     ];
     for balance in ["maglev", "ring_hash"] {
-        let rig = TestProxy::start(&EDGE.replace(
+        let proxy = TestProxy::start(&EDGE.replace(
             "service: shop",
             &format!("service: shop\nbalance: {balance}"),
         ))
         .await;
-        assert_eq!(rig.get("/").await.status, 503);
-        discover(&rig, &[blue.address]).await;
-        wait_for_responses(&rig, (200, "blue")).await;
-        discover(&rig, &[green.address]).await;
-        wait_for_responses(&rig, (200, "green")).await;
+        assert_eq!(proxy.get("/").await.status, 503);
+        discover(&proxy, &[blue.address]).await;
+        wait_for_responses(&proxy, 200, "blue").await;
+        discover(&proxy, &[green.address]).await;
+        wait_for_responses(&proxy, 200, "green").await;
     }
 }
 
@@ -275,12 +279,12 @@ async fn a_tcp_session_outlives_its_endpoint() {
     .await;
     let yaml = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: web\n\
         ---\nkind: Cluster\nname: web\nservice: shop\n";
-    let rig = TestProxy::start(yaml).await;
-    discover(&rig, &[echo.address]).await;
+    let proxy = TestProxy::start(yaml).await;
+    discover(&proxy, &[echo.address]).await;
     // Retry until the worker that accepts the connection has the endpoint.
     let deadline = Instant::now() + TIMEOUT;
     let mut session = loop {
-        if let Ok(mut stream) = TcpStream::connect(rig.address("edge")).await
+        if let Ok(mut stream) = TcpStream::connect(proxy.address("edge")).await
             && stream.write_all(b"a").await.is_ok()
             && stream.read_exact(&mut [0]).await.is_ok()
         {
@@ -288,9 +292,9 @@ async fn a_tcp_session_outlives_its_endpoint() {
         }
         assert!(Instant::now() < deadline, "no session");
     };
-    discover(&rig, &[]).await;
+    discover(&proxy, &[]).await;
     // New connections fail. The reset may arrive before the connect completes.
-    while let Ok(mut stream) = TcpStream::connect(rig.address("edge")).await {
+    while let Ok(mut stream) = TcpStream::connect(proxy.address("edge")).await {
         let mut byte = [0];
         let sent = stream.write_all(b"a").await;
         if sent.is_err() || stream.read_exact(&mut byte).await.is_err() {

@@ -36,30 +36,32 @@ fn config(route: &str, cluster: &str) -> String {
 async fn host_from_endpoint_sends_the_dns_name() {
     let backend = Backend::with_body("ok").await;
     let endpoints = "endpoints: ['api.test:80']";
-    let mut rig = TestProxy::start(&config("to: web", endpoints)).await;
+    let mut proxy = TestProxy::start(&config("to: web", endpoints)).await;
     assert_eq!(
-        rig.get("/").await.status,
+        proxy.get("/").await.status,
         503,
         "the name is not resolved yet"
     );
-    rig.server
+    proxy
+        .server
         .set_discovered([resolved("api.test:80", backend.address)]);
     // A new config starts with the endpoints resolved earlier.
-    rig.apply(&config(
-        "{ to: web, rewrite: { host_from_endpoint: true } }",
-        "endpoints: [{ address: 'api.test:80', weight: 3, zone: b }]",
-    ))
-    .await;
-    assert_eq!(rig.get("/").await.status, 200);
+    proxy
+        .apply(&config(
+            "{ to: web, rewrite: { host_from_endpoint: true } }",
+            "endpoints: [{ address: 'api.test:80', weight: 3, zone: b }]",
+        ))
+        .await;
+    assert_eq!(proxy.get("/").await.status, 200);
     assert_eq!(backend.seen()[0].header("host"), ["api.test"]);
-    let cluster = rig.server.cluster("default/web").unwrap();
+    let cluster = proxy.server.cluster("default/web").unwrap();
     assert_eq!(cluster.endpoints[0].weight, 3);
     assert_eq!(cluster.endpoints[0].zone.as_deref(), Some("b"));
     // An endpoint without a DNS name gets the client's host.
     let address = format!("endpoints: ['{}']", backend.address);
     let rewrites = "{ to: web, rewrite: { host_from_endpoint: true } }";
-    rig.apply(&config(rewrites, &address)).await;
-    assert_eq!(rig.get("/").await.status, 200);
+    proxy.apply(&config(rewrites, &address)).await;
+    assert_eq!(proxy.get("/").await.status, 200);
     assert_ne!(backend.seen()[1].header("host"), ["api.test"]);
 }
 
@@ -77,8 +79,8 @@ async fn the_certificate_must_match_the_dns_name() {
         let tls = format!("tls: {{ trusted_ca: {} }}", ca.ca().display());
         config("to: web", &format!("endpoints: ['{name}']\n{tls}"))
     };
-    let mut rig = TestProxy::start(&cluster("api.example:443")).await;
-    rig.server.set_discovered([
+    let mut proxy = TestProxy::start(&cluster("api.example:443")).await;
+    proxy.server.set_discovered([
         resolved("api.example:443", backend.address),
         resolved("other.example:443", backend.address),
     ]);
@@ -87,8 +89,8 @@ async fn the_certificate_must_match_the_dns_name() {
         ("api.example:443", 200),
         ("other.example:443", 503),
     ] {
-        rig.apply(&cluster(name)).await;
-        let response = rig.get("/").await;
+        proxy.apply(&cluster(name)).await;
+        let response = proxy.get("/").await;
         assert_eq!(response.status, status, "{name}: {}", response.head);
     }
 
@@ -99,16 +101,16 @@ async fn the_certificate_must_match_the_dns_name() {
         ("to: web", 503),
         ("{ to: web, rewrite: { host_from_endpoint: true } }", 200),
     ] {
-        rig.apply(&config(route, &cluster)).await;
-        assert_eq!(rig.get("/").await.status, status, "{route}");
+        proxy.apply(&config(route, &cluster)).await;
+        assert_eq!(proxy.get("/").await.status, status, "{route}");
     }
 
     // A connection verified for the client's host is not reused for the endpoint's own name.
     let routes =
         "{ match: { path: /own }, to: web, rewrite: { host_from_endpoint: true } }\n  - to: web";
     let cluster = cluster.replace("['api.example", "['other.example");
-    rig.apply(&config(routes, &cluster)).await;
-    let mut client = rig.connect().await;
+    proxy.apply(&config(routes, &cluster)).await;
+    let mut client = proxy.connect().await;
     for (path, status) in [("/", 200), ("/own", 503)] {
         let request = format!("GET {path} HTTP/1.1\r\nhost: api.example\r\n\r\n");
         client.send(&request).await;

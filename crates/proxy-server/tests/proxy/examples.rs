@@ -37,13 +37,13 @@ impl Example {
         let resources = parse_documents(name, text).unwrap();
         let resources = resources.iter();
         let mut resources: Vec<Value> = resources
-            .map(|one| serde_json::from_slice(&one.canonical_json()).unwrap())
+            .map(|item| serde_json::from_slice(&item.canonical_json()).unwrap())
             .collect();
-        let proof = Identity::of(&resources);
+        let tls_identity = Identity::of(&resources);
         let passthrough = passthrough_clusters(&resources);
         let mut backends = Vec::new();
         for resource in &mut resources {
-            proof.substitute(resource);
+            tls_identity.substitute(resource);
             let fields = resource.as_object_mut().unwrap();
             fields.remove("nodes");
             match fields["kind"].as_str().unwrap() {
@@ -55,7 +55,7 @@ impl Example {
                     let cluster = fields["name"].as_str().unwrap().to_owned();
                     if let Some(tls) = fields.get_mut("tls") {
                         tls.as_object_mut().unwrap().remove("pinned_sha256");
-                        tls["trusted_ca"] = json!(proof.ca.ca());
+                        tls["trusted_ca"] = json!(tls_identity.ca.ca());
                     }
                     let terminates_tls =
                         fields.contains_key("tls") || passthrough.contains(&cluster);
@@ -65,7 +65,7 @@ impl Example {
                         let backend = match (terminates_tls, is_h2) {
                             (false, false) => named_upstream(&cluster).await,
                             (false, true) => named_h2_upstream(&cluster).await,
-                            (true, false) => named_tls_upstream(&cluster, &proof).await,
+                            (true, false) => named_tls_upstream(&cluster, &tls_identity).await,
                             (true, true) => {
                                 panic!("{name}: no upstream speaks HTTP/2 over TLS yet")
                             }
@@ -82,7 +82,7 @@ impl Example {
         }
         Self {
             resources,
-            identity: proof,
+            identity: tls_identity,
             _backends: backends,
         }
     }
@@ -102,16 +102,18 @@ impl Example {
     }
 
     fn of_kind(&self, kind: &str) -> impl Iterator<Item = &Value> {
-        self.resources.iter().filter(move |one| one["kind"] == kind)
+        self.resources
+            .iter()
+            .filter(move |item| item["kind"] == kind)
     }
 
     /// The http listeners that a virtual host attaches to.
     fn listeners<'a>(&'a self, host: &'a Value) -> impl Iterator<Item = &'a Value> {
         self.of_kind("Listener").filter(|listener| {
             let name = listener["name"].as_str().unwrap();
-            let own = |one: &Value| one.as_str().unwrap().rsplit('/').next() == Some(name);
-            let wanted = host["listeners"].as_array();
-            listener["protocol"] == "http" && wanted.is_none_or(|all| all.iter().any(own))
+            let own = |item: &Value| item.as_str().unwrap().rsplit('/').next() == Some(name);
+            let expected = host["listeners"].as_array();
+            listener["protocol"] == "http" && expected.is_none_or(|all| all.iter().any(own))
         })
     }
 }
@@ -132,7 +134,7 @@ impl Identity {
     /// Substitutes this identity for every certificate file and Secret in `value`.
     fn substitute(&self, value: &mut Value) {
         if let Value::Array(all) = value {
-            return all.iter_mut().for_each(|one| self.substitute(one));
+            return all.iter_mut().for_each(|item| self.substitute(item));
         }
         for (field, value) in value.as_object_mut().into_iter().flatten() {
             let own = match field.as_str() {
@@ -162,14 +164,14 @@ impl Identity {
 /// Collects the names that the certificate must cover.
 fn names_in(value: &Value, names: &mut BTreeSet<String>) {
     if let Value::Array(all) = value {
-        return all.iter().for_each(|one| names_in(one, names));
+        return all.iter().for_each(|item| names_in(item, names));
     }
     for (field, value) in value.as_object().into_iter().flatten() {
-        let (one, all) = (value.as_str(), value.as_array());
+        let (item, all) = (value.as_str(), value.as_array());
         let all = all.into_iter().flatten().filter_map(Value::as_str);
         match field.as_str() {
             "domains" | "sni" | "subject_alt_names" | "server_names" => {
-                let named = one.into_iter().chain(all);
+                let named = item.into_iter().chain(all);
                 let named = named.filter(|name| !name.ends_with(".*") && *name != "*");
                 names.extend(named.map(|name| name.replace("/*", "/web")));
             }
@@ -181,7 +183,7 @@ fn names_in(value: &Value, names: &mut BTreeSet<String>) {
 /// The clusters behind TLS passthrough listeners.
 fn passthrough_clusters(resources: &[Value]) -> BTreeSet<String> {
     let listeners = resources.iter();
-    let listeners = listeners.filter(|one| one["protocol"] == "tls_passthrough");
+    let listeners = listeners.filter(|item| item["protocol"] == "tls_passthrough");
     let all = listeners.flat_map(|listener| {
         let routes = listener["routes"].as_array().into_iter().flatten();
         let to = routes.map(|route| &route["to"]).chain([&listener["to"]]);
@@ -229,11 +231,11 @@ async fn named_h2_upstream(cluster: &str) -> Backend {
     .await
 }
 
-async fn named_tls_upstream(cluster: &str, proof: &Identity) -> Backend {
+async fn named_tls_upstream(cluster: &str, identity: &Identity) -> Backend {
     let name = cluster.to_owned();
-    let acceptor = proof
+    let acceptor = identity
         .ca
-        .server_with_alpn(&proof.pair, &["http/1.1", "acme-tls/1"]);
+        .server_with_alpn(&identity.pair, &["http/1.1", "acme-tls/1"]);
     let open = move |stream| {
         let accept = acceptor.accept(stream);
         async move { accept.await.ok() }
@@ -243,11 +245,11 @@ async fn named_tls_upstream(cluster: &str, proof: &Identity) -> Backend {
 
 /// The clusters that a `to` names.
 fn targets(to: &Value) -> Vec<String> {
-    let name = |one: &Value| one.as_str().unwrap().to_owned();
+    let name = |item: &Value| item.as_str().unwrap().to_owned();
     match to {
         Value::Object(weighted) => weighted.keys().cloned().collect(),
-        Value::Array(all) => all.iter().map(|one| name(&one["cluster"])).collect(),
-        one => vec![name(one)],
+        Value::Array(all) => all.iter().map(|item| name(&item["cluster"])).collect(),
+        item => vec![name(item)],
     }
 }
 
@@ -256,28 +258,28 @@ async fn expect(
     example: &Example,
     listener: &Value,
     host: &Value,
-    wanted: &Value,
+    expected: &Value,
 ) -> Result<(), String> {
     let domains = host["domains"].as_array().unwrap().iter();
     let mut domains = domains.map(|domain| domain.as_str().unwrap());
     let exact = domains.find(|domain| !domain.contains('*'));
-    let authority = wanted["host"].as_str().or(exact).unwrap_or("localhost");
-    let method = wanted["method"].as_str().unwrap_or("GET");
+    let authority = expected["host"].as_str().or(exact).unwrap_or("localhost");
+    let method = expected["method"].as_str().unwrap_or("GET");
     let mut request = format!(
         "{method} {} HTTP/1.1\r\nhost: {authority}\r\n",
-        wanted["get"].as_str().unwrap()
+        expected["get"].as_str().unwrap()
     );
-    for (name, value) in wanted["headers"].as_object().into_iter().flatten() {
+    for (name, value) in expected["headers"].as_object().into_iter().flatten() {
         request += &format!("{name}: {}\r\n", value.as_str().unwrap());
     }
     request += "\r\n";
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let response = example.send(listener, authority, &request).await;
-        let holds = if let Some(to) = wanted["to"].as_str() {
+        let holds = if let Some(to) = expected["to"].as_str() {
             // With a weighted split, other clusters may respond first.
             response.text() == to.rsplit('/').next().unwrap()
-        } else if let Some(url) = wanted["redirect"].as_str() {
+        } else if let Some(url) = expected["redirect"].as_str() {
             // Expectations are written for plaintext requests.
             let over_tls = url.replacen("http:", "https:", 1);
             let url = if listener["tls"].is_null() {
@@ -287,13 +289,13 @@ async fn expect(
             };
             response.header("location") == [url]
         } else {
-            response.status == wanted["status"].as_u64().unwrap_or(404) as u16
+            response.status == expected["status"].as_u64().unwrap_or(404) as u16
         };
         if holds {
             return Ok(());
         }
         if Instant::now() > deadline {
-            return Err(format!("{wanted}: {}", response.head));
+            return Err(format!("{expected}: {}", response.head));
         }
     }
 }
@@ -301,11 +303,11 @@ async fn expect(
 /// Checks that each passthrough route's ClientHello reaches its cluster.
 async fn check_passthrough(example: &Example, listener: &Value) {
     let routes = listener["routes"].as_array().unwrap().iter();
-    let asked = routes.map(|route| {
+    let route_hellos = routes.map(|route| {
         let (names, alpn) = (&route["match"]["server_names"], &route["match"]["alpn"]);
         (names[0].as_str(), alpn[0].as_str(), &route["to"])
     });
-    for (name, alpn, to) in asked.chain([(None, None, &listener["to"])]) {
+    for (name, alpn, to) in route_hellos.chain([(None, None, &listener["to"])]) {
         let mut config = example.identity.ca.client(None);
         config.alpn_protocols = alpn
             .map(|alpn| alpn.as_bytes().to_vec())
@@ -355,7 +357,7 @@ async fn every_example_meets_its_expectations() {
         let text = std::fs::read_to_string(&path).unwrap();
         let example = Example::read(&name, &text).await;
         let config: Vec<_> = example.resources.iter().map(Value::to_string).collect();
-        let _rig = TestProxy::start(&config.join("\n---\n")).await;
+        let _proxy = TestProxy::start(&config.join("\n---\n")).await;
         let mut covered = BTreeSet::new();
         for host in example
             .of_kind("VirtualHost")
@@ -364,8 +366,8 @@ async fn every_example_meets_its_expectations() {
             let expected = host["expect"].as_array();
             let expected = expected.unwrap_or_else(|| panic!("{name}: add `expect` to {host}"));
             for listener in example.listeners(host) {
-                for wanted in expected {
-                    let found = expect(&example, listener, host, wanted).await;
+                for expectation in expected {
+                    let found = expect(&example, listener, host, expectation).await;
                     found.unwrap_or_else(|error| panic!("{name}: {error}"));
                 }
                 covered.insert(address(listener));

@@ -6,8 +6,8 @@ use crate::harness::{Backend, Client, TestProxy, config, ok};
 
 /// Sends these bytes, asserts that the connection closes after a local reply, and returns its
 /// status.
-async fn rejected(rig: &TestProxy, bytes: &[u8]) -> u16 {
-    let mut client = rig.connect().await;
+async fn rejected(proxy: &TestProxy, bytes: &[u8]) -> u16 {
+    let mut client = proxy.connect().await;
     client.stream.write_all(bytes).await.unwrap();
     let response = client.response().await;
     assert_eq!(response.header("connection"), ["close"]);
@@ -20,9 +20,9 @@ async fn rejected(rig: &TestProxy, bytes: &[u8]) -> u16 {
 #[tokio::test]
 async fn rejects_ambiguous_requests_without_forwarding_anything() {
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     let smuggled = "GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n";
-    for (why, head) in [
+    for (case, head) in [
         (
             "cl and te",
             "content-length: 4\r\ntransfer-encoding: chunked\r\n",
@@ -51,21 +51,23 @@ async fn rejects_ambiguous_requests_without_forwarding_anything() {
         ("no colon", "transfer-encoding\r\n"),
     ] {
         let bytes = format!("POST / HTTP/1.1\r\nhost: a\r\n{head}\r\n0\r\n\r\n{smuggled}");
-        assert_eq!(rejected(&rig, bytes.as_bytes()).await, 400, "{why}");
+        assert_eq!(rejected(&proxy, bytes.as_bytes()).await, 400, "{case}");
     }
     assert!(backend.seen().is_empty(), "{:?}", backend.seen());
-    rig.wait_for_metric("http_downstream_rq_flags_total", "DPE", 14.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "DPE", 14.0)
         .await;
     let refused = "http_downstream_rq_refused_total";
-    rig.wait_for_metric(refused, "reason=\"malformed_head\"", 14.0)
+    proxy
+        .wait_for_metric(refused, "reason=\"malformed_head\"", 14.0)
         .await;
 }
 
 #[tokio::test]
 async fn rejects_malformed_requests() {
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    for (why, bytes, status) in [
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    for (case, bytes, status) in [
         ("no host", "GET / HTTP/1.1\r\n\r\n", 400),
         ("an empty host", "GET / HTTP/1.0\r\nhost:\r\n\r\n", 400),
         (
@@ -103,7 +105,7 @@ async fn rejects_malformed_requests() {
         ("no http", "hello there\r\n\r\n", 400),
         ("tls", "\u{16}\u{3}\u{1}\r\n\r\n", 400),
     ] {
-        assert_eq!(rejected(&rig, bytes.as_bytes()).await, status, "{why}");
+        assert_eq!(rejected(&proxy, bytes.as_bytes()).await, status, "{case}");
     }
     assert!(backend.seen().is_empty(), "{:?}", backend.seen());
 }
@@ -111,29 +113,29 @@ async fn rejects_malformed_requests() {
 #[tokio::test]
 async fn rejects_oversized_heads_and_targets() {
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     let huge = format!(
         "GET / HTTP/1.1\r\nhost: a\r\nx: {}\r\n\r\n",
         "y".repeat(70_000)
     );
-    assert_eq!(rejected(&rig, huge.as_bytes()).await, 431);
+    assert_eq!(rejected(&proxy, huge.as_bytes()).await, 431);
     let far = format!("GET /?{} HTTP/1.1\r\nhost: a\r\n\r\n", "y".repeat(70_000));
-    assert_eq!(rejected(&rig, far.as_bytes()).await, 414);
+    assert_eq!(rejected(&proxy, far.as_bytes()).await, 414);
     let endless = vec![b'a'; 70_000];
-    assert_eq!(rejected(&rig, &endless).await, 431);
+    assert_eq!(rejected(&proxy, &endless).await, 431);
     let many = format!(
         "GET / HTTP/1.1\r\nhost: a\r\n{}\r\n",
         "x: y\r\n".repeat(101)
     );
-    assert_eq!(rejected(&rig, many.as_bytes()).await, 431);
+    assert_eq!(rejected(&proxy, many.as_bytes()).await, 431);
     let target = format!("GET /{} HTTP/1.1\r\nhost: a\r\n\r\n", "y".repeat(20_000));
-    assert_eq!(rejected(&rig, target.as_bytes()).await, 414);
+    assert_eq!(rejected(&proxy, target.as_bytes()).await, 414);
 }
 
 #[tokio::test]
 async fn bad_chunks_end_both_connections() {
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     for chunks in [
         "x\r\n",
         "-1\r\n",
@@ -143,7 +145,7 @@ async fn bad_chunks_end_both_connections() {
     ] {
         let bytes =
             format!("POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n{chunks}");
-        assert_eq!(rejected(&rig, bytes.as_bytes()).await, 400, "{chunks:?}");
+        assert_eq!(rejected(&proxy, bytes.as_bytes()).await, 400, "{chunks:?}");
     }
     assert!(backend.seen().is_empty(), "{:?}", backend.seen());
 }
@@ -153,11 +155,11 @@ async fn a_partial_head_gets_408_and_an_idle_connection_is_closed() {
     let backend = Backend::with_body("hi").await;
     let yaml = config("", "", &[backend.address])
         + "---\nkind: Defaults\nname: default\nhead_timeout: 100ms\nidle_timeout: 150ms\n";
-    let rig = TestProxy::start(&yaml).await;
-    assert_eq!(rejected(&rig, b"GET / HTTP/1.1\r\nhost:").await, 408);
-    let mut silent = rig.connect().await;
+    let proxy = TestProxy::start(&yaml).await;
+    assert_eq!(rejected(&proxy, b"GET / HTTP/1.1\r\nhost:").await, 408);
+    let mut silent = proxy.connect().await;
     assert!(silent.is_closed().await);
-    let mut idle = rig.connect().await;
+    let mut idle = proxy.connect().await;
     idle.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(idle.response().await.status, 200);
     assert!(idle.is_closed().await);
@@ -165,7 +167,7 @@ async fn a_partial_head_gets_408_and_an_idle_connection_is_closed() {
 
 #[tokio::test]
 async fn malformed_responses_become_502() {
-    for answer in [
+    for reply in [
         "nonsense\r\n\r\n",
         "HTTP/1.1 abc OK\r\n\r\n",
         "HTTP/1.1 200 OK\r\ncontent-length: x\r\n\r\n",
@@ -174,18 +176,19 @@ async fn malformed_responses_become_502() {
         "HTTP/1.1 101 Switching Protocols\r\nupgrade: x\r\n\r\n",
         "HTTP/1.1 200 OK\r\na b: c\r\n\r\n",
     ] {
-        let backend = Backend::http(move |_| answer.into()).await;
-        let rig = TestProxy::start(&config(
+        let backend = Backend::http(move |_| reply.into()).await;
+        let proxy = TestProxy::start(&config(
             "retry: { when: [connect-failure], times: 1 }",
             "",
             &[backend.address],
         ))
         .await;
-        let response = rig.get("/").await;
-        assert_eq!(response.status, 502, "{answer:?}");
+        let response = proxy.get("/").await;
+        assert_eq!(response.status, 502, "{reply:?}");
         assert!(response.header("proxy-status")[0].contains("error=http_protocol_error"));
         assert!(!response.text().contains("127.0.0.1"), "internals");
-        rig.wait_for_metric("http_downstream_rq_flags_total", "\"UPE\"", 1.0)
+        proxy
+            .wait_for_metric("http_downstream_rq_flags_total", "\"UPE\"", 1.0)
             .await;
     }
 }
@@ -198,8 +201,8 @@ async fn a_response_with_both_framings_is_read_as_chunked_and_its_connection_clo
             .to_vec()
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     for _ in 0..2 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let response = client.response().await;
@@ -218,8 +221,8 @@ async fn bytes_after_a_response_never_reach_the_next_client() {
         bytes
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     for _ in 0..3 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert_eq!(client.response().await.text(), "mine");
@@ -239,8 +242,8 @@ async fn the_rest_of_an_unread_body_is_not_parsed_as_a_request() {
         tokio::time::sleep(crate::harness::TIMEOUT).await;
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = Client::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = Client::connect(proxy.address("edge")).await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n")
         .await;

@@ -9,7 +9,8 @@ use http::Response;
 
 use crate::harness::{Backend, TestProxy, config, eventually};
 use crate::http2::{
-    Call, Client, FullResponse, ask, echo, fields, read_all, read_response, send_all, upstream,
+    Call, Client, FullResponse, echo, fields, read_all, read_response, request_to, send_all,
+    upstream,
 };
 
 async fn start_proxy(backend: &Backend, route: &str) -> TestProxy {
@@ -19,7 +20,7 @@ async fn start_proxy(backend: &Backend, route: &str) -> TestProxy {
 }
 
 fn call() -> http::request::Builder {
-    let request = ask("POST", "/shop.Cart/Add").header("te", "trailers");
+    let request = request_to("POST", "/shop.Cart/Add").header("te", "trailers");
     request.header("content-type", "application/grpc")
 }
 
@@ -43,8 +44,8 @@ fn trailers_only(response: &FullResponse) -> (&str, &str) {
 #[tokio::test]
 async fn forwards_a_call_with_its_status() {
     let backend = upstream(server::Builder::new(), echo).await;
-    let rig = start_proxy(&backend, "").await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = start_proxy(&backend, "").await;
+    let client = Client::connect(proxy.address("edge")).await;
     let message = b"\0\0\0\0\x03abc";
     let status = fields(&[("grpc-status", "5"), ("grpc-message", "none")]);
     let response = client
@@ -55,8 +56,8 @@ async fn forwards_a_call_with_its_status() {
         (&response.body[..], response.trailers),
         (&message[..], Some(status))
     );
-    eventually("a line", || rig.log.lines().len() == 1).await;
-    assert_eq!(rig.log.lines()[0]["grpc_status"], 5);
+    eventually("a line", || proxy.log.lines().len() == 1).await;
+    assert_eq!(proxy.log.lines()[0]["grpc_status"], 5);
 }
 
 #[tokio::test]
@@ -75,12 +76,12 @@ async fn a_trailers_only_response_stays_trailers_only() {
         },
     )
     .await;
-    let rig = start_proxy(&backend, "").await;
-    let client = Client::connect(rig.address("edge")).await;
-    let answer = client.post(call(), b"x", None).await.unwrap();
-    assert_eq!(trailers_only(&answer), ("7", "no"));
-    eventually("a line", || rig.log.lines().len() == 1).await;
-    assert_eq!(rig.log.lines()[0]["grpc_status"], 7);
+    let proxy = start_proxy(&backend, "").await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let reply = client.post(call(), b"x", None).await.unwrap();
+    assert_eq!(trailers_only(&reply), ("7", "no"));
+    eventually("a line", || proxy.log.lines().len() == 1).await;
+    assert_eq!(proxy.log.lines()[0]["grpc_status"], 7);
 }
 
 #[tokio::test]
@@ -104,11 +105,11 @@ async fn retries_a_trailers_only_status_if_the_route_lists_it() {
         };
         let backend = upstream(server::Builder::new(), responses).await;
         let retry = format!("retry: {{ when: [{condition}], times: 2 }}");
-        let rig = start_proxy(&backend, &retry).await;
-        let client = Client::connect(rig.address("edge")).await;
-        let answer = client.post(call(), b"x", None).await.unwrap();
+        let proxy = start_proxy(&backend, &retry).await;
+        let client = Client::connect(proxy.address("edge")).await;
+        let reply = client.post(call(), b"x", None).await.unwrap();
         let status = if attempts == 3 { "0" } else { code };
-        assert_eq!(trailers_only(&answer).0, status, "{condition}");
+        assert_eq!(trailers_only(&reply).0, status, "{condition}");
         assert_eq!(count.load(Ordering::Relaxed), attempts);
     }
 }
@@ -129,10 +130,10 @@ async fn never_retries_a_status_in_trailers() {
         }
     };
     let backend = upstream(server::Builder::new(), responses).await;
-    let rig = start_proxy(&backend, "retry: { when: [unavailable], times: 2 }").await;
-    let client = Client::connect(rig.address("edge")).await;
-    let answer = client.post(call(), b"x", None).await.unwrap();
-    assert_eq!(answer.trailers, Some(fields(&[("grpc-status", "14")])));
+    let proxy = start_proxy(&backend, "retry: { when: [unavailable], times: 2 }").await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let reply = client.post(call(), b"x", None).await.unwrap();
+    assert_eq!(reply.trailers, Some(fields(&[("grpc-status", "14")])));
     assert_eq!(count.load(Ordering::Relaxed), 1);
 }
 
@@ -140,12 +141,12 @@ async fn never_retries_a_status_in_trailers() {
 async fn a_local_reply_to_a_call_is_a_grpc_status() {
     let backend = Backend::with_body("x").await;
     let yaml = config("", "http: h2", &["127.0.0.1:1".parse().unwrap()]).replace("\"*\"", "a");
-    let rig = TestProxy::start(&format!(
+    let proxy = TestProxy::start(&format!(
         "{yaml}---\nkind: Defaults\nname: default\naccess_log: json\n"
     ))
     .await;
     drop(backend);
-    let client = Client::connect(rig.address("edge")).await;
+    let client = Client::connect(proxy.address("edge")).await;
     let refused = read_response(client.start(call(), true).await.0)
         .await
         .unwrap();
@@ -163,8 +164,8 @@ async fn a_local_reply_to_a_call_is_a_grpc_status() {
         .await
         .unwrap();
     assert_eq!(trailers_only(&unknown), ("12", "no route matches"));
-    eventually("two lines", || rig.log.lines().len() == 2).await;
-    assert_eq!(rig.log.lines()[0]["grpc_status"], 14);
+    eventually("two lines", || proxy.log.lines().len() == 2).await;
+    assert_eq!(proxy.log.lines()[0]["grpc_status"], 14);
     // Other requests get the HTTP status.
     assert_eq!(client.get("/").await.status.as_u16(), 503);
 }
@@ -180,8 +181,8 @@ async fn a_direct_response_or_redirect_to_a_call_is_a_grpc_status() {
          - {{ respond: {{ status: 503, body: \"back at 100 %\" }} }}\n\
          ---\nkind: Defaults\naccess_log: json\n"
     );
-    let rig = TestProxy::start(&yaml).await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&yaml).await;
+    let client = Client::connect(proxy.address("edge")).await;
     for (path, expected) in [
         ("/a.B/C", ("14", "back at 100 %25")),
         ("/a.B/Moved", ("2", "")),
@@ -203,8 +204,8 @@ async fn a_direct_response_or_redirect_to_a_call_is_a_grpc_status() {
         (plain.status.as_u16(), plain.text()),
         (503, "back at 100 %")
     );
-    eventually("four lines", || rig.log.lines().len() == 4).await;
-    assert_eq!(rig.log.lines()[0]["grpc_status"], 14);
+    eventually("four lines", || proxy.log.lines().len() == 4).await;
+    assert_eq!(proxy.log.lines()[0]["grpc_status"], 14);
 }
 
 #[tokio::test]
@@ -219,8 +220,8 @@ async fn honours_grpc_timeout_up_to_the_route_limit() {
         ("timeout: 20ms", "1H"),
         ("timeout: 0s\n    grpc_timeout_max: 20ms", "1H"),
     ] {
-        let rig = start_proxy(&backend, route).await;
-        let client = Client::connect(rig.address("edge")).await;
+        let proxy = start_proxy(&backend, route).await;
+        let client = Client::connect(proxy.address("edge")).await;
         // The request is still open: the deadline counts from its start.
         let (response, _sending) = client
             .start(call().header("grpc-timeout", timeout), false)
@@ -242,8 +243,8 @@ async fn a_call_without_grpc_timeout_uses_the_route_timeout() {
         std::future::pending::<()>().await;
     })
     .await;
-    let rig = start_proxy(&backend, "timeout: 20ms\n    grpc_timeout_max: 1h").await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = start_proxy(&backend, "timeout: 20ms\n    grpc_timeout_max: 1h").await;
+    let client = Client::connect(proxy.address("edge")).await;
     let late = client.post(call(), b"x", None).await.unwrap();
     assert_eq!(trailers_only(&late).0, "14");
 }
@@ -288,8 +289,8 @@ async fn a_call_that_times_out_mid_response_ends_with_a_status() {
         ),
     ];
     let calls = ends.map(async |(route, timeout, code, message)| {
-        let rig = start_proxy(&backend, route).await;
-        let client = Client::connect(rig.address("edge")).await;
+        let proxy = start_proxy(&backend, route).await;
+        let client = Client::connect(proxy.address("edge")).await;
         let request = timeout
             .into_iter()
             .fold(call(), |call, it| call.header("grpc-timeout", it));
@@ -300,8 +301,8 @@ async fn a_call_that_times_out_mid_response_ends_with_a_status() {
             (MESSAGE, Some(status)),
             "{route}"
         );
-        eventually("a line", || rig.log.lines().len() == 1).await;
-        assert_eq!(rig.log.lines()[0]["grpc_status"].to_string(), code);
+        eventually("a line", || proxy.log.lines().len() == 1).await;
+        assert_eq!(proxy.log.lines()[0]["grpc_status"].to_string(), code);
     });
     let [one, two, three, four] = calls;
     tokio::join!(one, two, three, four);
@@ -318,21 +319,21 @@ async fn response_trailers_pass_under_any_name() {
     let backend = upstream(
         server::Builder::new(),
         |(request, mut respond): Call, _| async move {
-            let (_, came) = read_all(&mut request.into_body()).await.unwrap();
+            let (_, received) = read_all(&mut request.into_body()).await.unwrap();
             let mut trailers = fields(&TRAILERS);
             trailers.extend(fields(&[("content-length", "9")]));
             let stream = respond.send_response(Response::new(()), false).unwrap();
             send_all(
                 stream,
-                came.unwrap().len().to_string().into(),
+                received.unwrap().len().to_string().into(),
                 Some(trailers),
             )
             .await;
         },
     )
     .await;
-    let rig = start_proxy(&backend, "").await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = start_proxy(&backend, "").await;
+    let client = Client::connect(proxy.address("edge")).await;
     let response = client
         .post(call(), b"x", Some(fields(&TRAILERS)))
         .await
@@ -349,8 +350,8 @@ async fn an_upstream_reset_at_the_deadline_is_deadline_exceeded() {
     let backend = upstream(
         server::Builder::new(),
         |(request, mut respond): Call, _| async move {
-            let is_begun = request.headers().contains_key("x-begun");
-            let body = is_begun.then(|| respond.send_response(Response::new(()), false));
+            let is_started = request.headers().contains_key("x-started");
+            let body = is_started.then(|| respond.send_response(Response::new(()), false));
             let end = Instant::now() + Duration::from_millis(20);
             while Instant::now() < end {
                 tokio::task::yield_now().await;
@@ -360,9 +361,9 @@ async fn an_upstream_reset_at_the_deadline_is_deadline_exceeded() {
         },
     )
     .await;
-    let rig = start_proxy(&backend, "").await;
-    let client = Client::connect(rig.address("edge")).await;
-    for header in ["x-begun", "x-other"].repeat(20) {
+    let proxy = start_proxy(&backend, "").await;
+    let client = Client::connect(proxy.address("edge")).await;
+    for header in ["x-started", "x-other"].repeat(20) {
         let request = call().header("grpc-timeout", "20m").header(header, "1");
         let late = client.post(request, b"", None).await.unwrap();
         assert_eq!(

@@ -39,7 +39,7 @@ impl TestProxy {
     /// Like [`Self::start`], with custom options.
     pub(crate) async fn start_with(options: ProxyOptions, yaml: &str) -> Self {
         let log = Log::default();
-        let proxy = ProxyServer::start(ProxyOptions {
+        let server = ProxyServer::start(ProxyOptions {
             workers: match options.workers {
                 0 => 2,
                 count => count,
@@ -48,19 +48,19 @@ impl TestProxy {
             reload_interval: Duration::from_millis(10),
             ..options
         });
-        let mut rig = Self {
-            server: proxy.unwrap(),
+        let mut proxy = Self {
+            server: server.unwrap(),
             log,
             edge: fresh_address(),
             previous: None,
             outcomes: Vec::new(),
             revision: 0,
         };
-        let outcomes = rig.apply(yaml).await;
+        let outcomes = proxy.apply(yaml).await;
         for outcome in outcomes {
             outcome.result.unwrap();
         }
-        rig
+        proxy
     }
 
     /// Applies a config. `EDGE` in it stands for an address reserved for this proxy.
@@ -126,8 +126,8 @@ impl TestProxy {
 impl TestProxy {
     /// Waits until a metric has this value. A request is counted after its client has the response.
     pub(crate) async fn wait_for_metric(&self, name: &str, labels: &str, value: f64) {
-        let what = format!("{name} {labels} {value}");
-        eventually(&what, || self.metric(name, labels) == value).await;
+        let description = format!("{name} {labels} {value}");
+        eventually(&description, || self.metric(name, labels) == value).await;
     }
 }
 
@@ -162,10 +162,13 @@ pub(crate) fn config(route: &str, cluster: &str, endpoints: &[SocketAddr]) -> St
 }
 
 /// Waits until `condition` holds.
-pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting for: {description}"
+        );
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -366,7 +369,7 @@ pub(crate) fn ok(body: &str) -> Vec<u8> {
 /// A response with this status and body.
 pub(crate) fn status(status: u16, body: &str) -> Vec<u8> {
     let length = body.len();
-    format!("HTTP/1.1 {status} Said\r\ncontent-length: {length}\r\n\r\n{body}").into_bytes()
+    format!("HTTP/1.1 {status} Reason\r\ncontent-length: {length}\r\n\r\n{body}").into_bytes()
 }
 
 /// Reads one request with its body; `None` at the end of the connection.
@@ -541,12 +544,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// Whether the connection is closed or reset without further data.
     pub(crate) async fn is_closed(&mut self) -> bool {
         let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.buffer)).await;
-        matches!(read.expect("an end in time"), Ok(0) | Err(_)) && self.buffer.is_empty()
+        matches!(read.expect("the end of the stream in time"), Ok(0) | Err(_))
+            && self.buffer.is_empty()
     }
 
     /// Whether the connection is closed cleanly without further data.
     pub(crate) async fn is_closed_cleanly(&mut self) -> bool {
         let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.buffer)).await;
-        matches!(read.expect("an end in time"), Ok(0)) && self.buffer.is_empty()
+        matches!(read.expect("the end of the stream in time"), Ok(0)) && self.buffer.is_empty()
     }
 }

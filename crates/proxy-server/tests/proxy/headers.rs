@@ -3,10 +3,25 @@
 use crate::harness::{Backend, TestProxy, ok};
 use crate::http2;
 
+/// The `headers` setting at each config level.
+#[derive(Clone, Copy, Default)]
+struct Levels<'a> {
+    listener: &'a str,
+    host: &'a str,
+    route: &'a str,
+    cluster: &'a str,
+}
+
 /// A config with header edits on the listener, virtual host, route and cluster.
-fn config((edge, host, route, cluster): (&str, &str, &str, &str), backend: &Backend) -> String {
+fn config(levels: Levels<'_>, backend: &Backend) -> String {
+    let Levels {
+        listener,
+        host,
+        route,
+        cluster,
+    } = levels;
     format!(
-        "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\nheaders: {{ {edge} }}\n\
+        "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\nheaders: {{ {listener} }}\n\
          ---\nkind: VirtualHost\nname: all\ndomains: [\"*\"]\nheaders: {{ {host} }}\nroutes:\n\
          - {{ match: {{ path: /plain }}, to: bare }}\n\
          - {{ to: web, headers: {{ {route} }} }}\n\
@@ -19,14 +34,14 @@ fn config((edge, host, route, cluster): (&str, &str, &str, &str), backend: &Back
 #[tokio::test]
 async fn the_most_specific_request_edit_wins() {
     let backend = Backend::with_body("ok").await;
-    let levels = (
-        "request: { set: { x-who: edge, x-path: '%REQ(:path)%', x-edge: a } }",
-        "request: { set: { x-who: host }, add: { x-list: host }, remove: [x-edge, x-gone] }",
-        "request: { set: { x-who: route }, add: { x-list: route }, add_if_absent: { x-own: none, x-new: n } }",
-        "request: { set: { x-who: '%UPSTREAM_CLUSTER% 100%%' }, add: { x-list: '%REQ(x-none)%' } }",
-    );
-    let rig = TestProxy::start(&config(levels, &backend)).await;
-    let mut client = rig.connect().await;
+    let levels = Levels {
+        listener: "request: { set: { x-who: edge, x-path: '%REQ(:path)%', x-edge: a } }",
+        host: "request: { set: { x-who: host }, add: { x-list: host }, remove: [x-edge, x-gone] }",
+        route: "request: { set: { x-who: route }, add: { x-list: route }, add_if_absent: { x-own: none, x-new: n } }",
+        cluster: "request: { set: { x-who: '%UPSTREAM_CLUSTER% 100%%' }, add: { x-list: '%REQ(x-none)%' } }",
+    };
+    let proxy = TestProxy::start(&config(levels, &backend)).await;
+    let mut client = proxy.connect().await;
     let fields = "x-who: me\r\nx-list: me\r\nx-own: mine\r\nx-gone: 1\r\nX-Edge: 2\r\n";
     for path in ["/a/../b?c=d", "/plain"] {
         client
@@ -57,18 +72,18 @@ async fn the_most_specific_request_edit_wins() {
 #[tokio::test]
 async fn variables_expand_from_the_request_and_the_response() {
     let backend = Backend::http(|_| {
-        b"HTTP/1.1 201 Said\r\nserver: s\r\nx-powered-by: p\r\ncontent-length: 2\r\n\r\nok".into()
+        b"HTTP/1.1 201 Reason\r\nserver: s\r\nx-powered-by: p\r\ncontent-length: 2\r\n\r\nok".into()
     })
     .await;
-    let levels = (
-        "response: { remove: [server, x-powered-by], set: { x-id: '%REQ(X-Request-Id)%' } }",
-        "response: { set: { x-frame-options: DENY } }",
-        "request: { set: { x-seen: '%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT% %DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT% %PROTOCOL% %REQ(:METHOD)% %REQ(:authority)% %VIRTUAL_HOST_NAME%', x-at: '%START_TIME%' } }",
-        "response: { set: { x-from: '%UPSTREAM_HOST% %RESPONSE_CODE%' } }",
-    );
+    let levels = Levels {
+        listener: "response: { remove: [server, x-powered-by], set: { x-id: '%REQ(X-Request-Id)%' } }",
+        host: "response: { set: { x-frame-options: DENY } }",
+        route: "request: { set: { x-seen: '%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT% %DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT% %PROTOCOL% %REQ(:METHOD)% %REQ(:authority)% %VIRTUAL_HOST_NAME%', x-at: '%START_TIME%' } }",
+        cluster: "response: { set: { x-from: '%UPSTREAM_HOST% %RESPONSE_CODE%' } }",
+    };
     let yaml = config(levels, &backend) + "---\nkind: Defaults\ntrusted_hops: 1\n";
-    let rig = TestProxy::start(&yaml).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&yaml).await;
+    let mut client = proxy.connect().await;
     client
         .send(
             "GET / HTTP/1.1\r\nhost: H:1\r\nx-forwarded-for: 9.9.9.9, 8.8.8.8\r\n\
@@ -99,17 +114,15 @@ async fn variables_expand_from_the_request_and_the_response() {
 
 #[tokio::test]
 async fn the_connection_header_cannot_remove_a_configured_header() {
-    let answer = "HTTP/1.1 200 Said\r\nconnection: x-set, x-secret\r\nx-secret: 1\r\n\
+    let reply = "HTTP/1.1 200 Reason\r\nconnection: x-set, x-secret\r\nx-secret: 1\r\n\
                   x-set: theirs\r\ncontent-length: 2\r\n\r\nok";
-    let backend = Backend::http(move |_| answer.into()).await;
-    let levels = (
-        "",
-        "",
-        "request: { set: { x-set: ours } }, response: { set: { x-set: ours } }",
-        "",
-    );
-    let rig = TestProxy::start(&config(levels, &backend)).await;
-    let mut client = rig.connect().await;
+    let backend = Backend::http(move |_| reply.into()).await;
+    let levels = Levels {
+        route: "request: { set: { x-set: ours } }, response: { set: { x-set: ours } }",
+        ..Levels::default()
+    };
+    let proxy = TestProxy::start(&config(levels, &backend)).await;
+    let mut client = proxy.connect().await;
     let request = "POST / HTTP/1.1\r\nhost: h\r\nconnection: x-set, x-secret, close\r\n\
                    x-secret: 1\r\nx-set: forged\r\ncontent-length: 3\r\n\r\nabc";
     client.send(request).await;
@@ -129,13 +142,20 @@ async fn the_connection_header_cannot_remove_a_configured_header() {
 #[tokio::test]
 async fn each_attempt_has_the_edits_applied_once() {
     let backend = Backend::http(|seen| match seen.connection {
-        0 => b"HTTP/1.1 503 Said\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".into(),
+        0 => b"HTTP/1.1 503 Reason\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".into(),
         _ => ok("ok"),
     })
     .await;
     let route = "request: { add: { x-a: '1' } } }, retry: { when: [5xx]";
-    let rig = TestProxy::start(&config(("", "", route, ""), &backend)).await;
-    assert_eq!(rig.get("/").await.text(), "ok");
+    let proxy = TestProxy::start(&config(
+        Levels {
+            route,
+            ..Levels::default()
+        },
+        &backend,
+    ))
+    .await;
+    assert_eq!(proxy.get("/").await.text(), "ok");
     let seen = backend.seen();
     assert_eq!(seen.len(), 2);
     assert!(seen.iter().all(|seen| seen.header("x-a") == ["1"]));
@@ -144,12 +164,12 @@ async fn each_attempt_has_the_edits_applied_once() {
 #[tokio::test]
 async fn response_edits_apply_to_local_replies_once_a_route_matched() {
     let backend = Backend::with_body("ok").await;
-    let levels = (
-        "response: { set: { x-edge: '1' } }",
-        "response: { set: { x-host: '%RESPONSE_CODE% %UPSTREAM_CLUSTER%%UPSTREAM_HOST%' } }",
-        "",
-        "response: { add: { x-cluster: '%UPSTREAM_CLUSTER%' } }",
-    );
+    let levels = Levels {
+        listener: "response: { set: { x-edge: '1' } }",
+        host: "response: { set: { x-host: '%RESPONSE_CODE% %UPSTREAM_CLUSTER%%UPSTREAM_HOST%' } }",
+        cluster: "response: { add: { x-cluster: '%UPSTREAM_CLUSTER%' } }",
+        ..Levels::default()
+    };
     let yaml = config(levels, &backend).replace(
         "- { match: { path: /plain }, to: bare }",
         "- { match: { path: /own }, respond: { status: 404, body: gone, headers: { x-edge: '0' } }, \
@@ -158,8 +178,8 @@ async fn response_edits_apply_to_local_replies_once_a_route_matched() {
          - { match: { path: /none }, to: none }",
     ) + "---\nkind: Cluster\nname: none\nendpoints: [\"127.0.0.1:1\"]\n\
          headers: { response: { set: { x-cluster: none, proxy-status: hidden } } }\n";
-    let rig = TestProxy::start(&yaml).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&yaml).await;
+    let mut client = proxy.connect().await;
     for (path, status, host, cluster) in [
         ("/own", 404, "404", vec![]),
         ("/moved", 301, "301", vec![]),
@@ -191,15 +211,15 @@ async fn edits_apply_to_http2_clients() {
             .into()
     })
     .await;
-    let levels = (
-        "request: { set: { x-who: edge, x-by: '%PROTOCOL%' } }",
-        "request: { add: { x-list: host } }, response: { set: { x-back: '%RESPONSE_CODE%' } }",
-        "request: { remove: [x-gone] }, response: { remove: [server] }",
-        "request: { set: { x-who: '%UPSTREAM_CLUSTER%' } }",
-    );
-    let rig = TestProxy::start(&config(levels, &backend)).await;
-    let client = http2::Client::connect(rig.address("edge")).await;
-    let request = http2::ask("POST", "/")
+    let levels = Levels {
+        listener: "request: { set: { x-who: edge, x-by: '%PROTOCOL%' } }",
+        host: "request: { add: { x-list: host } }, response: { set: { x-back: '%RESPONSE_CODE%' } }",
+        route: "request: { remove: [x-gone] }, response: { remove: [server] }",
+        cluster: "request: { set: { x-who: '%UPSTREAM_CLUSTER%' } }",
+    };
+    let proxy = TestProxy::start(&config(levels, &backend)).await;
+    let client = http2::Client::connect(proxy.address("edge")).await;
+    let request = http2::request_to("POST", "/")
         .header("x-list", "me")
         .header("x-gone", "1");
     let response = client.post(request, b"body", None).await.unwrap();
@@ -236,17 +256,23 @@ const IMITATED: [&str; 8] = [
 async fn removes_underscore_lookalikes_of_trusted_headers() {
     let backend = Backend::with_body("ok").await;
     let edge = "request: { set: { x-tenant: ours, x_forwarded_proto: ours }, remove: [x-gone] }";
-    let yaml = config((edge, "", "", ""), &backend) + "---\nkind: Defaults\ntrusted_hops: 1\n";
-    let rig = TestProxy::start(&yaml).await;
+    let yaml = config(
+        Levels {
+            listener: edge,
+            ..Levels::default()
+        },
+        &backend,
+    ) + "---\nkind: Defaults\ntrusted_hops: 1\n";
+    let proxy = TestProxy::start(&yaml).await;
     let forged = IMITATED.map(|name| format!("{name}: 7\r\n")).concat();
-    let mut old = rig.connect().await;
+    let mut old = proxy.connect().await;
     old.send(&format!(
         "GET / HTTP/1.1\r\nhost: h\r\n{forged}x_own: 1\r\nx-forwarded-for: 9.9.9.9\r\n\r\n"
     ))
     .await;
     assert_eq!(old.response().await.text(), "ok");
-    let client = http2::Client::connect(rig.address("edge")).await;
-    let own = http2::ask("GET", "/").header("x_own", "1");
+    let client = http2::Client::connect(proxy.address("edge")).await;
+    let own = http2::request_to("GET", "/").header("x_own", "1");
     let own = own.header("x-forwarded-for", "9.9.9.9");
     let request = IMITATED
         .iter()

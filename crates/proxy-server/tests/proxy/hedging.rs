@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{Backend, TIMEOUT, TestProxy, config, eventually, ok, read_request, status};
-use crate::http2::{self, Call, ask, upstream};
+use crate::http2::{self, Call, request_to, upstream};
 
 const ENFORCED: &str = "cluster_outlier_detection_ejections_enforced_total";
 
@@ -70,8 +70,8 @@ async fn an_attempt_past_its_per_try_timeout_may_still_win() {
     let (first, a) = slow(400, ok("late")).await;
     let (second, b) = slow(400, ok("late")).await;
     let endpoints = [first.address, second.address];
-    let mut rig = TestProxy::start(&config(&hedged(""), "", &endpoints)).await;
-    assert_eq!(rig.get("/").await.text(), "late");
+    let mut proxy = TestProxy::start(&config(&hedged(""), "", &endpoints)).await;
+    assert_eq!(proxy.get("/").await.text(), "late");
     let requests = |seen: &Stats| seen.requests.load(Ordering::Relaxed);
     assert_eq!((requests(&a), requests(&b)), (1, 1), "both got the request");
     eventually("the losing attempt to be cancelled", || {
@@ -79,12 +79,13 @@ async fn an_attempt_past_its_per_try_timeout_may_still_win() {
         given_up.iter().sum::<usize>() == 1
     })
     .await;
-    rig.wait_for_metric("cluster_upstream_rq_retry_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_retry_total", "", 1.0)
         .await;
     // Without hedging, both attempts time out.
     let plain = hedged("").replace(", hedge: true", "");
-    rig.apply(&config(&plain, "", &endpoints)).await;
-    assert_eq!(rig.get("/").await.status, 504);
+    proxy.apply(&config(&plain, "", &endpoints)).await;
+    assert_eq!(proxy.get("/").await.status, 504);
 }
 
 #[tokio::test]
@@ -92,8 +93,8 @@ async fn a_retriable_response_waits_for_the_other_attempt() {
     let (bad, _) = slow(200, status(503, "bad")).await;
     let (good, _) = slow(500, ok("good")).await;
     let endpoints = [bad.address, good.address];
-    let rig = TestProxy::start(&config(&hedged(""), "balance: round_robin", &endpoints)).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config(&hedged(""), "balance: round_robin", &endpoints)).await;
+    let mut client = proxy.connect().await;
     // The result is the same whichever endpoint is tried first.
     for _ in 0..4 {
         client
@@ -103,10 +104,10 @@ async fn a_retriable_response_waits_for_the_other_attempt() {
         assert_eq!((response.status, response.text()), (200, "good"));
     }
     let (bad, _) = slow(200, status(503, "first")).await;
-    let (worse, _) = slow(400, status(503, "last")).await;
-    let endpoints = [bad.address, worse.address];
-    let rig = TestProxy::start(&config(&hedged(""), "", &endpoints)).await;
-    let response = rig.get("/").await;
+    let (slower, _) = slow(400, status(503, "last")).await;
+    let endpoints = [bad.address, slower.address];
+    let proxy = TestProxy::start(&config(&hedged(""), "", &endpoints)).await;
+    let response = proxy.get("/").await;
     assert_eq!(response.status, 503, "the last one is relayed");
     assert!(!response.text().is_empty());
 }
@@ -116,15 +117,16 @@ async fn hedges_only_requests_that_may_be_retried() {
     let (first, a) = slow(300, ok("late")).await;
     let (second, b) = slow(300, ok("late")).await;
     let endpoints = [first.address, second.address];
-    let mut rig = TestProxy::start(&config(&hedged(""), "", &endpoints)).await;
+    let mut proxy = TestProxy::start(&config(&hedged(""), "", &endpoints)).await;
     let post = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nbody";
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     // The POST outlives the per-try timeout without a second attempt.
     client.send(post).await;
     assert_eq!(client.response().await.text(), "late");
     let requests = || a.requests.load(Ordering::Relaxed) + b.requests.load(Ordering::Relaxed);
     assert_eq!(requests(), 1);
-    rig.apply(&config(&hedged(", non_idempotent: true"), "", &endpoints))
+    proxy
+        .apply(&config(&hedged(", non_idempotent: true"), "", &endpoints))
         .await;
     client.send(post).await;
     assert_eq!(client.response().await.text(), "late");
@@ -152,7 +154,7 @@ impl ScriptedUpstreams {
             let next = move || {
                 let at = requests.fetch_add(1, Ordering::Relaxed);
                 let (milliseconds, code) = script.get(at).copied().unwrap_or((0, 200));
-                (milliseconds, status(code, "said"))
+                (milliseconds, status(code, "body"))
             };
             all.push(responding(next).await);
         }
@@ -176,25 +178,26 @@ async fn a_hedge_that_gets_no_connection_leaves_the_first_attempt_running() {
     let (second, _) = slow(400, ok("late")).await;
     let endpoints = [first.address, second.address];
     let narrow = "limits: { connections: 1 }\nconnect_timeout: 50ms";
-    let rig = TestProxy::start(&config(&hedged(""), narrow, &endpoints)).await;
-    let response = rig.get("/").await;
+    let proxy = TestProxy::start(&config(&hedged(""), narrow, &endpoints)).await;
+    let response = proxy.get("/").await;
     assert_eq!((response.status, response.text()), (200, "late"));
-    rig.wait_for_metric("cluster_upstream_rq_retry_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_retry_total", "", 1.0)
         .await;
 }
 
 #[tokio::test]
 async fn a_response_head_is_relayed_before_the_request_body_ends() {
     let respond_first = |(request, mut respond): Call, _| async move {
-        let mut answer = respond.send_response(Response::new(()), false).unwrap();
+        let mut reply = respond.send_response(Response::new(()), false).unwrap();
         let (body, _) = http2::read_all(&mut request.into_body()).await.unwrap();
-        answer.send_data(body.into(), true).unwrap();
+        reply.send_data(body.into(), true).unwrap();
     };
     let backend = upstream(server::Builder::new(), respond_first).await;
     let route = hedged(", non_idempotent: true");
-    let rig = TestProxy::start(&config(&route, "http: h2", &[backend.address])).await;
-    let client = http2::Client::connect(rig.address("edge")).await;
-    let (response, mut sending) = client.start(ask("POST", "/"), false).await;
+    let proxy = TestProxy::start(&config(&route, "http: h2", &[backend.address])).await;
+    let client = http2::Client::connect(proxy.address("edge")).await;
+    let (response, mut sending) = client.start(request_to("POST", "/"), false).await;
     sending
         .send_data(Bytes::from_static(b"one, "), false)
         .unwrap();
@@ -207,16 +210,16 @@ async fn a_response_head_is_relayed_before_the_request_body_ends() {
 #[tokio::test]
 async fn each_attempt_holds_one_retry_permit() {
     let route = hedged("").replace("times: 1", "times: 2");
-    let one = "limits: { retries: 1 }";
+    let one_retry = "limits: { retries: 1 }";
     // Both attempts fail, which frees the permit for a third.
     let backends = ScriptedUpstreams::new(2, &[(200, 503), (200, 503)]).await;
-    let rig = TestProxy::start(&config(&route, one, &backends.addresses())).await;
-    assert_eq!(rig.get("/").await.status, 200);
+    let proxy = TestProxy::start(&config(&route, one_retry, &backends.addresses())).await;
+    assert_eq!(proxy.get("/").await.status, 200);
     assert_eq!(backends.requests().iter().sum::<usize>(), 3);
     // The slow attempt is itself a retry and holds the only permit, so it is not hedged.
     let backends = ScriptedUpstreams::new(2, &[(0, 503), (300, 200)]).await;
-    let rig = TestProxy::start(&config(&route, one, &backends.addresses())).await;
-    assert_eq!(rig.get("/").await.status, 200);
+    let proxy = TestProxy::start(&config(&route, one_retry, &backends.addresses())).await;
+    assert_eq!(proxy.get("/").await.status, 200);
     assert_eq!(backends.requests().iter().sum::<usize>(), 2);
 }
 
@@ -224,14 +227,14 @@ async fn each_attempt_holds_one_retry_permit() {
 async fn a_slow_request_counts_once_against_its_endpoint() {
     let backends = ScriptedUpstreams::new(2, &[(200, 503); 6]).await;
     let outlier = "outlier: { consecutive_5xx: 3 }";
-    let rig = TestProxy::start(&config(&hedged(""), outlier, &backends.addresses())).await;
+    let proxy = TestProxy::start(&config(&hedged(""), outlier, &backends.addresses())).await;
     for _ in 0..2 {
-        assert_eq!(rig.get("/").await.status, 503);
+        assert_eq!(proxy.get("/").await.status, 503);
     }
-    assert_eq!(rig.metric(ENFORCED, ""), 0.0);
-    assert_eq!(rig.get("/").await.status, 503);
+    assert_eq!(proxy.metric(ENFORCED, ""), 0.0);
+    assert_eq!(proxy.get("/").await.status, 503);
     eventually("the third request to cause an ejection", || {
-        rig.metric(ENFORCED, "") > 0.0
+        proxy.metric(ENFORCED, "") > 0.0
     })
     .await;
 }
@@ -242,8 +245,8 @@ async fn attempts_avoid_endpoints_that_have_failed() {
     let route = hedged("").replace("times: 1", "times: 3");
     let backends = ScriptedUpstreams::new(4, &[(0, 503), (300, 503), (300, 503)]).await;
     let hashing = "balance: ip_hash";
-    let rig = TestProxy::start(&config(&route, hashing, &backends.addresses())).await;
-    assert_eq!(rig.get("/").await.status, 200);
+    let proxy = TestProxy::start(&config(&route, hashing, &backends.addresses())).await;
+    assert_eq!(proxy.get("/").await.status, 200);
     assert_eq!(backends.requests(), [1; 4]);
 }
 
@@ -251,8 +254,8 @@ async fn attempts_avoid_endpoints_that_have_failed() {
 async fn a_failed_hedge_is_replaced_by_a_third_attempt() {
     let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
     let backends = ScriptedUpstreams::new(3, &[(3_600_000, 200), (0, 503)]).await;
-    let rig = TestProxy::start(&config(&route, "", &backends.addresses())).await;
-    assert_eq!(rig.get("/").await.status, 200);
+    let proxy = TestProxy::start(&config(&route, "", &backends.addresses())).await;
+    assert_eq!(proxy.get("/").await.status, 200);
     assert_eq!(backends.requests(), [1; 3]);
 }
 
@@ -260,8 +263,8 @@ async fn a_failed_hedge_is_replaced_by_a_third_attempt() {
 async fn a_slow_hedge_is_hedged_after_the_first_attempt_fails() {
     let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
     let backends = ScriptedUpstreams::new(3, &[(150, 503), (3_600_000, 200)]).await;
-    let rig = TestProxy::start(&config(&route, "", &backends.addresses())).await;
-    assert_eq!(rig.get("/").await.status, 200);
+    let proxy = TestProxy::start(&config(&route, "", &backends.addresses())).await;
+    assert_eq!(proxy.get("/").await.status, 200);
     assert_eq!(backends.requests(), [1; 3]);
 }
 
@@ -270,23 +273,25 @@ async fn waiting_at_the_connection_limit_counts_against_no_endpoint() {
     let backends = ScriptedUpstreams::new(2, &[(3_600_000, 200)]).await;
     let narrow = "limits: { connections: 1 }\nconnect_timeout: 1h\noutlier: { consecutive_5xx: 1 }";
     let route = hedged("") + "\n    timeout: 1h";
-    let mut rig = TestProxy::start(&config("timeout: 1h", narrow, &backends.addresses())).await;
-    let mut holder = rig.connect().await;
+    let mut proxy = TestProxy::start(&config("timeout: 1h", narrow, &backends.addresses())).await;
+    let mut holder = proxy.connect().await;
     holder.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     eventually("the request to arrive", || backends.requests().contains(&1)).await;
-    rig.apply(&config(&route, narrow, &backends.addresses()))
+    proxy
+        .apply(&config(&route, narrow, &backends.addresses()))
         .await;
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    rig.wait_for_metric("cluster_upstream_rq_retry_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_retry_total", "", 1.0)
         .await;
     drop(holder);
     assert_eq!(client.response().await.status, 200);
     assert_eq!(
-        rig.metric("cluster_upstream_rq_per_try_timeout_total", ""),
+        proxy.metric("cluster_upstream_rq_per_try_timeout_total", ""),
         0.0
     );
-    assert_eq!(rig.metric(ENFORCED, ""), 0.0);
+    assert_eq!(proxy.metric(ENFORCED, ""), 0.0);
 }
 
 #[tokio::test]
@@ -294,9 +299,9 @@ async fn the_next_hedge_honours_retry_after() {
     let received = Arc::new(AtomicUsize::new(0));
     let mut backends = Vec::new();
     for _ in 0..3 {
-        let asked = received.clone();
+        let request_count = received.clone();
         let busy = b"HTTP/1.1 503 Busy\r\nretry-after: 600\r\ncontent-length: 0\r\n\r\n";
-        let next = move || match asked.fetch_add(1, Ordering::Relaxed) {
+        let next = move || match request_count.fetch_add(1, Ordering::Relaxed) {
             0 => (500, ok("late")),
             _ => (0, busy.to_vec()),
         };
@@ -304,8 +309,8 @@ async fn the_next_hedge_honours_retry_after() {
     }
     let endpoints: Vec<_> = backends.iter().map(|backend| backend.address).collect();
     let route = hedged(", retry_after: 10m").replace("times: 1", "times: 2") + "\n    timeout: 1h";
-    let rig = TestProxy::start(&config(&route, "", &endpoints)).await;
-    assert_eq!(rig.get("/").await.text(), "late");
+    let proxy = TestProxy::start(&config(&route, "", &endpoints)).await;
+    assert_eq!(proxy.get("/").await.text(), "late");
     assert_eq!(received.load(Ordering::Relaxed), 2);
 }
 
@@ -313,8 +318,8 @@ async fn the_next_hedge_honours_retry_after() {
 async fn a_hedge_retries_the_only_other_endpoint() {
     let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
     let backends = ScriptedUpstreams::new(2, &[(3_600_000, 200), (0, 503)]).await;
-    let rig = TestProxy::start(&config(&route, "", &backends.addresses())).await;
-    assert_eq!(rig.get("/").await.status, 200);
+    let proxy = TestProxy::start(&config(&route, "", &backends.addresses())).await;
+    assert_eq!(proxy.get("/").await.status, 200);
     let mut requests = backends.requests();
     requests.sort_unstable();
     assert_eq!(requests, [1, 2]);
@@ -332,10 +337,10 @@ async fn a_hedge_lost_on_an_idle_connection_is_resent() {
     .await;
     let route = hedged("") + "\n    timeout: 1h";
     let endpoints = [first.address, second.address];
-    let rig = TestProxy::start(&config(&route, "balance: round_robin", &endpoints)).await;
+    let proxy = TestProxy::start(&config(&route, "balance: round_robin", &endpoints)).await;
     // One worker serves all requests. Some try the slow endpoint first, then find an idle
     // connection to the other.
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     for _ in 0..4 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert_eq!(client.response().await.text(), "once");

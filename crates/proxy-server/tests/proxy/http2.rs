@@ -41,7 +41,7 @@ impl FullResponse {
 }
 
 /// A request for this path on the host `a`.
-pub(crate) fn ask(method: &str, path: &str) -> http::request::Builder {
+pub(crate) fn request_to(method: &str, path: &str) -> http::request::Builder {
     let uri = format!("http://a{path}");
     Request::builder().method(method).uri(uri)
 }
@@ -78,7 +78,7 @@ impl Client {
 
     /// Sends a GET and returns the response.
     pub(crate) async fn get(&self, path: &str) -> FullResponse {
-        let (response, _) = self.start(ask("GET", path), true).await;
+        let (response, _) = self.start(request_to("GET", path), true).await;
         read_response(response).await.unwrap()
     }
 
@@ -91,15 +91,15 @@ impl Client {
     ) -> Result<FullResponse, h2::Error> {
         let (response, stream) = self.start(request, false).await;
         let sending = send_all(stream, Bytes::copy_from_slice(body), trailers);
-        let (answer, ()) = tokio::join!(read_response(response), sending);
-        answer
+        let (reply, ()) = tokio::join!(read_response(response), sending);
+        reply
     }
 
     /// Waits for the connection to end, and returns its result.
     pub(crate) async fn end(self) -> Result<(), h2::Error> {
         drop(self.send);
         let end = timeout(TIMEOUT, self.connection).await;
-        end.expect("an end in time").unwrap()
+        end.expect("the end of the stream in time").unwrap()
     }
 }
 
@@ -149,7 +149,7 @@ pub(crate) async fn read_response(response: ResponseFuture) -> Result<FullRespon
             trailers,
         })
     };
-    timeout(TIMEOUT, whole).await.expect("an answer in time")
+    timeout(TIMEOUT, whole).await.expect("a response in time")
 }
 
 /// An incoming request, and the handle for its response.
@@ -177,7 +177,8 @@ where
 }
 
 /// Echoes a request's body and trailers.
-pub(crate) async fn echo((request, mut respond): Call, _: usize) {
+pub(crate) async fn echo(call: Call, _: usize) {
+    let (request, mut respond) = call;
     let mut body = request.into_body();
     let Ok((data, trailers)) = read_all(&mut body).await else {
         return;

@@ -12,7 +12,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 
 use crate::harness::{Backend, TestProxy, config, eventually, ok, read_head, read_request, status};
-use crate::http2::{Client, FullResponse, Raw, ask, fields, read_response, send_all};
+use crate::http2::{Client, FullResponse, Raw, fields, read_response, request_to, send_all};
 
 /// More than all flow-control windows and buffers on the path can hold.
 const LARGE: usize = 3 * 1024 * 1024;
@@ -32,37 +32,36 @@ async fn start_proxy(backend: &Backend) -> TestProxy {
 #[tokio::test]
 async fn streams_share_a_connection_and_are_logged_as_http2() {
     let backend = Backend::http(|seen| ok(seen.head.split(' ').nth(1).unwrap())).await;
-    let rig = start_proxy(&backend).await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = start_proxy(&backend).await;
+    let client = Client::connect(proxy.address("edge")).await;
     let mut responses = Vec::new();
     for n in 0..50 {
-        let request = ask("GET", &format!("/{n}?q")).header("cookie", "a=1");
+        let request = request_to("GET", &format!("/{n}?q")).header("cookie", "a=1");
         let request = request.header("cookie", "b=2").header("te", "trailers");
         responses.push(client.start(request, true).await.0);
     }
     for (n, response) in responses.into_iter().enumerate() {
-        let answer = read_response(response).await.unwrap();
+        let reply = read_response(response).await.unwrap();
         assert_eq!(
-            (answer.status.as_u16(), answer.text()),
+            (reply.status.as_u16(), reply.text()),
             (200, &*format!("/{n}?q"))
         );
-        assert_eq!(
-            answer.header("content-length"),
-            answer.body.len().to_string()
-        );
-        assert!(!answer.header("date").is_empty());
+        assert_eq!(reply.header("content-length"), reply.body.len().to_string());
+        assert!(!reply.header("date").is_empty());
     }
     let seen = &backend.seen()[0];
     assert_eq!(seen.header("host"), ["a"]);
     assert_eq!(seen.header("cookie"), ["a=1; b=2"]);
     assert_eq!(seen.header("te"), ["trailers"]);
     assert_eq!(seen.header("x-forwarded-for"), ["127.0.0.1"]);
-    eventually("50 lines", || rig.log.lines().len() == 50).await;
-    assert_eq!(rig.log.lines()[0]["protocol"], "HTTP/2");
-    assert_eq!(rig.log.lines()[0]["host"], "a");
-    rig.wait_for_metric("http_downstream_cx_total", "", 1.0)
+    eventually("50 lines", || proxy.log.lines().len() == 50).await;
+    assert_eq!(proxy.log.lines()[0]["protocol"], "HTTP/2");
+    assert_eq!(proxy.log.lines()[0]["host"], "a");
+    proxy
+        .wait_for_metric("http_downstream_cx_total", "", 1.0)
         .await;
-    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_active", "", 0.0)
         .await;
 }
 
@@ -87,12 +86,12 @@ async fn echo() -> Backend {
 #[tokio::test]
 async fn bodies_of_all_sizes_pass_in_both_directions() {
     let backend = echo().await;
-    let rig = start_proxy(&backend).await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = start_proxy(&backend).await;
+    let client = Client::connect(proxy.address("edge")).await;
     for size in [0, 1, 16_384, 65_536, LARGE] {
         let body = pattern(size);
         for sized in [true, false] {
-            let mut request = ask("POST", "/");
+            let mut request = request_to("POST", "/");
             if sized {
                 request = request.header("content-length", size);
             }
@@ -125,10 +124,10 @@ async fn trailers_pass_in_both_directions() {
         stream.write_all(response.as_bytes()).await.unwrap();
     })
     .await;
-    let rig = start_proxy(&backend).await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = start_proxy(&backend).await;
+    let client = Client::connect(proxy.address("edge")).await;
     let trailers = Some(fields(&[("x-sum", "7")]));
-    let response = client.post(ask("POST", "/"), b"abc", trailers).await;
+    let response = client.post(request_to("POST", "/"), b"abc", trailers).await;
     let response = response.unwrap();
     assert_eq!(response.text(), "hi");
     assert_eq!(response.trailers, Some(fields(&[("x-back", "7")])));
@@ -138,8 +137,8 @@ async fn trailers_pass_in_both_directions() {
 async fn local_replies_give_their_reason() {
     let backend = Backend::with_body("x").await;
     let yaml = config("", "", &[backend.address]).replace("\"*\"", "shop.example");
-    let rig = TestProxy::start(&yaml).await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&yaml).await;
+    let client = Client::connect(proxy.address("edge")).await;
     let assert_local_reply = |response: &FullResponse, status: u16, details: &str| {
         assert_eq!(response.status.as_u16(), status);
         let proxy_status = response.header("proxy-status");
@@ -153,12 +152,12 @@ async fn local_replies_give_their_reason() {
     };
     assert_local_reply(&client.get("/").await, 404, "no route matches");
     assert_local_reply(&client.get("/%00").await, 400, "the path is malformed");
-    let request = ask("GET", "/").header("host", "b");
+    let request = request_to("GET", "/").header("host", "b");
     let refused = read_response(client.start(request, true).await.0)
         .await
         .unwrap();
     assert_local_reply(&refused, 400, "the host header differs from :authority");
-    let request = ask("GET", "/").header("a", "v".repeat(61 * 1024));
+    let request = request_to("GET", "/").header("a", "v".repeat(61 * 1024));
     let refused = read_response(client.start(request, true).await.0)
         .await
         .unwrap();
@@ -167,17 +166,18 @@ async fn local_replies_give_their_reason() {
         431,
         "the header section is too large (see max_head_size; at most 100 fields)",
     );
-    let mut connect = ask("CONNECT", "/");
+    let mut connect = request_to("CONNECT", "/");
     connect = connect.uri("shop.example:80");
     let refused = read_response(client.start(connect, false).await.0)
         .await
         .unwrap();
     assert_local_reply(&refused, 405, "CONNECT is not served (see upgrades)");
-    let head = read_response(client.start(ask("HEAD", "/"), true).await.0)
+    let head = read_response(client.start(request_to("HEAD", "/"), true).await.0)
         .await
         .unwrap();
     assert_eq!((head.status.as_u16(), head.text()), (404, ""));
-    rig.wait_for_metric("http_downstream_rq_refused_total", "", 4.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_refused_total", "", 4.0)
         .await;
 }
 
@@ -189,9 +189,9 @@ async fn interim_responses_precede_the_final_one() {
         bytes
     })
     .await;
-    let rig = start_proxy(&backend).await;
-    let client = Client::connect(rig.address("edge")).await;
-    let (mut response, _) = client.start(ask("GET", "/"), true).await;
+    let proxy = start_proxy(&backend).await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let (mut response, _) = client.start(request_to("GET", "/"), true).await;
     let interim = poll_fn(|cx| response.poll_informational(cx)).await;
     let interim = interim.unwrap().unwrap();
     assert_eq!(interim.status().as_u16(), 103);
@@ -202,9 +202,9 @@ async fn interim_responses_precede_the_final_one() {
 #[tokio::test]
 async fn expect_continue_gets_a_100() {
     let backend = echo().await;
-    let rig = start_proxy(&backend).await;
-    let client = Client::connect(rig.address("edge")).await;
-    let request = ask("POST", "/").header("expect", "100-continue");
+    let proxy = start_proxy(&backend).await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let request = request_to("POST", "/").header("expect", "100-continue");
     let (mut response, stream) = client.start(request, false).await;
     let interim = poll_fn(|cx| response.poll_informational(cx)).await;
     assert_eq!(interim.unwrap().unwrap().status().as_u16(), 100);
@@ -221,18 +221,18 @@ async fn an_early_response_ends_the_upload_with_no_error() {
         let _ = tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut rest).await;
     })
     .await;
-    let rig = start_proxy(&backend).await;
-    let client = Client::connect(rig.address("edge")).await;
-    let (response, mut stream) = client.start(ask("POST", "/"), false).await;
+    let proxy = start_proxy(&backend).await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let (response, mut stream) = client.start(request_to("POST", "/"), false).await;
     stream
-        .send_data(Bytes::from_static(b"begun"), false)
+        .send_data(Bytes::from_static(b"first"), false)
         .unwrap();
     let early = read_response(response).await.unwrap();
     assert_eq!((early.status.as_u16(), early.text()), (413, "no"));
     let reset = poll_fn(|cx| stream.poll_reset(cx)).await.unwrap();
     assert_eq!(reset, Reason::NO_ERROR);
     // The connection stays open.
-    let (response, _) = client.start(ask("POST", "/"), true).await;
+    let (response, _) = client.start(request_to("POST", "/"), true).await;
     assert_eq!(read_response(response).await.unwrap().status.as_u16(), 413);
 }
 
@@ -242,7 +242,7 @@ async fn a_client_reset_cancels_the_upstream_request() {
     let ended = Arc::new(Semaphore::new(0));
     let notify = ended.clone();
     let backend = Backend::raw(move |mut stream, _| {
-        let told = notify.clone();
+        let signal = notify.clone();
         async move {
             let mut buffer = Vec::new();
             let head = read_head(&mut stream, &mut buffer).await.unwrap();
@@ -255,30 +255,32 @@ async fn a_client_reset_cancels_the_upstream_request() {
                 .unwrap_or(0)
                 == 0
             {
-                told.add_permits(1);
+                signal.add_permits(1);
             }
         }
     })
     .await;
-    let rig = start_proxy(&backend).await;
-    let client = Client::connect(rig.address("edge")).await;
-    let (response, mut stream) = client.start(ask("GET", "/before"), true).await;
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+    let proxy = start_proxy(&backend).await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let (response, mut stream) = client.start(request_to("GET", "/before"), true).await;
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
     stream.send_reset(Reason::CANCEL);
     assert!(read_response(response).await.is_err());
     ended.acquire().await.unwrap().forget();
 
-    let (response, mut stream) = client.start(ask("GET", "/midst"), true).await;
+    let (response, mut stream) = client.start(request_to("GET", "/midst"), true).await;
     let mut started = response.await.unwrap().into_body();
     assert_eq!(started.data().await.unwrap().unwrap(), "half");
     stream.send_reset(Reason::CANCEL);
     ended.acquire().await.unwrap().forget();
-    eventually("two lines", || rig.log.lines().len() == 2).await;
-    for line in rig.log.lines() {
+    eventually("two lines", || proxy.log.lines().len() == 2).await;
+    for line in proxy.log.lines() {
         assert_eq!(line["flags"], "DR", "{line}");
     }
-    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_active", "", 0.0)
         .await;
 }
 
@@ -296,9 +298,9 @@ async fn a_truncated_upstream_response_resets_only_its_stream() {
         }
     })
     .await;
-    let rig = start_proxy(&backend).await;
-    let client = Client::connect(rig.address("edge")).await;
-    let (response, _) = client.start(ask("GET", "/cut"), true).await;
+    let proxy = start_proxy(&backend).await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let (response, _) = client.start(request_to("GET", "/cut"), true).await;
     let cut = read_response(response).await.unwrap_err();
     assert_eq!(cut.reason(), Some(Reason::INTERNAL_ERROR));
     assert_eq!(client.get("/").await.text(), "whole");
@@ -315,13 +317,13 @@ async fn a_stalled_stream_does_not_block_the_others() {
         ok(&"x".repeat(size))
     })
     .await;
-    let rig = start_proxy(&backend).await;
-    let client = Client::connect(rig.address("edge")).await;
-    let (response, _) = client.start(ask("GET", "/large"), true).await;
+    let proxy = start_proxy(&backend).await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let (response, _) = client.start(request_to("GET", "/large"), true).await;
     let stuck = response.await.unwrap().into_body();
     // The stalled stream's 64 KiB window is never released; only the connection's window is.
     for _ in 0..20 {
-        let (response, _) = client.start(ask("HEAD", "/"), true).await;
+        let (response, _) = client.start(request_to("HEAD", "/"), true).await;
         assert_eq!(read_response(response).await.unwrap().status.as_u16(), 200);
     }
     drop(stuck);
@@ -341,12 +343,13 @@ async fn a_drain_finishes_open_streams_and_refuses_new_ones() {
         }
     })
     .await;
-    let mut rig = start_proxy(&backend).await;
-    let mut client = Client::connect(rig.address("edge")).await;
-    let (response, _) = client.start(ask("GET", "/"), true).await;
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+    let mut proxy = start_proxy(&backend).await;
+    let mut client = Client::connect(proxy.address("edge")).await;
+    let (response, _) = client.start(request_to("GET", "/"), true).await;
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
-    rig.apply("kind: Defaults\nname: default\n").await;
+    proxy.apply("kind: Defaults\nname: default\n").await;
     // After GOAWAY arrives, no new stream can be opened.
     eventually("no new streams", || {
         let mut cx = std::task::Context::from_waker(std::task::Waker::noop());
@@ -356,7 +359,7 @@ async fn a_drain_finishes_open_streams_and_refuses_new_ones() {
         ) || client
             .send
             .clone()
-            .send_request(ask("GET", "/").body(()).unwrap(), true)
+            .send_request(request_to("GET", "/").body(()).unwrap(), true)
             .is_err()
     })
     .await;
@@ -371,12 +374,13 @@ async fn each_stream_uses_the_latest_config() {
         Backend::with_body("old").await,
         Backend::with_body("new").await,
     );
-    let mut rig = start_proxy(&old).await;
-    let client = Client::connect(rig.address("edge")).await;
+    let mut proxy = start_proxy(&old).await;
+    let client = Client::connect(proxy.address("edge")).await;
     assert_eq!(client.get("/").await.text(), "old");
-    rig.apply(&config("", "", &[new.address])).await;
+    proxy.apply(&config("", "", &[new.address])).await;
     assert_eq!(client.get("/").await.text(), "new");
-    rig.wait_for_metric("http_downstream_cx_total", "", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_cx_total", "", 1.0)
         .await;
 }
 
@@ -384,8 +388,8 @@ async fn each_stream_uses_the_latest_config() {
 async fn direct_responses_reset_the_idle_timeout() {
     let yaml = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\nhead_timeout: 2s\nidle_timeout: 2s\n---\n\
                 kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n- respond: { status: 200, body: own }\n";
-    let rig = TestProxy::start(yaml).await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(yaml).await;
+    let client = Client::connect(proxy.address("edge")).await;
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(3) {
         assert_eq!(client.get("/").await.text(), "own");
@@ -395,8 +399,8 @@ async fn direct_responses_reset_the_idle_timeout() {
 #[tokio::test]
 async fn detects_a_fragmented_preface() {
     let backend = Backend::with_body("x").await;
-    let rig = start_proxy(&backend).await;
-    let mut stream = tokio::net::TcpStream::connect(rig.address("edge"))
+    let proxy = start_proxy(&backend).await;
+    let mut stream = tokio::net::TcpStream::connect(proxy.address("edge"))
         .await
         .unwrap();
     for piece in ["P", "RI * HTTP/2.0\r\n\r\n", "SM\r\n\r", "\n"] {
@@ -409,30 +413,35 @@ async fn detects_a_fragmented_preface() {
     raw.get(1, &crate::http2::GET).await;
     assert!(raw.until(crate::http2::DATA).await.is_some());
     // An HTTP/1.1 request that starts like the preface is still HTTP/1.1.
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     client.send("PROPFIND / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(client.response().await.status, 200);
 }
 
 /// Starts a request over each HTTP version, awaits `ready`, disconnects, and checks the access log.
-async fn disconnect_and_check_log(rig: &TestProxy, what: &str, ready: impl AsyncFn(&TestProxy)) {
-    let client = Client::connect(rig.address("edge")).await;
-    let (_response, mut stream) = client.start(ask("GET", "/"), true).await;
-    ready(rig).await;
+async fn disconnect_and_check_log(
+    proxy: &TestProxy,
+    description: &str,
+    ready: impl AsyncFn(&TestProxy),
+) {
+    let client = Client::connect(proxy.address("edge")).await;
+    let (_response, mut stream) = client.start(request_to("GET", "/"), true).await;
+    ready(proxy).await;
     stream.send_reset(Reason::CANCEL);
-    eventually(what, || rig.log.lines().len() == 1).await;
-    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+    eventually(description, || proxy.log.lines().len() == 1).await;
+    proxy
+        .wait_for_metric("http_downstream_rq_active", "", 0.0)
         .await;
-    let mut old = rig.connect().await;
+    let mut old = proxy.connect().await;
     old.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    ready(rig).await;
+    ready(proxy).await;
     drop(old);
-    eventually(what, || rig.log.lines().len() == 2).await;
-    for (line, flag) in rig.log.lines().iter().zip(["DR", "DC"]) {
+    eventually(description, || proxy.log.lines().len() == 2).await;
+    for (line, flag) in proxy.log.lines().iter().zip(["DR", "DC"]) {
         assert_eq!(
             (&line["flags"], &line["status"]),
             (&flag.into(), &0.into()),
-            "{what}"
+            "{description}"
         );
     }
 }
@@ -447,10 +456,11 @@ async fn detects_a_client_disconnect_before_the_request_is_forwarded() {
     // During the retry back-off.
     let retry = "retry: { when: [5xx], times: 1, retry_after: 60s }\n    timeout: 0s";
     let yaml = config(retry, "", &[backend.address]);
-    let rig = TestProxy::start(&format!("{yaml}{defaults}")).await;
-    disconnect_and_check_log(&rig, "pauses", async |rig| {
-        let paused = rig.log.lines().len() + 1;
-        rig.wait_for_metric("cluster_upstream_rq_retry_total", "", paused as f64)
+    let proxy = TestProxy::start(&format!("{yaml}{defaults}")).await;
+    disconnect_and_check_log(&proxy, "pauses", async |proxy| {
+        let paused = proxy.log.lines().len() + 1;
+        proxy
+            .wait_for_metric("cluster_upstream_rq_retry_total", "", paused as f64)
             .await;
     })
     .await;
@@ -463,10 +473,11 @@ async fn detects_a_client_disconnect_before_the_request_is_forwarded() {
     for http in ["", "http: h2\n"] {
         let cluster = format!("{http}tls: {{ sni: a }}\nconnect_timeout: 60s");
         let yaml = config("timeout: 0s", &cluster, &[stuck.address]);
-        let rig = TestProxy::start(&format!("{yaml}{defaults}")).await;
-        disconnect_and_check_log(&rig, "connects", async |rig| {
-            let started = rig.log.lines().len() + 1;
-            rig.wait_for_metric("cluster_upstream_cx_total", "", started as f64)
+        let proxy = TestProxy::start(&format!("{yaml}{defaults}")).await;
+        disconnect_and_check_log(&proxy, "connects", async |proxy| {
+            let started = proxy.log.lines().len() + 1;
+            proxy
+                .wait_for_metric("cluster_upstream_cx_total", "", started as f64)
                 .await;
         })
         .await;

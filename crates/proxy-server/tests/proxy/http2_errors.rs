@@ -8,8 +8,8 @@ use h2::{Reason, server};
 use crate::harness::{Backend, TestProxy, config, eventually};
 use crate::http2::{
     ACK, CONTINUATION, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, GOAWAY, HEADERS, PING,
-    RST_STREAM, Raw, SETTINGS, WINDOW_UPDATE, ask, block, block_frames, packed, read_all,
-    read_response, send_text, upstream,
+    RST_STREAM, Raw, SETTINGS, WINDOW_UPDATE, block, block_frames, packed, read_all, read_response,
+    request_to, send_text, upstream,
 };
 
 const PRIORITY: u8 = 2;
@@ -41,59 +41,63 @@ fn open_post() -> Frame {
 
 async fn start_proxy() -> (TestProxy, Backend) {
     let backend = Backend::with_body("x").await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    (rig, backend)
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    (proxy, backend)
 }
 
 /// A connection error: its section of RFC 9113, the expected code, and the frames that cause it.
 type Case = (&'static str, Reason, Vec<Frame>);
 
-fn case(name: &'static str, why: Reason, frame: Frame) -> Case {
-    (name, why, vec![frame])
+fn case(name: &'static str, reason: Reason, frame: Frame) -> Case {
+    (name, reason, vec![frame])
 }
 
 fn field_block_errors() -> Vec<Case> {
-    let why = Reason::PROTOCOL_ERROR;
+    let reason = Reason::PROTOCOL_ERROR;
     let padding = get_followed_by(&[0, 1, b'a', 0x82, 0xff, 0xff]);
     vec![
-        case("4.3 no such field", why, get_followed_by(&[0xff, 0x20])),
-        case("4.3 field 0", why, get_followed_by(&[0x80])),
-        case("4.3 truncated", why, get_followed_by(&[0, 5, b'a'])),
-        case("4.3 bad padding", why, padding),
-        case("4.3 late table size", why, get_followed_by(&[0x20])),
+        case("4.3 no such field", reason, get_followed_by(&[0xff, 0x20])),
+        case("4.3 field 0", reason, get_followed_by(&[0x80])),
+        case("4.3 truncated", reason, get_followed_by(&[0, 5, b'a'])),
+        case("4.3 bad padding", reason, padding),
+        case("4.3 late table size", reason, get_followed_by(&[0x20])),
     ]
 }
 
 fn frame_size_errors() -> Vec<Case> {
-    let why = Reason::PROTOCOL_ERROR;
+    let reason = Reason::PROTOCOL_ERROR;
     let too_large = frame(DATA, 0, 1, &[0; 16_385]);
     let priority = frame(HEADERS, COMPLETE | WITH_PRIORITY, 1, &[0; 3]);
     let padded = vec![open_post(), frame(DATA, PADDED, 1, &[])];
     vec![
         case("4.2 too large", Reason::FRAME_SIZE_ERROR, too_large),
-        ("6.1 no length of padding", why, padded),
-        case("6.2 half a priority", why, priority),
-        case("6.3", why, frame(PRIORITY, 0, 1, &[0; 4])),
-        case("6.4", why, frame(RST_STREAM, 0, 1, &[0; 3])),
-        case("6.5", why, frame(SETTINGS, 0, 0, &[0; 5])),
-        case("6.5 more than ACK", why, frame(SETTINGS, ACK, 0, &[0; 6])),
-        case("6.7", why, frame(PING, 0, 0, &[0; 7])),
-        case("6.8", why, frame(GOAWAY, 0, 0, &[0; 7])),
-        case("6.9", why, frame(WINDOW_UPDATE, 0, 0, &[0; 3])),
+        ("6.1 no length of padding", reason, padded),
+        case("6.2 half a priority", reason, priority),
+        case("6.3", reason, frame(PRIORITY, 0, 1, &[0; 4])),
+        case("6.4", reason, frame(RST_STREAM, 0, 1, &[0; 3])),
+        case("6.5", reason, frame(SETTINGS, 0, 0, &[0; 5])),
+        case(
+            "6.5 more than ACK",
+            reason,
+            frame(SETTINGS, ACK, 0, &[0; 6]),
+        ),
+        case("6.7", reason, frame(PING, 0, 0, &[0; 7])),
+        case("6.8", reason, frame(GOAWAY, 0, 0, &[0; 7])),
+        case("6.9", reason, frame(WINDOW_UPDATE, 0, 0, &[0; 3])),
     ]
 }
 
 fn flow_control_errors() -> Vec<Case> {
-    let why = Reason::FLOW_CONTROL_ERROR;
+    let reason = Reason::FLOW_CONTROL_ERROR;
     let more = frame(WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff]);
     vec![
         case("6.5.2 initial", Reason::PROTOCOL_ERROR, setting(4, 1 << 31)),
-        case("6.9.1 overflow", why, more),
+        case("6.9.1 overflow", reason, more),
     ]
 }
 
 fn protocol_errors() -> Vec<Case> {
-    let why = Reason::PROTOCOL_ERROR;
+    let reason = Reason::PROTOCOL_ERROR;
     let get = block(&GET);
     let padded = vec![open_post(), frame(DATA, PADDED, 1, &[9, 0])];
     let after_end_stream =
@@ -103,46 +107,54 @@ fn protocol_errors() -> Vec<Case> {
         frame(PING, 0, 0, &[0; 8]),
     ];
     vec![
-        case("5.1 DATA on an idle stream", why, frame(DATA, 0, 1, b"x")),
+        case(
+            "5.1 DATA on an idle stream",
+            reason,
+            frame(DATA, 0, 1, b"x"),
+        ),
         (
             "5.1 DATA after END_STREAM",
-            why,
+            reason,
             after_end_stream(DATA, b"x"),
         ),
         (
             "5.1 HEADERS after END_STREAM",
-            why,
+            reason,
             after_end_stream(HEADERS, &[]),
         ),
-        case("5.1.1 even stream", why, frame(HEADERS, COMPLETE, 2, &get)),
-        case("6.1 stream 0", why, frame(DATA, 0, 0, b"x")),
-        ("6.1 padding above length", why, padded),
-        case("6.2 stream 0", why, frame(HEADERS, COMPLETE, 0, &get)),
-        ("6.2 another frame within a head", why, between),
-        case("6.3 stream 0", why, frame(PRIORITY, 0, 0, &[0; 5])),
+        case(
+            "5.1.1 even stream",
+            reason,
+            frame(HEADERS, COMPLETE, 2, &get),
+        ),
+        case("6.1 stream 0", reason, frame(DATA, 0, 0, b"x")),
+        ("6.1 padding above length", reason, padded),
+        case("6.2 stream 0", reason, frame(HEADERS, COMPLETE, 0, &get)),
+        ("6.2 another frame within a head", reason, between),
+        case("6.3 stream 0", reason, frame(PRIORITY, 0, 0, &[0; 5])),
         case(
             "6.4 on an idle stream",
-            why,
+            reason,
             frame(RST_STREAM, 0, 1, &[0; 4]),
         ),
-        case("6.5 on a stream", why, frame(SETTINGS, 0, 1, &[])),
-        case("6.5.2 push", why, setting(2, 2)),
-        case("6.5.2 frame size", why, setting(5, 1)),
-        case("6.6", why, frame(PUSH_PROMISE, END_HEADERS, 1, &[0; 8])),
-        case("6.7 on a stream", why, frame(PING, 0, 1, &[0; 8])),
-        case("6.8 on a stream", why, frame(GOAWAY, 0, 1, &[0; 8])),
+        case("6.5 on a stream", reason, frame(SETTINGS, 0, 1, &[])),
+        case("6.5.2 push", reason, setting(2, 2)),
+        case("6.5.2 frame size", reason, setting(5, 1)),
+        case("6.6", reason, frame(PUSH_PROMISE, END_HEADERS, 1, &[0; 8])),
+        case("6.7 on a stream", reason, frame(PING, 0, 1, &[0; 8])),
+        case("6.8 on a stream", reason, frame(GOAWAY, 0, 1, &[0; 8])),
         case(
             "6.9 zero increment",
-            why,
+            reason,
             frame(WINDOW_UPDATE, 0, 0, &[0; 4]),
         ),
-        case("6.10", why, frame(CONTINUATION, END_HEADERS, 1, &[])),
+        case("6.10", reason, frame(CONTINUATION, END_HEADERS, 1, &[])),
     ]
 }
 
 #[tokio::test]
 async fn a_connection_error_ends_the_connection_with_its_code() {
-    let (rig, _backend) = start_proxy().await;
+    let (proxy, _backend) = start_proxy().await;
     let cases = [
         field_block_errors(),
         frame_size_errors(),
@@ -150,20 +162,21 @@ async fn a_connection_error_ends_the_connection_with_its_code() {
         protocol_errors(),
     ]
     .concat();
-    for (name, why, frames) in &cases {
-        let mut raw = Raw::connect(rig.address("edge")).await;
+    for (name, reason, frames) in &cases {
+        let mut raw = Raw::connect(proxy.address("edge")).await;
         raw.send(frames).await;
         let goaway = raw.until(GOAWAY).await.expect(name);
-        assert_eq!(goaway.code(), *why, "{name}");
+        assert_eq!(goaway.code(), *reason, "{name}");
     }
     let count = f64::from(u32::try_from(cases.len()).unwrap());
-    rig.wait_for_metric("http_downstream_rq_refused_total", "http2", count)
+    proxy
+        .wait_for_metric("http_downstream_rq_refused_total", "http2", count)
         .await;
 }
 
 #[tokio::test]
 async fn a_stream_error_resets_only_the_stream() {
-    let (rig, _backend) = start_proxy().await;
+    let (proxy, _backend) = start_proxy().await;
     let trailers = |fields| frame(HEADERS, COMPLETE, 1, &block(fields));
     let one_field = |size| block_frames(1, END_STREAM, &block(&[("a", &"x".repeat(size))]));
     let cases = [
@@ -180,7 +193,7 @@ async fn a_stream_error_resets_only_the_stream() {
         ("10.5.1 a field that the decoder drops", one_field(200_000)),
     ];
     for (name, frames) in cases {
-        let mut raw = Raw::connect(rig.address("edge")).await;
+        let mut raw = Raw::connect(proxy.address("edge")).await;
         raw.send(&[open_post()]).await;
         raw.send(&frames).await;
         let reset = raw.until(RST_STREAM).await.expect(name);
@@ -197,8 +210,8 @@ async fn a_pseudo_field_in_trailers_is_never_forwarded() {
         send_text(respond, format!("{trailers:?}"));
     })
     .await;
-    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let trailers = block(&[(":path", "/evil"), ("a", "b")]);
     raw.send(&[open_post(), frame(HEADERS, COMPLETE, 1, &trailers)])
         .await;
@@ -210,7 +223,7 @@ async fn a_pseudo_field_in_trailers_is_never_forwarded() {
 /// field.
 #[tokio::test]
 async fn a_forbidden_field_in_a_split_head_is_never_forwarded() {
-    let (rig, backend) = start_proxy().await;
+    let (proxy, backend) = start_proxy().await;
     let forbidden = [
         ("transfer-encoding", "evil"),
         ("upgrade", "evil"),
@@ -219,16 +232,20 @@ async fn a_forbidden_field_in_a_split_head_is_never_forwarded() {
     for field in forbidden {
         let head = [block(&GET), block(&[field, ("a", "b")])].concat();
         for at in block(&GET).len()..=head.len() {
-            let mut raw = Raw::connect(rig.address("edge")).await;
+            let mut raw = Raw::connect(proxy.address("edge")).await;
             let (first, rest) = head.split_at(at);
             raw.send(&[
                 frame(HEADERS, END_STREAM, 1, first),
                 frame(CONTINUATION, END_HEADERS, 1, rest),
             ])
             .await;
-            let reaction = raw.next().await.expect("a reaction");
-            if reaction.kind != HEADERS {
-                assert_eq!(reaction.code(), Reason::PROTOCOL_ERROR, "{field:?} {at}");
+            let expected_kind = raw.next().await.expect("a frame");
+            if expected_kind.kind != HEADERS {
+                assert_eq!(
+                    expected_kind.code(),
+                    Reason::PROTOCOL_ERROR,
+                    "{field:?} {at}"
+                );
             }
         }
     }
@@ -239,12 +256,13 @@ async fn a_forbidden_field_in_a_split_head_is_never_forwarded() {
 
 #[tokio::test]
 async fn rejects_a_quote_in_a_request_field_name() {
-    let (rig, backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     raw.send(&[get_followed_by(&block(&[("a\"", "b")]))]).await;
     let reply = raw.until(DATA).await.unwrap();
     assert_eq!(reply.payload, b"a field name contains a quote\n");
-    rig.wait_for_metric("http_downstream_rq_refused_total", "malformed_head", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_refused_total", "malformed_head", 1.0)
         .await;
     assert!(backend.seen().is_empty());
 }
@@ -270,8 +288,8 @@ async fn upstream_frames_after_end_stream_do_not_truncate_the_response() {
         }
     })
     .await;
-    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
+    let client = Client::connect(proxy.address("edge")).await;
     for _ in 0..20 {
         assert_eq!(client.get("/").await.body, body);
     }
@@ -279,25 +297,26 @@ async fn upstream_frames_after_end_stream_do_not_truncate_the_response() {
 
 #[tokio::test]
 async fn rejects_and_counts_an_oversized_target_of_any_length() {
-    let (rig, backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     // From 64 KiB `h2` cannot represent the target, and at larger sizes it does not keep it at all.
     let cases = [
         (1, 20_000, HEADERS, "target_too_long"),
         (3, 70_000, RST_STREAM, "malformed_head"),
         (5, 200_000, HEADERS, "head_too_large"),
     ];
-    for (stream, length, reaction, reason) in cases {
+    for (stream, length, expected_kind, reason) in cases {
         let path = format!("/{}", "a".repeat(length));
         let mut fields = GET.to_vec();
         fields[3].1 = &path;
         raw.send(&block_frames(stream, END_STREAM, &block(&fields)))
             .await;
-        assert_eq!(raw.until(reaction).await.expect(reason).stream, stream);
-        rig.wait_for_metric("http_downstream_rq_refused_total", reason, 1.0)
+        assert_eq!(raw.until(expected_kind).await.expect(reason).stream, stream);
+        proxy
+            .wait_for_metric("http_downstream_rq_refused_total", reason, 1.0)
             .await;
     }
-    assert_eq!(rig.metric("http_downstream_rq_refused_total", ""), 3.0);
+    assert_eq!(proxy.metric("http_downstream_rq_refused_total", ""), 3.0);
     assert!(backend.seen().is_empty());
 }
 
@@ -316,8 +335,8 @@ async fn silent() -> Backend {
 async fn an_error_after_an_unread_body_is_logged_as_a_downstream_protocol_error() {
     let backend = silent().await;
     let cluster = "http: h2\nconnect_timeout: 1m";
-    let rig = TestProxy::start(&(config("", cluster, &[backend.address]) + LOGGED)).await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&(config("", cluster, &[backend.address]) + LOGGED)).await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     // Only one request is sent until the upstream advertises its stream limit. The other waits with
     // its body.
     raw.send(&[frame(HEADERS, COMPLETE, 1, &block(&GET))]).await;
@@ -326,20 +345,21 @@ async fn an_error_after_an_unread_body_is_logged_as_a_downstream_protocol_error(
         ..open_post()
     }])
     .await;
-    rig.wait_for_metric("cluster_upstream_rq_pending_active", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_pending_active", "", 1.0)
         .await;
     let trailers = frame(HEADERS, COMPLETE, 3, &block(&[("connection", "close")]));
     raw.send(&[frame(DATA, 0, 3, b"x"), trailers]).await;
     raw.until(RST_STREAM).await.expect("a reset");
-    eventually("the log", || rig.log.lines().len() == 1).await;
-    assert_eq!(rig.log.lines()[0]["flags"], "DPE");
+    eventually("the log", || proxy.log.lines().len() == 1).await;
+    assert_eq!(proxy.log.lines()[0]["flags"], "DPE");
 }
 
 /// The proxy ended these requests, so they must not be logged as client disconnects.
 #[tokio::test]
 async fn requests_ended_by_a_client_error_are_logged_as_a_downstream_protocol_error() {
     let backend = silent().await;
-    let rig = TestProxy::start(&(config("", "", &[backend.address]) + LOGGED)).await;
+    let proxy = TestProxy::start(&(config("", "", &[backend.address]) + LOGGED)).await;
     let whole = || frame(HEADERS, COMPLETE, 1, &block(&GET));
     let connection_error = || (frame(PING, 0, 0, &[0; 7]), GOAWAY);
     let overflow = frame(WINDOW_UPDATE, 0, 1, &[0x7f, 0xff, 0xff, 0xff]);
@@ -350,17 +370,19 @@ async fn requests_ended_by_a_client_error_are_logged_as_a_downstream_protocol_er
         (whole(), stream_error),
     ];
     for (request, (bad_frame, expected_kind)) in cases {
-        let mut raw = Raw::connect(rig.address("edge")).await;
+        let mut raw = Raw::connect(proxy.address("edge")).await;
         raw.send(&[request]).await;
-        rig.wait_for_metric("http_downstream_rq_active", "", 1.0)
+        proxy
+            .wait_for_metric("http_downstream_rq_active", "", 1.0)
             .await;
         raw.send(&[bad_frame]).await;
         raw.until(expected_kind).await.expect("a GOAWAY or a reset");
-        rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+        proxy
+            .wait_for_metric("http_downstream_rq_active", "", 0.0)
             .await;
     }
-    eventually("the log", || rig.log.lines().len() == 3).await;
-    for line in rig.log.lines() {
+    eventually("the log", || proxy.log.lines().len() == 3).await;
+    for line in proxy.log.lines() {
         assert_eq!(
             (&line["flags"], &line["status"]),
             (&"DPE".into(), &0.into())
@@ -371,8 +393,8 @@ async fn requests_ended_by_a_client_error_are_logged_as_a_downstream_protocol_er
 /// RFC 7540, 5.3.1 requires this.
 #[tokio::test]
 async fn a_stream_that_depends_on_itself_is_reset() {
-    let (rig, _backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let head = [&[0, 0, 0, 1, 0][..], &block(&GET)].concat();
     raw.send(&[frame(HEADERS, COMPLETE | WITH_PRIORITY, 1, &head)])
         .await;
@@ -398,8 +420,8 @@ async fn responding(head: Vec<u8>, trailers: Vec<u8>, cluster: &str) -> (TestPro
     })
     .await;
     let cluster = format!("http: h2\n{cluster}");
-    let rig = TestProxy::start(&config("", &cluster, &[backend.address])).await;
-    (rig, backend)
+    let proxy = TestProxy::start(&config("", &cluster, &[backend.address])).await;
+    (proxy, backend)
 }
 
 /// Otherwise the client would take a response with missing trailers for a complete one.
@@ -413,9 +435,9 @@ async fn a_response_with_invalid_trailers_is_aborted() {
         block(&[("a", &"x".repeat(210_000))]),
     ];
     for (number, trailers) in cases.into_iter().enumerate() {
-        let (rig, _backend) = responding(Vec::new(), trailers, "").await;
-        let client = Client::connect(rig.address("edge")).await;
-        let (response, _) = client.start(ask("GET", "/"), true).await;
+        let (proxy, _backend) = responding(Vec::new(), trailers, "").await;
+        let client = Client::connect(proxy.address("edge")).await;
+        let (response, _) = client.start(request_to("GET", "/"), true).await;
         // It is a 502 if the stream was reset before the head was taken.
         let result = read_response(response).await;
         assert!(!result.is_ok_and(|it| it.status != 502), "{number}");
@@ -425,8 +447,8 @@ async fn a_response_with_invalid_trailers_is_aborted() {
 #[tokio::test]
 async fn a_pseudo_field_in_response_trailers_is_never_forwarded() {
     let trailers = block(&[(":status", "500"), ("a", "b")]);
-    let (rig, _backend) = responding(Vec::new(), trailers, "").await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = responding(Vec::new(), trailers, "").await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     raw.get(1, &GET).await;
     raw.until(DATA).await.unwrap();
     // A literal with a new name, and two strings of one byte each.
@@ -435,8 +457,8 @@ async fn a_pseudo_field_in_response_trailers_is_never_forwarded() {
 
 #[tokio::test]
 async fn a_quote_in_a_response_field_name_is_a_bad_gateway() {
-    let (rig, _backend) = responding(block(&[("a\"", "b")]), block(&[("a", "b")]), "").await;
-    assert_eq!(rig.get("/").await.status, 502);
+    let (proxy, _backend) = responding(block(&[("a\"", "b")]), block(&[("a", "b")]), "").await;
+    assert_eq!(proxy.get("/").await.status, 502);
 }
 
 /// Surrounding whitespace is not part of a field value, but gRPC error messages often have it.
@@ -446,7 +468,7 @@ async fn trims_whitespace_around_response_field_values() {
         let mut raw = Raw::accept(stream).await;
         while let Some(request) = raw.until(HEADERS).await {
             let head = block(&[(":status", "200"), ("a", " b\t")]);
-            let trailers = block(&[("grpc-status", "5"), ("grpc-message", "no row for: ")]);
+            let trailers = block(&[("grpc-status", "5"), ("grpc-message", "no record for: ")]);
             raw.send(&[
                 frame(HEADERS, END_HEADERS, request.stream, &head),
                 frame(HEADERS, COMPLETE, request.stream, &trailers),
@@ -455,24 +477,25 @@ async fn trims_whitespace_around_response_field_values() {
         }
     })
     .await;
-    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
-    let client = Client::connect(rig.address("edge")).await;
-    let (response, _) = client.start(ask("GET", "/"), true).await;
-    let answer = read_response(response).await.unwrap();
+    let proxy = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let (response, _) = client.start(request_to("GET", "/"), true).await;
+    let reply = read_response(response).await.unwrap();
     assert_eq!(
-        (answer.status, &answer.headers["a"]),
+        (reply.status, &reply.headers["a"]),
         (200.try_into().unwrap(), &"b".parse().unwrap())
     );
-    assert_eq!(answer.trailers.unwrap()["grpc-message"], "no row for:");
+    assert_eq!(reply.trailers.unwrap()["grpc-message"], "no record for:");
 }
 
 #[tokio::test]
 async fn rejects_and_counts_too_many_request_fields() {
-    let (rig, _backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     raw.send(&[get_followed_by(&packed(50))]).await;
-    raw.until(HEADERS).await.expect("an answer");
-    rig.wait_for_metric("http_downstream_rq_refused_total", "head_too_large", 1.0)
+    raw.until(HEADERS).await.expect("a response");
+    proxy
+        .wait_for_metric("http_downstream_rq_refused_total", "head_too_large", 1.0)
         .await;
     raw.get(3, &GET).await;
     assert_eq!(raw.until(HEADERS).await.expect("another").stream, 3);

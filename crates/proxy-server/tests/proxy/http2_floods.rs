@@ -11,8 +11,8 @@ use crate::http2::{
 
 async fn start_proxy() -> (TestProxy, Backend) {
     let backend = Backend::with_body("x").await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    (rig, backend)
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    (proxy, backend)
 }
 
 /// A proxy whose upstream never responds, so that streams stay open.
@@ -22,40 +22,40 @@ async fn silent() -> (TestProxy, Backend) {
         std::future::pending::<()>().await;
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    (rig, backend)
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    (proxy, backend)
 }
 
 fn get(stream: u32) -> Frame {
     Frame::new(HEADERS, END_STREAM | END_HEADERS, stream, &block(&GET))
 }
 
-async fn expect_goaway(raw: &mut Raw, why: Reason) {
+async fn expect_goaway(raw: &mut Raw, reason: Reason) {
     let goaway = raw.until(GOAWAY).await.expect("a GOAWAY");
-    assert_eq!(goaway.code(), why);
+    assert_eq!(goaway.code(), reason);
     while raw.next().await.is_some() {}
 }
 
-async fn assert_serves(rig: &TestProxy) {
-    assert_eq!(rig.get("/").await.text(), "x");
+async fn assert_serves(proxy: &TestProxy) {
+    assert_eq!(proxy.get("/").await.text(), "x");
 }
 
 #[tokio::test]
 async fn rapid_resets_end_the_connection() {
-    let (rig, _backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let pairs = (0..20_000).flat_map(|n| [get(2 * n + 1), cancel(2 * n + 1)]);
     raw.send(&pairs.collect::<Vec<_>>()).await;
     expect_goaway(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
     // A request is forwarded only if its reset arrives in a later read.
-    assert!(rig.metric("cluster_upstream_rq_total", "") < 100.0);
-    assert_serves(&rig).await;
+    assert!(proxy.metric("cluster_upstream_rq_total", "") < 100.0);
+    assert_serves(&proxy).await;
 }
 
 #[tokio::test]
 async fn all_streams_may_be_cancelled_before_they_are_accepted() {
-    let (rig, _backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     for round in 0..5 {
         let streams = (0..100).map(|n| 200 * round + 2 * n + 1);
         let frames = streams.clone().map(get).chain(streams.map(cancel));
@@ -68,8 +68,8 @@ async fn all_streams_may_be_cancelled_before_they_are_accepted() {
 
 /// Opens 50 streams at a time and sends `end` for each, until the connection ends. Returns the
 /// number of streams opened and the GOAWAY's error code.
-async fn end_streams(rig: &TestProxy, end: fn(u32) -> Frame) -> (u32, Reason) {
-    let mut raw = Raw::connect(rig.address("edge")).await;
+async fn end_streams(proxy: &TestProxy, end: fn(u32) -> Frame) -> (u32, Reason) {
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let ping = Frame::new(PING, 0, 0, &[7; 8]);
     for opened in (0..20_000).step_by(50) {
         let streams = (opened..opened + 50).map(|n| 2 * n + 1);
@@ -96,28 +96,30 @@ async fn waiting() -> (TestProxy, Backend) {
         while raw.read().await.is_some() {}
     })
     .await;
-    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
-    (rig, backend)
+    let proxy = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
+    (proxy, backend)
 }
 
 #[tokio::test]
 async fn delayed_resets_eventually_end_the_connection() {
-    let (rig, _backend) = waiting().await;
-    let (streams, why) = end_streams(&rig, cancel).await;
-    assert_eq!(why, Reason::ENHANCE_YOUR_CALM);
+    let (proxy, _backend) = waiting().await;
+    let (streams, reason) = end_streams(&proxy, cancel).await;
+    assert_eq!(reason, Reason::ENHANCE_YOUR_CALM);
     assert!(streams > 1000, "{streams}");
-    rig.wait_for_metric("http_downstream_cx_active", "", 0.0)
+    proxy
+        .wait_for_metric("http_downstream_cx_active", "", 0.0)
         .await;
 }
 
 /// "MadeYouReset": the client provokes a stream error, so that the proxy resets each stream.
 #[tokio::test]
 async fn provoked_resets_eventually_end_the_connection() {
-    let (rig, _backend) = waiting().await;
+    let (proxy, _backend) = waiting().await;
     let overflow = |stream| Frame::new(WINDOW_UPDATE, 0, stream, &(u32::MAX >> 1).to_be_bytes());
-    let (_, why) = end_streams(&rig, overflow).await;
-    assert_eq!(why, Reason::ENHANCE_YOUR_CALM);
-    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+    let (_, reason) = end_streams(&proxy, overflow).await;
+    assert_eq!(reason, Reason::ENHANCE_YOUR_CALM);
+    proxy
+        .wait_for_metric("http_downstream_rq_active", "", 0.0)
         .await;
 }
 
@@ -128,8 +130,8 @@ fn malformed(stream: u32) -> Frame {
 /// A proxy in front may forward malformed requests now and then, for days on one connection.
 #[tokio::test]
 async fn many_stream_errors_end_the_connection_gracefully() {
-    let (rig, _backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let mut fields = GET.to_vec();
     fields[0].1 = "POST";
     raw.send(&[Frame::new(HEADERS, END_HEADERS, 1, &block(&fields))])
@@ -143,19 +145,20 @@ async fn many_stream_errors_end_the_connection_gracefully() {
 
 #[tokio::test]
 async fn a_flood_of_stream_errors_ends_the_connection() {
-    let (rig, _backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let errors: Vec<_> = (0..6000).map(|n| malformed(2 * n + 1)).collect();
     raw.send(&errors).await;
-    rig.wait_for_metric("http_downstream_rq_refused_total", "http2", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_refused_total", "http2", 1.0)
         .await;
-    assert_serves(&rig).await;
+    assert_serves(&proxy).await;
 }
 
 #[tokio::test]
 async fn empty_data_frames_are_limited_by_rate() {
-    let (rig, _backend) = silent().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = silent().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     raw.send(&[Frame::new(HEADERS, END_HEADERS, 1, &block(&GET))])
         .await;
     let empty = Frame::new(DATA, 0, 1, &[]);
@@ -167,8 +170,8 @@ async fn empty_data_frames_are_limited_by_rate() {
 
 #[tokio::test]
 async fn more_streams_than_allowed_are_refused_one_by_one() {
-    let (rig, _backend) = silent().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = silent().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let frames: Vec<_> = (0..101).map(|n| get(2 * n + 1)).collect();
     // The stream limit applies only once the SETTINGS are acknowledged.
     raw.send(&[Frame::new(SETTINGS, ACK, 0, &[])]).await;
@@ -178,37 +181,38 @@ async fn more_streams_than_allowed_are_refused_one_by_one() {
         (refused.stream, refused.code()),
         (201, Reason::REFUSED_STREAM)
     );
-    rig.wait_for_metric("http_downstream_rq_active", "", 100.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_active", "", 100.0)
         .await;
 }
 
 #[tokio::test]
 async fn a_flood_of_continuations_ends_the_connection() {
-    let (rig, _backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let mut frames = vec![Frame::new(HEADERS, END_STREAM, 1, &block(&GET))];
     frames.extend((0..2000).map(|_| Frame::new(CONTINUATION, 0, 1, &block(&[("a", "b")]))));
     raw.send(&frames).await;
     expect_goaway(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
-    assert_serves(&rig).await;
+    assert_serves(&proxy).await;
 }
 
 #[tokio::test]
 async fn limits_the_decoded_size_of_a_header_list() {
-    let (rig, _backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     // 5 KB that decode to 4 MB.
     let bomb = [block(&GET), packed(1000)].concat();
     raw.send(&[Frame::new(HEADERS, END_STREAM | END_HEADERS, 1, &bomb)])
         .await;
     expect_goaway(&mut raw, Reason::ENHANCE_YOUR_CALM).await;
-    assert_serves(&rig).await;
+    assert_serves(&proxy).await;
 }
 
 #[tokio::test]
 async fn ping_and_settings_floods_are_acknowledged_in_order() {
-    let (rig, _backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let pings = (0..1000_u64).map(|n| Frame::new(PING, 0, 0, &n.to_be_bytes()));
     raw.send(&pings.collect::<Vec<_>>()).await;
     for n in 0..1000_u64 {
@@ -222,8 +226,8 @@ async fn ping_and_settings_floods_are_acknowledged_in_order() {
 
 #[tokio::test]
 async fn a_preface_without_settings_is_not_http2() {
-    let (rig, backend) = start_proxy().await;
-    let mut client = rig.connect().await;
+    let (proxy, backend) = start_proxy().await;
+    let mut client = proxy.connect().await;
     client.send("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
     // The first bytes of an empty DATA frame.
     client.send("\0\0\0\0\0").await;
@@ -233,8 +237,8 @@ async fn a_preface_without_settings_is_not_http2() {
 
 #[tokio::test]
 async fn a_malformed_head_resets_only_its_stream() {
-    let (rig, _backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let with = |field| GET.into_iter().chain([field]).collect::<Vec<_>>();
     let without = |name| {
         GET.into_iter()
@@ -273,11 +277,12 @@ async fn a_malformed_head_resets_only_its_stream() {
     raw.get(stream, &GET).await;
     assert_eq!(raw.until(HEADERS).await.unwrap().stream, stream);
     let count = f64::from(stream / 2);
-    rig.wait_for_metric("http_downstream_rq_refused_total", "malformed_head", count)
+    proxy
+        .wait_for_metric("http_downstream_rq_refused_total", "malformed_head", count)
         .await;
     // An invalid field name is a connection error.
     for name in [":unknown", "Upper"] {
-        let mut raw = Raw::connect(rig.address("edge")).await;
+        let mut raw = Raw::connect(proxy.address("edge")).await;
         raw.get(1, &with((name, "x"))).await;
         expect_goaway(&mut raw, Reason::PROTOCOL_ERROR).await;
     }
@@ -285,8 +290,8 @@ async fn a_malformed_head_resets_only_its_stream() {
 
 #[tokio::test]
 async fn rejects_a_body_that_contradicts_its_content_length() {
-    let (rig, _backend) = start_proxy().await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let (proxy, _backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let mut fields = GET.to_vec();
     fields[0].1 = "POST";
     fields.push(("content-length", "5"));
@@ -303,23 +308,24 @@ async fn rejects_a_body_that_contradicts_its_content_length() {
             (stream, Reason::PROTOCOL_ERROR)
         );
     }
-    rig.wait_for_metric("http_downstream_rq_refused_total", "malformed_body", 2.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_refused_total", "malformed_body", 2.0)
         .await;
-    assert_eq!(rig.metric("http_downstream_rq_refused_total", ""), 2.0);
+    assert_eq!(proxy.metric("http_downstream_rq_refused_total", ""), 2.0);
 }
 
 #[tokio::test]
 async fn a_connection_without_streams_times_out() {
     let backend = Backend::with_body("x").await;
     let config = config("", "", &[backend.address]);
-    let rig = TestProxy::start(&format!(
+    let proxy = TestProxy::start(&format!(
         "{config}---\nkind: Defaults\nname: default\nidle_timeout: 30ms\nhead_timeout: 40ms\n"
     ))
     .await;
     // One client never sends a request; the other is idle after one.
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     expect_goaway(&mut raw, Reason::NO_ERROR).await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     raw.get(1, &GET).await;
     expect_goaway(&mut raw, Reason::NO_ERROR).await;
 }
@@ -328,14 +334,14 @@ async fn a_connection_without_streams_times_out() {
 async fn an_incomplete_later_head_ends_the_connection() {
     let backend = Backend::with_body("x").await;
     let config = config("", "", &[backend.address]);
-    let rig = TestProxy::start(&format!(
+    let proxy = TestProxy::start(&format!(
         "{config}---\nkind: Defaults\nname: default\nidle_timeout: 1h\nhead_timeout: 1s\n"
     ))
     .await;
     let whole = get(5).bytes();
     let to_be_continued = Frame::new(HEADERS, END_STREAM, 5, &block(&GET)).bytes();
     let late = [&whole[..whole.len() - 1], &to_be_continued].map(async |started| {
-        let mut raw = Raw::connect(rig.address("edge")).await;
+        let mut raw = Raw::connect(proxy.address("edge")).await;
         raw.send(&[get(1)]).await;
         raw.until(DATA).await.unwrap();
         raw.stream.write_all(started).await.unwrap();
@@ -343,7 +349,7 @@ async fn an_incomplete_later_head_ends_the_connection() {
     });
     // A head that arrived in two pieces earlier must not time out. The response proves that the
     // first piece was read.
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let second = get(3).bytes();
     let (started, rest) = second.split_at(12);
     for piece in [&[&get(1).bytes(), started].concat(), rest] {
@@ -354,7 +360,8 @@ async fn an_incomplete_later_head_ends_the_connection() {
     tokio::join!(one, other);
     raw.send(&[get(5)]).await;
     assert_eq!(raw.until(HEADERS).await.unwrap().stream, 5);
-    rig.wait_for_metric("http_downstream_rq_refused_total", "timeout", 2.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_refused_total", "timeout", 2.0)
         .await;
 }
 
@@ -362,11 +369,11 @@ async fn an_incomplete_later_head_ends_the_connection() {
 async fn a_stalled_stream_times_out() {
     let backend = Backend::with_body("x").await;
     let config = config("", "", &[backend.address]);
-    let rig = TestProxy::start(&format!(
+    let proxy = TestProxy::start(&format!(
         "{config}---\nkind: Defaults\nname: default\nstream_idle_timeout: 30ms\n"
     ))
     .await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     let mut fields = GET.to_vec();
     fields[0].1 = "POST";
     // Send half a body and then stall.
@@ -377,7 +384,8 @@ async fn a_stalled_stream_times_out() {
     .await;
     let head = raw.until(HEADERS).await.unwrap();
     assert_eq!(head.stream, 1);
-    rig.wait_for_metric("http_downstream_rq_refused_total", "timeout", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_refused_total", "timeout", 1.0)
         .await;
     raw.get(3, &GET).await;
     assert_eq!(raw.until(HEADERS).await.unwrap().stream, 3);

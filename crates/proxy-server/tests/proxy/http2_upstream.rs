@@ -15,8 +15,8 @@ use tokio::sync::{Barrier, Semaphore, mpsc};
 
 use crate::harness::{Backend, TestProxy, config, eventually, wait_for_backpressure};
 use crate::http2::{
-    Call, Client, DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, RST_STREAM, Raw, ask,
-    block, echo, fields, read_all, read_response, send_text, upstream,
+    Call, Client, DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, RST_STREAM, Raw, block,
+    echo, fields, read_all, read_response, request_to, send_text, upstream,
 };
 
 /// More than all flow-control windows and buffers on the path can hold.
@@ -37,12 +37,15 @@ async fn start_proxy(backend: &Backend, route: &str, cluster: &str) -> TestProxy
 #[tokio::test]
 async fn bodies_of_all_sizes_pass_from_both_versions() {
     let backend = upstream(server::Builder::new(), echo).await;
-    let rig = start_proxy(&backend, "", "").await;
-    let client = Client::connect(rig.address("edge")).await;
-    let mut old = rig.connect().await;
+    let proxy = start_proxy(&backend, "", "").await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let mut old = proxy.connect().await;
     for size in [0, 1, 16_384, 65_536, LARGE] {
         let body = pattern(size);
-        let response = client.post(ask("POST", "/"), &body, None).await.unwrap();
+        let response = client
+            .post(request_to("POST", "/"), &body, None)
+            .await
+            .unwrap();
         assert!(response.body == body, "{size}");
         let text = "y".repeat(size);
         let head = format!("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: {size}\r\n\r\n");
@@ -59,7 +62,8 @@ async fn bodies_of_all_sizes_pass_from_both_versions() {
         let response = old.response().await;
         assert!(response.body == text.as_bytes(), "{size}");
     }
-    rig.wait_for_metric("cluster_upstream_rq_active", "", 0.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_active", "", 0.0)
         .await;
 }
 
@@ -81,25 +85,25 @@ async fn translates_an_http1_request_to_http2() {
         },
     )
     .await;
-    let rig = start_proxy(&backend, "", "").await;
-    let mut old = rig.connect().await;
+    let proxy = start_proxy(&backend, "", "").await;
+    let mut old = proxy.connect().await;
     old.send(
         "GET /p?q HTTP/1.1\r\nhost: shop:8\r\nconnection: x-hop, te\r\nx-hop: 1\r\nte: trailers\r\n\
          keep-alive: 5\r\nupgrade: h2c\r\nx-b: 2\r\n\r\n",
     )
     .await;
-    let answer = old.response().await;
+    let reply = old.response().await;
     assert!(
-        answer.head.starts_with("HTTP/1.1 200 OK\r\n"),
+        reply.head.starts_with("HTTP/1.1 200 OK\r\n"),
         "{}",
-        answer.head
+        reply.head
     );
-    assert_eq!(answer.header("x-a"), ["1"]);
+    assert_eq!(reply.header("x-a"), ["1"]);
     assert_eq!(
-        answer.header("content-length"),
-        [answer.body.len().to_string()]
+        reply.header("content-length"),
+        [reply.body.len().to_string()]
     );
-    let seen: Vec<_> = answer
+    let seen: Vec<_> = reply
         .text()
         .lines()
         .filter(|line| !line.starts_with("x-request-id"))
@@ -117,16 +121,18 @@ async fn translates_an_http1_request_to_http2() {
 #[tokio::test]
 async fn trailers_pass_in_both_directions_for_both_versions() {
     let backend = upstream(server::Builder::new(), echo).await;
-    let rig = start_proxy(&backend, "", "").await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = start_proxy(&backend, "", "").await;
+    let client = Client::connect(proxy.address("edge")).await;
     let trailers = fields(&[("x-sum", "7")]);
     let with_host = fields(&[("x-sum", "7"), ("host", "evil")]);
-    let response = client.post(ask("POST", "/"), b"abc", Some(with_host)).await;
+    let response = client
+        .post(request_to("POST", "/"), b"abc", Some(with_host))
+        .await;
     let response = response.unwrap();
     assert_eq!(response.text(), "abc");
     assert_eq!(response.trailers, Some(trailers));
 
-    let mut old = rig.connect().await;
+    let mut old = proxy.connect().await;
     old.send(
         "POST / HTTP/1.1\r\nhost: a\r\nte: trailers\r\ntransfer-encoding: chunked\r\n\r\n\
          3\r\nabc\r\n0\r\nx-sum: 7\r\n\r\n",
@@ -158,15 +164,15 @@ async fn a_connection_is_shared_up_to_the_lower_stream_limit() {
             }
         })
         .await;
-        let rig = start_proxy(&backend, "", "").await;
+        let proxy = start_proxy(&backend, "", "").await;
         // Up to 100 requests share one downstream connection, and so one worker. The first request
         // goes ahead, so that the upstream's limit is known.
-        let mut first = Client::connect(rig.address("edge")).await;
-        let mut second = Client::connect(rig.address("edge")).await;
+        let mut first = Client::connect(proxy.address("edge")).await;
+        let mut second = Client::connect(proxy.address("edge")).await;
         let mut responses = Vec::new();
         for n in 0..requests {
             let client = if n < 100 { &mut first } else { &mut second };
-            responses.push(client.start(ask("GET", "/"), true).await.0);
+            responses.push(client.start(request_to("GET", "/"), true).await.0);
             if n == 0 {
                 eventually("the first one", || opened.load(Ordering::Relaxed) == 1).await;
             }
@@ -202,41 +208,45 @@ async fn at_the_connection_limit_requests_wait_for_a_stream() {
     let mut builder = server::Builder::new();
     builder.max_concurrent_streams(1);
     let (backend, gate) = gated(builder, 1).await;
-    let rig = start_proxy(&backend, "", "limits: { connections: 1 }").await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = start_proxy(&backend, "", "limits: { connections: 1 }").await;
+    let client = Client::connect(proxy.address("edge")).await;
     assert_eq!(client.get("/").await.text(), "x");
     let mut responses = Vec::new();
     for _ in 0..5 {
-        responses.push(client.start(ask("GET", "/"), true).await.0);
+        responses.push(client.start(request_to("GET", "/"), true).await.0);
     }
     gate.add_permits(5);
     for response in responses {
         assert_eq!(read_response(response).await.unwrap().text(), "x");
     }
-    rig.wait_for_metric("cluster_upstream_cx_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_total", "", 1.0)
         .await;
 }
 
 #[tokio::test]
 async fn the_request_limit_applies_to_http2_clusters() {
     let (backend, gate) = gated(server::Builder::new(), 0).await;
-    let rig = start_proxy(&backend, "", "limits: { requests: 2 }").await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = start_proxy(&backend, "", "limits: { requests: 2 }").await;
+    let client = Client::connect(proxy.address("edge")).await;
     let mut responses = Vec::new();
     for _ in 0..2 {
-        responses.push(client.start(ask("GET", "/"), true).await.0);
+        responses.push(client.start(request_to("GET", "/"), true).await.0);
     }
-    rig.wait_for_metric("cluster_upstream_rq_active", "", 2.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_active", "", 2.0)
         .await;
     let refused = client.get("/").await;
     assert_eq!(refused.status, 503);
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UO\"", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"UO\"", 1.0)
         .await;
     gate.add_permits(3);
     for response in responses {
         assert_eq!(read_response(response).await.unwrap().text(), "x");
     }
-    rig.wait_for_metric("cluster_upstream_rq_active", "", 0.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_active", "", 0.0)
         .await;
     assert_eq!(client.get("/").await.text(), "x");
 }
@@ -276,15 +286,19 @@ async fn retries_a_request_that_was_certainly_not_processed() {
     let goaway = |code| Frame::new(GOAWAY, 0, 0, &[0, 0, 0, 0, 0, 0, 0, code]);
     for first in [reset(7), goaway(0), goaway(11)] {
         let backend = once(vec![first.clone()]).await;
-        let rig = start_proxy(&backend, "", "").await;
-        let client = Client::connect(rig.address("edge")).await;
-        let response = client.post(ask("POST", "/"), b"body", None).await.unwrap();
+        let proxy = start_proxy(&backend, "", "").await;
+        let client = Client::connect(proxy.address("edge")).await;
+        let response = client
+            .post(request_to("POST", "/"), b"body", None)
+            .await
+            .unwrap();
         assert_eq!(
             (response.status.as_u16(), response.text()),
             (200, "x"),
             "{first:?}"
         );
-        rig.wait_for_metric("cluster_upstream_rq_retry_success_total", "", 1.0)
+        proxy
+            .wait_for_metric("cluster_upstream_rq_retry_success_total", "", 1.0)
             .await;
         // Either this connection or a new one serves the next request.
         assert_eq!(client.get("/").await.text(), "x");
@@ -295,22 +309,22 @@ async fn retries_a_request_that_was_certainly_not_processed() {
 async fn retries_a_request_that_may_have_been_processed_only_if_it_is_idempotent() {
     for (method, status) in [("GET", 200), ("POST", 502)] {
         let backend = once(vec![reset(2)]).await;
-        let rig = start_proxy(&backend, "", "").await;
-        let client = Client::connect(rig.address("edge")).await;
-        let (response, _) = client.start(ask(method, "/"), true).await;
-        let answer = read_response(response).await.unwrap();
-        assert_eq!(answer.status.as_u16(), status, "{method}");
+        let proxy = start_proxy(&backend, "", "").await;
+        let client = Client::connect(proxy.address("edge")).await;
+        let (response, _) = client.start(request_to(method, "/"), true).await;
+        let reply = read_response(response).await.unwrap();
+        assert_eq!(reply.status.as_u16(), status, "{method}");
         let flag = if status == 502 { "UR" } else { "-" };
-        eventually("a line", || rig.log.lines().len() == 1).await;
-        assert_eq!(rig.log.lines()[0]["flags"], flag, "{method}");
+        eventually("a line", || proxy.log.lines().len() == 1).await;
+        assert_eq!(proxy.log.lines()[0]["flags"], flag, "{method}");
     }
 }
 
 #[tokio::test]
 async fn a_refused_stream_without_retries_is_a_503() {
     let backend = once(vec![reset(7)]).await;
-    let rig = start_proxy(&backend, "retry: { times: 0 }", "").await;
-    let response = rig.get("/").await;
+    let proxy = start_proxy(&backend, "retry: { times: 0 }", "").await;
+    let response = proxy.get("/").await;
     assert_eq!(response.status, 503);
     assert_eq!(response.text(), "the upstream refused the request\n");
 }
@@ -323,20 +337,20 @@ async fn an_upstream_reset_aborts_the_clients_response() {
         reset(2),
     ];
     let backend = once(half.clone()).await;
-    let rig2 = start_proxy(&backend, "", "").await;
-    let client = Client::connect(rig2.address("edge")).await;
-    let (response, _) = client.start(ask("GET", "/"), true).await;
+    let proxy2 = start_proxy(&backend, "", "").await;
+    let client = Client::connect(proxy2.address("edge")).await;
+    let (response, _) = client.start(request_to("GET", "/"), true).await;
     let cut = read_response(response).await.unwrap_err();
     assert_eq!(cut.reason(), Some(Reason::INTERNAL_ERROR));
     assert_eq!(client.get("/").await.text(), "x");
 
     let backend = once(half).await;
-    let rig1 = start_proxy(&backend, "", "").await;
-    let mut old = rig1.connect().await;
+    let proxy1 = start_proxy(&backend, "", "").await;
+    let mut old = proxy1.connect().await;
     old.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(old.try_response().await.is_none());
-    eventually("a line", || rig1.log.lines().len() == 1).await;
-    assert_eq!(rig1.log.lines()[0]["flags"], "UR");
+    eventually("a line", || proxy1.log.lines().len() == 1).await;
+    assert_eq!(proxy1.log.lines()[0]["flags"], "UR");
 }
 
 #[tokio::test]
@@ -346,8 +360,8 @@ async fn the_body_of_a_204_is_never_forwarded() {
         Frame::new(DATA, END_STREAM, 1, b"HTTP/1.1 200 OK\r\n\r\n"),
     ];
     let backend = once(evil).await;
-    let rig = start_proxy(&backend, "", "").await;
-    let mut old = rig.connect().await;
+    let proxy = start_proxy(&backend, "", "").await;
+    let mut old = proxy.connect().await;
     for (status, body) in [(204, ""), (200, "x")] {
         old.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let response = old.response().await;
@@ -358,8 +372,8 @@ async fn the_body_of_a_204_is_never_forwarded() {
 #[tokio::test]
 async fn an_http1_upstream_in_an_http2_cluster_is_a_bad_gateway() {
     let backend = Backend::with_body("x").await;
-    let rig = start_proxy(&backend, "retry: { times: 0 }", "").await;
-    let response = rig.get("/").await;
+    let proxy = start_proxy(&backend, "retry: { times: 0 }", "").await;
+    let response = proxy.get("/").await;
     assert_eq!(response.status, 502);
     assert!(
         response.head.contains("http_protocol_error"),
@@ -370,35 +384,35 @@ async fn an_http1_upstream_in_an_http2_cluster_is_a_bad_gateway() {
 
 #[tokio::test]
 async fn a_client_disconnect_cancels_the_upstream_stream() {
-    let (told, mut resets) = mpsc::channel(8);
+    let (sender, mut resets) = mpsc::channel(8);
     let backend = upstream(
         server::Builder::new(),
         move |(request, mut respond): Call, _| {
-            let told = told.clone();
+            let sender = sender.clone();
             async move {
                 let _body = request.into_body();
-                told.send(None).await.unwrap();
+                sender.send(None).await.unwrap();
                 let reset = poll_fn(|cx| respond.poll_reset(cx)).await;
-                told.send(Some(reset.unwrap())).await.unwrap();
+                sender.send(Some(reset.unwrap())).await.unwrap();
             }
         },
     )
     .await;
-    let rig = start_proxy(&backend, "", "").await;
-    let client = Client::connect(rig.address("edge")).await;
-    let (response, mut stream) = client.start(ask("POST", "/"), false).await;
+    let proxy = start_proxy(&backend, "", "").await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let (response, mut stream) = client.start(request_to("POST", "/"), false).await;
     assert_eq!(resets.recv().await, Some(None));
     stream.send_reset(Reason::CANCEL);
     assert_eq!(resets.recv().await, Some(Some(Reason::CANCEL)));
     drop(response);
 
-    let mut old = rig.connect().await;
+    let mut old = proxy.connect().await;
     old.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(resets.recv().await, Some(None));
     drop(old);
     assert_eq!(resets.recv().await, Some(Some(Reason::CANCEL)));
     // One connection carried both, unless they were on different workers.
-    assert!(rig.metric("cluster_upstream_cx_total", "") <= 2.0);
+    assert!(proxy.metric("cluster_upstream_cx_total", "") <= 2.0);
 }
 
 #[tokio::test]
@@ -415,16 +429,16 @@ async fn a_stalled_client_blocks_only_its_own_stream() {
         },
     )
     .await;
-    let rig = start_proxy(&backend, "", "").await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = start_proxy(&backend, "", "").await;
+    let client = Client::connect(proxy.address("edge")).await;
     let mut stuck = Vec::new();
     for _ in 0..3 {
-        let (response, _) = client.start(ask("GET", "/large"), true).await;
+        let (response, _) = client.start(request_to("GET", "/large"), true).await;
         stuck.push(response.await.unwrap().into_body());
     }
     // These exhaust their own connection's window. Another client shares only the upstream
     // connection.
-    let other = Client::connect(rig.address("edge")).await;
+    let other = Client::connect(proxy.address("edge")).await;
     for _ in 0..5 {
         assert_eq!(other.get("/").await.text(), "x");
     }
@@ -449,9 +463,10 @@ async fn unread_short_messages_do_not_affect_other_streams() {
                 let mut stream = respond.send_response(Response::new(()), false).unwrap();
                 for message in pattern(400_000).chunks(20) {
                     stream.reserve_capacity(20);
-                    let room = poll_fn(|cx| stream.poll_capacity(cx)).await;
+                    let capacity = poll_fn(|cx| stream.poll_capacity(cx)).await;
                     let message = Bytes::copy_from_slice(message);
-                    if !matches!(room, Some(Ok(_))) || stream.send_data(message, false).is_err() {
+                    if !matches!(capacity, Some(Ok(_))) || stream.send_data(message, false).is_err()
+                    {
                         return;
                     }
                     counted.fetch_add(1, Ordering::Relaxed);
@@ -461,15 +476,15 @@ async fn unread_short_messages_do_not_affect_other_streams() {
         },
     )
     .await;
-    let rig = start_proxy(&backend, "", "").await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = start_proxy(&backend, "", "").await;
+    let client = Client::connect(proxy.address("edge")).await;
     let mut stuck = Vec::new();
     for _ in 0..90 {
-        let (response, _) = client.start(ask("GET", "/many"), true).await;
+        let (response, _) = client.start(request_to("GET", "/many"), true).await;
         stuck.push(response.await.unwrap().into_body());
     }
     wait_for_backpressure(&sent).await;
-    let other = Client::connect(rig.address("edge")).await;
+    let other = Client::connect(proxy.address("edge")).await;
     for _ in 0..5 {
         assert_eq!(other.get("/").await.text(), "x");
     }
@@ -494,8 +509,8 @@ async fn coalesces_short_chunks() {
         },
     )
     .await;
-    let rig = start_proxy(&backend, "", "").await;
-    let mut client = rig.connect().await;
+    let proxy = start_proxy(&backend, "", "").await;
+    let mut client = proxy.connect().await;
     // Many clients send such a query, but HTTP/2 needs it percent-encoded.
     let head =
         "POST /x?f={\"a\":\"<b>\"} HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n";
@@ -523,9 +538,9 @@ async fn streams_messages_in_both_directions_concurrently() {
         },
     )
     .await;
-    let rig = start_proxy(&backend, "", "").await;
-    let client = Client::connect(rig.address("edge")).await;
-    let (response, mut stream) = client.start(ask("POST", "/"), false).await;
+    let proxy = start_proxy(&backend, "", "").await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let (response, mut stream) = client.start(request_to("POST", "/"), false).await;
     let mut body = response.await.unwrap().into_body();
     for n in 0..5 {
         let message = Bytes::from(format!("message {n}"));
@@ -552,15 +567,15 @@ async fn forwards_interim_and_early_responses() {
         },
     )
     .await;
-    let rig = start_proxy(&backend, "", "").await;
-    let client = Client::connect(rig.address("edge")).await;
-    let (mut response, mut stream) = client.start(ask("POST", "/"), false).await;
+    let proxy = start_proxy(&backend, "", "").await;
+    let client = Client::connect(proxy.address("edge")).await;
+    let (mut response, mut stream) = client.start(request_to("POST", "/"), false).await;
     let interim = poll_fn(|cx| response.poll_informational(cx)).await;
     assert_eq!(interim.unwrap().unwrap().status().as_u16(), 103);
     assert_eq!(read_response(response).await.unwrap().text(), "early");
     let reset = poll_fn(|cx| stream.poll_reset(cx)).await.unwrap();
     assert_eq!(reset, Reason::NO_ERROR);
-    let mut old = rig.connect().await;
+    let mut old = proxy.connect().await;
     old.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(
         old.head()

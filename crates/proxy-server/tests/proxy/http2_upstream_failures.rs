@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use crate::harness::{Backend, TestProxy, config, ok, wait_for_backpressure};
 use crate::http2::{
     CONTINUATION, Call, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, HEADERS, Raw, SETTINGS,
-    ask, block, packed, read_response, send_text, upstream,
+    block, packed, read_response, request_to, send_text, upstream,
 };
 
 /// More than all buffers between two sockets can hold.
@@ -49,11 +49,11 @@ async fn assert_serves_despite(flooding: &Backend, route: &str) -> TestProxy {
     .await;
     let cluster = "http: h2\nbalance: round_robin";
     let endpoints = [flooding.address, good.address];
-    let rig = TestProxy::start(&config(route, cluster, &endpoints)).await;
+    let proxy = TestProxy::start(&config(route, cluster, &endpoints)).await;
     for _ in 0..6 {
-        assert_eq!(rig.get("/").await.text(), "x");
+        assert_eq!(proxy.get("/").await.text(), "x");
     }
-    rig
+    proxy
 }
 
 #[tokio::test]
@@ -65,11 +65,15 @@ async fn an_endless_response_head_closes_its_connection() {
     let bomb = Frame::new(HEADERS, END_STREAM | END_HEADERS, 1, &bomb);
     for first in [started, bomb] {
         let (backend, sent) = flooding(first, more.clone()).await;
-        let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
-        let client = Client::connect(rig.address("edge")).await;
-        let refused = client.post(ask("POST", "/"), b"", None).await.unwrap();
+        let proxy = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
+        let client = Client::connect(proxy.address("edge")).await;
+        let refused = client
+            .post(request_to("POST", "/"), b"", None)
+            .await
+            .unwrap();
         assert_eq!(refused.status.as_u16(), 502);
-        rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+        proxy
+            .wait_for_metric("cluster_upstream_cx_active", "", 0.0)
             .await;
         assert!(sent.load(Ordering::Relaxed) < FLOOD_BYTES);
         assert_serves_despite(&backend, "").await;
@@ -82,7 +86,7 @@ async fn a_settings_flood_is_throttled() {
     let settings = Frame::new(SETTINGS, 0, 0, &[]);
     let (backend, sent) = flooding(settings.clone(), settings).await;
     let retry = "retry: { when: [reset], times: 1, per_try_timeout: 100ms }";
-    let _rig = assert_serves_despite(&backend, retry).await;
+    let _proxy = assert_serves_despite(&backend, retry).await;
     assert!(wait_for_backpressure(&sent).await < FLOOD_BYTES);
 }
 
@@ -104,10 +108,10 @@ async fn a_request_that_may_have_been_processed_is_not_retried() {
         }
     })
     .await;
-    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
+    let client = Client::connect(proxy.address("edge")).await;
     let post = async || {
-        let (response, _) = client.start(ask("POST", "/"), true).await;
+        let (response, _) = client.start(request_to("POST", "/"), true).await;
         read_response(response).await.unwrap().status.as_u16()
     };
     assert_eq!((post().await, post().await), (200, 502));
@@ -132,17 +136,17 @@ async fn requests_waiting_for_a_stalled_connection_move_to_another_endpoint() {
     .await;
     let cluster = "http: h2\nbalance: round_robin\nconnect_timeout: 300ms";
     let endpoints = [silent.address, good.address];
-    let rig = TestProxy::start(&config("", cluster, &endpoints)).await;
-    let client = Client::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&config("", cluster, &endpoints)).await;
+    let client = Client::connect(proxy.address("edge")).await;
     let mut responses = JoinSet::new();
     for _ in 0..6 {
-        let (response, _) = client.start(ask("GET", "/"), true).await;
+        let (response, _) = client.start(request_to("GET", "/"), true).await;
         responses.spawn(read_response(response));
     }
     // One request was sent on the silent upstream's connection, and still waits for its response.
     for _ in 0..5 {
-        let answer = responses.join_next().await.unwrap().unwrap().unwrap();
-        assert_eq!((answer.status.as_u16(), answer.text()), (200, "x"));
+        let reply = responses.join_next().await.unwrap().unwrap().unwrap();
+        assert_eq!((reply.status.as_u16(), reply.text()), (200, "x"));
     }
 }
 
@@ -156,8 +160,8 @@ async fn frozen() -> Backend {
 }
 
 /// Sends a PUT with a body of this length and returns the response status.
-async fn put(rig: &TestProxy, length: usize) -> u16 {
-    let mut client = rig.connect().await;
+async fn put(proxy: &TestProxy, length: usize) -> u16 {
+    let mut client = proxy.connect().await;
     let body = "x".repeat(length);
     let head = format!("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n");
     client.send(&(head + &body)).await;
@@ -168,18 +172,19 @@ async fn put(rig: &TestProxy, length: usize) -> u16 {
 async fn a_body_that_the_upstream_does_not_accept_times_out() {
     let backend = frozen().await;
     let per_try = "timeout: 1h\n    retry: { when: [reset], per_try_timeout: 100ms }";
-    for (route, most) in [("timeout: 100ms", 70_000), (per_try, 60_000)] {
+    for (route, max) in [("timeout: 100ms", 70_000), (per_try, 60_000)] {
         let options = ProxyOptions {
             workers: 1,
             ..ProxyOptions::default()
         };
-        let rig =
+        let proxy =
             TestProxy::start_with(options, &config(route, "http: h2", &[backend.address])).await;
         // The first two bodies exhaust the connection's window, which leaves none for the third.
-        for length in [most, 10_000, 10] {
-            assert_eq!(put(&rig, length).await, 504, "{route}: {length}");
+        for length in [max, 10_000, 10] {
+            assert_eq!(put(&proxy, length).await, 504, "{route}: {length}");
         }
-        rig.wait_for_metric("cluster_upstream_rq_active", "", 0.0)
+        proxy
+            .wait_for_metric("cluster_upstream_rq_active", "", 0.0)
             .await;
     }
 }
@@ -201,11 +206,12 @@ async fn the_route_timeout_bounds_the_retries_of_a_blocked_body() {
         ..ProxyOptions::default()
     };
     let route = "timeout: 500ms\n    retry: { when: [reset], times: 5, per_try_timeout: 400ms }";
-    let rig = TestProxy::start_with(options, &config(route, "http: h2", &[backend.address])).await;
+    let proxy =
+        TestProxy::start_with(options, &config(route, "http: h2", &[backend.address])).await;
     // After this request the proxy knows the upstream's window.
-    assert_eq!(rig.get("/").await.status, 200);
-    assert_eq!(put(&rig, 10).await, 504);
-    assert!(rig.metric("cluster_upstream_rq_retry_total", "") <= 1.0);
+    assert_eq!(proxy.get("/").await.status, 200);
+    assert_eq!(put(&proxy, 10).await, 504);
+    assert!(proxy.metric("cluster_upstream_rq_retry_total", "") <= 1.0);
 }
 
 #[tokio::test]
@@ -217,12 +223,12 @@ async fn limits_the_interim_responses_queued_for_a_client() {
         [hint.repeat(HINTS).into_bytes(), ok("x")].concat()
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = Raw::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = Raw::connect(proxy.address("edge")).await;
     client.get(1, &GET).await;
     let mut heads = 0;
     loop {
-        match client.next().await.expect("an answer").kind {
+        match client.next().await.expect("a response").kind {
             HEADERS => heads += 1,
             DATA => break,
             _ => {}

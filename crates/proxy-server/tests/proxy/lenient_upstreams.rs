@@ -65,8 +65,8 @@ async fn irregular_responses_are_forwarded_with_clean_framing() {
     for (sent, is_reused) in cases {
         let bytes = sent.clone().into_bytes();
         let backend = Backend::http(move |_| bytes.clone()).await;
-        let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-        let mut client = rig.connect().await;
+        let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+        let mut client = proxy.connect().await;
         for _ in 0..2 {
             client.send(GET).await;
             // The test client reads strictly.
@@ -88,8 +88,8 @@ async fn irregular_responses_are_forwarded_with_clean_framing() {
 async fn a_folded_header_is_unfolded() {
     let sent = b"HTTP/1.1 200 OK\r\nx-policy: a;\r\n \t b;\n\tc\r\ncontent-length: 0\r\n\r\n";
     let backend = Backend::http(|_| sent.to_vec()).await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    assert_eq!(rig.get("/").await.header("x-policy"), ["a; b; c"]);
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    assert_eq!(proxy.get("/").await.header("x-policy"), ["a; b; c"]);
 }
 
 #[tokio::test]
@@ -107,8 +107,8 @@ async fn a_close_ends_a_chunked_response_only_right_after_the_last_chunk() {
             stream.write_all(sent.as_bytes()).await.unwrap();
         })
         .await;
-        let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-        let mut client = rig.connect().await;
+        let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+        let mut client = proxy.connect().await;
         client.send(GET).await;
         assert_eq!(client.try_response().await.is_some(), is_whole, "{end:?}");
     }
@@ -119,8 +119,8 @@ async fn many_cookies_pass_by_default() {
     let fields = "set-cookie: a=1\r\n".repeat(120);
     let sent = format!("HTTP/1.1 200 OK\r\n{fields}content-length: 0\r\n\r\n");
     let backend = Backend::http(move |_| sent.clone().into_bytes()).await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    assert_eq!(rig.get("/").await.header("set-cookie").len(), 120);
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    assert_eq!(proxy.get("/").await.header("set-cookie").len(), 120);
 }
 
 #[tokio::test]
@@ -140,17 +140,18 @@ async fn a_large_response_head_names_its_limit_is_not_retried_and_can_be_allowed
         let cookies = fields.lines().count();
         let sent = format!("HTTP/1.1 200 OK\r\n{fields}content-length: 0\r\n\r\n");
         let backend = Backend::http(move |_| sent.clone().into_bytes()).await;
-        let mut rig = TestProxy::start(&config("", "", &[backend.address])).await;
-        let refused = rig.get("/").await;
+        let mut proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+        let refused = proxy.get("/").await;
         assert_eq!((refused.status, backend.seen().len()), (502, 1));
         assert!(refused.text().contains(setting), "{}", refused.text());
-        rig.apply(&config(
-            "",
-            &format!("{setting}: {raised}"),
-            &[backend.address],
-        ))
-        .await;
-        assert_eq!(rig.get("/").await.header("set-cookie").len(), cookies);
+        proxy
+            .apply(&config(
+                "",
+                &format!("{setting}: {raised}"),
+                &[backend.address],
+            ))
+            .await;
+        assert_eq!(proxy.get("/").await.header("set-cookie").len(), cookies);
     }
 }
 
@@ -165,8 +166,8 @@ async fn a_connection_is_not_reused_past_its_idle_timeout_or_the_announced_one()
         let sent = String::from_utf8(ok("hi")).unwrap();
         let sent = sent.replace("content-length", &format!("{announced}content-length"));
         let backend = Backend::http(move |_| sent.clone().into_bytes()).await;
-        let rig = TestProxy::start(&config("", cluster, &[backend.address])).await;
-        let mut client = rig.connect().await;
+        let proxy = TestProxy::start(&config("", cluster, &[backend.address])).await;
+        let mut client = proxy.connect().await;
         client.send(GET).await;
         client.response().await;
         // The pause is the input here; a longer one gives the same result.

@@ -23,20 +23,20 @@ fn listener_config(settings: &str, backend: &Backend) -> String {
 #[tokio::test]
 async fn a_listener_has_its_own_timeouts() {
     let backend = Backend::with_body("ok").await;
-    let rig = TestProxy::start(&listener_config(
+    let proxy = TestProxy::start(&listener_config(
         "idle_timeout: 100ms\nhead_timeout: 100ms",
         &backend,
     ))
     .await;
     let started = Instant::now();
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(client.response().await.text(), "ok");
     assert!(
         client.is_closed().await,
         "the idle timeout closes the connection"
     );
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     client.send("GET / HT").await;
     assert_eq!(client.response().await.status, 408);
     assert!(started.elapsed() < SOON);
@@ -46,16 +46,16 @@ async fn a_listener_has_its_own_timeouts() {
 async fn closes_an_http2_connection_after_a_ping_timeout() {
     let backend = Backend::with_body("ok").await;
     let keepalive = "connection_keepalive: { interval: 20ms, timeout: 200ms }";
-    let rig = TestProxy::start(&listener_config(keepalive, &backend)).await;
-    let stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let proxy = TestProxy::start(&listener_config(keepalive, &backend)).await;
+    let stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     let (send, mut connection) = h2::client::handshake(stream).await.unwrap();
     let _send: h2::client::SendRequest<Bytes> = send;
-    let answering = timeout(Duration::from_millis(600), &mut connection);
+    let responding = timeout(Duration::from_millis(600), &mut connection);
     assert!(
-        answering.await.is_err(),
+        responding.await.is_err(),
         "the connection stays open while PINGs are acknowledged"
     );
-    let active = || rig.metric("http_downstream_cx_active", "");
+    let active = || proxy.metric("http_downstream_cx_active", "");
     assert_eq!(active(), 1.0);
     let silent = Instant::now();
     eventually("the connection to close", || active() == 0.0).await;
@@ -68,15 +68,15 @@ async fn closes_an_http2_connection_after_a_ping_timeout() {
 async fn any_http2_frame_postpones_the_ping_timeout() {
     let backend = Backend::with_body("ok").await;
     let keepalive = "connection_keepalive: { interval: 20ms, timeout: 1s }";
-    let rig = TestProxy::start(&listener_config(keepalive, &backend)).await;
-    let mut client = Raw::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&listener_config(keepalive, &backend)).await;
+    let mut client = Raw::connect(proxy.address("edge")).await;
     let window_update = Frame::new(WINDOW_UPDATE, 0, 0, &1_u32.to_be_bytes());
     let started = Instant::now();
     while started.elapsed() < Duration::from_millis(1500) {
         client.send(std::slice::from_ref(&window_update)).await;
         sleep(Duration::from_millis(20)).await;
     }
-    let active = || rig.metric("http_downstream_cx_active", "");
+    let active = || proxy.metric("http_downstream_cx_active", "");
     assert_eq!(active(), 1.0, "the connection is open");
     eventually("the silent connection to close", || active() == 0.0).await;
 }
@@ -94,15 +94,15 @@ async fn a_slowly_sent_request_times_out() {
     })
     .await;
     let yaml = listener_config("request_timeout: 200ms", &backend);
-    let rig = TestProxy::start(&(yaml + "---\nkind: Defaults\naccess_log: json\n")).await;
+    let proxy = TestProxy::start(&(yaml + "---\nkind: Defaults\naccess_log: json\n")).await;
     // The timeout does not apply once the request has arrived.
-    assert_eq!(rig.get("/").await.text(), "ok");
-    let mut client = rig.connect().await;
+    assert_eq!(proxy.get("/").await.text(), "ok");
+    let mut client = proxy.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000\r\n\r\n")
         .await;
     let started = Instant::now();
-    let answered = async {
+    let responded = async {
         let Client { stream, buffer } = &mut client;
         while buffer.is_empty() {
             assert!(started.elapsed() < SOON, "the request did not time out");
@@ -110,23 +110,23 @@ async fn a_slowly_sent_request_times_out() {
             let _ = timeout(Duration::from_millis(20), stream.read_buf(buffer)).await;
         }
     };
-    answered.await;
+    responded.await;
     assert_eq!(client.response().await.status, 408);
 
-    let client = http2::Client::connect(rig.address("edge")).await;
-    let (response, mut stream) = client.start(http2::ask("POST", "/"), false).await;
+    let client = http2::Client::connect(proxy.address("edge")).await;
+    let (response, mut stream) = client.start(http2::request_to("POST", "/"), false).await;
     let trickling = async {
         while stream.send_data("x".into(), false).is_ok() {
             sleep(Duration::from_millis(20)).await;
         }
     };
     tokio::select! {
-        answer = http2::read_response(response) => assert_eq!(answer.unwrap().status, 408),
+        reply = http2::read_response(response) => assert_eq!(reply.unwrap().status, 408),
         () = trickling => panic!("the stream was reset without a response"),
         () = sleep(SOON) => panic!("the request did not time out"),
     }
-    eventually("three lines", || rig.log.lines().len() == 3).await;
-    for line in &rig.log.lines()[1..] {
+    eventually("three lines", || proxy.log.lines().len() == 3).await;
+    for line in &proxy.log.lines()[1..] {
         assert_eq!(line["flags"], "RT", "{line}");
     }
 }
@@ -140,8 +140,8 @@ async fn an_upstream_that_stops_reading_causes_a_504_not_a_408() {
     })
     .await;
     let times = "request_timeout: 100ms\nstream_idle_timeout: 500ms";
-    let rig = TestProxy::start(&listener_config(times, &backend)).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&listener_config(times, &backend)).await;
+    let mut client = proxy.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 100000000\r\n\r\n")
         .await;
@@ -163,9 +163,9 @@ async fn a_listener_has_its_own_trust_and_url_settings() {
         fresh_address()
     );
     let defaults = "---\nkind: Defaults\naccess_log: json\n";
-    let rig = TestProxy::start(&(listener_config(own, &backend) + &inner + defaults)).await;
+    let proxy = TestProxy::start(&(listener_config(own, &backend) + &inner + defaults)).await;
     for (listener, status, scheme) in [("edge", 200, "https"), ("inner", 400, "http")] {
-        let mut client = Client::connect(rig.address(listener)).await;
+        let mut client = Client::connect(proxy.address(listener)).await;
         let head = "host: a\r\nx-forwarded-for: 7.7.7.7\r\nx-forwarded-proto: https\r\n";
         client.send(&format!("GET / HTTP/1.1\r\n{head}\r\n")).await;
         assert_eq!(client.response().await.text(), "ok");
@@ -178,8 +178,8 @@ async fn a_listener_has_its_own_trust_and_url_settings() {
     }
     let seen = backend.seen();
     assert!(seen.iter().any(|seen| seen.head.starts_with("GET /a/b ")));
-    eventually("four lines", || rig.log.lines().len() == 4).await;
-    for line in rig.log.lines() {
+    eventually("four lines", || proxy.log.lines().len() == 4).await;
+    for line in proxy.log.lines() {
         let client = match line["listener"] == "edge" {
             true => "7.7.7.7",
             false => "127.0.0.1",
@@ -192,9 +192,9 @@ async fn a_listener_has_its_own_trust_and_url_settings() {
 async fn max_head_size_limits_the_request_head() {
     let backend = Backend::with_body("ok").await;
     let yaml = listener_config("", &backend) + "---\nkind: Defaults\nmax_head_size: 2KiB\n";
-    let rig = TestProxy::start(&yaml).await;
+    let proxy = TestProxy::start(&yaml).await;
     for (bytes, status) in [(1900, 200), (2100, 431)] {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         let value = "x".repeat(bytes);
         client
             .send(&format!("GET / HTTP/1.1\r\nhost: a\r\nx: {value}\r\n\r\n"))

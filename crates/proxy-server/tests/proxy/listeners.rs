@@ -36,7 +36,7 @@ fn listeners(listeners: &[(&str, SocketAddr)], backend: SocketAddr, drain: &str)
 async fn changing_one_listener_does_not_disturb_another() {
     let backend = Backend::with_body("hi").await;
     let (kept, other) = (fresh_address(), fresh_address());
-    let mut rig = TestProxy::start(&listeners(&[("kept", kept)], backend.address, "1s")).await;
+    let mut proxy = TestProxy::start(&listeners(&[("kept", kept)], backend.address, "1s")).await;
     let stop = Arc::new(AtomicBool::new(false));
     let served = Arc::new(AtomicUsize::new(0));
     let mut clients = JoinSet::new();
@@ -56,20 +56,22 @@ async fn changing_one_listener_does_not_disturb_another() {
     }
     for round in 0..10 {
         let both = [("kept", kept), ("other", other)];
-        let shown = if round % 2 == 0 {
+        let configured = if round % 2 == 0 {
             &both[..]
         } else {
             &both[..1]
         };
-        let outcomes = rig.apply(&listeners(shown, backend.address, "1s")).await;
+        let outcomes = proxy
+            .apply(&listeners(configured, backend.address, "1s"))
+            .await;
         assert!(
             outcomes.iter().all(|outcome| outcome.result.is_ok()),
             "{outcomes:?}"
         );
         assert_eq!(TcpStream::connect(other).await.is_ok(), round % 2 == 0);
-        let goal = served.load(Ordering::Relaxed) + 50;
+        let target = served.load(Ordering::Relaxed) + 50;
         eventually("traffic to continue", || {
-            served.load(Ordering::Relaxed) >= goal
+            served.load(Ordering::Relaxed) >= target
         })
         .await;
     }
@@ -84,12 +86,12 @@ async fn a_removed_listener_closes_its_connections_gracefully() {
     let (open, gate) = watch::channel(false);
     let received = Arc::<AtomicUsize>::default();
     let backend = Backend::raw(move |mut stream, _| {
-        let (mut gate, asked) = (gate.clone(), received.clone());
+        let (mut gate, request_count) = (gate.clone(), received.clone());
         async move {
             let mut buffer = Vec::new();
             while read_request(&mut stream, &mut buffer, 0).await.is_some() {
                 // All requests but the first wait until the listener has been removed.
-                if asked.fetch_add(1, Ordering::Relaxed) > 0 {
+                if request_count.fetch_add(1, Ordering::Relaxed) > 0 {
                     gate.wait_for(|open| *open).await.unwrap();
                 }
                 if stream.write_all(&ok("late")).await.is_err() {
@@ -100,7 +102,7 @@ async fn a_removed_listener_closes_its_connections_gracefully() {
     })
     .await;
     let gone = fresh_address();
-    let mut rig = TestProxy::start(&listeners(&[("gone", gone)], backend.address, "5s")).await;
+    let mut proxy = TestProxy::start(&listeners(&[("gone", gone)], backend.address, "5s")).await;
     let request = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     let mut busy = Client::connect(gone).await;
     let mut kept_alive = Client::connect(gone).await;
@@ -108,11 +110,11 @@ async fn a_removed_listener_closes_its_connections_gracefully() {
     assert!(kept_alive.response().await.header("connection").is_empty());
     busy.send(request).await;
     eventually("two requests", || {
-        rig.metric("cluster_upstream_rq_total", "") == 2.0
+        proxy.metric("cluster_upstream_rq_total", "") == 2.0
     })
     .await;
 
-    rig.apply(&listeners(&[], backend.address, "5s")).await;
+    proxy.apply(&listeners(&[], backend.address, "5s")).await;
     assert!(TcpStream::connect(gone).await.is_err());
     // The in-flight request gets its response, and so does the next one on the idle connection.
     kept_alive.send(request).await;
@@ -129,9 +131,9 @@ async fn a_removed_listener_closes_its_connections_gracefully() {
 async fn a_drain_closes_idle_connections() {
     let backend = Backend::with_body("hi").await;
     let gone = fresh_address();
-    let mut rig = TestProxy::start(&listeners(&[("gone", gone)], backend.address, "1h")).await;
+    let mut proxy = TestProxy::start(&listeners(&[("gone", gone)], backend.address, "1h")).await;
     let mut idle = Client::connect(gone).await;
-    rig.apply(&listeners(&[], backend.address, "1h")).await;
+    proxy.apply(&listeners(&[], backend.address, "1h")).await;
     assert!(idle.is_closed().await);
 }
 
@@ -143,26 +145,26 @@ async fn a_drain_closes_stuck_connections_at_its_deadline() {
     })
     .await;
     let gone = fresh_address();
-    let mut rig = TestProxy::start(&listeners(&[("gone", gone)], backend.address, "2s")).await;
+    let mut proxy = TestProxy::start(&listeners(&[("gone", gone)], backend.address, "2s")).await;
     let mut stuck = Client::connect(gone).await;
     stuck.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     eventually("a request", || {
-        rig.metric("cluster_upstream_rq_total", "") == 1.0
+        proxy.metric("cluster_upstream_rq_total", "") == 1.0
     })
     .await;
     let started = Instant::now();
-    rig.apply(&listeners(&[], backend.address, "2s")).await;
+    proxy.apply(&listeners(&[], backend.address, "2s")).await;
     assert_eq!(stuck.response().await.status, 503);
     assert!(stuck.is_closed().await);
     assert!(started.elapsed() >= Duration::from_millis(1900));
 }
 
-/// An upstream that never finishes a response. It sends the head if the path is `/begun`.
+/// An upstream that never finishes a response. It sends the head if the path is `/started`.
 pub(crate) async fn endless() -> Backend {
     Backend::raw(|mut stream, connection| async move {
         let mut buffer = Vec::new();
         let request = read_request(&mut stream, &mut buffer, connection).await;
-        if request.is_some_and(|seen| seen.head.starts_with("GET /begun")) {
+        if request.is_some_and(|seen| seen.head.starts_with("GET /started")) {
             let head = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n";
             stream.write_all(head).await.unwrap();
         }
@@ -177,23 +179,25 @@ async fn requests_terminated_by_a_drain_get_a_local_reply_or_a_log_line() {
     let address = fresh_address();
     let yaml =
         |all: &[(&str, SocketAddr)]| listeners(all, backend.address, "100ms\naccess_log: json");
-    let mut rig = TestProxy::start(&yaml(&[("a", address)])).await;
+    let mut proxy = TestProxy::start(&yaml(&[("a", address)])).await;
     let (mut started, mut waiting) = (
         Client::connect(address).await,
         Client::connect(address).await,
     );
-    started.send("GET /begun HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    started
+        .send("GET /started HTTP/1.1\r\nhost: a\r\n\r\n")
+        .await;
     started.head().await.unwrap();
     waiting.send("GET /none HTTP/1.1\r\nhost: a\r\n\r\n").await;
     eventually("both requests to arrive", || {
-        rig.metric("cluster_upstream_rq_active", "") == 2.0
+        proxy.metric("cluster_upstream_rq_active", "") == 2.0
     })
     .await;
-    rig.apply(&yaml(&[])).await;
+    proxy.apply(&yaml(&[])).await;
     assert_eq!(waiting.response().await.status, 503);
     assert!(started.is_closed().await);
-    eventually("two lines", || rig.log.lines().len() == 2).await;
-    for line in rig.log.lines() {
+    eventually("two lines", || proxy.log.lines().len() == 2).await;
+    for line in proxy.log.lines() {
         assert_eq!(line["flags"], "LC", "{line}");
     }
 }
@@ -209,14 +213,18 @@ async fn requests_drain_when_their_cluster_is_removed() {
                     head_timeout: 1m\n";
     let route = format!("{all}\n    match: {{ path: /none }}\n  - to: web\n    {all}");
     let yaml = config(&format!("{hedged}\n    {route}"), slow, &[backend.address]) + defaults;
-    let mut rig = TestProxy::start(&yaml).await;
-    let mut waiting = rig.connect().await;
+    let mut proxy = TestProxy::start(&yaml).await;
+    let mut waiting = proxy.connect().await;
     waiting.send("GET /none HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    let mut started = rig.connect().await;
-    started.send("GET /begun HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    let mut started = proxy.connect().await;
+    started
+        .send("GET /started HTTP/1.1\r\nhost: a\r\n\r\n")
+        .await;
     started.head().await.unwrap();
-    let client = http2::Client::connect(rig.address("edge")).await;
-    let (response, _) = client.start(http2::ask("GET", "/begun"), true).await;
+    let client = http2::Client::connect(proxy.address("edge")).await;
+    let (response, _) = client
+        .start(http2::request_to("GET", "/started"), true)
+        .await;
     let mut stream = response.await.unwrap().into_body();
     let elsewhere = config(all, "", &[other.address]).replace("web", "other") + defaults;
     // No route leads to the cluster, but it still exists, so its requests continue.
@@ -224,15 +232,15 @@ async fn requests_drain_when_their_cluster_is_removed() {
         "---\nkind: Cluster\nname: web\nendpoints: [\"{}\"]\n",
         backend.address
     );
-    rig.apply(&(elsewhere.clone() + &cluster)).await;
+    proxy.apply(&(elsewhere.clone() + &cluster)).await;
     let ended = timeout(Duration::from_secs(1), started.is_closed());
     assert!(ended.await.is_err());
-    rig.apply(&elsewhere).await;
+    proxy.apply(&elsewhere).await;
     assert_eq!(waiting.response().await.status, 503);
     assert!(started.is_closed().await);
     assert!(http2::read_all(&mut stream).await.is_err());
-    eventually("three lines", || rig.log.lines().len() == 3).await;
-    for line in rig.log.lines() {
+    eventually("three lines", || proxy.log.lines().len() == 3).await;
+    for line in proxy.log.lines() {
         assert_eq!(line["flags"], "LC", "{line}");
     }
     // The connection stays open for further requests.
@@ -242,13 +250,13 @@ async fn requests_drain_when_their_cluster_is_removed() {
 #[tokio::test]
 async fn draining_the_proxy_ends_everything() {
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let address = rig.address("edge");
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let address = proxy.address("edge");
+    let mut client = proxy.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(client.response().await.status, 200);
     // Nothing is in flight, so the drain does not take its hour.
-    let drained = timeout(TIMEOUT, rig.server.drain(Duration::from_secs(3600)));
+    let drained = timeout(TIMEOUT, proxy.server.drain(Duration::from_secs(3600)));
     drained.await.expect("an idle proxy drains at once");
     assert!(client.is_closed().await);
     assert!(TcpStream::connect(address).await.is_err());
@@ -259,26 +267,26 @@ async fn an_address_in_use_is_reported_and_does_not_affect_other_listeners() {
     let backend = Backend::with_body("hi").await;
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    let fine = fresh_address();
-    let both = listeners(&[("bad", address), ("good", fine)], backend.address, "1s");
-    let mut rig = TestProxy::start(&listeners(&[], backend.address, "1s")).await;
-    let outcomes = rig.apply(&both).await;
+    let free = fresh_address();
+    let both = listeners(&[("bad", address), ("good", free)], backend.address, "1s");
+    let mut proxy = TestProxy::start(&listeners(&[], backend.address, "1s")).await;
+    let outcomes = proxy.apply(&both).await;
     assert_eq!(outcomes[0].result, Err(BindError::InUse(address)));
-    assert_eq!(outcomes[1].result, Ok(fine));
+    assert_eq!(outcomes[1].result, Ok(free));
     let text = outcomes[0].result.as_ref().unwrap_err().to_string();
     assert!(text.contains(&address.to_string()) && text.contains("stop the process"));
-    assert_eq!(rig.server.listeners(), outcomes);
+    assert_eq!(proxy.server.listeners(), outcomes);
 
     // A second proxy cannot share the first one's address, although both use `SO_REUSEPORT`.
     let mut second = TestProxy::start(&listeners(&[], backend.address, "1s")).await;
     let outcomes = second
-        .apply(&listeners(&[("x", fine)], backend.address, "1s"))
+        .apply(&listeners(&[("x", free)], backend.address, "1s"))
         .await;
-    assert_eq!(outcomes[0].result, Err(BindError::InUse(fine)));
+    assert_eq!(outcomes[0].result, Err(BindError::InUse(free)));
 
     // Once the address is free, the same config opens the listener.
     drop(taken);
-    let outcomes = rig.apply(&both).await;
+    let outcomes = proxy.apply(&both).await;
     assert!(
         outcomes.iter().all(|outcome| outcome.result.is_ok()),
         "{outcomes:?}"
@@ -290,20 +298,20 @@ async fn a_listener_that_cannot_move_keeps_its_address() {
     let backend = Backend::with_body("hi").await;
     let old = fresh_address();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let wanted = taken.local_addr().unwrap();
-    let mut rig = TestProxy::start(&listeners(&[("edge", old)], backend.address, "1s")).await;
-    let outcomes = rig
-        .apply(&listeners(&[("edge", wanted)], backend.address, "1s"))
+    let desired = taken.local_addr().unwrap();
+    let mut proxy = TestProxy::start(&listeners(&[("edge", old)], backend.address, "1s")).await;
+    let outcomes = proxy
+        .apply(&listeners(&[("edge", desired)], backend.address, "1s"))
         .await;
-    assert_eq!(outcomes[0].result, Err(BindError::InUse(wanted)));
+    assert_eq!(outcomes[0].result, Err(BindError::InUse(desired)));
     let mut client = Client::connect(old).await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(client.response().await.status, 200);
     drop(taken);
-    let outcomes = rig
-        .apply(&listeners(&[("edge", wanted)], backend.address, "1s"))
+    let outcomes = proxy
+        .apply(&listeners(&[("edge", desired)], backend.address, "1s"))
         .await;
-    assert_eq!(outcomes[0].result, Ok(wanted));
+    assert_eq!(outcomes[0].result, Ok(desired));
     assert!(TcpStream::connect(old).await.is_err());
 }
 
@@ -315,11 +323,11 @@ async fn a_listener_that_cannot_move_yields_its_address_to_another_listener() {
     );
     let old = fresh_address();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let wanted = taken.local_addr().unwrap();
-    let mut rig = TestProxy::start(&listeners(&[("a", old)], first.address, "1s")).await;
-    let both = listeners(&[("a", wanted), ("b", old)], second.address, "1s");
-    let outcomes = rig.apply(&both).await;
-    assert_eq!(outcomes[0].result, Err(BindError::InUse(wanted)));
+    let desired = taken.local_addr().unwrap();
+    let mut proxy = TestProxy::start(&listeners(&[("a", old)], first.address, "1s")).await;
+    let both = listeners(&[("a", desired), ("b", old)], second.address, "1s");
+    let outcomes = proxy.apply(&both).await;
+    assert_eq!(outcomes[0].result, Err(BindError::InUse(desired)));
     assert_eq!(outcomes[1].result, Ok(old));
     let mut client = Client::connect(old).await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -338,17 +346,17 @@ async fn a_listener_that_cannot_widen_keeps_serving() {
         }
     };
     let wide = SocketAddr::from(([0, 0, 0, 0], narrow.port()));
-    let mut rig = TestProxy::start(&listeners(&[("edge", narrow)], backend.address, "1s")).await;
+    let mut proxy = TestProxy::start(&listeners(&[("edge", narrow)], backend.address, "1s")).await;
     let widened = listeners(&[("edge", wide)], backend.address, "1s");
     for _ in 0..2 {
-        let outcomes = rig.apply(&widened).await;
+        let outcomes = proxy.apply(&widened).await;
         assert_eq!(outcomes[0].result, Err(BindError::InUse(wide)));
         let mut client = Client::connect(narrow).await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert_eq!(client.response().await.status, 200);
     }
     drop(taken);
-    assert_eq!(rig.apply(&widened).await[0].result, Ok(wide));
+    assert_eq!(proxy.apply(&widened).await[0].result, Ok(wide));
 }
 
 #[tokio::test]
@@ -359,10 +367,10 @@ async fn a_failed_move_does_not_close_the_listener_again() {
     let others = SocketAddr::from(([127, 0, 0, 2], narrow.port()));
     let _other = TestProxy::start(&listeners(&[("x", others)], backend.address, "1s")).await;
     let wide = SocketAddr::from(([0, 0, 0, 0], narrow.port()));
-    let mut rig = TestProxy::start(&listeners(&[("edge", narrow)], backend.address, "1s")).await;
+    let mut proxy = TestProxy::start(&listeners(&[("edge", narrow)], backend.address, "1s")).await;
     let widened = listeners(&[("edge", wide)], backend.address, "1s");
     assert_eq!(
-        rig.apply(&widened).await[0].result,
+        proxy.apply(&widened).await[0].result,
         Err(BindError::InUse(wide))
     );
     let mut client = Client::connect(narrow).await;
@@ -374,7 +382,7 @@ async fn a_failed_move_does_not_close_the_listener_again() {
             response.header("connection").is_empty(),
             "the listener is draining"
         );
-        rig.apply(&widened).await;
+        proxy.apply(&widened).await;
     }
 }
 
@@ -386,9 +394,9 @@ async fn an_address_can_widen_to_all_interfaces() {
     let narrow = SocketAddr::from(([127, 0, 0, 1], free.local_addr().unwrap().port()));
     drop(free);
     let wide = SocketAddr::from(([0, 0, 0, 0], narrow.port()));
-    let mut rig = TestProxy::start(&listeners(&[("edge", narrow)], backend.address, "1s")).await;
+    let mut proxy = TestProxy::start(&listeners(&[("edge", narrow)], backend.address, "1s")).await;
     for bind in [wide, narrow, wide] {
-        let outcomes = rig
+        let outcomes = proxy
             .apply(&listeners(&[("edge", bind)], backend.address, "1s"))
             .await;
         assert_eq!(outcomes[0].result, Ok(bind));
@@ -405,7 +413,7 @@ async fn an_unhealthy_endpoint_leaves_rotation_and_returns() {
         Backend::with_body("two").await,
     );
     let probed = "probe: { tcp: true }\npanic_threshold: 0";
-    let rig = TestProxy::start(&config("", probed, &[one.address, two.address])).await;
+    let proxy = TestProxy::start(&config("", probed, &[one.address, two.address])).await;
     let view = |version, health: Health| {
         let endpoints = BTreeMap::from([(one.address, health)]);
         Arc::new(HealthView {
@@ -413,8 +421,9 @@ async fn an_unhealthy_endpoint_leaves_rotation_and_returns() {
             clusters: [("default/web".into(), endpoints)].into(),
         })
     };
-    rig.server.set_health(view(1, Health::Unhealthy));
-    rig.wait_for_metric("cluster_membership_healthy", "", 1.0)
+    proxy.server.set_health(view(1, Health::Unhealthy));
+    proxy
+        .wait_for_metric("cluster_membership_healthy", "", 1.0)
         .await;
     // Both workers pick up the change shortly.
     let deadline = Instant::now() + TIMEOUT;
@@ -424,15 +433,15 @@ async fn an_unhealthy_endpoint_leaves_rotation_and_returns() {
             Instant::now() < deadline,
             "the endpoint never left rotation"
         );
-        in_a_row = if rig.get("/").await.text() == "two" {
+        in_a_row = if proxy.get("/").await.text() == "two" {
             in_a_row + 1
         } else {
             0
         };
     }
-    rig.server.set_health(view(2, Health::Healthy));
+    proxy.server.set_health(view(2, Health::Healthy));
     let deadline = Instant::now() + TIMEOUT;
-    while rig.get("/").await.text() != "one" {
+    while proxy.get("/").await.text() != "one" {
         assert!(Instant::now() < deadline, "the endpoint never returned");
     }
 }
@@ -440,23 +449,26 @@ async fn an_unhealthy_endpoint_leaves_rotation_and_returns() {
 #[tokio::test]
 async fn reports_panic_mode() {
     let backend = Backend::with_body("x").await;
-    let rig = TestProxy::start(&config("", "probe: { tcp: true }", &[backend.address])).await;
-    assert!(!rig.server.is_in_panic_mode("default/web", None));
+    let proxy = TestProxy::start(&config("", "probe: { tcp: true }", &[backend.address])).await;
+    assert!(!proxy.server.is_in_panic_mode("default/web", None));
     let endpoints = BTreeMap::from([(backend.address, Health::Unhealthy)]);
-    rig.server.set_health(Arc::new(HealthView {
+    proxy.server.set_health(Arc::new(HealthView {
         version: 1,
         clusters: [("default/web".into(), endpoints)].into(),
     }));
-    eventually("panic", || rig.server.is_in_panic_mode("default/web", None)).await;
-    assert_eq!(rig.get("/").await.text(), "x");
+    eventually("panic", || {
+        proxy.server.is_in_panic_mode("default/web", None)
+    })
+    .await;
+    assert_eq!(proxy.get("/").await.text(), "x");
 }
 
 #[tokio::test]
 async fn workers_keep_serving_after_the_handle_is_dropped() {
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let address = rig.address("edge");
-    drop(rig);
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let address = proxy.address("edge");
+    drop(proxy);
     for _ in 0..20 {
         let mut client = Client::connect(address).await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -478,8 +490,8 @@ async fn ipv6_on_both_sides() {
     let edge = free.local_addr().unwrap();
     drop(free);
     let text = config("", "", &[address]).replace("EDGE", &edge.to_string());
-    let rig = TestProxy::start(&text).await;
-    let mut client = Client::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&text).await;
+    let mut client = Client::connect(proxy.address("edge")).await;
     client
         .send(&format!("GET / HTTP/1.1\r\nhost: {edge}\r\n\r\n"))
         .await;
@@ -492,42 +504,46 @@ async fn ipv6_on_both_sides() {
 #[tokio::test]
 async fn restoring_a_listener_cancels_the_drain_of_its_requests() {
     let backend = endless().await;
-    let (here, there) = (fresh_address(), fresh_address());
+    let (initial, moved_to) = (fresh_address(), fresh_address());
     let at = |address, drain| listeners(&[("web", address)], backend.address, drain);
-    let mut rig = TestProxy::start(&at(here, "2s")).await;
-    let mut long = Client::connect(here).await;
+    let mut proxy = TestProxy::start(&at(initial, "2s")).await;
+    let mut long = Client::connect(initial).await;
     long.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
-    rig.apply(&at(there, "2s")).await;
-    let mut witness = Client::connect(there).await;
+    proxy.apply(&at(moved_to, "2s")).await;
+    let mut witness = Client::connect(moved_to).await;
     witness.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 2.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 2.0)
         .await;
     // The drain at `there` starts later than the one at `here` did, and is never cancelled.
-    rig.apply(&at(here, "2500ms")).await;
+    proxy.apply(&at(initial, "2500ms")).await;
     assert_eq!(witness.response().await.status, 503);
-    rig.wait_for_metric("http_downstream_rq_active", "", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_active", "", 1.0)
         .await;
     // The request belongs to the listener again, and drains with it.
-    rig.apply(&at(there, "20ms")).await;
+    proxy.apply(&at(moved_to, "20ms")).await;
     assert_eq!(long.response().await.status, 503);
 }
 
 #[tokio::test]
 async fn a_connection_sees_a_new_drain_after_a_cancelled_one() {
     let backend = Backend::with_body("hi").await;
-    let (here, there) = (fresh_address(), fresh_address());
+    let (initial, moved_to) = (fresh_address(), fresh_address());
     let at = |address| listeners(&[("web", address)], backend.address, "1h\nhead_timeout: 1h");
-    let mut rig = TestProxy::start(&at(here)).await;
-    let mut silent = Client::connect(here).await;
-    rig.wait_for_metric("http_downstream_cx_active", "", 1.0)
+    let mut proxy = TestProxy::start(&at(initial)).await;
+    let mut silent = Client::connect(initial).await;
+    proxy
+        .wait_for_metric("http_downstream_cx_active", "", 1.0)
         .await;
-    rig.apply(&at(there)).await;
-    rig.apply(&at(here)).await;
+    proxy.apply(&at(moved_to)).await;
+    proxy.apply(&at(initial)).await;
     // By now the drain's one-second idle timeout has passed, and nothing else would wake the
     // connection.
     sleep(Duration::from_millis(1300)).await;
-    rig.apply(&at(there)).await;
+    proxy.apply(&at(moved_to)).await;
     assert!(silent.is_closed().await);
 }

@@ -28,8 +28,8 @@ fn addresses(backends: &[Backend]) -> Vec<SocketAddr> {
 
 /// Sends a request with this optional header on a new connection. Returns the name of the upstream
 /// that served it.
-async fn served_by(rig: &TestProxy, path: &str, field: &str) -> String {
-    let mut client = rig.connect().await;
+async fn served_by(proxy: &TestProxy, path: &str, field: &str) -> String {
+    let mut client = proxy.connect().await;
     let field = if field.is_empty() {
         String::new()
     } else {
@@ -42,10 +42,10 @@ async fn served_by(rig: &TestProxy, path: &str, field: &str) -> String {
 }
 
 /// Asserts that both workers always pick the same upstream for this request, and returns its name.
-async fn always_served_by(rig: &TestProxy, path: &str, field: &str) -> String {
-    let first = served_by(rig, path, field).await;
+async fn always_served_by(proxy: &TestProxy, path: &str, field: &str) -> String {
+    let first = served_by(proxy, path, field).await;
     for _ in 1..CONNECTIONS {
-        assert_eq!(served_by(rig, path, field).await, first, "{path} {field}");
+        assert_eq!(served_by(proxy, path, field).await, first, "{path} {field}");
     }
     first
 }
@@ -82,7 +82,7 @@ async fn a_header_hashes_to_the_same_upstream_on_every_worker_and_node() {
 #[tokio::test]
 async fn a_generated_cookie_hashes_to_the_same_upstream() {
     let backends = backends().await;
-    let rig = TestProxy::start(&config(
+    let proxy = TestProxy::start(&config(
         // The removal applies only to the upstream's cookies.
         "hash: [{ cookie: { name: sid, ttl: 1h, path: / } }]\n    headers: { response: { remove: [set-cookie] } }",
         "balance: maglev",
@@ -91,7 +91,7 @@ async fn a_generated_cookie_hashes_to_the_same_upstream() {
     .await;
     let mut upstreams = BTreeSet::new();
     for _ in 0..16 {
-        let first = rig.get("/").await;
+        let first = proxy.get("/").await;
         let [cookie] = *first.header("set-cookie") else {
             panic!("one cookie is made: {}", first.head);
         };
@@ -99,12 +99,12 @@ async fn a_generated_cookie_hashes_to_the_same_upstream() {
         assert!(pair.starts_with("sid="), "{cookie}");
         assert_eq!(rest, "Max-Age=3600; Path=/; HttpOnly");
         let field = format!("cookie: theme=dark; {pair}");
-        assert_eq!(always_served_by(&rig, "/", &field).await, first.text());
+        assert_eq!(always_served_by(&proxy, "/", &field).await, first.text());
         upstreams.insert(first.text().to_owned());
     }
     assert!(upstreams.len() >= 2, "clients spread: {upstreams:?}");
     // A client that already has the cookie does not get a new one.
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     client
         .send("GET / HTTP/1.1\r\nhost: a\r\ncookie: sid=1\r\n\r\n")
         .await;
@@ -114,7 +114,7 @@ async fn a_generated_cookie_hashes_to_the_same_upstream() {
 #[tokio::test]
 async fn a_query_parameter_is_hashed_unless_a_terminal_header_precedes_it() {
     let backends = backends().await;
-    let rig = TestProxy::start(&config(
+    let proxy = TestProxy::start(&config(
         "hash: [{ header: x-user, terminal: true }, { query_parameter: user }]",
         "balance: ring_hash",
         &addresses(&backends),
@@ -123,8 +123,8 @@ async fn a_query_parameter_is_hashed_unless_a_terminal_header_precedes_it() {
     let (mut by_query, mut by_header) = (BTreeSet::new(), BTreeSet::new());
     for user in 0..16 {
         let path = format!("/?user={user}");
-        by_query.insert(always_served_by(&rig, &path, "").await);
-        by_header.insert(served_by(&rig, &path, "x-user: ann").await);
+        by_query.insert(always_served_by(&proxy, &path, "").await);
+        by_header.insert(served_by(&proxy, &path, "x-user: ann").await);
     }
     assert!(by_query.len() >= 3, "{by_query:?}");
     assert_eq!(by_header.len(), 1, "{by_header:?}");
@@ -149,13 +149,13 @@ async fn a_client_address_hashes_to_the_same_upstream() {
         ("{ source_ip: true }", "maglev"),
     ] {
         let (hash, balance) = (format!("hash: [{hash}]"), format!("balance: {balance}"));
-        let rig = TestProxy::start(&config(&hash, &balance, &addresses(&backends))).await;
+        let proxy = TestProxy::start(&config(&hash, &balance, &addresses(&backends))).await;
         let mut upstreams = BTreeSet::new();
         for last in 1..17 {
             let mut of_client = BTreeSet::new();
             for user in 0..4 {
                 let source = format!("127.0.1.{last}");
-                let mut client = connect_from(&source, rig.address("edge")).await;
+                let mut client = connect_from(&source, proxy.address("edge")).await;
                 client
                     .send(&format!(
                         "GET / HTTP/1.1\r\nhost: a\r\nx-user: {user}\r\n\r\n"
@@ -187,7 +187,7 @@ async fn a_tcp_client_hashes_to_the_same_upstream() {
         .map(|address| format!("\"{address}\""))
         .collect();
     for balance in ["ip_hash", "ring_hash", "maglev"] {
-        let rig = TestProxy::start(&format!(
+        let proxy = TestProxy::start(&format!(
             "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: web\n\
              ---\nkind: Cluster\nname: web\nbalance: {balance}\nendpoints: [{}]\n",
             endpoints.join(", ")
@@ -198,7 +198,7 @@ async fn a_tcp_client_hashes_to_the_same_upstream() {
             let mut of_client = BTreeSet::new();
             for _ in 0..4 {
                 let source = format!("127.0.1.{last}");
-                let mut client = connect_from(&source, rig.address("edge")).await;
+                let mut client = connect_from(&source, proxy.address("edge")).await;
                 let byte = timeout(TIMEOUT, client.stream.read_u8()).await.unwrap();
                 of_client.insert(byte.unwrap());
             }
@@ -212,7 +212,7 @@ async fn a_tcp_client_hashes_to_the_same_upstream() {
 #[tokio::test]
 async fn only_the_keys_of_a_dead_endpoint_move() {
     let mut backends = backends().await;
-    let rig = TestProxy::start(&config(
+    let proxy = TestProxy::start(&config(
         "hash: [{ header: x-user }]",
         "balance: maglev",
         &addresses(&backends),
@@ -220,14 +220,14 @@ async fn only_the_keys_of_a_dead_endpoint_move() {
     .await;
     let mut before = Vec::new();
     for user in 0..24 {
-        before.push(served_by(&rig, "/", &format!("x-user: {user}")).await);
+        before.push(served_by(&proxy, "/", &format!("x-user: {user}")).await);
     }
     // This closes its port and its connections.
     let gone = backends.remove(0);
     drop(gone);
     for (user, before) in before.iter().enumerate() {
         let field = format!("x-user: {user}");
-        let after = always_served_by(&rig, "/", &field).await;
+        let after = always_served_by(&proxy, "/", &field).await;
         assert!(
             after == *before || before == "a",
             "{user}: {before} {after}"
@@ -254,10 +254,10 @@ async fn peak_ewma_avoids_a_slow_endpoint() {
     })
     .await;
     let endpoints = [fast.address, late.address];
-    let rig = TestProxy::start(&config("", "balance: peak_ewma", &endpoints)).await;
+    let proxy = TestProxy::start(&config("", "balance: peak_ewma", &endpoints)).await;
     let mut slow_responses = 0;
     for _ in 0..60 {
-        if served_by(&rig, "/", "").await == "late" {
+        if served_by(&proxy, "/", "").await == "late" {
             slow_responses += 1;
         }
     }
@@ -270,15 +270,15 @@ async fn reports_the_slow_start_progress_of_an_endpoint() {
     let backends = backends().await;
     let at = addresses(&backends[..2]);
     let slow = "slow_start: { window: 1h }";
-    let mut rig = TestProxy::start(&config("timeout: 0s", slow, &at[..1])).await;
+    let mut proxy = TestProxy::start(&config("timeout: 0s", slow, &at[..1])).await;
     // All endpoints start as new, at the minimum of a tenth of their weight.
     assert_eq!(
-        rig.server.slow_start_percent("default/web", at[0]),
+        proxy.server.slow_start_percent("default/web", at[0]),
         Some(10)
     );
-    assert_eq!(rig.server.slow_start_percent("default/web", at[1]), None);
-    rig.apply(&config("timeout: 0s", "", &at)).await;
-    assert_eq!(rig.server.slow_start_percent("default/web", at[0]), None);
+    assert_eq!(proxy.server.slow_start_percent("default/web", at[1]), None);
+    proxy.apply(&config("timeout: 0s", "", &at)).await;
+    assert_eq!(proxy.server.slow_start_percent("default/web", at[0]), None);
 }
 
 #[tokio::test]
@@ -287,37 +287,39 @@ async fn a_header_is_hashed_after_the_config_sets_it() {
     let set = "hash: [{ header: x-user }]\n    \
                headers: { request: { set: { x-user: '%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%' } } }";
     let yaml = |route: &str| config(route, "balance: maglev", &addresses(&backends));
-    let mut rig = TestProxy::start(&yaml("hash: [{ header: x-user }]")).await;
-    let expected = served_by(&rig, "/", "x-user: 127.0.0.1").await;
-    let behind = served_by(&rig, "/", "x-user: 192.0.2.1").await;
-    rig.apply(&yaml(set)).await;
+    let mut proxy = TestProxy::start(&yaml("hash: [{ header: x-user }]")).await;
+    let expected = served_by(&proxy, "/", "x-user: 127.0.0.1").await;
+    let behind = served_by(&proxy, "/", "x-user: 192.0.2.1").await;
+    proxy.apply(&yaml(set)).await;
     for user in 0..16 {
         assert_eq!(
-            served_by(&rig, "/", &format!("x-user: {user}")).await,
+            served_by(&proxy, "/", &format!("x-user: {user}")).await,
             expected
         );
     }
-    rig.apply(&yaml("hash: [{ header: x-forwarded-for }]"))
+    proxy
+        .apply(&yaml("hash: [{ header: x-forwarded-for }]"))
         .await;
-    assert_eq!(always_served_by(&rig, "/", "").await, expected);
+    assert_eq!(always_served_by(&proxy, "/", "").await, expected);
     let field = "x-forwarded-for: 192.0.2.1";
-    assert_eq!(always_served_by(&rig, "/", field).await, behind);
+    assert_eq!(always_served_by(&proxy, "/", field).await, behind);
     let nothing = set.replace("DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT", "REQ(x-absent)");
-    rig.apply(&yaml(
-        &nothing.replace("x-user }]", "x-user }, { source_ip: true }]"),
-    ))
-    .await;
-    let by_address = served_by(&rig, "/", "").await;
+    proxy
+        .apply(&yaml(
+            &nothing.replace("x-user }]", "x-user }, { source_ip: true }]"),
+        ))
+        .await;
+    let by_address = served_by(&proxy, "/", "").await;
     for user in 0..16 {
         assert_eq!(
-            served_by(&rig, "/", &format!("x-user: {user}")).await,
+            served_by(&proxy, "/", &format!("x-user: {user}")).await,
             by_address
         );
     }
     let removed = "hash: [{ header: x-user }]\n    headers: { request: { remove: [x-user] } }";
-    rig.apply(&yaml(removed)).await;
+    proxy.apply(&yaml(removed)).await;
     assert_eq!(
-        always_served_by(&rig, "/", "x-user: 192.0.2.1").await,
+        always_served_by(&proxy, "/", "x-user: 192.0.2.1").await,
         behind
     );
 }

@@ -42,20 +42,20 @@ async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
     let (finish, done) = watch::channel(false);
     let backend = events(done).await;
     let explicit = "routes:\n  - { match: { path: /explicit }, to: web, timeout: 15s }\n";
-    let rig = TestProxy::start(
+    let proxy = TestProxy::start(
         &config("", "http: h2", &[backend.address]).replace("routes:\n", explicit),
     )
     .await;
-    let client = http2::Client::connect(rig.address("edge")).await;
+    let client = http2::Client::connect(proxy.address("edge")).await;
     let call = |path| {
-        let request = http2::ask("POST", path).header("content-type", "application/grpc");
+        let request = http2::request_to("POST", path).header("content-type", "application/grpc");
         request.header("grpc-timeout", "1H")
     };
     let mut started = Vec::new();
     for request in [
-        http2::ask("GET", "/"),
+        http2::request_to("GET", "/"),
         call("/"),
-        http2::ask("GET", "/explicit"),
+        http2::request_to("GET", "/explicit"),
     ] {
         started.push(
             client
@@ -67,7 +67,10 @@ async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
                 .into_body(),
         );
     }
-    let silent = client.start(http2::ask("GET", "/silent"), true).await.0;
+    let silent = client
+        .start(http2::request_to("GET", "/silent"), true)
+        .await
+        .0;
     let silent_call = client.start(call("/silent"), true).await.0;
     let late = async { (silent.await.unwrap(), silent_call.await.unwrap()) };
     let (silent, silent_call) = tokio::time::timeout(Duration::from_secs(60), late)
@@ -99,8 +102,8 @@ async fn websockets() -> Backend {
     .await
 }
 
-async fn upgrade(rig: &TestProxy) -> (u16, Client) {
-    let mut client = rig.connect().await;
+async fn upgrade(proxy: &TestProxy) -> (u16, Client) {
+    let mut client = proxy.connect().await;
     let request = "GET / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
     client.send(request).await;
     (client.response().await.status, client)
@@ -110,19 +113,21 @@ async fn upgrade(rig: &TestProxy) -> (u16, Client) {
 async fn tunnels_have_their_own_limit() {
     let backend = websockets().await;
     let limits = "limits: { connections: 1, requests: 1, tunnels: 3 }";
-    let rig = TestProxy::start(&config("upgrades: [websocket]", limits, &[backend.address])).await;
+    let proxy =
+        TestProxy::start(&config("upgrades: [websocket]", limits, &[backend.address])).await;
     let tunnels = [
-        upgrade(&rig).await,
-        upgrade(&rig).await,
-        upgrade(&rig).await,
+        upgrade(&proxy).await,
+        upgrade(&proxy).await,
+        upgrade(&proxy).await,
     ];
     assert_eq!(tunnels.each_ref().map(|tunnel| tunnel.0), [101; 3]);
-    assert_eq!(upgrade(&rig).await.0, 503);
-    assert_eq!(rig.get("/").await.text(), "hi");
+    assert_eq!(upgrade(&proxy).await.0, 503);
+    assert_eq!(proxy.get("/").await.text(), "hi");
     drop(tunnels);
-    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_active", "", 0.0)
         .await;
-    assert_eq!(upgrade(&rig).await.0, 101);
+    assert_eq!(upgrade(&proxy).await.0, 101);
 }
 
 #[tokio::test]
@@ -138,7 +143,7 @@ async fn tunnels_count_only_against_limits_that_are_set() {
         counts(compiled(&yaml("limits: { requests: 5 }"))),
         [false, true]
     );
-    let rig = TestProxy::start(&yaml("limits: { connections: 1, pending: 0 }")).await;
-    let tunnel = upgrade(&rig).await;
-    assert_eq!((tunnel.0, rig.get("/").await.status), (101, 503));
+    let proxy = TestProxy::start(&yaml("limits: { connections: 1, pending: 0 }")).await;
+    let tunnel = upgrade(&proxy).await;
+    assert_eq!((tunnel.0, proxy.get("/").await.status), (101, 503));
 }

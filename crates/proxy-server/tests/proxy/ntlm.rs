@@ -51,21 +51,24 @@ const NTLM: &str = "authorization: NTLM TlRMTVNTUAAD\r\n";
 async fn an_authenticated_connection_serves_only_its_client_and_closes_with_it() {
     for credentials in [NTLM, "Authorization: negotiate YII=\r\n"] {
         let server = server().await;
-        let rig = start(&config("", "", &[server.address])).await;
-        let mut alice = rig.connect().await;
+        let proxy = start(&config("", "", &[server.address])).await;
+        let mut alice = proxy.connect().await;
         assert_eq!(get(&mut alice, "/", credentials).await.text(), "alice");
-        assert_eq!(rig.get("/").await.text(), "anonymous");
+        assert_eq!(proxy.get("/").await.text(), "anonymous");
         // An idle client connection is parked, and keeps its session through that.
-        rig.wait_for_metric("http_downstream_cx_resting", "", 1.0)
+        proxy
+            .wait_for_metric("http_downstream_cx_parked", "", 1.0)
             .await;
         assert_eq!(get(&mut alice, "/", "").await.text(), "alice");
-        assert_eq!(rig.get("/").await.text(), "anonymous");
-        rig.wait_for_metric("cluster_upstream_cx_active", "", 2.0)
+        assert_eq!(proxy.get("/").await.text(), "anonymous");
+        proxy
+            .wait_for_metric("cluster_upstream_cx_active", "", 2.0)
             .await;
         drop(alice);
-        rig.wait_for_metric("cluster_upstream_cx_active", "", 1.0)
+        proxy
+            .wait_for_metric("cluster_upstream_cx_active", "", 1.0)
             .await;
-        assert_eq!(rig.get("/").await.text(), "anonymous");
+        assert_eq!(proxy.get("/").await.text(), "anonymous");
     }
 }
 
@@ -73,10 +76,10 @@ async fn an_authenticated_connection_serves_only_its_client_and_closes_with_it()
 async fn a_challenge_reserves_the_connection_even_if_the_config_removes_the_header() {
     let server = server().await;
     let route = "headers: { response: { remove: [www-authenticate] } }";
-    let rig = start(&config(route, "", &[server.address])).await;
-    let mut alice = rig.connect().await;
+    let proxy = start(&config(route, "", &[server.address])).await;
+    let mut alice = proxy.connect().await;
     assert_eq!(get(&mut alice, "/login", "").await.status, 401);
-    rig.get("/").await;
+    proxy.get("/").await;
     get(&mut alice, "/login", NTLM).await;
     let connections: Vec<_> = server.seen().iter().map(|seen| seen.connection).collect();
     assert_eq!(connections, [0, 1, 0]);
@@ -93,12 +96,12 @@ async fn a_client_stays_at_its_endpoint_despite_balancing_splits_and_hedging() {
             "---\nkind: Cluster\nname: other\nendpoints: [\"{}\"]\n",
             servers[2].address
         );
-    let rig = start(&yaml).await;
-    let mut alice = rig.connect().await;
+    let proxy = start(&yaml).await;
+    let mut alice = proxy.connect().await;
     get(&mut alice, "/", NTLM).await;
     for _ in 0..20 {
         assert_eq!(get(&mut alice, "/", "").await.text(), "alice");
-        assert_eq!(rig.get("/").await.text(), "anonymous");
+        assert_eq!(proxy.get("/").await.text(), "anonymous");
     }
 }
 
@@ -115,12 +118,12 @@ async fn retried_and_mirrored_credentials_leave_no_shared_connection_behind() {
         "---\nkind: Cluster\nname: shadow\nendpoints: [\"{}\"]\n",
         shadow.address
     );
-    let rig = start(&yaml).await;
+    let proxy = start(&yaml).await;
     for round in 1..=4 {
-        let mut alice = rig.connect().await;
+        let mut alice = proxy.connect().await;
         assert_eq!(get(&mut alice, "/", NTLM).await.text(), "alice");
         eventually("the copy", || shadow.seen().len() == 2 * round - 1).await;
-        assert_eq!(rig.get("/").await.text(), "anonymous");
+        assert_eq!(proxy.get("/").await.text(), "anonymous");
         eventually("the copy", || shadow.seen().len() == 2 * round).await;
     }
     let copies = shadow.seen();
@@ -136,7 +139,7 @@ async fn retried_and_mirrored_credentials_leave_no_shared_connection_behind() {
 }
 
 async fn sign_in(client: &http2::Client) -> String {
-    let request = http2::ask("GET", "/").header("authorization", "Negotiate YII=");
+    let request = http2::request_to("GET", "/").header("authorization", "Negotiate YII=");
     let (response, _) = client.start(request, true).await;
     http2::read_response(response)
         .await
@@ -148,12 +151,12 @@ async fn sign_in(client: &http2::Client) -> String {
 #[tokio::test]
 async fn an_http2_client_keeps_its_connection_too() {
     let server = server().await;
-    let rig = start(&config("", "", &[server.address])).await;
-    let alice = http2::Client::connect(rig.address("edge")).await;
-    let bob = http2::Client::connect(rig.address("edge")).await;
+    let proxy = start(&config("", "", &[server.address])).await;
+    let alice = http2::Client::connect(proxy.address("edge")).await;
+    let bob = http2::Client::connect(proxy.address("edge")).await;
     assert_eq!(sign_in(&alice).await, "alice");
     assert_eq!(bob.get("/").await.text(), "anonymous");
-    assert_eq!(rig.get("/").await.text(), "anonymous");
+    assert_eq!(proxy.get("/").await.text(), "anonymous");
     assert_eq!(alice.get("/").await.text(), "alice");
 }
 
@@ -163,14 +166,15 @@ async fn an_http2_upstream_connection_is_private_too() {
         http2::send_text(respond, number.to_string())
     };
     let server = http2::upstream(h2::server::Builder::new(), names_connection).await;
-    let rig = start(&config("", "http: h2", &[server.address])).await;
-    assert_eq!(rig.get("/").await.text(), "0");
-    let mut alice = rig.connect().await;
+    let proxy = start(&config("", "http: h2", &[server.address])).await;
+    assert_eq!(proxy.get("/").await.text(), "0");
+    let mut alice = proxy.connect().await;
     assert_eq!(get(&mut alice, "/", NTLM).await.text(), "1");
-    assert_eq!(rig.get("/").await.text(), "0");
+    assert_eq!(proxy.get("/").await.text(), "0");
     assert_eq!(get(&mut alice, "/", "").await.text(), "1");
     drop(alice);
-    rig.wait_for_metric("cluster_upstream_cx_active", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_active", "", 1.0)
         .await;
 }
 
@@ -206,10 +210,10 @@ async fn an_auto_cluster_authenticates_over_http1_although_its_endpoint_offers_h
         "http: auto\ntls: {{ trusted_ca: {}, sni: api.example }}",
         trusted.display()
     );
-    let rig = start(&config("", &cluster, &[server.address])).await;
-    assert_eq!(rig.get("/").await.text(), "h2 0");
-    let mut alice = rig.connect().await;
+    let proxy = start(&config("", &cluster, &[server.address])).await;
+    assert_eq!(proxy.get("/").await.text(), "h2 0");
+    let mut alice = proxy.connect().await;
     assert_eq!(get(&mut alice, "/", NTLM).await.text(), "h1 1");
-    assert_eq!(rig.get("/").await.text(), "h2 0");
+    assert_eq!(proxy.get("/").await.text(), "h2 0");
     assert_eq!(get(&mut alice, "/", "").await.text(), "h1 1");
 }

@@ -12,9 +12,9 @@ async fn the_page_has_every_metric() {
         fresh_address()
     );
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&(config("", "outlier: {}", &[backend.address]) + &udp)).await;
-    rig.get("/").await;
-    let metrics = rig.metrics();
+    let proxy = TestProxy::start(&(config("", "outlier: {}", &[backend.address]) + &udp)).await;
+    proxy.get("/").await;
+    let metrics = proxy.metrics();
     let lines_starting = |start| metrics.lines().filter_map(move |it| it.strip_prefix(start));
     let rows = lines_starting("# HELP ")
         .zip(lines_starting("# TYPE "))
@@ -32,10 +32,10 @@ async fn the_page_has_every_metric() {
 #[tokio::test]
 async fn the_page_has_every_access_log_field() {
     let yaml = config("", "", &[fresh_address()]) + "---\nkind: Defaults\naccess_log: json\n";
-    let rig = TestProxy::start(&yaml).await;
-    rig.get("/").await;
-    eventually("a line", || rig.log.lines().len() == 1).await;
-    for field in rig.log.lines()[0].as_object().unwrap().keys() {
+    let proxy = TestProxy::start(&yaml).await;
+    proxy.get("/").await;
+    eventually("a line", || proxy.log.lines().len() == 1).await;
+    for field in proxy.log.lines()[0].as_object().unwrap().keys() {
         assert!(PAGE.contains(&format!("`{field}`")), "{field}");
     }
 }

@@ -34,11 +34,11 @@ fn yaml(outlier: &str, endpoints: &[std::net::SocketAddr]) -> String {
 }
 
 /// Sends requests until the metric has this value.
-async fn request_until(rig: &TestProxy, name: &str, labels: &str, value: f64) {
+async fn request_until(proxy: &TestProxy, name: &str, labels: &str, value: f64) {
     let deadline = Instant::now() + TIMEOUT;
-    while rig.metric(name, labels) != value {
+    while proxy.metric(name, labels) != value {
         assert!(Instant::now() < deadline, "never: {name} {labels} {value}");
-        rig.get("/").await;
+        proxy.get("/").await;
     }
 }
 
@@ -47,18 +47,23 @@ async fn consecutive_failures_count_across_workers_and_a_success_resets_them() {
     // Four failures, one success, five failures. Each uses a new connection, so both workers see
     // some.
     let backend = scripted(|n| if n == 4 { 200 } else { 500 }).await;
-    let rig = TestProxy::start(&yaml("", &[backend.address])).await;
+    let proxy = TestProxy::start(&yaml("", &[backend.address])).await;
     for _ in 0..10 {
-        assert_ne!(rig.get("/").await.status, 503, "ejected too early");
+        assert_ne!(proxy.get("/").await.status, 503, "ejected too early");
     }
-    rig.wait_for_metric(ACTIVE, "", 1.0).await;
-    rig.wait_for_metric(ENFORCED, "consecutive_5xx", 1.0).await;
-    let (why, left) = rig.server.ejection("default/web", backend.address).unwrap();
-    assert_eq!(why, "consecutive_5xx");
+    proxy.wait_for_metric(ACTIVE, "", 1.0).await;
+    proxy
+        .wait_for_metric(ENFORCED, "consecutive_5xx", 1.0)
+        .await;
+    let (reason, left) = proxy
+        .server
+        .ejection("default/web", backend.address)
+        .unwrap();
+    assert_eq!(reason, "consecutive_5xx");
     assert!(left <= Duration::from_secs(30), "{left:?}");
     // No endpoint is left, which the workers pick up shortly.
     let deadline = Instant::now() + TIMEOUT;
-    while rig.get("/").await.status != 503 {
+    while proxy.get("/").await.status != 503 {
         assert!(
             Instant::now() < deadline,
             "the endpoint never left rotation"
@@ -78,8 +83,8 @@ async fn an_ejected_endpoint_gets_no_traffic_until_it_returns() {
     let healthy = Backend::with_body("well").await;
     let endpoints = [failing.address, healthy.address];
     let outlier = "consecutive_5xx: 0, consecutive_gateway_failure: 2";
-    let mut rig = TestProxy::start(&yaml(outlier, &endpoints)).await;
-    request_until(&rig, ENFORCED, "consecutive_gateway_failure", 1.0).await;
+    let mut proxy = TestProxy::start(&yaml(outlier, &endpoints)).await;
+    request_until(&proxy, ENFORCED, "consecutive_gateway_failure", 1.0).await;
     let deadline = Instant::now() + TIMEOUT;
     let mut in_a_row = 0;
     while in_a_row < 20 {
@@ -87,29 +92,30 @@ async fn an_ejected_endpoint_gets_no_traffic_until_it_returns() {
             Instant::now() < deadline,
             "the endpoint never left rotation"
         );
-        let is_healthy = rig.get("/").await.text() == "well";
+        let is_healthy = proxy.get("/").await.text() == "well";
         in_a_row = if is_healthy { in_a_row + 1 } else { 0 };
     }
     // Removing the `outlier` block ends all ejections.
-    rig.apply(&config("", "balance: round_robin", &endpoints))
+    proxy
+        .apply(&config("", "balance: round_robin", &endpoints))
         .await;
     bad.store(false, Ordering::Relaxed);
     let before = failing.seen().len();
     for _ in 0..8 {
-        rig.get("/").await;
+        proxy.get("/").await;
     }
     assert!(failing.seen().len() > before);
-    assert_eq!(rig.server.ejection("default/web", failing.address), None);
+    assert_eq!(proxy.server.ejection("default/web", failing.address), None);
 
     // With a short ejection time, the endpoint returns by itself.
     bad.store(true, Ordering::Relaxed);
     let short = format!("{outlier}, interval: 10ms, base_ejection_time: 20ms");
-    rig.apply(&yaml(&short, &endpoints)).await;
-    request_until(&rig, ENFORCED, "consecutive_gateway_failure", 1.0).await;
+    proxy.apply(&yaml(&short, &endpoints)).await;
+    request_until(&proxy, ENFORCED, "consecutive_gateway_failure", 1.0).await;
     bad.store(false, Ordering::Relaxed);
-    rig.wait_for_metric(ACTIVE, "", 0.0).await;
+    proxy.wait_for_metric(ACTIVE, "", 0.0).await;
     let deadline = Instant::now() + TIMEOUT;
-    while rig.get("/").await.text() != "sick" {
+    while proxy.get("/").await.text() != "sick" {
         assert!(Instant::now() < deadline, "the endpoint never returned");
     }
 }
@@ -117,15 +123,15 @@ async fn an_ejected_endpoint_gets_no_traffic_until_it_returns() {
 #[tokio::test]
 async fn ejections_beyond_the_maximum_are_counted_as_overflow() {
     let (one, two) = (scripted(|_| 500).await, scripted(|_| 500).await);
-    let rig = TestProxy::start(&yaml("consecutive_5xx: 1", &[one.address, two.address])).await;
-    request_until(&rig, ENFORCED, "", 1.0).await;
+    let proxy = TestProxy::start(&yaml("consecutive_5xx: 1", &[one.address, two.address])).await;
+    request_until(&proxy, ENFORCED, "", 1.0).await;
     let deadline = Instant::now() + TIMEOUT;
-    while rig.metric(OVERFLOW, "") < 1.0 {
+    while proxy.metric(OVERFLOW, "") < 1.0 {
         assert!(Instant::now() < deadline, "no overflow was counted");
-        rig.get("/").await;
+        proxy.get("/").await;
     }
     assert_eq!(
-        (rig.metric(ACTIVE, ""), rig.metric(ENFORCED, "")),
+        (proxy.metric(ACTIVE, ""), proxy.metric(ENFORCED, "")),
         (1.0, 1.0)
     );
 }
@@ -134,20 +140,23 @@ async fn ejections_beyond_the_maximum_are_counted_as_overflow() {
 async fn local_origin_failures_can_be_counted_separately() {
     // Nothing listens on this address.
     let dead = fresh_address();
-    let rig = TestProxy::start(&yaml("", &[dead])).await;
+    let proxy = TestProxy::start(&yaml("", &[dead])).await;
     for _ in 0..5 {
-        rig.get("/").await;
+        proxy.get("/").await;
     }
-    rig.wait_for_metric(ENFORCED, "consecutive_5xx", 1.0).await;
+    proxy
+        .wait_for_metric(ENFORCED, "consecutive_5xx", 1.0)
+        .await;
 
     let split = "split_external_local_origin_errors: true, consecutive_local_origin_failure: 3";
-    let rig = TestProxy::start(&yaml(split, &[dead])).await;
+    let proxy = TestProxy::start(&yaml(split, &[dead])).await;
     for _ in 0..3 {
-        rig.get("/").await;
+        proxy.get("/").await;
     }
-    rig.wait_for_metric(ENFORCED, "consecutive_local_origin_failure", 1.0)
+    proxy
+        .wait_for_metric(ENFORCED, "consecutive_local_origin_failure", 1.0)
         .await;
-    assert_eq!(rig.metric(ENFORCED, "consecutive_5xx"), 0.0);
+    assert_eq!(proxy.metric(ENFORCED, "consecutive_5xx"), 0.0);
 }
 
 #[tokio::test]
@@ -160,21 +169,21 @@ async fn ejects_for_broken_connections_and_for_failure_percentage() {
             "consecutive_gateway_failure",
         ),
     ] {
-        let rig = TestProxy::start(&yaml(outlier, &[broken.address])).await;
+        let proxy = TestProxy::start(&yaml(outlier, &[broken.address])).await;
         for _ in 0..3 {
-            rig.get("/").await;
+            proxy.get("/").await;
         }
-        rig.wait_for_metric(ENFORCED, kind, 1.0).await;
+        proxy.wait_for_metric(ENFORCED, kind, 1.0).await;
     }
 
     // Two in three requests fail, but never three consecutively.
-    let often = scripted(|n| if n % 3 == 0 { 200 } else { 500 }).await;
+    let flaky = scripted(|n| if n % 3 == 0 { 200 } else { 500 }).await;
     let outlier = "consecutive_5xx: 3, failure_percentage_threshold: 50, \
                    failure_percentage_minimum_hosts: 1, failure_percentage_request_volume: 3, \
                    interval: 20ms";
-    let rig = TestProxy::start(&yaml(outlier, &[often.address])).await;
-    request_until(&rig, ENFORCED, "failure_percentage", 1.0).await;
-    assert_eq!(rig.metric(ENFORCED, "consecutive_5xx"), 0.0);
+    let proxy = TestProxy::start(&yaml(outlier, &[flaky.address])).await;
+    request_until(&proxy, ENFORCED, "failure_percentage", 1.0).await;
+    assert_eq!(proxy.metric(ENFORCED, "consecutive_5xx"), 0.0);
 }
 
 /// Otherwise any client could get healthy endpoints ejected.
@@ -182,19 +191,19 @@ async fn ejects_for_broken_connections_and_for_failure_percentage() {
 async fn a_slow_client_or_a_short_deadline_does_not_count_against_the_endpoint() {
     let backend = Backend::with_body("ok").await;
     let cluster = "outlier: { consecutive_5xx: 1 }";
-    let rig = TestProxy::start(&config(
+    let proxy = TestProxy::start(&config(
         "max_stream_duration: 30ms",
         cluster,
         &[backend.address],
     ))
     .await;
     for _ in 0..4 {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         client
             .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 10\r\n\r\nabc")
             .await;
         assert_eq!(client.response().await.status, 408);
-        assert_eq!(rig.get("/").await.status, 200);
+        assert_eq!(proxy.get("/").await.status, 200);
     }
 
     let silent = http2::upstream(server::Builder::new(), |call: Call, _| async move {
@@ -205,10 +214,10 @@ async fn a_slow_client_or_a_short_deadline_does_not_count_against_the_endpoint()
     let cluster = format!("http: h2\n{cluster}");
     // In the first case the route's timeout expires, in the second the client's.
     for (route, ejected) in [("timeout: 20ms", 1.0), ("timeout: 1h", 0.0)] {
-        let rig = TestProxy::start(&config(route, &cluster, &[silent.address])).await;
-        let client = http2::Client::connect(rig.address("edge")).await;
+        let proxy = TestProxy::start(&config(route, &cluster, &[silent.address])).await;
+        let client = http2::Client::connect(proxy.address("edge")).await;
         let call = async || {
-            let call = http2::ask("POST", "/a.B/C")
+            let call = http2::request_to("POST", "/a.B/C")
                 .header("content-type", "application/grpc")
                 .header("grpc-timeout", "40m");
             client.post(call, b"", None).await.unwrap()
@@ -217,7 +226,8 @@ async fn a_slow_client_or_a_short_deadline_does_not_count_against_the_endpoint()
         for _ in 0..10 {
             call().await;
         }
-        rig.wait_for_metric(ENFORCED, "consecutive_5xx", ejected)
+        proxy
+            .wait_for_metric(ENFORCED, "consecutive_5xx", ejected)
             .await;
     }
 }
@@ -231,11 +241,12 @@ async fn a_body_that_ends_just_before_the_deadline_does_not_count_against_the_en
     .await;
     let cluster = "http: h2\npanic_threshold: 0\noutlier: { consecutive_5xx: 1 }";
     let upload_slowly = async |route: &str, header: (&str, &str)| {
-        let rig = TestProxy::start(&config(route, cluster, &[silent.address])).await;
-        let client = http2::Client::connect(rig.address("edge")).await;
-        let call = http2::ask("POST", "/a.B/C").header("content-type", "application/grpc");
+        let proxy = TestProxy::start(&config(route, cluster, &[silent.address])).await;
+        let client = http2::Client::connect(proxy.address("edge")).await;
+        let call = http2::request_to("POST", "/a.B/C").header("content-type", "application/grpc");
         let (response, mut body) = client.start(call.header(header.0, header.1), false).await;
-        rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+        proxy
+            .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
             .await;
         sleep(Duration::from_millis(1_200)).await;
         // On a slow machine the deadline may already have passed.
@@ -244,7 +255,7 @@ async fn a_body_that_ends_just_before_the_deadline_does_not_count_against_the_en
         // The outcome is recorded before the client gets its response, and an ejection follows
         // shortly.
         sleep(Duration::from_millis(100)).await;
-        assert_eq!(rig.metric(ENFORCED, ""), 0.0, "{route}");
+        assert_eq!(proxy.metric(ENFORCED, ""), 0.0, "{route}");
     };
     tokio::join!(
         upload_slowly("timeout: 1h", ("grpc-timeout", "1500m")),
@@ -260,12 +271,13 @@ async fn an_unreachable_endpoint_is_blamed_even_if_the_route_times_out_first() {
         let length = usize::from(method == "POST");
         format!("{method} / HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n")
     }) {
-        let rig = TestProxy::start(&config("timeout: 1s", cluster, &[gone.address])).await;
-        let mut client = rig.connect().await;
+        let proxy = TestProxy::start(&config("timeout: 1s", cluster, &[gone.address])).await;
+        let mut client = proxy.connect().await;
         client.send(&request).await;
         assert_eq!(client.response().await.status, 504);
-        rig.wait_for_metric(ENFORCED, "", 1.0).await;
-        rig.wait_for_metric("cluster_upstream_rq_timeout_total", "", 1.0)
+        proxy.wait_for_metric(ENFORCED, "", 1.0).await;
+        proxy
+            .wait_for_metric("cluster_upstream_rq_timeout_total", "", 1.0)
             .await;
     }
 }
@@ -285,9 +297,9 @@ async fn an_endpoint_is_not_blamed_for_the_time_that_another_took() {
         "outlier: { consecutive_5xx: 1, max_ejection_percent: 100 }",
         &[silent.address, gone.address],
     );
-    let rig = TestProxy::start(&yaml.replace(&format!("\"{}\"", gone.address), &standby)).await;
-    assert_eq!(rig.get("/").await.status, 504);
-    let is_ejected = |address| rig.server.ejection("default/web", address).is_some();
+    let proxy = TestProxy::start(&yaml.replace(&format!("\"{}\"", gone.address), &standby)).await;
+    assert_eq!(proxy.get("/").await.status, 504);
+    let is_ejected = |address| proxy.server.ejection("default/web", address).is_some();
     eventually("the slow endpoint to be ejected", || {
         is_ejected(silent.address)
     })
@@ -298,8 +310,8 @@ async fn an_endpoint_is_not_blamed_for_the_time_that_another_took() {
 }
 
 /// Sends a request with half of its body, and returns the response status.
-async fn withhold(rig: &TestProxy) -> u16 {
-    let mut client = rig.connect().await;
+async fn stall_request(proxy: &TestProxy) -> u16 {
+    let mut client = proxy.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 10\r\n\r\nabc")
         .await;
@@ -311,31 +323,35 @@ async fn a_withheld_body_does_not_count_against_the_endpoint() {
     // This upstream closes without a response if a request takes longer than a second.
     let impatient = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
-        let patience = Duration::from_millis(1_100);
+        let wait = Duration::from_millis(1_100);
         let request = read_request(&mut stream, &mut buffer, 0);
-        if let Ok(Some(_)) = timeout(patience, request).await {
+        if let Ok(Some(_)) = timeout(wait, request).await {
             stream.write_all(&ok("")).await.unwrap();
         }
     })
     .await;
-    let rig = TestProxy::start(&yaml("consecutive_5xx: 1", &[impatient.address])).await;
-    let (one, two, three) = tokio::join!(withhold(&rig), withhold(&rig), withhold(&rig));
+    let proxy = TestProxy::start(&yaml("consecutive_5xx: 1", &[impatient.address])).await;
+    let (one, two, three) = tokio::join!(
+        stall_request(&proxy),
+        stall_request(&proxy),
+        stall_request(&proxy)
+    );
     assert_eq!([one, two, three], [502; 3]);
     for _ in 0..4 {
-        assert_eq!(rig.get("/").await.status, 200);
+        assert_eq!(proxy.get("/").await.status, 200);
     }
-    assert_eq!(rig.metric(ENFORCED, ""), 0.0);
+    assert_eq!(proxy.metric(ENFORCED, ""), 0.0);
 
     // An upstream that closes without waiting at all is still blamed.
     let broken = Backend::raw(|mut stream, _| async move {
         read_head(&mut stream, &mut Vec::new()).await;
     })
     .await;
-    let rig = TestProxy::start(&yaml("consecutive_5xx: 3", &[broken.address])).await;
+    let proxy = TestProxy::start(&yaml("consecutive_5xx: 3", &[broken.address])).await;
     let deadline = Instant::now() + TIMEOUT;
-    while rig.metric(ENFORCED, "") < 1.0 {
+    while proxy.metric(ENFORCED, "") < 1.0 {
         assert!(Instant::now() < deadline, "the endpoint was never ejected");
-        withhold(&rig).await;
+        stall_request(&proxy).await;
     }
 }
 
@@ -353,32 +369,38 @@ async fn grpc_failures_eject_despite_http_status_200() {
     .await;
     let outlier = "consecutive_5xx: 0, consecutive_gateway_failure: 3";
     let yaml = format!("{}\nhttp: h2\n", yaml(outlier, &[failing.address]));
-    let rig = TestProxy::start(&yaml).await;
-    let client = http2::Client::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&yaml).await;
+    let client = http2::Client::connect(proxy.address("edge")).await;
     for _ in 0..3 {
-        let call = http2::ask("POST", "/a.B/C").header("content-type", "application/grpc");
+        let call = http2::request_to("POST", "/a.B/C").header("content-type", "application/grpc");
         client.post(call, b"", None).await.unwrap();
     }
-    rig.wait_for_metric(ENFORCED, "consecutive_gateway_failure", 1.0)
+    proxy
+        .wait_for_metric(ENFORCED, "consecutive_gateway_failure", 1.0)
         .await;
 }
 
 #[tokio::test]
 async fn ejects_a_tcp_endpoint_that_refuses_connections() {
     let dead = fresh_address();
-    let rig = TestProxy::start(&format!(
+    let proxy = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: web\n\
          ---\nkind: Cluster\nname: web\nendpoints: [\"{dead}\"]\noutlier: {{}}\n"
     ))
     .await;
     for _ in 0..5 {
         // The reset may arrive before the connect completes.
-        if let Ok(mut stream) = TcpStream::connect(rig.address("edge")).await {
+        if let Ok(mut stream) = TcpStream::connect(proxy.address("edge")).await {
             let read = timeout(TIMEOUT, stream.read(&mut [0])).await;
-            assert!(matches!(read.expect("an end in time"), Ok(0) | Err(_)));
+            assert!(matches!(
+                read.expect("the end of the stream in time"),
+                Ok(0) | Err(_)
+            ));
         }
     }
-    rig.wait_for_metric(ENFORCED, "consecutive_5xx", 1.0).await;
+    proxy
+        .wait_for_metric(ENFORCED, "consecutive_5xx", 1.0)
+        .await;
 }
 
 #[tokio::test]
@@ -392,7 +414,7 @@ async fn ejects_http2_endpoints_for_error_statuses_and_resets() {
         let _ = respond.send_response(response, true);
     };
     let builder = server::Builder::new;
-    for sick in [
+    for unhealthy in [
         http2::upstream(builder(), refusing).await,
         http2::upstream(builder(), failing).await,
     ] {
@@ -400,13 +422,20 @@ async fn ejects_http2_endpoints_for_error_statuses_and_resets() {
             http2::send_text(respond, "well");
         })
         .await;
-        let endpoints = [sick.address, healthy.address];
+        let endpoints = [unhealthy.address, healthy.address];
         let outlier = "consecutive_5xx: 3, max_ejection_percent: 50";
         let yaml = format!("{}\nhttp: h2\n", yaml(outlier, &endpoints));
-        let rig = TestProxy::start(&yaml).await;
-        request_until(&rig, ACTIVE, "", 1.0).await;
-        rig.wait_for_metric(ENFORCED, "consecutive_5xx", 1.0).await;
-        assert!(rig.server.ejection("default/web", sick.address).is_some());
+        let proxy = TestProxy::start(&yaml).await;
+        request_until(&proxy, ACTIVE, "", 1.0).await;
+        proxy
+            .wait_for_metric(ENFORCED, "consecutive_5xx", 1.0)
+            .await;
+        assert!(
+            proxy
+                .server
+                .ejection("default/web", unhealthy.address)
+                .is_some()
+        );
         // Both workers pick up the ejection shortly.
         let deadline = Instant::now() + TIMEOUT;
         let mut in_a_row = 0;
@@ -415,7 +444,7 @@ async fn ejects_http2_endpoints_for_error_statuses_and_resets() {
                 Instant::now() < deadline,
                 "the endpoint never left rotation"
             );
-            let is_healthy = rig.get("/").await.status == 200;
+            let is_healthy = proxy.get("/").await.status == 200;
             in_a_row = if is_healthy { in_a_row + 1 } else { 0 };
         }
     }

@@ -51,7 +51,9 @@ async fn post_over_http1(stream: impl AsyncRead + AsyncWrite + Unpin) -> String 
 
 async fn post_over_http2(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> String {
     let client = http2::Client::on(stream).await;
-    let response = client.post(http2::ask("POST", "/"), b"body", None).await;
+    let response = client
+        .post(http2::request_to("POST", "/"), b"body", None)
+        .await;
     response.unwrap().text().to_owned()
 }
 
@@ -65,8 +67,8 @@ async fn every_client_reaches_every_upstream_through_one_listener() {
     );
     for (upstream, cluster) in upstreams(&ca).await {
         let config = config("", &cluster, &[upstream.address]);
-        let rig = TestProxy::start(&config.replace("protocol: http", &optional)).await;
-        let edge = rig.address("edge");
+        let proxy = TestProxy::start(&config.replace("protocol: http", &optional)).await;
+        let edge = proxy.address("edge");
         let plain = || async { tokio::net::TcpStream::connect(edge).await.unwrap() };
         let secure = |alpn: &'static [u8]| {
             let mut config = ca.client(None);

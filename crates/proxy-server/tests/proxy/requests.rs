@@ -11,7 +11,7 @@ async fn routes_by_host_and_path() {
         Backend::with_body("api").await,
         Backend::with_body("web").await,
     );
-    let rig = TestProxy::start(&format!(
+    let proxy = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
          ---\nkind: VirtualHost\nname: shop\ndomains: [shop.example, \"*.shop.example\"]\nroutes:\n\
          - match: {{ path_prefix: /api, methods: [GET] }}\n  to: api\n\
@@ -22,7 +22,7 @@ async fn routes_by_host_and_path() {
         api.address, web.address
     ))
     .await;
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     for (method, host, path, expected) in [
         ("GET", "shop.example", "/api/x?y=1", Some("api")),
         ("GET", "SHOP.example:80", "/api", Some("api")),
@@ -61,7 +61,7 @@ async fn traffic_is_split_by_weight() {
         Backend::with_body("old").await,
         Backend::with_body("new").await,
     );
-    let rig = TestProxy::start(&format!(
+    let proxy = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
          ---\nkind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n\
          - to: {{ old: 75, new: 25 }}\n\
@@ -70,7 +70,7 @@ async fn traffic_is_split_by_weight() {
         old.address, new.address
     ))
     .await;
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     for _ in 0..1000 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert_eq!(client.response().await.status, 200);
@@ -83,8 +83,8 @@ async fn traffic_is_split_by_weight() {
 #[tokio::test]
 async fn reuses_upstream_connections() {
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     for _ in 0..20 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let response = client.response().await;
@@ -94,21 +94,25 @@ async fn reuses_upstream_connections() {
     }
     let seen = backend.seen();
     assert!(seen.iter().all(|request| request.connection == 0));
-    rig.wait_for_metric("cluster_upstream_cx_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_total", "", 1.0)
         .await;
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 20.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 20.0)
         .await;
-    rig.wait_for_metric("http_downstream_rq_total", "edge", 20.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_total", "edge", 20.0)
         .await;
-    rig.wait_for_metric("http_downstream_rq_xx_total", "class=\"2\"", 20.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_xx_total", "class=\"2\"", 20.0)
         .await;
 }
 
 #[tokio::test]
 async fn responds_to_pipelined_requests_in_order() {
     let backend = Backend::http(|seen| ok(seen.head.split(' ').nth(1).unwrap())).await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client
         .send(
             "GET /1 HTTP/1.1\r\nhost: a\r\n\r\n\
@@ -132,8 +136,8 @@ async fn adds_forwarding_headers_and_removes_hop_by_hop_headers() {
             .to_vec()
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client
         .send(
             "GET / HTTP/1.1\r\nhost: a\r\nconnection: close, x-private, x-forwarded-for\r\n\
@@ -166,8 +170,8 @@ async fn http10_clients_never_get_chunked_bodies() {
         }
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client
         .send("GET / HTTP/1.0\r\nhost: a\r\nconnection: keep-alive\r\n\r\n")
         .await;
@@ -190,11 +194,11 @@ async fn http10_clients_never_get_chunked_bodies() {
 #[tokio::test]
 async fn a_request_without_a_host_uses_the_listener_address() {
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client.send("OPTIONS / HTTP/1.0\r\n\r\n").await;
     assert_eq!(client.response().await.status, 200);
-    let host = format!("host: {}\r\n", rig.address("edge"));
+    let host = format!("host: {}\r\n", proxy.address("edge"));
     let sent = backend.seen()[0].head.to_lowercase();
     assert!(sent.contains(&host), "{sent}");
 }
@@ -206,8 +210,8 @@ async fn frames_responses_without_a_body_correctly() {
         format!("HTTP/1.1 {code} X\r\ncontent-length: 5\r\n\r\n").into_bytes()
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     for (method, code, length) in [
         ("HEAD", "200", &["5"][..]),
         ("GET", "304", &["5"]),
@@ -235,8 +239,8 @@ async fn sends_100_continue_and_forwards_early_hints() {
         bytes
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client
         .send("PUT / HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 4\r\n\r\n")
         .await;
@@ -252,8 +256,8 @@ async fn requests_are_logged_as_json() {
     let backend = Backend::with_body("hi").await;
     let yaml = config("", "", &[backend.address])
         + "---\nkind: Defaults\nname: default\naccess_log: json\ntrusted_hops: 1\n";
-    let rig = TestProxy::start(&yaml).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&yaml).await;
+    let mut client = proxy.connect().await;
     client
         .send(
             "POST /p?q HTTP/1.1\r\nhost: a\r\nuser-agent: \"u\"\r\nx-forwarded-for: 7.7.7.7\r\n\
@@ -263,8 +267,8 @@ async fn requests_are_logged_as_json() {
     client.response().await;
     client.send("nonsense\r\n\r\n").await;
     assert_eq!(client.response().await.status, 400);
-    eventually("two lines", || rig.log.lines().len() == 2).await;
-    let lines = rig.log.lines();
+    eventually("two lines", || proxy.log.lines().len() == 2).await;
+    let lines = proxy.log.lines();
     let fields: BTreeMap<&str, &str> = [
         ("listener", "edge"),
         ("method", "POST"),
@@ -296,12 +300,12 @@ async fn config_changes_reach_live_connections() {
         Backend::with_body("one").await,
         Backend::with_body("two").await,
     );
-    let mut rig = TestProxy::start(&config("", "", &[one.address])).await;
-    let mut client = Client::connect(rig.address("edge")).await;
+    let mut proxy = TestProxy::start(&config("", "", &[one.address])).await;
+    let mut client = Client::connect(proxy.address("edge")).await;
     let request = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     client.send(request).await;
     assert_eq!(client.response().await.text(), "one");
-    rig.apply(&config("", "", &[two.address])).await;
+    proxy.apply(&config("", "", &[two.address])).await;
     client.send(request).await;
     assert_eq!(client.response().await.text(), "two");
 }
@@ -310,8 +314,8 @@ async fn config_changes_reach_live_connections() {
 async fn a_local_reply_leaves_the_connection_usable() {
     let backend = Backend::with_body("hi").await;
     let yaml = config("", "", &[backend.address]).replace("\"*\"", "a");
-    let rig = TestProxy::start(&yaml).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&yaml).await;
+    let mut client = proxy.connect().await;
     client
         .send("POST / HTTP/1.1\r\nhost: b\r\ncontent-length: 3\r\n\r\nabc")
         .await;
@@ -326,7 +330,7 @@ async fn routes_see_every_value_of_a_repeated_header() {
         Backend::with_body("user").await,
         Backend::with_body("admin").await,
     );
-    let rig = TestProxy::start(&format!(
+    let proxy = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
          ---\nkind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n\
          \x20 - {{ match: {{ headers: [{{ name: x-role, exact: user }}] }}, to: users }}\n\
@@ -343,7 +347,7 @@ async fn routes_see_every_value_of_a_repeated_header() {
         ("x-role: user\r\nx-role: admin\r\n", "admin"),
         ("x-role: \u{e9}\r\n", "admin"),
     ] {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         client
             .send(&format!("GET / HTTP/1.1\r\nhost: a\r\n{roles}\r\n"))
             .await;
@@ -358,15 +362,15 @@ async fn bytes_sent_counts_only_the_body() {
     let others =
         "match: { path: /far }\n  - { match: { path: /own }, respond: { status: 200, body: ok } }";
     let yaml = config(others, "", &[backend.address]) + "---\nkind: Defaults\naccess_log: json\n";
-    let rig = TestProxy::start(&yaml).await;
-    let other = http2::Client::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&yaml).await;
+    let other = http2::Client::connect(proxy.address("edge")).await;
     let mut lengths = BTreeMap::new();
     for path in ["/far", "/own", "/none"] {
-        lengths.insert(path, rig.get(path).await.text().len());
+        lengths.insert(path, proxy.get(path).await.text().len());
         assert_eq!(other.get(path).await.text().len(), lengths[path]);
     }
-    eventually("all lines", || rig.log.lines().len() == 6).await;
-    for line in rig.log.lines() {
+    eventually("all lines", || proxy.log.lines().len() == 6).await;
+    for line in proxy.log.lines() {
         let length = lengths[line["path"].as_str().unwrap()];
         assert_eq!(line["bytes_sent"], length, "{line}");
     }
@@ -380,8 +384,8 @@ async fn flags_a_stream_idle_timeout_on_a_silent_upstream() {
     })
     .await;
     let yaml = config("idle_timeout: 50ms", "", &[backend.address]);
-    let rig = TestProxy::start(&(yaml + "---\nkind: Defaults\naccess_log: json\n")).await;
-    assert_eq!(rig.get("/").await.status, 504);
-    eventually("a line", || rig.log.lines().len() == 1).await;
-    assert_eq!(rig.log.lines()[0]["flags"], "SI");
+    let proxy = TestProxy::start(&(yaml + "---\nkind: Defaults\naccess_log: json\n")).await;
+    assert_eq!(proxy.get("/").await.status, 504);
+    eventually("a line", || proxy.log.lines().len() == 1).await;
+    assert_eq!(proxy.log.lines()[0]["flags"], "SI");
 }

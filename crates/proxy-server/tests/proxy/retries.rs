@@ -40,8 +40,8 @@ async fn closing() -> (Backend, Arc<AtomicUsize>) {
 async fn a_dead_endpoint_fails_no_request() {
     let alive = Backend::with_body("alive").await;
     let dead = fresh_address();
-    let rig = TestProxy::start(&config("", "balance: round_robin", &[dead, alive.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("", "balance: round_robin", &[dead, alive.address])).await;
+    let mut client = proxy.connect().await;
     for method in ["GET", "POST"] {
         for _ in 0..10 {
             client
@@ -54,7 +54,7 @@ async fn a_dead_endpoint_fails_no_request() {
     }
     assert!(alive.seen().iter().all(|seen| seen.body == b"hi"));
     // After the first connect failure, a worker skips the endpoint for a while.
-    assert!(rig.metric("cluster_upstream_rq_retry_success_total", "") >= 1.0);
+    assert!(proxy.metric("cluster_upstream_rq_retry_success_total", "") >= 1.0);
 }
 
 #[tokio::test]
@@ -69,14 +69,14 @@ async fn a_refusing_endpoint_is_not_preferred_for_being_idle() {
     .await;
     // This retry budget would not cover half of the requests.
     let cluster = "limits: { retries: 1, retry_budget: 1 }";
-    let rig = TestProxy::start(&config("", cluster, &[fresh_address(), alive.address])).await;
+    let proxy = TestProxy::start(&config("", cluster, &[fresh_address(), alive.address])).await;
     // Wait until both workers have seen the failure.
-    while rig.metric("cluster_upstream_cx_connect_fail_total", "") < 2.0 {
-        rig.get("/").await;
+    while proxy.metric("cluster_upstream_cx_connect_fail_total", "") < 2.0 {
+        proxy.get("/").await;
     }
     let mut clients = Vec::new();
     for _ in 0..20 {
-        clients.push(rig.connect().await);
+        clients.push(proxy.connect().await);
     }
     let requests = clients.into_iter().map(async |mut client| {
         for _ in 0..5 {
@@ -89,13 +89,15 @@ async fn a_refusing_endpoint_is_not_preferred_for_being_idle() {
 
 #[tokio::test]
 async fn the_local_reply_reports_a_refused_connection() {
-    let rig = TestProxy::start(&config("", "", &[fresh_address()])).await;
-    let response = rig.get("/").await;
+    let proxy = TestProxy::start(&config("", "", &[fresh_address()])).await;
+    let response = proxy.get("/").await;
     assert_eq!(response.status, 503);
     assert!(response.header("proxy-status")[0].contains("error=connection_refused"));
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UF\"", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"UF\"", 1.0)
         .await;
-    rig.wait_for_metric("cluster_upstream_rq_retry_limit_exceeded_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_retry_limit_exceeded_total", "", 1.0)
         .await;
 }
 
@@ -105,16 +107,17 @@ async fn flags_a_request_that_exhausts_its_retries() {
     for (address, flags) in [(busy.address, "URX"), (fresh_address(), "UF,URX")] {
         let route = "retry: { when: [5xx], times: 1 }";
         let log = "---\nkind: Defaults\naccess_log: json\n";
-        let rig = TestProxy::start(&(config(route, "", &[address]) + log)).await;
-        assert_eq!(rig.get("/").await.status, 503, "{flags}");
+        let proxy = TestProxy::start(&(config(route, "", &[address]) + log)).await;
+        assert_eq!(proxy.get("/").await.status, 503, "{flags}");
         eventually(flags, || {
-            rig.log.lines().iter().any(|line| line["flags"] == flags)
+            proxy.log.lines().iter().any(|line| line["flags"] == flags)
         })
         .await;
-        rig.wait_for_metric("http_downstream_rq_flags_total", "\"URX\"", 1.0)
+        proxy
+            .wait_for_metric("http_downstream_rq_flags_total", "\"URX\"", 1.0)
             .await;
         assert_eq!(
-            rig.metric("cluster_upstream_rq_retry_success_total", ""),
+            proxy.metric("cluster_upstream_rq_retry_success_total", ""),
             0.0
         );
     }
@@ -123,21 +126,22 @@ async fn flags_a_request_that_exhausts_its_retries() {
 #[tokio::test]
 async fn zero_times_disables_retries() {
     let off = "retry: { times: 0 }";
-    let rig = TestProxy::start(&config(off, "", &[fresh_address()])).await;
-    let response = rig.get("/").await;
+    let proxy = TestProxy::start(&config(off, "", &[fresh_address()])).await;
+    let response = proxy.get("/").await;
     assert_eq!(response.status, 503);
     assert!(response.header("proxy-status")[0].contains("error=connection_refused"));
-    rig.wait_for_metric("cluster_upstream_cx_connect_fail_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_connect_fail_total", "", 1.0)
         .await;
     // No retry was requested, so no retry limit was exceeded.
     assert_eq!(
-        rig.metric("cluster_upstream_rq_retry_limit_exceeded_total", ""),
+        proxy.metric("cluster_upstream_rq_retry_limit_exceeded_total", ""),
         0.0
     );
 
     let (backend, count) = closing().await;
-    let rig = TestProxy::start(&config(off, "", &[backend.address])).await;
-    assert_eq!(rig.get("/").await.status, 502);
+    let proxy = TestProxy::start(&config(off, "", &[backend.address])).await;
+    assert_eq!(proxy.get("/").await.status, 502);
     assert_eq!(count.load(Ordering::Relaxed), 1);
 }
 
@@ -164,8 +168,8 @@ async fn a_request_lost_on_an_idle_connection_is_resent_unless_retries_are_off()
     .await;
     let policy = "retry: { when: [connect-failure], times: 1 }";
     for (policy, status, requests) in [(policy, 200, 3), ("retry: { times: 0 }", 502, 2)] {
-        let rig = TestProxy::start(&config(policy, "", &[backend.address])).await;
-        let mut client = rig.connect().await;
+        let proxy = TestProxy::start(&config(policy, "", &[backend.address])).await;
+        let mut client = proxy.connect().await;
         for status in [200, status] {
             client.send("PUT / HTTP/1.1\r\nhost: a\r\n\r\n").await;
             assert_eq!(client.response().await.status, status);
@@ -209,14 +213,14 @@ async fn a_lost_request_is_resent_only_once_on_a_new_connection() {
             ca.ca().display()
         );
         let cluster = format!("http: {http}\n{tls}\noutlier: {{ consecutive_5xx: 1 }}");
-        let rig =
+        let proxy =
             TestProxy::start_with(options, &config(policy, &cluster, &[backend.address])).await;
-        join_all((0..IDLE).map(|_| rig.get("/"))).await;
-        assert_eq!(rig.get("/deadly").await.status, 502);
+        join_all((0..IDLE).map(|_| proxy.get("/"))).await;
+        assert_eq!(proxy.get("/deadly").await.status, 502);
         assert_eq!(count.swap(0, Ordering::Relaxed), 2, "{http}");
         // The second attempt used a new connection, so its failure counts against the endpoint.
         let ejected = "cluster_outlier_detection_ejections_enforced_total";
-        rig.wait_for_metric(ejected, "", 1.0).await;
+        proxy.wait_for_metric(ejected, "", 1.0).await;
     }
 }
 
@@ -239,8 +243,8 @@ async fn a_clients_pauses_in_its_body_do_not_count_against_a_retry() {
         }
     })
     .await;
-    let rig = TestProxy::start(&config("timeout: 1s", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("timeout: 1s", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client
         .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\nx")
         .await;
@@ -254,8 +258,8 @@ async fn a_clients_pauses_in_its_body_do_not_count_against_a_retry() {
 async fn the_route_timeout_bounds_the_connect_of_a_request_with_a_body() {
     let gone = Blackhole::new().await;
     let patient = "connect_timeout: 1h";
-    let rig = TestProxy::start(&config("timeout: 50ms", patient, &[gone.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("timeout: 50ms", patient, &[gone.address])).await;
+    let mut client = proxy.connect().await;
     let post = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\nx";
     client.send(post).await;
     assert_eq!(client.response().await.status, 504);
@@ -263,8 +267,8 @@ async fn the_route_timeout_bounds_the_connect_of_a_request_with_a_body() {
     // It also bounds the back-off between attempts.
     let route =
         "timeout: 50ms\n    retry: { when: [connect-failure], back_off: { base: 1h, max: 1h } }";
-    let rig = TestProxy::start(&config(route, "", &[fresh_address()])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config(route, "", &[fresh_address()])).await;
+    let mut client = proxy.connect().await;
     client.send(post).await;
     assert_eq!(client.response().await.status, 504);
 }
@@ -275,10 +279,10 @@ async fn a_post_that_was_sent_is_never_retried() {
     let spare = Backend::with_body("spare").await;
     let policy = "retry: { when: [connect-failure, reset, 5xx], times: 3 }";
     let endpoints = [backend.address, spare.address];
-    let rig = TestProxy::start(&config(policy, "balance: round_robin", &endpoints)).await;
+    let proxy = TestProxy::start(&config(policy, "balance: round_robin", &endpoints)).await;
     let mut responses = Vec::new();
     for _ in 0..6 {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         client
             .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\nx")
             .await;
@@ -290,7 +294,7 @@ async fn a_post_that_was_sent_is_never_retried() {
     assert_eq!(spare.seen().len() + failed, 6);
     // The same request with an idempotent method reaches the spare endpoint.
     for _ in 0..6 {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         client
             .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\nx")
             .await;
@@ -301,9 +305,9 @@ async fn a_post_that_was_sent_is_never_retried() {
 #[tokio::test]
 async fn a_body_too_large_to_buffer_is_not_retried() {
     let (backend, count) = closing().await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     let body = "x".repeat(100_000);
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     client
         .send(&format!(
             "PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 100000\r\n\r\n{body}"
@@ -312,7 +316,7 @@ async fn a_body_too_large_to_buffer_is_not_retried() {
     assert_eq!(client.response().await.status, 502);
     assert_eq!(count.load(Ordering::Relaxed), 1);
     // A short body is buffered, even if it is chunked.
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     client
         .send("PUT / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n")
         .await;
@@ -334,8 +338,8 @@ async fn retries_statuses_by_policy_and_forwards_the_last_response() {
     })
     .await;
     let policy = "retry: { when: [gateway-error], times: 2 }";
-    let rig = TestProxy::start(&config(policy, "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config(policy, "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client
         .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nbody")
         .await;
@@ -343,10 +347,11 @@ async fn retries_statuses_by_policy_and_forwards_the_last_response() {
     assert_eq!((response.status, response.text()), (200, "body"));
     assert_eq!(count.swap(0, Ordering::Relaxed), 2);
 
-    let response = rig.get("/never").await;
+    let response = proxy.get("/never").await;
     assert_eq!((response.status, response.text()), (503, "busy"));
     assert_eq!(count.load(Ordering::Relaxed), 3);
-    rig.wait_for_metric("cluster_upstream_rq_xx_total", "class=\"5\"", 4.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_xx_total", "class=\"5\"", 4.0)
         .await;
 }
 
@@ -355,11 +360,12 @@ async fn the_retry_budget_limits_retries() {
     let backend = Backend::http(|_| status(503, "busy")).await;
     let policy = "retry: { when: [5xx], times: 1 }";
     let limits = "limits: { retries: 0 }";
-    let rig = TestProxy::start(&config(policy, limits, &[backend.address])).await;
+    let proxy = TestProxy::start(&config(policy, limits, &[backend.address])).await;
     // With one request in flight, a 20 % budget rounds down to no retries.
-    assert_eq!(rig.get("/").await.status, 503);
+    assert_eq!(proxy.get("/").await.status, 503);
     assert_eq!(backend.seen().len(), 1);
-    rig.wait_for_metric("cluster_upstream_rq_retry_overflow_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_retry_overflow_total", "", 1.0)
         .await;
 }
 
@@ -369,17 +375,17 @@ async fn a_long_response_does_not_hold_its_retry_permit() {
     let backend = Backend::raw(|mut stream, number| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
         if number % 2 == 1 {
-            let started = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nbegun";
+            let started = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nfirst";
             stream.write_all(started).await.unwrap();
             sleep(TIMEOUT).await;
         }
     })
     .await;
     let limits = "limits: { retries: 1 }";
-    let rig = TestProxy::start(&config("", limits, &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", limits, &[backend.address])).await;
     let mut clients = Vec::new();
     for _ in 0..3 {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let head = client.head().await.unwrap();
         assert!(head.starts_with("HTTP/1.1 200"), "{head}");
@@ -394,15 +400,17 @@ async fn a_slow_response_becomes_504_with_its_reason() {
         sleep(TIMEOUT).await;
     })
     .await;
-    let rig = TestProxy::start(&config("timeout: 100ms", "", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("timeout: 100ms", "", &[backend.address])).await;
     let before = Instant::now();
-    let response = rig.get("/").await;
+    let response = proxy.get("/").await;
     assert_eq!(response.status, 504);
     assert!(response.header("proxy-status")[0].contains("error=http_response_timeout"));
     assert!(before.elapsed() >= Duration::from_millis(100));
-    rig.wait_for_metric("cluster_upstream_rq_timeout_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_timeout_total", "", 1.0)
         .await;
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UT\"", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"UT\"", 1.0)
         .await;
 }
 
@@ -416,11 +424,11 @@ async fn a_per_try_timeout_retries_on_another_endpoint() {
     let quick = Backend::with_body("quick").await;
     let policy = "retry: { when: [reset], times: 1, per_try_timeout: 100ms }";
     let endpoints: [SocketAddr; 2] = [slow.address, quick.address];
-    let rig = TestProxy::start(&config(policy, "balance: round_robin", &endpoints)).await;
+    let proxy = TestProxy::start(&config(policy, "balance: round_robin", &endpoints)).await;
     for _ in 0..4 {
-        assert_eq!(rig.get("/").await.text(), "quick");
+        assert_eq!(proxy.get("/").await.text(), "quick");
     }
-    assert!(rig.metric("cluster_upstream_rq_per_try_timeout_total", "") >= 1.0);
+    assert!(proxy.metric("cluster_upstream_rq_per_try_timeout_total", "") >= 1.0);
 }
 
 #[tokio::test]
@@ -435,11 +443,12 @@ async fn the_route_timeout_aborts_a_slow_response_body() {
         }
     })
     .await;
-    let rig = TestProxy::start(&config("timeout: 150ms", "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("timeout: 150ms", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert!(client.try_response().await.is_none());
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UT\"", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"UT\"", 1.0)
         .await;
 }
 
@@ -456,14 +465,14 @@ async fn an_upstream_that_closes_idle_connections_fails_no_request() {
     })
     .await;
     let policy = "retry: { when: [connect-failure], times: 1 }";
-    let rig = TestProxy::start(&config(policy, "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config(policy, "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     for _ in 0..50 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert_eq!(client.response().await.text(), "once");
     }
     eventually("no request is active", || {
-        rig.metric("cluster_upstream_rq_active", "") == 0.0
+        proxy.metric("cluster_upstream_rq_active", "") == 0.0
     })
     .await;
 }
@@ -478,9 +487,9 @@ async fn reaches_a_standby_behind_many_refusing_endpoints() {
         workers: 1,
         ..ProxyOptions::default()
     };
-    let rig = TestProxy::start_with(options, &yaml).await;
+    let proxy = TestProxy::start_with(options, &yaml).await;
     let deadline = Instant::now() + TIMEOUT;
-    while rig.get("/").await.text() != "standby" {
+    while proxy.get("/").await.text() != "standby" {
         assert!(Instant::now() < deadline, "the standby was never reached");
     }
 }
@@ -497,9 +506,9 @@ async fn a_retry_backs_off_if_the_other_endpoints_are_outside_its_subset() {
                  retry: { when: [connect-failure], times: 3, back_off: { base: 1h, max: 1h } }";
     let endpoints = format!("endpoints: [{}, {}]", endpoint("a"), endpoint("b"));
     let yaml = config(route, "subsets: { keys: [[v]] }", &[]).replace("endpoints: []", &endpoints);
-    let rig = TestProxy::start(&yaml).await;
+    let proxy = TestProxy::start(&yaml).await;
     // The back-off is longer than the route's timeout.
-    assert_eq!(rig.get("/").await.status, 504);
+    assert_eq!(proxy.get("/").await.status, 504);
 }
 
 #[tokio::test]
@@ -522,10 +531,11 @@ async fn a_lost_request_is_not_resent_on_another_idle_http2_connection() {
         });
         backends.push(backend.await);
     }
-    let addresses: Vec<_> = backends.iter().map(|one| one.address).collect();
+    let addresses: Vec<_> = backends.iter().map(|item| item.address).collect();
     let route = "retry: { when: [connect-failure], times: 1 }";
-    let rig = TestProxy::start(&config(route, "http: h2\nbalance: round_robin", &addresses)).await;
-    let mut client = rig.connect().await;
+    let proxy =
+        TestProxy::start(&config(route, "http: h2\nbalance: round_robin", &addresses)).await;
+    let mut client = proxy.connect().await;
     for _ in 0..4 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert_eq!(client.response().await.status, 200);
@@ -537,12 +547,13 @@ async fn a_lost_request_is_not_resent_on_another_idle_http2_connection() {
 async fn buffering_a_body_for_hedging_does_not_count_against_the_connect() {
     let backend = Backend::with_body("ok").await;
     let route = "timeout: 1s\n    retry: { when: [5xx], hedge: true, per_try_timeout: 1100ms }";
-    let rig = TestProxy::start(&config(route, "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config(route, "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client
         .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\nx")
         .await;
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
     client.send("y").await;
     assert_eq!(client.response().await.status, 200);
@@ -559,8 +570,8 @@ async fn the_per_try_timeout_does_not_run_while_a_large_body_is_blocked() {
     })
     .await;
     let route = "timeout: 1h\n    retry: { when: [reset], per_try_timeout: 1s }";
-    let rig = TestProxy::start(&config(route, "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config(route, "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     let head = format!("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {LENGTH}\r\n\r\n");
     client.send(&(head + &"x".repeat(LENGTH))).await;
     assert_eq!(client.response().await.text(), "all");

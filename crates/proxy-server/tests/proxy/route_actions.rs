@@ -21,8 +21,8 @@ async fn redirects_never_reach_an_upstream() {
 - { match: { path_prefix: /tls }, redirect: { scheme: https } }
 - { to: web }
 ";
-    let rig = TestProxy::start(&routes(yaml, &backend)).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&routes(yaml, &backend)).await;
+    let mut client = proxy.connect().await;
     for (path, host, status, location) in [
         (
             "/old/a//b?c=%0d%0aset-cookie:x",
@@ -45,17 +45,20 @@ async fn redirects_never_reach_an_upstream() {
         assert_eq!(response.header("content-length"), ["0"]);
         assert!(response.header("set-cookie").is_empty());
     }
-    assert_eq!(rig.get("/olds").await.text(), "ok");
+    assert_eq!(proxy.get("/olds").await.text(), "ok");
     assert_eq!(backend.seen().len(), 1);
-    rig.wait_for_metric("http_rq_redirect_total", "edge", 4.0)
+    proxy
+        .wait_for_metric("http_rq_redirect_total", "edge", 4.0)
         .await;
-    rig.wait_for_metric("http_rq_direct_response_total", "edge", 0.0)
+    proxy
+        .wait_for_metric("http_rq_direct_response_total", "edge", 0.0)
         .await;
-    rig.wait_for_metric("http_downstream_rq_xx_total", "class=\"3\"", 4.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_xx_total", "class=\"3\"", 4.0)
         .await;
-    eventually("the log", || rig.log.lines().len() == 5).await;
+    eventually("the log", || proxy.log.lines().len() == 5).await;
     // Each worker logs its own connections, so the lines may be in any order.
-    let lines = rig.log.lines();
+    let lines = proxy.log.lines();
     let of = |path: &str| lines.iter().find(|line| line["path"] == path).unwrap();
     let (redirected, proxied) = (of("/old"), of("/olds"));
     assert_eq!(
@@ -79,8 +82,8 @@ async fn a_redirect_takes_the_scheme_from_a_trusted_proxy() {
         ("trusted_hops: 1\n", "https://h:443/x"),
     ] {
         let yaml = routes(yaml, &backend).replace("json\n", &format!("json\n{defaults}"));
-        let rig = TestProxy::start(&yaml).await;
-        let mut client = rig.connect().await;
+        let proxy = TestProxy::start(&yaml).await;
+        let mut client = proxy.connect().await;
         client.send(request).await;
         assert_eq!(client.response().await.header("location"), [location]);
     }
@@ -94,8 +97,8 @@ async fn direct_responses_are_complete_and_keep_the_connection() {
 - { match: { path: /json }, respond: { status: 418, body: '{}', headers: { Content-Type: application/json, x-a: b c } } }
 - { match: { path: /none }, respond: { status: 204 } }
 ";
-    let rig = TestProxy::start(&routes(yaml, &backend)).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&routes(yaml, &backend)).await;
+    let mut client = proxy.connect().await;
     client
         .send(
             "POST /health HTTP/1.1\r\nhost: h\r\nx-request-id: me\r\ncontent-length: 3\r\n\r\nabc",
@@ -136,10 +139,11 @@ async fn direct_responses_are_complete_and_keep_the_connection() {
     assert!(head.contains("\r\ncontent-length: 4\r\n") && head.ends_with("connection: close"));
     assert!(client.is_closed().await);
     assert!(backend.seen().is_empty());
-    rig.wait_for_metric("http_rq_direct_response_total", "edge", 4.0)
+    proxy
+        .wait_for_metric("http_rq_direct_response_total", "edge", 4.0)
         .await;
-    eventually("the log", || rig.log.lines().len() == 4).await;
-    assert_eq!(rig.log.lines()[1]["action"], "respond");
+    eventually("the log", || proxy.log.lines().len() == 4).await;
+    assert_eq!(proxy.log.lines()[1]["action"], "respond");
 }
 
 #[tokio::test]
@@ -151,8 +155,8 @@ async fn a_rewrite_reports_the_original_path_and_keeps_the_query() {
 - { match: { path_regex: '/r.*' }, to: web, rewrite: { path: /whole } }
 - { to: web, rewrite: { host: other } }
 ";
-    let rig = TestProxy::start(&routes(yaml, &backend)).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&routes(yaml, &backend)).await;
+    let mut client = proxy.connect().await;
     for (path, sent, host, original) in [
         (
             "/api/x/../y?q=%0d%0aa:b",
@@ -192,8 +196,8 @@ async fn rewrites_build_paths_and_hosts_from_the_request() {
 - { match: { path_prefix: /old }, redirect: { path_regex: { pattern: /old, substitution: /new } } }
 - { to: web, rewrite: { host_from_header: x-host } }
 ";
-    let rig = TestProxy::start(&routes(yaml, &backend)).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&routes(yaml, &backend)).await;
+    let mut client = proxy.connect().await;
     for (path, fields, sent, host) in [
         ("/s/x/a/..//y?q", "", "/y/i/x?q", "h"),
         ("/s", "", "/s", "h"),
@@ -213,9 +217,9 @@ async fn rewrites_build_paths_and_hosts_from_the_request() {
     client.send("GET /bad HTTP/1.1\r\nhost: h\r\n\r\n").await;
     let response = client.response().await;
     assert_eq!(response.status, 500);
-    let why = "skein; error=proxy_configuration_error; \
+    let proxy_status = "skein; error=proxy_configuration_error; \
                details=\"the route makes no valid path of this one\"";
-    assert_eq!(response.header("proxy-status"), [why]);
+    assert_eq!(response.header("proxy-status"), [proxy_status]);
     client.send("GET /old/a HTTP/1.1\r\nhost: h\r\n\r\n").await;
     assert_eq!(
         client.response().await.header("location"),

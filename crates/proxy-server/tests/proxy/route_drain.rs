@@ -10,7 +10,7 @@ use crate::listeners::endless;
 
 /// A listener, the given virtual hosts and clusters, and a drain timeout. A host routes to the
 /// cluster of the same name, or else to `other`.
-fn config(endpoint: SocketAddr, (hosts, clusters): (&[&str], &[&str]), drain: &str) -> String {
+fn config(endpoint: SocketAddr, hosts: &[&str], clusters: &[&str], drain: &str) -> String {
     let mut yaml = format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
          ---\nkind: Defaults\nname: default\naccess_log: json\ndrain_timeout: {drain}\n"
@@ -29,37 +29,36 @@ fn config(endpoint: SocketAddr, (hosts, clusters): (&[&str], &[&str]), drain: &s
 
 const BOTH: &[&str] = &["a", "b"];
 
-async fn start_request(rig: &TestProxy, client: &mut Client, host: &str) {
-    let before = rig.metric("cluster_upstream_rq_total", "");
+async fn start_request(proxy: &TestProxy, client: &mut Client, host: &str) {
+    let before = proxy.metric("cluster_upstream_rq_total", "");
     client
         .send(&format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n"))
         .await;
-    rig.wait_for_metric("cluster_upstream_rq_total", "", before + 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", before + 1.0)
         .await;
 }
 
 #[tokio::test]
 async fn a_request_drains_when_its_route_or_cluster_is_removed_unless_it_is_restored() {
     let backend = endless().await;
-    let no_host = |left| (left, BOTH);
-    let no_cluster = |left| (BOTH, left);
-    for leaving in [&no_host as &dyn Fn(_) -> _, &no_cluster] {
-        let mut rig = TestProxy::start(&config(backend.address, (BOTH, BOTH), "1h")).await;
-        let (mut long, mut witness) = (rig.connect().await, rig.connect().await);
-        start_request(&rig, &mut long, "a").await;
-        start_request(&rig, &mut witness, "b").await;
-        rig.apply(&config(backend.address, leaving(&["b"][..]), "3s"))
-            .await;
+    let removing_hosts = |kept, drain| config(backend.address, kept, BOTH, drain);
+    let removing_clusters = |kept, drain| config(backend.address, BOTH, kept, drain);
+    for keeping in [&removing_hosts as &dyn Fn(_, _) -> _, &removing_clusters] {
+        let mut proxy = TestProxy::start(&config(backend.address, BOTH, BOTH, "1h")).await;
+        let (mut long, mut witness) = (proxy.connect().await, proxy.connect().await);
+        start_request(&proxy, &mut long, "a").await;
+        start_request(&proxy, &mut witness, "b").await;
+        proxy.apply(&keeping(&["b"][..], "3s")).await;
         // Requests see config changes twice a second.
         sleep(Duration::from_millis(700)).await;
         // The other request's drain starts later and is never cancelled.
-        rig.apply(&config(backend.address, leaving(&["a"][..]), "3s"))
-            .await;
+        proxy.apply(&keeping(&["a"][..], "3s")).await;
         assert_eq!(witness.response().await.status, 503);
-        rig.wait_for_metric("http_downstream_rq_active", "", 1.0)
+        proxy
+            .wait_for_metric("http_downstream_rq_active", "", 1.0)
             .await;
-        rig.apply(&config(backend.address, leaving(&[][..]), "20ms"))
-            .await;
+        proxy.apply(&keeping(&[][..], "20ms")).await;
         assert_eq!(long.response().await.status, 503);
     }
 }
@@ -67,20 +66,24 @@ async fn a_request_drains_when_its_route_or_cluster_is_removed_unless_it_is_rest
 #[tokio::test]
 async fn a_request_started_in_a_cancelled_drain_still_drains_with_its_cluster() {
     let backend = endless().await;
-    let here = config(backend.address, (BOTH, BOTH), "1h");
-    let mut rig = TestProxy::start(&here).await;
-    let mut client = rig.connect().await;
+    let initial = config(backend.address, BOTH, BOTH, "1h");
+    let mut proxy = TestProxy::start(&initial).await;
+    let mut client = proxy.connect().await;
     // A connection with a partial head is not idle.
     client.send("GET / HTTP/1.1\r\n").await;
-    rig.wait_for_metric("http_downstream_cx_active", "", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_cx_active", "", 1.0)
         .await;
-    rig.apply(&here.replace("EDGE", &fresh_address().to_string()))
+    proxy
+        .apply(&initial.replace("EDGE", &fresh_address().to_string()))
         .await;
     client.send("host: a\r\n\r\n").await;
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
-    rig.apply(&here).await;
-    rig.apply(&config(backend.address, (BOTH, &["b"]), "20ms"))
+    proxy.apply(&initial).await;
+    proxy
+        .apply(&config(backend.address, BOTH, &["b"], "20ms"))
         .await;
     assert_eq!(client.response().await.status, 503);
 }
@@ -88,14 +91,15 @@ async fn a_request_started_in_a_cancelled_drain_still_drains_with_its_cluster() 
 #[tokio::test]
 async fn a_request_waiting_for_a_connection_is_drained() {
     let silent = Blackhole::new().await;
-    let yaml = |hosts| config(silent.address, (hosts, BOTH), "20ms\nconnect_timeout: 1h");
-    let mut rig = TestProxy::start(&yaml(BOTH)).await;
-    let mut client = rig.connect().await;
+    let yaml = |hosts| config(silent.address, hosts, BOTH, "20ms\nconnect_timeout: 1h");
+    let mut proxy = TestProxy::start(&yaml(BOTH)).await;
+    let mut client = proxy.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    rig.wait_for_metric("cluster_upstream_cx_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_total", "", 1.0)
         .await;
-    rig.apply(&yaml(&["b"])).await;
+    proxy.apply(&yaml(&["b"])).await;
     assert_eq!(client.response().await.status, 503);
-    eventually("a line", || rig.log.lines().len() == 1).await;
-    assert_eq!(rig.log.lines()[0]["flags"], "LC");
+    eventually("a line", || proxy.log.lines().len() == 1).await;
+    assert_eq!(proxy.log.lines()[0]["flags"], "LC");
 }

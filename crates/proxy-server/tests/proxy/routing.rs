@@ -26,8 +26,8 @@ async fn every_matcher_sees_the_request_as_received() {
 - { to: web, match: { path: /h, headers: [{ name: z, regex: '[a-c]{2}' }] } }
 - { to: web, match: { path: /h, headers: [{ name: z, present: true, invert: true }], methods: [PUT] } }
 ";
-    let rig = TestProxy::start(&routes(yaml, &backend)).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&routes(yaml, &backend)).await;
+    let mut client = proxy.connect().await;
     for (request, fields, taken) in [
         ("GET /users/7/files/a/b?x", "", true),
         ("GET /users/7/x/../files/a", "", true),
@@ -66,14 +66,14 @@ async fn a_long_query_is_matched_in_one_pass_and_forwarded_unchanged() {
     let yaml = "
 - { to: web, match: { query: [{ name: last, regex: '(a|aa)*b' }] } }
 ";
-    let rig = TestProxy::start(&routes(yaml, &backend)).await;
+    let proxy = TestProxy::start(&routes(yaml, &backend)).await;
     let filler = "x=%20&".repeat(800) + &"a".repeat(5_000);
-    let hostile = rig
+    let hostile = proxy
         .get(&format!("/?{filler}&last={}", "a".repeat(5_000)))
         .await;
     assert_eq!(hostile.status, 404);
     let query = format!("/?{filler}&last=aab");
-    assert_eq!(rig.get(&query).await.status, 200);
+    assert_eq!(proxy.get(&query).await.status, 200);
     let seen = backend.seen();
     assert_eq!(seen.len(), 1);
     assert!(
@@ -105,8 +105,8 @@ async fn a_domain_with_a_port_matches_only_that_port() {
         "---\nkind: Cluster\nname: web\nendpoints: [\"{}\"]\n",
         backend.address
     );
-    let rig = TestProxy::start(&yaml).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&yaml).await;
+    let mut client = proxy.connect().await;
     for (host, taken) in [
         ("Shop.test:8443", "shop.test:8443"),
         ("shop.test.:8443", "shop.test:8443"),
@@ -136,8 +136,8 @@ async fn routes_on_different_headers_match_by_the_headers_present() {
                   match: {{ headers: [{{ name: {name}, suffix: v }}] }} }}\n"
         )
     };
-    let rig = TestProxy::start(&routes(&names.map(route).concat(), &backend)).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&routes(&names.map(route).concat(), &backend)).await;
+    let mut client = proxy.connect().await;
     for (fields, taken) in [
         ("D: v\r\nC: u\r\nC: v\r\n", Some("c")),
         ("a: v\r\na: u\r\nd: v\r\n", Some("d")),
@@ -155,15 +155,16 @@ async fn routes_on_different_headers_match_by_the_headers_present() {
 async fn a_route_without_its_cluster_responds_503() {
     let backend = Backend::with_body("ok").await;
     let yaml = routes("- to: web", &backend);
-    let rig = TestProxy::start(&yaml).await;
-    let yaml = yaml.replace("EDGE", &rig.address("edge").to_string());
+    let proxy = TestProxy::start(&yaml).await;
+    let yaml = yaml.replace("EDGE", &proxy.address("edge").to_string());
     let mut config = Arc::unwrap_or_clone(compiled(&yaml));
     config.clusters = Default::default();
-    rig.server.apply(Arc::new(config)).await;
-    let response = rig.get("/").await;
+    proxy.server.apply(Arc::new(config)).await;
+    let response = proxy.get("/").await;
     assert_eq!(response.status, 503);
     assert!(response.header("proxy-status")[0].contains("destination_not_found"));
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"NC\"", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"NC\"", 1.0)
         .await;
 }
 
@@ -178,8 +179,8 @@ async fn routes_and_variables_see_the_headers_that_the_upstream_gets() {
   match: { headers: [{ name: x-forwarded-proto, exact: http }] }
   headers: { request: { set: { x-url: '%REQ(x-forwarded-proto)%://%REQ(host)%' } } }
 ";
-    let rig = TestProxy::start(&routes(yaml, &backend)).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&routes(yaml, &backend)).await;
+    let mut client = proxy.connect().await;
     for (target, fields, status) in [
         ("http://admin.a/", "", 403),
         // Marking a header as hop-by-hop does not bypass a route.
@@ -201,8 +202,8 @@ async fn host_from_header_uses_the_edited_header() {
   rewrite: { host_from_header: x-host }
   headers: { request: { set: { x-host: safe.test } } }
 ";
-    let rig = TestProxy::start(&routes(yaml, &backend)).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&routes(yaml, &backend)).await;
+    let mut client = proxy.connect().await;
     client
         .send("GET / HTTP/1.1\r\nhost: a\r\nx-host: evil.test\r\n\r\n")
         .await;
@@ -214,9 +215,9 @@ async fn host_from_header_uses_the_edited_header() {
 #[tokio::test]
 async fn a_query_may_have_a_backslash() {
     let backend = Backend::with_body("ok").await;
-    let rig = TestProxy::start(&routes("- to: web", &backend)).await;
-    assert_eq!(rig.get(r"/a\b?c").await.status, 400);
-    assert_eq!(rig.get(r"/a?b\c").await.status, 200);
+    let proxy = TestProxy::start(&routes("- to: web", &backend)).await;
+    assert_eq!(proxy.get(r"/a\b?c").await.status, 400);
+    assert_eq!(proxy.get(r"/a?b\c").await.status, 200);
     assert!(backend.seen()[0].head.starts_with(r"GET /a?b\c "));
 }
 
@@ -225,8 +226,8 @@ async fn a_redirect_keeps_the_first_proxys_scheme_and_has_no_path_for_options_st
     let backend = Backend::with_body("ok").await;
     let yaml =
         routes("- redirect: { host: b }", &backend) + "---\nkind: Defaults\ntrusted_hops: 2\n";
-    let rig = TestProxy::start(&yaml).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&yaml).await;
+    let mut client = proxy.connect().await;
     for (request_line, location) in [("GET /x", "https://b/x"), ("OPTIONS *", "https://b")] {
         let text =
             format!("{request_line} HTTP/1.1\r\nhost: a\r\nx-forwarded-proto: https, http\r\n\r\n");

@@ -23,10 +23,10 @@ fn yaml(endpoints: [(SocketAddr, &str); 3], fallback: &str) -> String {
     )
 }
 
-async fn responses(rig: &TestProxy, path: &str) -> BTreeSet<String> {
+async fn responses(proxy: &TestProxy, path: &str) -> BTreeSet<String> {
     let mut upstreams = BTreeSet::new();
     for _ in 0..12 {
-        let response = rig.get(path).await;
+        let response = proxy.get(path).await;
         upstreams.insert(format!("{} {}", response.status, response.text()));
     }
     upstreams
@@ -52,8 +52,8 @@ async fn a_mirror_ignores_the_routes_subset() {
         "---\nkind: Cluster\nname: copies\nendpoints: ['{}']\n",
         copies.address
     );
-    let rig = TestProxy::start(&format!("{yaml}{cluster}")).await;
-    assert_eq!(rig.get("/v1").await.text(), "web");
+    let proxy = TestProxy::start(&format!("{yaml}{cluster}")).await;
+    assert_eq!(proxy.get("/v1").await.text(), "web");
     eventually("the copy", || copies.seen().len() == 1).await;
 }
 
@@ -62,36 +62,38 @@ async fn a_route_reaches_only_its_subset_or_the_configured_fallback() {
     let (a, b) = (Backend::with_body("a").await, Backend::with_body("b").await);
     let c = Backend::with_body("c").await;
     let endpoints = [(a.address, "v1"), (b.address, "v2"), (c.address, "v2")];
-    let mut rig = TestProxy::start(&yaml(endpoints, "fallback: any")).await;
+    let mut proxy = TestProxy::start(&yaml(endpoints, "fallback: any")).await;
     let set = |upstreams: &[&str]| {
         upstreams
             .iter()
             .map(ToString::to_string)
             .collect::<BTreeSet<_>>()
     };
-    assert_eq!(responses(&rig, "/v1").await, set(&["200 a"]));
-    assert_eq!(responses(&rig, "/v2").await, set(&["200 b", "200 c"]));
+    assert_eq!(responses(&proxy, "/v1").await, set(&["200 a"]));
+    assert_eq!(responses(&proxy, "/v2").await, set(&["200 b", "200 c"]));
     assert_eq!(
-        responses(&rig, "/v3").await,
+        responses(&proxy, "/v3").await,
         set(&["200 a", "200 b", "200 c"])
     );
     assert_eq!(
-        responses(&rig, "/").await,
+        responses(&proxy, "/").await,
         set(&["200 a", "200 b", "200 c"])
     );
 
-    rig.apply(&yaml(
-        endpoints,
-        "fallback: default, default: { version: v1 }",
-    ))
-    .await;
-    assert_eq!(responses(&rig, "/v3").await, set(&["200 a"]));
-
-    rig.apply(&yaml(endpoints, "fallback: none")).await;
-    assert_eq!(rig.get("/v3").await.status, 503);
-    rig.wait_for_metric("http_downstream_rq_flags_total", "UH", 1.0)
+    proxy
+        .apply(&yaml(
+            endpoints,
+            "fallback: default, default: { version: v1 }",
+        ))
         .await;
-    assert_eq!(responses(&rig, "/v1").await, set(&["200 a"]));
+    assert_eq!(responses(&proxy, "/v3").await, set(&["200 a"]));
+
+    proxy.apply(&yaml(endpoints, "fallback: none")).await;
+    assert_eq!(proxy.get("/v3").await.status, 503);
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "UH", 1.0)
+        .await;
+    assert_eq!(responses(&proxy, "/v1").await, set(&["200 a"]));
 }
 
 #[tokio::test]
@@ -107,17 +109,17 @@ async fn splits_traffic_between_subsets_of_one_cluster() {
         "---\nkind: Listener\nname: raw\nbind: '{}'\nprotocol: tcp\nto: {split}\n",
         fresh_address()
     );
-    let rig = TestProxy::start(&format!("{yaml}{raw}")).await;
+    let proxy = TestProxy::start(&format!("{yaml}{raw}")).await;
     let expected: BTreeSet<String> = ["200 a", "200 b"].map(str::to_owned).into();
     // The chance of missing either subset is 1 in 10^18.
     let mut found = BTreeSet::new();
     for _ in 0..5 {
-        found.append(&mut responses(&rig, "/").await);
+        found.append(&mut responses(&proxy, "/").await);
     }
     assert_eq!(found, expected);
     let mut found = BTreeSet::new();
     for _ in 0..60 {
-        let mut client = Client::connect(rig.address("raw")).await;
+        let mut client = Client::connect(proxy.address("raw")).await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let response = client.response().await;
         found.insert(format!("{} {}", response.status, response.text()));

@@ -35,18 +35,18 @@ async fn reversing() -> Backend {
 #[tokio::test]
 async fn a_half_close_leaves_the_other_direction_open() {
     let backend = reversing().await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     let sent: Vec<u8> = (0..3_000_000_u32).map(|at| (at % 251) as u8).collect();
-    let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     stream.write_all(&sent).await.unwrap();
     stream.shutdown().await.unwrap();
     let mut received = Vec::new();
     let read = timeout(TIMEOUT, stream.read_to_end(&mut received)).await;
-    read.expect("an answer in time").unwrap();
+    read.expect("a response in time").unwrap();
     received.reverse();
     assert!(received == sent, "{} bytes", received.len());
-    eventually("a line", || rig.log.lines().len() == 1).await;
-    let line = &rig.log.lines()[0];
+    eventually("a line", || proxy.log.lines().len() == 1).await;
+    let line = &proxy.log.lines()[0];
     assert_eq!(
         (&line["protocol"], &line["flags"]),
         (&"TCP".into(), &"-".into())
@@ -65,15 +65,15 @@ async fn the_upstream_may_close_first() {
         assert_eq!(bytes, b"goodbye");
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     let mut received = Vec::new();
     stream.read_to_end(&mut received).await.unwrap();
     assert_eq!(received, b"hello");
     stream.write_all(b"goodbye").await.unwrap();
     stream.shutdown().await.unwrap();
     eventually("the connection to close", || {
-        rig.metric("http_downstream_cx_active", "") == 0.0
+        proxy.metric("http_downstream_cx_active", "") == 0.0
     })
     .await;
 }
@@ -86,40 +86,40 @@ fn abort(stream: TcpStream) {
 
 #[tokio::test]
 async fn a_reset_is_logged_for_its_side_and_forwarded_to_the_upstream() {
-    let (told, mut ends) = mpsc::channel(1);
+    let (sender, mut ends) = mpsc::channel(1);
     let backend = Backend::raw(move |mut stream, number| {
-        let told = told.clone();
+        let sender = sender.clone();
         async move {
             let mut byte = [0];
             stream.read_exact(&mut byte).await.unwrap();
             stream.write_all(b"x").await.unwrap();
             if number == 0 {
                 let end = stream.read(&mut byte).await;
-                told.send(end.is_err()).await.unwrap();
+                sender.send(end.is_err()).await.unwrap();
             } else {
                 abort(stream);
             }
         }
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut byte = [0];
-    let mut client = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let mut client = TcpStream::connect(proxy.address("edge")).await.unwrap();
     client.write_all(b"x").await.unwrap();
     client.read_exact(&mut byte).await.unwrap();
     abort(client);
     assert!(ends.recv().await.unwrap(), "the upstream saw a clean close");
-    eventually("a line", || rig.log.lines().len() == 1).await;
+    eventually("a line", || proxy.log.lines().len() == 1).await;
 
-    let mut client = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let mut client = TcpStream::connect(proxy.address("edge")).await.unwrap();
     client.write_all(b"x").await.unwrap();
     let mut received = Vec::new();
     let read = timeout(TIMEOUT, client.read_to_end(&mut received)).await;
-    read.expect("an end in time").unwrap();
+    read.expect("the end of the stream in time").unwrap();
     // The client receives everything that the upstream sent.
     assert_eq!(received, b"x");
-    eventually("a line", || rig.log.lines().len() == 2).await;
-    let flags: Vec<_> = rig
+    eventually("a line", || proxy.log.lines().len() == 2).await;
+    let flags: Vec<_> = proxy
         .log
         .lines()
         .iter()
@@ -137,9 +137,9 @@ async fn forwards_what_an_upstream_sends_before_it_stops_reading() {
         // Closing with unread data sends a reset.
     })
     .await;
-    let rig = TestProxy::start(&config("", "", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     for _ in 0..20 {
-        let stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+        let stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
         let (mut reader, mut writer) = stream.into_split();
         let sending = tokio::spawn(async move {
             let piece = vec![7; 64 * 1024];
@@ -147,7 +147,7 @@ async fn forwards_what_an_upstream_sends_before_it_stops_reading() {
         });
         let mut response = [0; 9];
         let read = timeout(TIMEOUT, reader.read_exact(&mut response)).await;
-        read.expect("an answer in time").unwrap();
+        read.expect("a response in time").unwrap();
         assert_eq!(&response, b"too large");
         sending.abort();
     }
@@ -157,19 +157,23 @@ async fn forwards_what_an_upstream_sends_before_it_stops_reading() {
 async fn logs_a_connection_that_a_drain_closes() {
     let backend = reversing().await;
     let text = config("", "", &[backend.address]);
-    let mut rig = TestProxy::start(&text).await;
-    let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let mut proxy = TestProxy::start(&text).await;
+    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     stream.write_all(b"hi").await.unwrap();
     eventually("a connection", || {
-        rig.metric("cluster_upstream_cx_total", "") == 1.0
+        proxy.metric("cluster_upstream_cx_total", "") == 1.0
     })
     .await;
-    rig.apply("kind: Defaults\nname: default\naccess_log: json\ndrain_timeout: 20ms\n")
+    proxy
+        .apply("kind: Defaults\nname: default\naccess_log: json\ndrain_timeout: 20ms\n")
         .await;
     let ended = timeout(TIMEOUT, stream.read(&mut [0])).await;
-    assert!(matches!(ended.expect("an end in time"), Ok(0) | Err(_)));
-    eventually("a line", || rig.log.lines().len() == 1).await;
-    let line = &rig.log.lines()[0];
+    assert!(matches!(
+        ended.expect("the end of the stream in time"),
+        Ok(0) | Err(_)
+    ));
+    eventually("a line", || proxy.log.lines().len() == 1).await;
+    let line = &proxy.log.lines()[0];
     assert_eq!(line["flags"], "LC");
     assert_eq!(line["bytes_received"], 2);
 }
@@ -178,33 +182,33 @@ async fn logs_a_connection_that_a_drain_closes() {
 async fn skips_a_dead_endpoint() {
     let backend = reversing().await;
     let endpoints = [fresh_address(), backend.address, fresh_address()];
-    let rig = TestProxy::start(&config("", "balance: round_robin", &endpoints)).await;
+    let proxy = TestProxy::start(&config("", "balance: round_robin", &endpoints)).await;
     for _ in 0..6 {
-        let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+        let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
         stream.write_all(b"abc").await.unwrap();
         stream.shutdown().await.unwrap();
         let mut received = String::new();
         stream.read_to_string(&mut received).await.unwrap();
         assert_eq!(received, "cba");
     }
-    assert!(rig.metric("cluster_upstream_cx_connect_fail_total", "") >= 2.0);
+    assert!(proxy.metric("cluster_upstream_cx_connect_fail_total", "") >= 2.0);
 }
 
 #[tokio::test]
 async fn without_an_upstream_the_client_is_reset() {
     let dead = fresh_address();
-    let rig = TestProxy::start(&config("", "", &[dead])).await;
+    let proxy = TestProxy::start(&config("", "", &[dead])).await;
     // The reset may arrive before the connect completes.
-    if let Ok(mut stream) = TcpStream::connect(rig.address("edge")).await {
+    if let Ok(mut stream) = TcpStream::connect(proxy.address("edge")).await {
         let read = timeout(TIMEOUT, stream.read(&mut [0; 1])).await.unwrap();
         assert!(read.is_err(), "{read:?}");
     }
     eventually("the flag", || {
-        rig.metric("http_downstream_rq_flags_total", "\"UF\"") == 1.0
+        proxy.metric("http_downstream_rq_flags_total", "\"UF\"") == 1.0
     })
     .await;
-    eventually("a line", || rig.log.lines().len() == 1).await;
-    let line = &rig.log.lines()[0];
+    eventually("a line", || proxy.log.lines().len() == 1).await;
+    let line = &proxy.log.lines()[0];
     assert_eq!(line["cluster"], "db");
     assert_eq!(line["upstream"], dead.to_string());
 }
@@ -212,15 +216,15 @@ async fn without_an_upstream_the_client_is_reset() {
 #[tokio::test]
 async fn the_idle_timeout_closes_a_connection() {
     let backend = reversing().await;
-    let rig = TestProxy::start(&config("idle_timeout: 1s", "", &[backend.address])).await;
-    let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let proxy = TestProxy::start(&config("idle_timeout: 1s", "", &[backend.address])).await;
+    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     // The total exceeds the idle timeout but each pause is far shorter, so the connection stays
     // open.
     for _ in 0..12 {
         stream.write_all(b"x").await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let silent = || rig.metric("http_downstream_rq_flags_total", "\"SI\"");
+    let silent = || proxy.metric("http_downstream_rq_flags_total", "\"SI\"");
     assert_eq!(silent(), 0.0, "the connection is still open");
     let read = timeout(TIMEOUT, stream.read(&mut [0; 1])).await.unwrap();
     assert!(matches!(read, Ok(0) | Err(_)));
@@ -237,8 +241,8 @@ async fn a_connection_drains_when_its_listener_no_longer_routes_to_its_cluster()
     })
     .await;
     let before = config("", "", &[backend.address]);
-    let mut rig = TestProxy::start(&before).await;
-    let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let mut proxy = TestProxy::start(&before).await;
+    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     let mut echoed = [0; 2];
     stream.write_all(b"hi").await.unwrap();
     stream.read_exact(&mut echoed).await.unwrap();
@@ -249,21 +253,26 @@ async fn a_connection_drains_when_its_listener_no_longer_routes_to_its_cluster()
     );
     let moved = format!("{}{cluster}", before.replace("to: db", "to: new"));
     // The drain is long enough for any machine, and is cancelled before it ends.
-    rig.apply(&moved.replace("access_log: json", "drain_timeout: 1h"))
+    proxy
+        .apply(&moved.replace("access_log: json", "drain_timeout: 1h"))
         .await;
-    rig.apply(&before).await;
+    proxy.apply(&before).await;
     stream.write_all(b"ho").await.unwrap();
     stream.read_exact(&mut echoed).await.unwrap();
     assert_eq!(&echoed, b"ho");
 
-    rig.apply(&moved.replace("access_log: json", "access_log: json\ndrain_timeout: 20ms"))
+    proxy
+        .apply(&moved.replace("access_log: json", "access_log: json\ndrain_timeout: 20ms"))
         .await;
     let ended = timeout(TIMEOUT, stream.read(&mut echoed)).await;
-    assert!(matches!(ended.expect("an end in time"), Ok(0) | Err(_)));
-    eventually("a line", || rig.log.lines().len() == 1).await;
-    assert_eq!(rig.log.lines()[0]["flags"], "LC");
+    assert!(matches!(
+        ended.expect("the end of the stream in time"),
+        Ok(0) | Err(_)
+    ));
+    eventually("a line", || proxy.log.lines().len() == 1).await;
+    assert_eq!(proxy.log.lines()[0]["flags"], "LC");
     // New connections follow the new config.
-    let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     stream.write_all(b"hi").await.unwrap();
     stream.read_exact(&mut echoed).await.unwrap();
 }
@@ -276,20 +285,25 @@ async fn restoring_a_listener_cancels_the_drain_of_its_connections() {
             .replace("EDGE", &address.to_string())
             .replace("access_log: json", &format!("drain_timeout: {drain}"))
     };
-    let (here, there) = (fresh_address(), fresh_address());
-    let mut rig = TestProxy::start(&at(here, "2s")).await;
-    let mut stream = TcpStream::connect(here).await.unwrap();
+    let (initial, moved_to) = (fresh_address(), fresh_address());
+    let mut proxy = TestProxy::start(&at(initial, "2s")).await;
+    let mut stream = TcpStream::connect(initial).await.unwrap();
     stream.write_all(b"one").await.unwrap();
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
-    rig.apply(&at(there, "2s")).await;
-    let mut witness = TcpStream::connect(there).await.unwrap();
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 2.0)
+    proxy.apply(&at(moved_to, "2s")).await;
+    let mut witness = TcpStream::connect(moved_to).await.unwrap();
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 2.0)
         .await;
     // The drain at `there` starts later than the one at `here` did, and is never cancelled.
-    rig.apply(&at(here, "2500ms")).await;
+    proxy.apply(&at(initial, "2500ms")).await;
     let ended = timeout(TIMEOUT, witness.read(&mut [0])).await;
-    assert!(matches!(ended.expect("an end in time"), Ok(0) | Err(_)));
+    assert!(matches!(
+        ended.expect("the end of the stream in time"),
+        Ok(0) | Err(_)
+    ));
     stream.shutdown().await.unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).await.unwrap();

@@ -43,8 +43,8 @@ async fn sni_selects_the_certificate() {
     let wild = ca.issue("wild", &["*.shop.example"]);
     let backend = Backend::with_body("hi").await;
     let pairs = [&first, &wild, &exact];
-    let mut rig = TestProxy::start(&listener(&pairs, "", &backend)).await;
-    let edge = rig.address("edge");
+    let mut proxy = TestProxy::start(&listener(&pairs, "", &backend)).await;
+    let edge = proxy.address("edge");
     for (name, pair) in [
         ("first.example", &first),
         ("www.shop.example", &exact),
@@ -64,23 +64,27 @@ async fn sni_selects_the_certificate() {
         let text = refused.unwrap_err().to_string();
         assert!(text.contains("first.example"), "{name}: {text}");
     }
-    rig.wait_for_metric("listener_ssl_handshake_total", "", 4.0)
+    proxy
+        .wait_for_metric("listener_ssl_handshake_total", "", 4.0)
         .await;
-    rig.wait_for_metric("listener_ssl_connection_error_total", "\"alert\"", 3.0)
+    proxy
+        .wait_for_metric("listener_ssl_connection_error_total", "\"alert\"", 3.0)
         .await;
 
     // With `strict_sni`, unknown names are rejected.
-    rig.apply(&listener(&pairs, "  strict_sni: true", &backend))
+    proxy
+        .apply(&listener(&pairs, "  strict_sni: true", &backend))
         .await;
     let refused = try_connect(ca.client(None), edge, "other.example").await;
     let text = refused.unwrap_err().to_string();
     assert!(text.contains("AccessDenied"), "{text}");
-    rig.wait_for_metric(
-        "listener_ssl_connection_error_total",
-        "\"unknown_name\"",
-        1.0,
-    )
-    .await;
+    proxy
+        .wait_for_metric(
+            "listener_ssl_connection_error_total",
+            "\"unknown_name\"",
+            1.0,
+        )
+        .await;
     connect(ca.client(None), edge, "api.shop.example").await;
 }
 
@@ -89,10 +93,10 @@ async fn supports_classical_and_hybrid_key_exchange() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
     let own = ca.issue("own", &["a.example"]);
-    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
+    let proxy = TestProxy::start(&listener(&[&own], "", &backend)).await;
     for group in [X25519MLKEM768, X25519, SECP256R1, SECP384R1] {
         let config = ca.client_with_key_exchange(group);
-        let mut client = connect(config, rig.address("edge"), "a.example").await;
+        let mut client = connect(config, proxy.address("edge"), "a.example").await;
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "hi", "{:?}", group.name());
     }
@@ -110,8 +114,8 @@ async fn verifies_client_certificates() {
         );
         listener(&[&own], &settings, &backend)
     };
-    let mut rig = TestProxy::start(&requiring("required", "")).await;
-    let edge = rig.address("edge");
+    let mut proxy = TestProxy::start(&requiring("required", "")).await;
+    let edge = proxy.address("edge");
     let is_admitted = async |own: Option<&Pair>| {
         // With TLS 1.3 a client learns of the rejection only on its first read.
         let Ok(stream) = try_connect(ca.client(own), edge, "a.example").await else {
@@ -134,19 +138,20 @@ async fn verifies_client_certificates() {
         "certificate_untrusted",
     ] {
         let reason = format!("\"{reason}\"");
-        rig.wait_for_metric("listener_ssl_connection_error_total", &reason, 1.0)
+        proxy
+            .wait_for_metric("listener_ssl_connection_error_total", &reason, 1.0)
             .await;
     }
-    for (names, may) in [
+    for (names, is_allowed) in [
         ("client.example", true),
         ("other.example, spiffe://mesh/ns/shop", true),
         ("\"spiffe://mesh/ns/*\"", true),
         ("other.example, spiffe://mesh/ns/sho", false),
     ] {
-        rig.apply(&requiring("required", names)).await;
-        assert_eq!(is_admitted(Some(&good)).await, may, "{names}");
+        proxy.apply(&requiring("required", names)).await;
+        assert_eq!(is_admitted(Some(&good)).await, is_allowed, "{names}");
     }
-    rig.apply(&requiring("optional", "")).await;
+    proxy.apply(&requiring("optional", "")).await;
     assert!(is_admitted(None).await);
     assert!(!is_admitted(Some(&untrusted)).await);
 }
@@ -168,8 +173,8 @@ async fn sessions_with_client_certificates_are_never_resumed() {
         );
         listener(&[&own], &settings, &backend)
     };
-    let mut rig = TestProxy::start(&requiring("client.example")).await;
-    let edge = rig.address("edge");
+    let mut proxy = TestProxy::start(&requiring("client.example")).await;
+    let edge = proxy.address("edge");
     // The kind of handshake, if the client was served.
     let handshake_kind = async |known: &Arc<ClientConfig>| {
         let stream = try_connect(known.clone(), edge, "a.example").await.ok()?;
@@ -183,13 +188,14 @@ async fn sessions_with_client_certificates_are_never_resumed() {
         assert_eq!(handshake_kind(&known).await, Some(HandshakeKind::Full));
     }
     // Require other names.
-    rig.apply(&requiring("other.example")).await;
+    proxy.apply(&requiring("other.example")).await;
     assert_eq!(handshake_kind(&known).await, None);
-    rig.apply(&requiring("client.example")).await;
+    proxy.apply(&requiring("client.example")).await;
     assert_eq!(handshake_kind(&known).await, Some(HandshakeKind::Full));
     // Trust another CA.
     std::fs::copy(next.ca(), &trusted).unwrap();
-    rig.wait_for_metric("listener_ssl_reload_total", "", 1.0)
+    proxy
+        .wait_for_metric("listener_ssl_reload_total", "", 1.0)
         .await;
     assert_eq!(handshake_kind(&known).await, None);
 }
@@ -198,17 +204,18 @@ async fn sessions_with_client_certificates_are_never_resumed() {
 async fn reloads_changed_files_and_rejects_invalid_ones() {
     let ca = Authority::new();
     let old = ca.issue("own", &["a.example"]);
-    let was = leaf(&old);
+    let previous = leaf(&old);
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&listener(&[&old], "", &backend)).await;
-    let edge = rig.address("edge");
+    let proxy = TestProxy::start(&listener(&[&old], "", &backend)).await;
+    let edge = proxy.address("edge");
     let mut open = connect(ca.client(None), edge, "a.example").await;
     open.send(GET).await;
     assert_eq!(open.response().await.text(), "hi");
 
     let new = leaf(&ca.issue("own", &["a.example"]));
-    assert_ne!(new, was);
-    rig.wait_for_metric("listener_ssl_reload_total", "", 1.0)
+    assert_ne!(new, previous);
+    proxy
+        .wait_for_metric("listener_ssl_reload_total", "", 1.0)
         .await;
     let client = connect(ca.client(None), edge, "a.example").await;
     assert_eq!(presented_certificate(&client), new);
@@ -219,13 +226,16 @@ async fn reloads_changed_files_and_rejects_invalid_ones() {
         std::fs::read(ca.issue("other", &["b"]).key).unwrap(),
     )
     .unwrap();
-    rig.wait_for_metric("listener_ssl_refused", "", 1.0).await;
+    proxy
+        .wait_for_metric("listener_ssl_load_failed", "", 1.0)
+        .await;
+    assert_eq!(proxy.metric("listener_ssl_refused", ""), 1.0);
     let client = connect(ca.client(None), edge, "a.example").await;
     assert_eq!(presented_certificate(&client), new);
     // The existing connection is unaffected.
     open.send(GET).await;
     assert_eq!(open.response().await.text(), "hi");
-    let left = rig.metric("listener_ssl_certificate_expires_in_seconds", "own.crt");
+    let left = proxy.metric("listener_ssl_certificate_expires_in_seconds", "own.crt");
     assert!(left > 86_400.0, "{left}");
 }
 
@@ -234,12 +244,12 @@ async fn a_listener_with_invalid_files_keeps_its_previous_config() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
-    let mut rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
+    let mut proxy = TestProxy::start(&listener(&[&own], "", &backend)).await;
     let mixed = Pair {
         key: ca.issue("other", &["b.example"]).key,
         ..own.clone()
     };
-    let outcomes = rig.apply(&listener(&[&mixed], "", &backend)).await;
+    let outcomes = proxy.apply(&listener(&[&mixed], "", &backend)).await;
     let error = outcomes[0].result.as_ref().unwrap_err().to_string();
     assert!(
         error.starts_with("private_key ") && error.contains("does not match the certificate"),
@@ -257,8 +267,8 @@ async fn a_listener_with_invalid_files_keeps_its_previous_config() {
         certificate: ca.path().join("late.crt"),
         key: ca.path().join("late.key"),
     };
-    let mut rig = TestProxy::start("kind: Defaults\nname: default\n").await;
-    let outcomes = rig.apply(&listener(&[&late], "", &backend)).await;
+    let mut proxy = TestProxy::start("kind: Defaults\nname: default\n").await;
+    let outcomes = proxy.apply(&listener(&[&late], "", &backend)).await;
     let error = outcomes[0].result.as_ref().unwrap_err().to_string();
     assert!(
         error.contains("late.crt") && error.contains("; give"),
@@ -266,7 +276,7 @@ async fn a_listener_with_invalid_files_keeps_its_previous_config() {
     );
     assert!(TcpStream::connect(outcomes[0].bind).await.is_err());
     ca.issue("late", &["a.example"]);
-    let outcomes = rig.apply(&listener(&[&late], "", &backend)).await;
+    let outcomes = proxy.apply(&listener(&[&late], "", &backend)).await;
     let edge = *outcomes[0].result.as_ref().unwrap();
     connect(ca.client(None), edge, "a.example").await;
 }
@@ -277,8 +287,8 @@ async fn counts_failed_handshakes_by_reason() {
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
     let settings = "  handshake_timeout: 50ms\n  minimum_version: TLSv1_3\n";
-    let rig = TestProxy::start(&listener(&[&own], settings, &backend)).await;
-    let edge = rig.address("edge");
+    let proxy = TestProxy::start(&listener(&[&own], settings, &backend)).await;
+    let edge = proxy.address("edge");
     let fails = async |bytes: &[u8], reason: &str| {
         let mut stream = TcpStream::connect(edge).await.unwrap();
         stream.write_all(bytes).await.unwrap();
@@ -287,9 +297,10 @@ async fn counts_failed_handshakes_by_reason() {
         }
         let mut response = Vec::new();
         let read = timeout(TIMEOUT, stream.read_to_end(&mut response)).await;
-        let _ = read.expect("an end in time");
+        let _ = read.expect("the end of the stream in time");
         let reason = format!("\"{reason}\"");
-        rig.wait_for_metric("listener_ssl_connection_error_total", &reason, 1.0)
+        proxy
+            .wait_for_metric("listener_ssl_connection_error_total", &reason, 1.0)
             .await;
     };
     fails(GET.as_bytes(), "not_tls").await;
@@ -298,14 +309,16 @@ async fn counts_failed_handshakes_by_reason() {
     fails(&[0x16, 3, 1, 1, 0, 1, 0, 0, 0xfc], "closed").await;
     let old = try_connect(ca.tls12_client(), edge, "a.example").await;
     assert!(old.unwrap_err().to_string().contains("ProtocolVersion"));
-    rig.wait_for_metric("listener_ssl_connection_error_total", "\"version\"", 1.0)
+    proxy
+        .wait_for_metric("listener_ssl_connection_error_total", "\"version\"", 1.0)
         .await;
     // A bare connect is not a failure.
     drop(TcpStream::connect(edge).await.unwrap());
     let mut client = connect(ca.client(None), edge, "a.example").await;
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "hi");
-    rig.wait_for_metric("listener_ssl_connection_error_total", "", 4.0)
+    proxy
+        .wait_for_metric("listener_ssl_connection_error_total", "", 4.0)
         .await;
 }
 
@@ -314,11 +327,11 @@ async fn a_session_resumes_on_either_worker() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
+    let proxy = TestProxy::start(&listener(&[&own], "", &backend)).await;
     let config = Arc::new(ca.client(None));
     let mut kinds = Vec::new();
     for _ in 0..8 {
-        let mut client = connect(config.clone(), rig.address("edge"), "a.example").await;
+        let mut client = connect(config.clone(), proxy.address("edge"), "a.example").await;
         // Tickets arrive after the handshake.
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "hi");
@@ -331,7 +344,8 @@ async fn a_session_resumes_on_either_worker() {
             .all(|kind| *kind == HandshakeKind::Resumed),
         "{kinds:?}"
     );
-    rig.wait_for_metric("listener_ssl_session_reused_total", "", 7.0)
+    proxy
+        .wait_for_metric("listener_ssl_session_reused_total", "", 7.0)
         .await;
 }
 
@@ -348,9 +362,9 @@ async fn large_bodies_pass_and_the_connection_ends_with_close_notify() {
         response
     })
     .await;
-    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
+    let proxy = TestProxy::start(&listener(&[&own], "", &backend)).await;
     for config in [ca.client(None), ca.tls12_client()] {
-        let client = connect(config, rig.address("edge"), "a.example").await;
+        let client = connect(config, proxy.address("edge"), "a.example").await;
         let (mut read, mut write) = tokio::io::split(client.stream);
         let head = format!(
             "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
@@ -364,7 +378,7 @@ async fn large_bodies_pass_and_the_connection_ends_with_close_notify() {
         let mut response = Vec::new();
         // Without a close_notify, reading to the end would fail.
         let (_, read) = tokio::join!(send, timeout(TIMEOUT, read.read_to_end(&mut response)));
-        read.expect("an answer in time").expect("a close_notify");
+        read.expect("a response in time").expect("a close_notify");
         let at = response.len() - body.len();
         assert!(response[at..].iter().rev().eq(body.iter()));
     }
@@ -380,14 +394,14 @@ async fn a_truncated_response_does_not_look_complete() {
         stream.write_all(half).await.unwrap();
     })
     .await;
-    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
+    let proxy = TestProxy::start(&listener(&[&own], "", &backend)).await;
     // For HTTP/1.0 without a length, only the way the connection ends shows truncation.
     for request in [GET, "GET / HTTP/1.0\r\nhost: a\r\n\r\n"] {
-        let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
+        let mut client = connect(ca.client(None), proxy.address("edge"), "a.example").await;
         client.send(request).await;
         let mut response = Vec::new();
         let read = timeout(TIMEOUT, client.stream.read_to_end(&mut response)).await;
-        let read = read.expect("an end in time");
+        let read = read.expect("the end of the stream in time");
         assert!(read.is_err(), "{request:?} gives {response:?}");
     }
 }
@@ -397,17 +411,19 @@ async fn a_truncated_request_is_not_taken_for_complete() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
-    let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
+    let proxy = TestProxy::start(&listener(&[&own], "", &backend)).await;
+    let mut client = connect(ca.client(None), proxy.address("edge"), "a.example").await;
     client
         .send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nhalf")
         .await;
-    rig.wait_for_metric("cluster_upstream_rq_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
     // Close the socket without `close_notify`.
     let (mut socket, _) = client.stream.into_inner();
     socket.shutdown().await.unwrap();
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"DC\"", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"DC\"", 1.0)
         .await;
     assert!(backend.seen().is_empty());
 }
@@ -431,8 +447,8 @@ async fn a_slow_client_applies_backpressure_to_the_upstream() {
         }
     })
     .await;
-    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
-    let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
+    let proxy = TestProxy::start(&listener(&[&own], "", &backend)).await;
+    let mut client = connect(ca.client(None), proxy.address("edge"), "a.example").await;
     client.send(GET).await;
     client.head().await.unwrap();
     // The client stops reading, and the socket buffers hold far less than the body.
@@ -450,10 +466,10 @@ async fn an_overloaded_proxy_responds_503_over_tls() {
         connections: 2,
         ..ProxyOptions::default()
     };
-    let rig = TestProxy::start_with(options, &listener(&[&own], "", &backend)).await;
+    let proxy = TestProxy::start_with(options, &listener(&[&own], "", &backend)).await;
     let mut served = Vec::new();
     let refused = loop {
-        let mut client = connect(ca.client(None), rig.address("edge"), "a.example").await;
+        let mut client = connect(ca.client(None), proxy.address("edge"), "a.example").await;
         client.send(GET).await;
         let response = client.response().await;
         if response.status != 200 {
@@ -473,20 +489,20 @@ async fn negotiates_http2_by_alpn() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::http(|seen| ok(std::str::from_utf8(&seen.body).unwrap())).await;
-    let rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
+    let proxy = TestProxy::start(&listener(&[&own], "", &backend)).await;
     let mut config = ca.client(None);
     config.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
-    let stream = try_connect(config, rig.address("edge"), "a.example").await;
+    let stream = try_connect(config, proxy.address("edge"), "a.example").await;
     let stream = stream.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
     let client = http2::Client::on(stream).await;
     // Larger than a record, a frame and a flow-control window.
     let body = "0123456789".repeat(100_000);
-    let (response, sending) = client.start(http2::ask("POST", "/"), false).await;
+    let (response, sending) = client.start(http2::request_to("POST", "/"), false).await;
     let sent = http2::send_all(sending, body.clone().into(), None);
-    let (_, answer) = tokio::join!(sent, http2::read_response(response));
-    let answer = answer.unwrap();
-    assert_eq!((answer.status.as_u16(), answer.text()), (200, &*body));
+    let (_, reply) = tokio::join!(sent, http2::read_response(response));
+    let reply = reply.unwrap();
+    assert_eq!((reply.status.as_u16(), reply.text()), (200, &*body));
     assert_eq!(backend.seen()[0].header("x-forwarded-proto"), ["https"]);
 }
 
@@ -501,7 +517,7 @@ async fn a_tcp_listener_terminates_tls() {
         stream.write_all(&bytes).await.unwrap();
     })
     .await;
-    let rig = TestProxy::start(&format!(
+    let proxy = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: db\n\
          tls: {{ alpn: [postgresql], certificates: [{}] }}\n\
          ---\nkind: Cluster\nname: db\nendpoints: [\"{}\"]\n",
@@ -511,15 +527,15 @@ async fn a_tcp_listener_terminates_tls() {
     .await;
     let mut config = ca.client(None);
     config.alpn_protocols = vec![b"postgresql".to_vec()];
-    let mut client = connect(config, rig.address("edge"), "db.example").await;
-    let spoken = client.stream.get_ref().1.alpn_protocol();
-    assert_eq!(spoken, Some(&b"postgresql"[..]));
+    let mut client = connect(config, proxy.address("edge"), "db.example").await;
+    let negotiated = client.stream.get_ref().1.alpn_protocol();
+    assert_eq!(negotiated, Some(&b"postgresql"[..]));
     client.stream.write_all(b"abc").await.unwrap();
     // `close_notify` ends one direction, and the other stays open.
     client.stream.shutdown().await.unwrap();
     let mut response = String::new();
     let read = timeout(TIMEOUT, client.stream.read_to_string(&mut response)).await;
-    read.expect("an answer in time").expect("a close_notify");
+    read.expect("a response in time").expect("a close_notify");
     assert_eq!(response, "cba");
 }
 
@@ -560,18 +576,18 @@ async fn a_private_key_is_opened_once_while_the_tls_config_is_unchanged() {
     };
     let first = ca.issue("first", &["a.example"]);
     let yaml = with_secret(&first, &backend);
-    let mut rig = TestProxy::start_with(options, &yaml).await;
+    let mut proxy = TestProxy::start_with(options, &yaml).await;
     let opened = || keys.0.load(Ordering::Relaxed);
     assert_eq!(opened(), 1);
     for settings in ["", "idle_timeout: 9s\n", "idle_timeout: 8s\n"] {
         let tls = format!("{settings}tls: {{");
-        rig.apply(&yaml.replace("tls: {", &tls)).await;
+        proxy.apply(&yaml.replace("tls: {", &tls)).await;
         assert_eq!(opened(), 1);
     }
     let second = ca.issue("second", &["a.example"]);
-    rig.apply(&with_secret(&second, &backend)).await;
+    proxy.apply(&with_secret(&second, &backend)).await;
     assert_eq!(opened(), 2);
-    let client = connect(ca.client(None), rig.address("edge"), "a.example").await;
+    let client = connect(ca.client(None), proxy.address("edge"), "a.example").await;
     assert_eq!(presented_certificate(&client), leaf(&second));
 }
 
@@ -581,8 +597,8 @@ async fn replacing_a_secret_keeps_connections_and_sessions() {
     let backend = Backend::with_body("hi").await;
     let with = |pair: &Pair| with_secret(pair, &backend);
     let old = ca.issue("old", &["a.example"]);
-    let mut rig = TestProxy::start(&with(&old)).await;
-    let edge = rig.address("edge");
+    let mut proxy = TestProxy::start(&with(&old)).await;
+    let edge = proxy.address("edge");
     let known = Arc::new(ca.client(None));
     let mut open = connect(known.clone(), edge, "a.example").await;
     assert_eq!(presented_certificate(&open), leaf(&old));
@@ -590,7 +606,7 @@ async fn replacing_a_secret_keeps_connections_and_sessions() {
     assert_eq!(open.response().await.text(), "hi");
 
     let new = ca.issue("new", &["a.example"]);
-    rig.apply(&with(&new)).await;
+    proxy.apply(&with(&new)).await;
     let client = connect(ca.client(None), edge, "a.example").await;
     assert_eq!(presented_certificate(&client), leaf(&new));
     // The existing connection and the old session ticket still work.
@@ -605,7 +621,7 @@ async fn replacing_a_secret_keeps_connections_and_sessions() {
         key: old.key.clone(),
         ..new.clone()
     };
-    let outcomes = rig.apply(&with(&mixed)).await;
+    let outcomes = proxy.apply(&with(&mixed)).await;
     let error = outcomes[0].result.as_ref().unwrap_err().to_string();
     assert!(
         error.starts_with("Secret/own: private_key: the key does not match the certificate"),
@@ -629,8 +645,8 @@ async fn x_forwarded_client_cert_follows_the_listener_setting() {
         );
         listener(&[&own], &settings, &backend)
     };
-    let mut rig = TestProxy::start(&with_xfcc("sanitize", "optional")).await;
-    let edge = rig.address("edge");
+    let mut proxy = TestProxy::start(&with_xfcc("sanitize", "optional")).await;
+    let edge = proxy.address("edge");
     // The client sends its own header, with or without a certificate.
     let forwarded_header = async |own: Option<&Pair>| {
         let mut client = connect(ca.client(own), edge, "a.example").await;
@@ -647,7 +663,7 @@ async fn x_forwarded_client_cert_follows_the_listener_setting() {
         ("append", true, true),
         ("forward", true, false),
     ] {
-        rig.apply(&with_xfcc(setting, "optional")).await;
+        proxy.apply(&with_xfcc(setting, "optional")).await;
         let headers = forwarded_header(Some(&cart)).await;
         let mut left = headers.iter();
         if keeps_incoming {
@@ -666,7 +682,7 @@ async fn x_forwarded_client_cert_follows_the_listener_setting() {
         assert!(forwarded_header(None).await.is_empty(), "{setting}");
     }
     // The same applies over HTTP/2.
-    rig.apply(&with_xfcc("set", "required")).await;
+    proxy.apply(&with_xfcc("set", "required")).await;
     let mut speaks_http2 = ca.client(Some(&cart));
     speaks_http2.alpn_protocols = vec![b"h2".to_vec()];
     let stream = try_connect(speaks_http2, edge, "a.example").await;
@@ -691,9 +707,9 @@ async fn header_variables_expand_from_the_client_certificate() {
          x-print: '%DOWNSTREAM_PEER_FINGERPRINT_256%', {XFCC}: 'By=edge;URI=%DOWNSTREAM_PEER_URI_SAN%' }} }} }}\n",
         ca.ca().display()
     );
-    let rig = TestProxy::start(&listener(&[&own], &settings, &backend)).await;
+    let proxy = TestProxy::start(&listener(&[&own], &settings, &backend)).await;
     let upstream_headers = async |own: Option<&Pair>| {
-        let mut client = connect(ca.client(own), rig.address("edge"), "a.example").await;
+        let mut client = connect(ca.client(own), proxy.address("edge"), "a.example").await;
         let claims = "x-client: admin\r\nx-print: 0";
         let request = format!("GET / HTTP/1.1\r\nhost: a\r\n{XFCC}: By=me\r\n{claims}\r\n\r\n");
         client.send(&request).await;
@@ -718,8 +734,8 @@ async fn a_plaintext_listener_removes_x_forwarded_client_cert() {
         "match: {{ headers: [{{ name: {XFCC}, present: true, invert: true }}] }}\n    \
          headers: {{ request: {{ set: {{ x-client: 'by %REQ({XFCC})%' }} }} }}"
     );
-    let rig = TestProxy::start(&config(&route, "", &[backend.address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config(&route, "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
     client
         .send(&format!(
             "GET / HTTP/1.1\r\nhost: a\r\n{XFCC}: By=me\r\n\r\n"
@@ -736,7 +752,7 @@ async fn accepts_legacy_alpn_names_like_nginx() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
-    let mut rig = TestProxy::start(&listener(&[&own], "", &backend)).await;
+    let mut proxy = TestProxy::start(&listener(&[&own], "", &backend)).await;
     for (settings, offered, expected) in [
         ("", "http/1.0", Some("http/1.0")),
         ("", "http/0.9", Some("http/0.9")),
@@ -745,10 +761,10 @@ async fn accepts_legacy_alpn_names_like_nginx() {
         ("  alpn: [http/1.1]", "h2 http/1.0", Some("http/1.0")),
         ("  alpn: [h2]", "http/1.0", None),
     ] {
-        rig.apply(&listener(&[&own], settings, &backend)).await;
+        proxy.apply(&listener(&[&own], settings, &backend)).await;
         let mut config = ca.client(None);
         config.alpn_protocols = offered.split(' ').map(Vec::from).collect();
-        let stream = try_connect(config, rig.address("edge"), "a.example").await;
+        let stream = try_connect(config, proxy.address("edge"), "a.example").await;
         assert_eq!(stream.is_ok(), expected.is_some(), "{offered}");
         if let Ok(stream) = stream {
             assert_eq!(

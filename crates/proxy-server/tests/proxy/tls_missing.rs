@@ -72,14 +72,14 @@ async fn serves_no_client_until_the_files_exist() {
         };
         let tls = format!("{mode}certificates: [{}]", late.yaml());
         let yaml = listener(edge, &tls, &backend);
-        let mut rig = TestProxy::start(NOTHING).await;
-        let outcomes = rig.apply(&yaml).await;
+        let mut proxy = TestProxy::start(NOTHING).await;
+        let outcomes = proxy.apply(&yaml).await;
         let result = &outcomes[0].result;
         assert!(matches!(result, Err(BindError::Tls(_))), "{result:?}");
         assert_no_client_is_served(&ca, edge, &backend).await;
 
         ca.issue("late", &["a.example"]);
-        assert_eq!(rig.apply(&yaml).await[0].result, Ok(edge));
+        assert_eq!(proxy.apply(&yaml).await[0].result, Ok(edge));
         assert_served(&ca, edge, &backend).await;
     }
 }
@@ -89,14 +89,14 @@ async fn serves_no_client_until_the_secret_exists() {
     let (ca, edge) = (Authority::new(), fresh_address());
     let backend = Backend::with_body("hi").await;
     let yaml = listener(edge, "certificates: [own]", &backend);
-    let mut rig = TestProxy::start(NOTHING).await;
+    let mut proxy = TestProxy::start(NOTHING).await;
     // Admission would reject this config. If it is stored anyway, the listener is skipped.
-    let outcomes = rig.server.apply(compiled(&yaml)).await;
+    let outcomes = proxy.server.apply(compiled(&yaml)).await;
     assert!(outcomes.is_empty(), "{outcomes:?}");
     assert_no_client_is_served(&ca, edge, &backend).await;
 
     let whole = yaml + &secret(&ca.issue("own", &["a.example"]));
-    assert_eq!(rig.apply(&whole).await[0].result, Ok(edge));
+    assert_eq!(proxy.apply(&whole).await[0].result, Ok(edge));
     assert_served(&ca, edge, &backend).await;
 }
 
@@ -125,12 +125,12 @@ async fn serves_no_client_after_loading_the_certificates_panicked() {
     };
     let own = ca.issue("own", &["a.example"]);
     let yaml = listener(edge, "certificates: [own]", &backend) + &secret(&own);
-    let mut rig = TestProxy::start_with(options, NOTHING).await;
-    rig.apply(&yaml).await;
+    let mut proxy = TestProxy::start_with(options, NOTHING).await;
+    proxy.apply(&yaml).await;
     assert_no_client_is_served(&ca, edge, &backend).await;
 
     keys.is_fixed.store(true, Ordering::Relaxed);
-    assert_eq!(rig.apply(&yaml).await[0].result, Ok(edge));
+    assert_eq!(proxy.apply(&yaml).await[0].result, Ok(edge));
     assert_served(&ca, edge, &backend).await;
 }
 
@@ -170,15 +170,15 @@ async fn a_cluster_is_retried_when_the_data_key_arrives() {
         ca.ca().display()
     );
     let yaml = config("", &tls, &[backend.address]) + &secret(&own);
-    let mut rig = TestProxy::start_with(options, &yaml).await;
-    let mut errors = rig.server.cluster_errors();
+    let mut proxy = TestProxy::start_with(options, &yaml).await;
+    let mut errors = proxy.server.cluster_errors();
     assert_eq!(errors.borrow_and_update().len(), 1);
-    assert_eq!(rig.get("/").await.status, 503);
-    rig.apply(&yaml).await;
+    assert_eq!(proxy.get("/").await.status, 503);
+    proxy.apply(&yaml).await;
     assert!(!errors.has_changed().unwrap());
 
     keys.has_data_key.store(true, Ordering::Relaxed);
-    rig.apply(&yaml).await;
+    proxy.apply(&yaml).await;
     assert!(errors.has_changed().unwrap() && errors.borrow().is_empty());
-    assert_eq!(rig.get("/").await.text(), "hi");
+    assert_eq!(proxy.get("/").await.text(), "hi");
 }

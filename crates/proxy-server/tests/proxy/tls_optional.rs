@@ -26,8 +26,8 @@ fn listener(ca: &Authority, settings: &str, backend: &Backend) -> String {
 async fn one_port_serves_every_combination() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&listener(&ca, "", &backend)).await;
-    let edge = rig.address("edge");
+    let proxy = TestProxy::start(&listener(&ca, "", &backend)).await;
+    let edge = proxy.address("edge");
     let scheme = || backend.seen().pop().unwrap().header("x-forwarded-proto")[0].to_owned();
 
     let mut client = Client::connect(edge).await;
@@ -53,17 +53,18 @@ async fn one_port_serves_every_combination() {
     let client = http2::Client::on(stream).await;
     assert_eq!(client.get("/").await.text(), "hi");
     assert_eq!(scheme(), "https");
-    rig.wait_for_metric("listener_ssl_handshake_total", "", 2.0)
+    proxy
+        .wait_for_metric("listener_ssl_handshake_total", "", 2.0)
         .await;
-    assert_eq!(rig.metric("listener_ssl_connection_error_total", ""), 0.0);
+    assert_eq!(proxy.metric("listener_ssl_connection_error_total", ""), 0.0);
 }
 
 #[tokio::test]
 async fn a_connection_that_starts_like_tls_must_be_tls() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&listener(&ca, "", &backend)).await;
-    let edge = rig.address("edge");
+    let proxy = TestProxy::start(&listener(&ca, "", &backend)).await;
+    let edge = proxy.address("edge");
     // Not a handshake record, so it is parsed as HTTP and rejected.
     let mut client = Client::connect(edge).await;
     client.send("\u{15}\u{3}\u{1}\r\n\r\n").await;
@@ -78,19 +79,22 @@ async fn a_connection_that_starts_like_tls_must_be_tls() {
             client.buffer.clear();
         }
         let reason = format!("\"{reason}\"");
-        rig.wait_for_metric("listener_ssl_connection_error_total", &reason, 1.0)
+        proxy
+            .wait_for_metric("listener_ssl_connection_error_total", &reason, 1.0)
             .await;
     }
     // A silent client times out. A bare connect is not a failure.
     let mut silent = Client::connect(edge).await;
     assert!(silent.is_closed().await);
-    rig.wait_for_metric("listener_ssl_connection_error_total", "\"timeout\"", 2.0)
+    proxy
+        .wait_for_metric("listener_ssl_connection_error_total", "\"timeout\"", 2.0)
         .await;
     drop(TcpStream::connect(edge).await.unwrap());
     let mut client = Client::connect(edge).await;
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "hi");
-    rig.wait_for_metric("listener_ssl_connection_error_total", "", 3.0)
+    proxy
+        .wait_for_metric("listener_ssl_connection_error_total", "", 3.0)
         .await;
 }
 
@@ -98,10 +102,10 @@ async fn a_connection_that_starts_like_tls_must_be_tls() {
 async fn a_rejected_client_gets_an_alert() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&listener(&ca, "", &backend)).await;
+    let proxy = TestProxy::start(&listener(&ca, "", &backend)).await;
     let mut config = ca.client(None);
     config.alpn_protocols = vec![b"spdy/1".to_vec()];
-    let refused = try_connect(config, rig.address("edge"), "a.example").await;
+    let refused = try_connect(config, proxy.address("edge"), "a.example").await;
     let text = refused.unwrap_err().to_string();
     assert!(text.contains("NoApplicationProtocol"), "{text}");
 }
@@ -110,8 +114,8 @@ async fn a_rejected_client_gets_an_alert() {
 async fn tls_or_plaintext_may_follow_the_proxy_header() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&listener(&ca, "proxy_protocol: required", &backend)).await;
-    let edge = rig.address("edge");
+    let proxy = TestProxy::start(&listener(&ca, "proxy_protocol: required", &backend)).await;
+    let edge = proxy.address("edge");
     let seen = || backend.seen().pop().unwrap();
     let mut client = Client::connect(edge).await;
     client.send(&format!("{V1}{GET}")).await;
@@ -133,7 +137,7 @@ async fn a_tcp_listener_accepts_tls_and_plaintext() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::http(|seen| ok(&seen.head)).await;
-    let rig = TestProxy::start(&format!(
+    let proxy = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: web\n\
          tls: {{ mode: optional, certificates: [{}] }}\n\
          ---\nkind: Cluster\nname: web\nendpoints: [\"{}\"]\n",
@@ -141,10 +145,10 @@ async fn a_tcp_listener_accepts_tls_and_plaintext() {
         backend.address
     ))
     .await;
-    let mut plain = Client::connect(rig.address("edge")).await;
+    let mut plain = Client::connect(proxy.address("edge")).await;
     plain.send(GET).await;
     assert_eq!(plain.response().await.text(), GET.trim_end());
-    let mut secured = connect(ca.client(None), rig.address("edge"), "a.example").await;
+    let mut secured = connect(ca.client(None), proxy.address("edge"), "a.example").await;
     secured.send(GET).await;
     assert_eq!(secured.response().await.text(), GET.trim_end());
 }

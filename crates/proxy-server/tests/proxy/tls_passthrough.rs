@@ -96,8 +96,8 @@ async fn routes_by_server_name_and_alpn() {
         ("rest", rest.address),
         ("acme", acme.address),
     ];
-    let rig = TestProxy::start(&config(&routes, "to: rest", &clusters)).await;
-    let edge = rig.address("edge");
+    let proxy = TestProxy::start(&config(&routes, "to: rest", &clusters)).await;
+    let edge = proxy.address("edge");
     for (name, expected) in [
         ("shop.example", "shop.example"),
         ("SHOP.example", "shop.example"),
@@ -122,8 +122,8 @@ async fn routes_by_server_name_and_alpn() {
     )
     .await;
 
-    eventually("six lines", || rig.log.lines().len() == 6).await;
-    let names: Vec<_> = rig.log.lines();
+    eventually("six lines", || proxy.log.lines().len() == 6).await;
+    let names: Vec<_> = proxy.log.lines();
     let logged = |cluster: &str| {
         let line = names
             .iter()
@@ -135,9 +135,11 @@ async fn routes_by_server_name_and_alpn() {
         )
     };
     assert_eq!(logged("wild"), ("TLS".into(), "a.shop.example".into()));
-    rig.wait_for_metric("listener_tls_inspector_total", "\"sni_found\"", 5.0)
+    proxy
+        .wait_for_metric("listener_tls_inspector_total", "\"sni_found\"", 5.0)
         .await;
-    rig.wait_for_metric("listener_tls_inspector_total", "\"sni_not_found\"", 1.0)
+    proxy
+        .wait_for_metric("listener_tls_inspector_total", "\"sni_not_found\"", 1.0)
         .await;
 }
 
@@ -148,13 +150,13 @@ async fn forwards_a_fragmented_client_hello_unchanged() {
     let clusters = [("web", backend.address)];
     let settings = "proxy_protocol: required";
     let routes = [("server_names: [a.example]", "web")];
-    let rig = TestProxy::start(&config(&routes, settings, &clusters)).await;
+    let proxy = TestProxy::start(&config(&routes, settings, &clusters)).await;
     let whole = hello(&ca, "a.example");
     // Tiny records are legal. Early data follows, which the proxy must not interpret.
     let record = |piece: &[u8]| [&[0x16, 3, 1, 0, piece.len() as u8][..], piece].concat();
     let mut sent: Vec<u8> = whole[5..].chunks(7).flat_map(record).collect();
     sent.extend_from_slice(b"\x17\x03\x03\x00\x05early");
-    let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     stream.set_nodelay(true).unwrap();
     stream
         .write_all(b"PROXY TCP4 192.0.2.7 192.0.2.8 4711 443\r\n")
@@ -167,8 +169,8 @@ async fn forwards_a_fragmented_client_hello_unchanged() {
     stream.shutdown().await.unwrap();
     eventually("all bytes", || kept.lock().unwrap().len() >= sent.len()).await;
     assert!(*kept.lock().unwrap() == sent);
-    eventually("a line", || rig.log.lines().len() == 1).await;
-    let line = &rig.log.lines()[0];
+    eventually("a line", || proxy.log.lines().len() == 1).await;
+    let line = &proxy.log.lines()[0];
     assert_eq!(line["peer"], "192.0.2.7:4711");
     assert_eq!(line["bytes_received"].as_u64(), Some(sent.len() as u64));
 }
@@ -180,15 +182,16 @@ async fn closes_and_counts_unroutable_connections_by_reason() {
     let clusters = [("web", backend.address)];
     let routes = [("server_names: [a.example]", "web")];
     let text = config(&routes, "", &clusters);
-    let mut rig = TestProxy::start(&text).await;
-    let edge = rig.address("edge");
+    let mut proxy = TestProxy::start(&text).await;
+    let edge = proxy.address("edge");
 
     let refused = try_connect(ca.client(None), edge, "b.example").await;
     let text_of = refused.unwrap_err().to_string();
     assert!(text_of.contains("UnrecognisedName"), "{text_of}");
     let refused = try_connect(ca.client(None), edge, "127.0.0.1").await;
     assert!(refused.is_err());
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"NR\"", 2.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"NR\"", 2.0)
         .await;
 
     let whole = hello(&ca, "a.example");
@@ -209,37 +212,44 @@ async fn closes_and_counts_unroutable_connections_by_reason() {
         (b"\x16\x03\x01\x00\x00".to_vec(), "client_hello_malformed"),
     ] {
         let labels = format!("\"{result}\"");
-        let before = rig.metric("listener_tls_inspector_total", &labels);
+        let before = proxy.metric("listener_tls_inspector_total", &labels);
         let mut client = Client::connect(edge).await;
         client.stream.write_all(&bytes).await.unwrap();
         assert!(client.is_closed().await, "{result}");
-        rig.wait_for_metric("listener_tls_inspector_total", &labels, before + 1.0)
+        proxy
+            .wait_for_metric("listener_tls_inspector_total", &labels, before + 1.0)
             .await;
     }
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"DPE\"", 6.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"DPE\"", 6.0)
         .await;
     // Half a ClientHello: one client then closes, and another stalls.
     let mut client = Client::connect(edge).await;
     client.stream.write_all(&whole[..50]).await.unwrap();
     client.stream.shutdown().await.unwrap();
     assert!(client.is_closed().await);
-    rig.wait_for_metric("listener_tls_inspector_total", "\"closed\"", 1.0)
+    proxy
+        .wait_for_metric("listener_tls_inspector_total", "\"closed\"", 1.0)
         .await;
-    rig.apply(&text.replace("head_timeout: 10s", "head_timeout: 50ms"))
+    proxy
+        .apply(&text.replace("head_timeout: 10s", "head_timeout: 50ms"))
         .await;
     let mut client = Client::connect(edge).await;
     client.stream.write_all(&whole[..50]).await.unwrap();
     assert!(client.is_closed().await);
-    rig.wait_for_metric("listener_tls_inspector_total", "\"timeout\"", 1.0)
+    proxy
+        .wait_for_metric("listener_tls_inspector_total", "\"timeout\"", 1.0)
         .await;
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"RT\"", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"RT\"", 1.0)
         .await;
     // A bare connect is not a failure.
-    let before = rig.metric("listener_tls_inspector_total", "");
+    let before = proxy.metric("listener_tls_inspector_total", "");
     drop(TcpStream::connect(edge).await.unwrap());
-    rig.wait_for_metric("http_downstream_cx_active", "", 0.0)
+    proxy
+        .wait_for_metric("http_downstream_cx_active", "", 0.0)
         .await;
-    assert_eq!(rig.metric("listener_tls_inspector_total", ""), before);
+    assert_eq!(proxy.metric("listener_tls_inspector_total", ""), before);
     assert!(kept.lock().unwrap().is_empty());
 
     // Only the first ClientHello is inspected. The second is for the upstream to reject.
@@ -255,11 +265,11 @@ async fn connections_outlive_their_route_and_drain_with_their_listener() {
     let second = server(&ca, "b.example").await;
     let clusters = [("first", first.address), ("second", second.address)];
     let to = |cluster| config(&[("server_names: [other.example]", cluster)], "", &clusters);
-    let mut rig = TestProxy::start(&to("first")).await;
-    let edge = rig.address("edge");
+    let mut proxy = TestProxy::start(&to("first")).await;
+    let edge = proxy.address("edge");
     let mut old = connect(ca.client(None), edge, "other.example").await;
     expect_bytes(&mut old, "a.example").await;
-    rig.apply(&to("second")).await;
+    proxy.apply(&to("second")).await;
     let mut new = connect(ca.client(None), edge, "other.example").await;
     expect_bytes(&mut new, "b.example").await;
     old.send("still here").await;
@@ -268,9 +278,11 @@ async fn connections_outlive_their_route_and_drain_with_their_listener() {
     // A client with an incomplete ClientHello does not block the drain.
     let mut half = Client::connect(edge).await;
     half.stream.write_all(&[0x16, 3, 1]).await.unwrap();
-    rig.wait_for_metric("http_downstream_cx_active", "", 3.0)
+    proxy
+        .wait_for_metric("http_downstream_cx_active", "", 3.0)
         .await;
-    rig.apply("kind: Defaults\nname: default\ndrain_timeout: 100ms\n")
+    proxy
+        .apply("kind: Defaults\nname: default\ndrain_timeout: 100ms\n")
         .await;
     assert!(TcpStream::connect(edge).await.is_err());
     old.send("and still").await;

@@ -7,8 +7,8 @@ use crate::harness::{
 };
 use crate::http2;
 
-async fn send(rig: &TestProxy, request: &str) -> Response {
-    let mut client = rig.connect().await;
+async fn send(proxy: &TestProxy, request: &str) -> Response {
+    let mut client = proxy.connect().await;
     client.send(request).await;
     client.response().await
 }
@@ -33,22 +33,26 @@ async fn a_content_length_of_zero_is_forwarded_in_every_pairing() {
     )
     .await;
     for (backend, cluster) in [(old, ""), (new, "http: h2")] {
-        let rig = TestProxy::start(&config("", cluster, &[backend.address])).await;
-        let client = http2::Client::connect(rig.address("edge")).await;
+        let proxy = TestProxy::start(&config("", cluster, &[backend.address])).await;
+        let client = http2::Client::connect(proxy.address("edge")).await;
         for method in ["GET", "DELETE", "POST"] {
             let request = format!("{method} / HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n");
-            assert_eq!(send(&rig, &request).await.text(), "0", "{method} {cluster}");
-            let request = http2::ask(method, "/").header("content-length", "0");
+            assert_eq!(
+                send(&proxy, &request).await.text(),
+                "0",
+                "{method} {cluster}"
+            );
+            let request = http2::request_to(method, "/").header("content-length", "0");
             let response = http2::read_response(client.start(request, true).await.0).await;
             assert_eq!(response.unwrap().text(), "0", "{method} {cluster}");
         }
-        assert_eq!(rig.get("/").await.text(), "", "none is added");
+        assert_eq!(proxy.get("/").await.text(), "", "none is added");
     }
     let empty = Backend::with_body("").await;
-    let rig = TestProxy::start(&config("", "", &[empty.address])).await;
-    let client = http2::Client::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&config("", "", &[empty.address])).await;
+    let client = http2::Client::connect(proxy.address("edge")).await;
     assert_eq!(client.get("/").await.header("content-length"), "0");
-    assert_eq!(rig.get("/").await.header("content-length"), ["0"]);
+    assert_eq!(proxy.get("/").await.header("content-length"), ["0"]);
 }
 
 #[tokio::test]
@@ -56,7 +60,7 @@ async fn routes_match_the_normalised_path_and_the_upstream_gets_the_clients_spel
     let backend = target_echo().await;
     let routes = "routes:\n  - { match: { path_prefix: /admin }, respond: { status: 403, body: denied } }\n  \
                   - { match: { path_prefix: /api }, to: web, rewrite: { path_prefix: /v2 } }\n";
-    let rig =
+    let proxy =
         TestProxy::start(&config("", "", &[backend.address]).replace("routes:\n", routes)).await;
     for (sent, received) in [
         ("/sig/a%7Eb.jpg?x=%7e", "/sig/a%7Eb.jpg?x=%7e"),
@@ -66,7 +70,7 @@ async fn routes_match_the_normalised_path_and_the_upstream_gets_the_clients_spel
         ("/%61dmin", "denied"),
         ("//x/%2E./admin", "denied"),
     ] {
-        assert_eq!(rig.get(sent).await.text(), received);
+        assert_eq!(proxy.get(sent).await.text(), received);
     }
 }
 
@@ -94,14 +98,14 @@ async fn a_rejected_url_names_the_setting_that_accepts_it() {
 #[tokio::test]
 async fn a_rejection_at_a_limit_names_its_setting() {
     let backend = Backend::with_body("hi").await;
-    let rig = TestProxy::start(&config("max_request_body: 1B", "", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("max_request_body: 1B", "", &[backend.address])).await;
     for (header, setting) in [
         ("content-length: 2", "max_request_body"),
         ("connection: upgrade\r\nupgrade: websocket", "upgrades"),
         (&format!("x: {}", "a".repeat(62_000)), "max_head_size"),
     ] {
         let refused = send(
-            &rig,
+            &proxy,
             &format!("GET / HTTP/1.1\r\nhost: a\r\n{header}\r\n\r\n"),
         )
         .await;
@@ -120,13 +124,13 @@ async fn header_case_is_preserved_in_both_directions_if_the_cluster_asks_for_it(
             .await;
     let request = "POST / HTTP/1.1\r\nHOST: a\r\nSOAPAction: b\r\nContent-length: 0\r\n\r\n";
     let route = "headers: { request: { set: { x-added: c } } }";
-    let mut rig = TestProxy::start(&config(
+    let mut proxy = TestProxy::start(&config(
         route,
         "preserve_header_case: true",
         &[backend.address],
     ))
     .await;
-    let response = send(&rig, request).await.head;
+    let response = send(&proxy, request).await.head;
     let received = backend.seen().remove(0).head;
     for line in [
         "HOST: a",
@@ -139,35 +143,37 @@ async fn header_case_is_preserved_in_both_directions_if_the_cluster_asks_for_it(
     for line in ["ETag: a", "content-LENGTH: 0"] {
         assert!(response.lines().any(|it| it == line), "{response}");
     }
-    rig.apply(&config("", "", &[backend.address])).await;
-    assert!(send(&rig, request).await.head.contains("etag: a"));
+    proxy.apply(&config("", "", &[backend.address])).await;
+    assert!(send(&proxy, request).await.head.contains("etag: a"));
     assert!(backend.seen()[1].head.contains("soapaction: b"));
 }
 
 #[tokio::test]
 async fn the_upstream_responds_to_a_forwarded_expect() {
     let backend = Backend::raw(|stream, _| async move {
-        let mut proxy = Client::on(stream);
-        let head = proxy.head().await.unwrap();
+        let mut peer = Client::on(stream);
+        let head = peer.head().await.unwrap();
         if !head.contains("expect: 100-continue") || head.starts_with("PUT /full") {
-            return proxy.stream.write_all(&status(507, "")).await.unwrap();
+            return peer.stream.write_all(&status(507, "")).await.unwrap();
         }
-        proxy.send("HTTP/1.1 100 Continue\r\n\r\n").await;
+        peer.send("HTTP/1.1 100 Continue\r\n\r\n").await;
         // The body ends like a head.
-        let body = read_head(&mut proxy.stream, &mut proxy.buffer)
-            .await
-            .unwrap();
-        proxy.stream.write_all(&ok(&body)).await.unwrap();
+        let body = read_head(&mut peer.stream, &mut peer.buffer).await.unwrap();
+        peer.stream.write_all(&ok(&body)).await.unwrap();
     })
     .await;
-    let rig = TestProxy::start(&config("", "forward_expect: true", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", "forward_expect: true", &[backend.address])).await;
     let head = |path| {
         format!(
             "PUT {path} HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 6\r\n\r\n"
         )
     };
-    assert_eq!(send(&rig, &head("/full")).await.status, 507, "no 100 first");
-    let mut client = rig.connect().await;
+    assert_eq!(
+        send(&proxy, &head("/full")).await.status,
+        507,
+        "no 100 first"
+    );
+    let mut client = proxy.connect().await;
     client.send(&head("/")).await;
     assert_eq!(client.response().await.status, 100);
     client.send("hi\r\n\r\n").await;
@@ -178,9 +184,9 @@ async fn the_upstream_responds_to_a_forwarded_expect() {
 async fn a_connection_is_not_reused_after_a_body_that_the_upstream_did_not_ask_for() {
     // It never sends 100 Continue, and expects no body without one.
     let backend = Backend::raw(|stream, _| async move {
-        let mut proxy = Client::on(stream);
+        let mut peer = Client::on(stream);
         let mut previous = String::new();
-        while let Some(head) = proxy.head().await {
+        while let Some(head) = peer.head().await {
             // The response to a smuggled request is late, so that the connection looks idle.
             let line = head.lines().next().unwrap().to_owned();
             if line.contains("/smuggled") {
@@ -192,14 +198,14 @@ async fn a_connection_is_not_reused_after_a_body_that_the_upstream_did_not_ask_f
             } else {
                 &previous
             };
-            proxy.stream.write_all(&ok(body)).await.unwrap();
+            peer.stream.write_all(&ok(body)).await.unwrap();
         }
     })
     .await;
-    let rig = TestProxy::start(&config("", "forward_expect: true", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", "forward_expect: true", &[backend.address])).await;
     let body = "GET /smuggled HTTP/1.1\r\nhost: a\r\n\r\n";
     let length = body.len();
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     let head = "POST /first HTTP/1.1\r\nhost: a\r\nexpect: 100-continue";
     client
         .send(&format!("{head}\r\ncontent-length: {length}\r\n\r\n{body}"))
@@ -214,13 +220,13 @@ async fn the_access_log_has_values_that_are_not_utf8_and_forwarded_addresses_wit
     let yaml = config("", "", &[crate::harness::fresh_address()])
         .replace("to: web", "respond: { status: 200 }")
         + "---\nkind: Defaults\naccess_log: json\ntrusted_hops: 1\n";
-    let rig = TestProxy::start(&yaml).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&yaml).await;
+    let mut client = proxy.connect().await;
     let request = b"GET / HTTP/1.1\r\nhost: a\r\nuser-agent: a\xff\tb\xc3\xa9\xc2\x9b\r\n\
                     x-forwarded-for: [2001:db8::1]:443\r\n\r\n";
     client.stream.write_all(request).await.unwrap();
-    eventually("the log line", || rig.log.lines().len() == 1).await;
-    let line = rig.log.lines().remove(0);
+    eventually("the log line", || proxy.log.lines().len() == 1).await;
+    let line = proxy.log.lines().remove(0);
     assert_eq!(line["user_agent"], "a\u{fffd}\tbé\u{9b}");
     assert_eq!(line["client"], "2001:db8::1");
 }

@@ -32,13 +32,13 @@ impl Server {
         let clients: Arc<Mutex<BTreeSet<SocketAddr>>> = Arc::default();
         let known = clients.clone();
         let task = tokio::spawn(async move {
-            let mut room = vec![0; 1 << 16];
+            let mut buffer = vec![0; 1 << 16];
             loop {
-                let Ok((count, client)) = socket.recv_from(&mut room).await else {
+                let Ok((count, client)) = socket.recv_from(&mut buffer).await else {
                     continue;
                 };
                 known.lock().unwrap().insert(client);
-                let response = [name.as_bytes(), &room[..count]].concat();
+                let response = [name.as_bytes(), &buffer[..count]].concat();
                 let _ = socket.send_to(&response, client).await;
             }
         });
@@ -82,11 +82,11 @@ async fn client(to: SocketAddr) -> UdpSocket {
 }
 
 async fn receive(client: &UdpSocket) -> Vec<u8> {
-    let mut room = vec![0; 1 << 16];
-    let heard = timeout(TIMEOUT, client.recv(&mut room)).await;
-    let count = heard.expect("an answer in time").unwrap();
-    room.truncate(count);
-    room
+    let mut buffer = vec![0; 1 << 16];
+    let received = timeout(TIMEOUT, client.recv(&mut buffer)).await;
+    let count = received.expect("a response in time").unwrap();
+    buffer.truncate(count);
+    buffer
 }
 
 async fn exchange(client: &UdpSocket, text: &str) -> String {
@@ -97,31 +97,35 @@ async fn exchange(client: &UdpSocket, text: &str) -> String {
 #[tokio::test]
 async fn a_clients_datagrams_form_one_session() {
     let server = Server::named("a:").await;
-    let rig = TestProxy::start(&config("", "", &[server.address])).await;
-    let edge = rig.address("edge");
-    let (one, other) = (client(edge).await, client(edge).await);
+    let proxy = TestProxy::start(&config("", "", &[server.address])).await;
+    let edge = proxy.address("edge");
+    let (first, other) = (client(edge).await, client(edge).await);
     for _ in 0..3 {
-        assert_eq!(exchange(&one, "x").await, "a:x");
+        assert_eq!(exchange(&first, "x").await, "a:x");
         assert_eq!(exchange(&other, "yy").await, "a:yy");
     }
-    assert_eq!(exchange(&one, "").await, "a:");
+    assert_eq!(exchange(&first, "").await, "a:");
     // Each client has its own upstream socket.
     assert_eq!(server.clients(), 2);
     // A datagram close to the maximum size.
     let large = vec![7; 60_000];
-    one.send(&large).await.unwrap();
-    assert_eq!(receive(&one).await.len(), large.len() + 2);
+    first.send(&large).await.unwrap();
+    assert_eq!(receive(&first).await.len(), large.len() + 2);
 
-    rig.wait_for_metric("http_downstream_cx_active", "", 2.0)
+    proxy
+        .wait_for_metric("http_downstream_cx_active", "", 2.0)
         .await;
-    rig.wait_for_metric("cluster_upstream_cx_active", "", 2.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_active", "", 2.0)
         .await;
-    rig.wait_for_metric("udp_downstream_sess_rx_datagrams_total", "\"edge\"", 8.0)
+    proxy
+        .wait_for_metric("udp_downstream_sess_rx_datagrams_total", "\"edge\"", 8.0)
         .await;
-    rig.wait_for_metric("udp_downstream_sess_tx_datagrams_total", "", 8.0)
+    proxy
+        .wait_for_metric("udp_downstream_sess_tx_datagrams_total", "", 8.0)
         .await;
     assert_eq!(
-        rig.metric("udp_downstream_sess_dropped_datagrams_total", ""),
+        proxy.metric("udp_downstream_sess_dropped_datagrams_total", ""),
         0.0
     );
 }
@@ -129,18 +133,20 @@ async fn a_clients_datagrams_form_one_session() {
 #[tokio::test]
 async fn an_idle_session_ends_and_the_next_datagram_starts_another() {
     let server = Server::named("").await;
-    let rig = TestProxy::start(&config("idle_timeout: 100ms", "", &[server.address])).await;
-    let one = client(rig.address("edge")).await;
-    assert_eq!(exchange(&one, "first").await, "first");
-    assert_eq!(exchange(&one, "second").await, "second");
-    rig.wait_for_metric("udp_downstream_sess_idle_timeout_total", "", 1.0)
+    let proxy = TestProxy::start(&config("idle_timeout: 100ms", "", &[server.address])).await;
+    let first = client(proxy.address("edge")).await;
+    assert_eq!(exchange(&first, "first").await, "first");
+    assert_eq!(exchange(&first, "second").await, "second");
+    proxy
+        .wait_for_metric("udp_downstream_sess_idle_timeout_total", "", 1.0)
         .await;
-    rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_active", "", 0.0)
         .await;
-    assert_eq!(exchange(&one, "third").await, "third");
+    assert_eq!(exchange(&first, "third").await, "third");
     assert_eq!(server.clients(), 2);
-    eventually("a line", || !rig.log.lines().is_empty()).await;
-    let line = &rig.log.lines()[0];
+    eventually("a line", || !proxy.log.lines().is_empty()).await;
+    let line = &proxy.log.lines()[0];
     assert_eq!(
         (&line["protocol"], &line["flags"], &line["cluster"]),
         (&"UDP".into(), &"-".into(), &"dns".into())
@@ -148,26 +154,29 @@ async fn an_idle_session_ends_and_the_next_datagram_starts_another() {
     assert_eq!(line["datagrams_received"], 2);
     assert_eq!(line["bytes_sent"], 11);
     assert_eq!(line["upstream"], server.address.to_string());
-    assert_eq!(line["peer"], one.local_addr().unwrap().to_string());
+    assert_eq!(line["peer"], first.local_addr().unwrap().to_string());
 }
 
 #[tokio::test]
 async fn the_connection_limit_applies_to_sessions() {
     let server = Server::named("").await;
     let limits = "limits: { connections: 1 }";
-    let rig = TestProxy::start(&config("", limits, &[server.address])).await;
-    let edge = rig.address("edge");
-    let (one, other) = (client(edge).await, client(edge).await);
-    assert_eq!(exchange(&one, "x").await, "x");
+    let proxy = TestProxy::start(&config("", limits, &[server.address])).await;
+    let edge = proxy.address("edge");
+    let (first, other) = (client(edge).await, client(edge).await);
+    assert_eq!(exchange(&first, "x").await, "x");
     other.send(b"y").await.unwrap();
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UO\"", 1.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"UO\"", 1.0)
         .await;
-    rig.wait_for_metric("udp_downstream_sess_dropped_datagrams_total", "", 1.0)
+    proxy
+        .wait_for_metric("udp_downstream_sess_dropped_datagrams_total", "", 1.0)
         .await;
-    rig.wait_for_metric("cluster_upstream_cx_overflow_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_overflow_total", "", 1.0)
         .await;
     // The existing session is unaffected.
-    assert_eq!(exchange(&one, "z").await, "z");
+    assert_eq!(exchange(&first, "z").await, "z");
     assert_eq!(server.clients(), 1);
 }
 
@@ -175,44 +184,47 @@ async fn the_connection_limit_applies_to_sessions() {
 async fn an_unreachable_endpoint_ends_the_session() {
     let server = Server::named("").await;
     let endpoints = [fresh_address(), server.address];
-    let rig = TestProxy::start(&config("", "balance: round_robin", &endpoints)).await;
-    let one = client(rig.address("edge")).await;
+    let proxy = TestProxy::start(&config("", "balance: round_robin", &endpoints)).await;
+    let first = client(proxy.address("edge")).await;
     // Either endpoint may be picked first. A datagram to the dead one is lost, and the next may go
     // elsewhere.
     let response = async {
         loop {
-            one.send(b"x").await.unwrap();
-            let mut room = [0; 16];
+            first.send(b"x").await.unwrap();
+            let mut buffer = [0; 16];
             let wait = Duration::from_millis(50);
-            if let Ok(Ok(count)) = timeout(wait, one.recv(&mut room)).await {
-                return room[..count].to_vec();
+            if let Ok(Ok(count)) = timeout(wait, first.recv(&mut buffer)).await {
+                return buffer[..count].to_vec();
             }
         }
     };
     assert_eq!(timeout(TIMEOUT, response).await.unwrap(), b"x");
     // Without another endpoint, every session ends this way.
-    let rig = TestProxy::start(&config("", "", &endpoints[..1])).await;
-    let one = client(rig.address("edge")).await;
-    one.send(b"x").await.unwrap();
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UF\"", 1.0)
+    let proxy = TestProxy::start(&config("", "", &endpoints[..1])).await;
+    let first = client(proxy.address("edge")).await;
+    first.send(b"x").await.unwrap();
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"UF\"", 1.0)
         .await;
-    rig.wait_for_metric("http_downstream_cx_active", "", 0.0)
+    proxy
+        .wait_for_metric("http_downstream_cx_active", "", 0.0)
         .await;
-    rig.wait_for_metric("cluster_upstream_cx_connect_fail_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_connect_fail_total", "", 1.0)
         .await;
-    eventually("a line", || rig.log.lines().len() == 1).await;
-    assert_eq!(rig.log.lines()[0]["flags"], "UF");
+    eventually("a line", || proxy.log.lines().len() == 1).await;
+    assert_eq!(proxy.log.lines()[0]["flags"], "UF");
 }
 
 #[tokio::test]
 async fn new_endpoints_apply_only_to_new_sessions() {
     let (old, new) = (Server::named("old").await, Server::named("new").await);
-    let mut rig = TestProxy::start(&config("", "", &[old.address])).await;
-    let edge = rig.address("edge");
-    let one = client(edge).await;
-    assert_eq!(exchange(&one, "").await, "old");
-    rig.apply(&config("", "", &[new.address])).await;
-    assert_eq!(exchange(&one, "").await, "old");
+    let mut proxy = TestProxy::start(&config("", "", &[old.address])).await;
+    let edge = proxy.address("edge");
+    let first = client(edge).await;
+    assert_eq!(exchange(&first, "").await, "old");
+    proxy.apply(&config("", "", &[new.address])).await;
+    assert_eq!(exchange(&first, "").await, "old");
     let other = client(edge).await;
     assert_eq!(exchange(&other, "").await, "new");
 }
@@ -224,25 +236,25 @@ async fn a_busy_session_drains_when_its_endpoint_or_route_is_removed() {
         let text = config("", cluster, &[endpoint]);
         text.replace("access_log: json", "drain_timeout: 20ms")
     };
-    let mut rig = TestProxy::start(&with("", old.address)).await;
-    let one = client(rig.address("edge")).await;
+    let mut proxy = TestProxy::start(&with("", old.address)).await;
+    let first = client(proxy.address("edge")).await;
     // A response may be lost when a session ends, like any datagram.
     let wait_for = async |name: &str| {
-        let talks = async {
-            let mut room = [0; 8];
+        let exchanging = async {
+            let mut buffer = [0; 8];
             loop {
-                one.send(b"").await.unwrap();
-                let heard = timeout(Duration::from_millis(100), one.recv(&mut room)).await;
-                if heard.is_ok_and(|count| &room[..count.unwrap()] == name.as_bytes()) {
+                first.send(b"").await.unwrap();
+                let received = timeout(Duration::from_millis(100), first.recv(&mut buffer)).await;
+                if received.is_ok_and(|count| &buffer[..count.unwrap()] == name.as_bytes()) {
                     break;
                 }
             }
         };
-        timeout(TIMEOUT, talks).await.expect(name);
+        timeout(TIMEOUT, exchanging).await.expect(name);
     };
     wait_for("old").await;
     // The endpoint is removed from the cluster.
-    rig.apply(&with("", new.address)).await;
+    proxy.apply(&with("", new.address)).await;
     wait_for("new").await;
     // The listener routes to another cluster.
     let another = format!(
@@ -250,7 +262,7 @@ async fn a_busy_session_drains_when_its_endpoint_or_route_is_removed() {
         old.address
     );
     let moved = with("", new.address).replace("to: dns", "to: other") + &another;
-    rig.apply(&moved).await;
+    proxy.apply(&moved).await;
     wait_for("old").await;
 }
 
@@ -258,17 +270,17 @@ async fn a_busy_session_drains_when_its_endpoint_or_route_is_removed() {
 async fn a_listener_that_cannot_move_keeps_its_address() {
     let server = Server::named("a").await;
     let text = config("", "", &[server.address]);
-    let mut rig = TestProxy::start(&text).await;
-    let edge = rig.address("edge");
+    let mut proxy = TestProxy::start(&text).await;
+    let edge = proxy.address("edge");
     let taken = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let wanted = taken.local_addr().unwrap();
-    let moved = text.replace("EDGE", &wanted.to_string());
-    let outcomes = rig.apply(&moved).await;
-    assert_eq!(outcomes[0].result, Err(BindError::InUse(wanted)));
+    let desired = taken.local_addr().unwrap();
+    let moved = text.replace("EDGE", &desired.to_string());
+    let outcomes = proxy.apply(&moved).await;
+    assert_eq!(outcomes[0].result, Err(BindError::InUse(desired)));
     assert_eq!(exchange(&client(edge).await, "").await, "a");
     drop(taken);
-    assert_eq!(rig.apply(&moved).await[0].result, Ok(wanted));
-    assert_eq!(exchange(&client(wanted).await, "").await, "a");
+    assert_eq!(proxy.apply(&moved).await[0].result, Ok(desired));
+    assert_eq!(exchange(&client(desired).await, "").await, "a");
 }
 
 #[tokio::test]
@@ -279,13 +291,13 @@ async fn draining_sessions_stay_with_their_workers() {
         ..ProxyOptions::default()
     };
     let text = config("", "", &[server.address]);
-    let mut rig = TestProxy::start_with(options, &text).await;
-    let edge = rig.address("edge");
+    let mut proxy = TestProxy::start_with(options, &text).await;
+    let edge = proxy.address("edge");
     let clients = [client(edge).await, client(edge).await, client(edge).await];
     for client in &clients {
         assert_eq!(exchange(client, "x").await, "x");
     }
-    rig.apply("kind: Defaults\nname: default\n").await;
+    proxy.apply("kind: Defaults\nname: default\n").await;
     for _ in 0..3 {
         for client in &clients {
             assert_eq!(exchange(client, "still").await, "still");
@@ -297,8 +309,8 @@ async fn draining_sessions_stay_with_their_workers() {
 #[tokio::test]
 async fn a_client_address_hashes_to_the_same_endpoint() {
     let (a, b) = (Server::named("a").await, Server::named("b").await);
-    let rig = TestProxy::start(&config("", "balance: ip_hash", &[a.address, b.address])).await;
-    let edge = rig.address("edge");
+    let proxy = TestProxy::start(&config("", "balance: ip_hash", &[a.address, b.address])).await;
+    let edge = proxy.address("edge");
     let first = exchange(&client(edge).await, "").await;
     for _ in 0..10 {
         assert_eq!(exchange(&client(edge).await, "").await, first);
@@ -309,25 +321,26 @@ async fn a_client_address_hashes_to_the_same_endpoint() {
 async fn a_draining_listener_serves_only_existing_sessions() {
     let server = Server::named("").await;
     let text = config("", "", &[server.address]);
-    let mut rig = TestProxy::start(&text).await;
-    let edge = rig.address("edge");
-    let one = client(edge).await;
-    assert_eq!(exchange(&one, "x").await, "x");
-    rig.apply("kind: Defaults\nname: default\n").await;
-    assert_eq!(exchange(&one, "still").await, "still");
+    let mut proxy = TestProxy::start(&text).await;
+    let edge = proxy.address("edge");
+    let first = client(edge).await;
+    assert_eq!(exchange(&first, "x").await, "x");
+    proxy.apply("kind: Defaults\nname: default\n").await;
+    assert_eq!(exchange(&first, "still").await, "still");
     client(edge).await.send(b"new").await.unwrap();
     // The address can be bound again immediately, with new sessions.
-    let outcomes = rig.apply(&text).await;
+    let outcomes = proxy.apply(&text).await;
     assert_eq!(outcomes[0].result, Ok(edge));
-    assert_eq!(exchange(&one, "again").await, "again");
+    assert_eq!(exchange(&first, "again").await, "again");
     assert_eq!(server.clients(), 2);
 
     // The drain deadline ends a busy session.
-    rig.apply("kind: Defaults\nname: default\ndrain_timeout: 50ms\n")
+    proxy
+        .apply("kind: Defaults\nname: default\ndrain_timeout: 50ms\n")
         .await;
     let closed = async {
         // Once the port is closed, the send fails with an ICMP error.
-        while one.send(b"x").await.is_ok() {
+        while first.send(b"x").await.is_ok() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -340,15 +353,15 @@ async fn a_draining_listener_serves_only_existing_sessions() {
 async fn a_draining_listener_can_always_be_rebound_immediately() {
     let server = Server::named("").await;
     let text = config("", "", &[server.address]);
-    let mut rig = TestProxy::start(&text).await;
-    let edge = rig.address("edge");
-    let one = client(edge).await;
+    let mut proxy = TestProxy::start(&text).await;
+    let edge = proxy.address("edge");
+    let first = client(edge).await;
     for _ in 0..1000 {
-        assert_eq!(exchange(&one, "x").await, "x");
-        rig.apply("kind: Defaults\nname: default\n").await;
-        assert_eq!(exchange(&one, "still").await, "still");
+        assert_eq!(exchange(&first, "x").await, "x");
+        proxy.apply("kind: Defaults\nname: default\n").await;
+        assert_eq!(exchange(&first, "still").await, "still");
         client(edge).await.send(b"new").await.unwrap();
-        assert_eq!(rig.apply(&text).await[0].result, Ok(edge));
+        assert_eq!(proxy.apply(&text).await[0].result, Ok(edge));
     }
 }
 
@@ -362,11 +375,11 @@ async fn tcp_and_udp_listeners_can_share_a_port() {
         config("", "", &[server.address]),
         backend.address
     );
-    let mut rig = TestProxy::start(&both).await;
-    let edge = rig.address("edge");
-    assert_eq!(rig.address("web"), edge);
+    let mut proxy = TestProxy::start(&both).await;
+    let edge = proxy.address("edge");
+    assert_eq!(proxy.address("web"), edge);
     assert_eq!(exchange(&client(edge).await, "x").await, "udp:x");
-    assert_eq!(rig.get("/").await.text(), "tcp");
+    assert_eq!(proxy.get("/").await.text(), "tcp");
     // The two listeners can swap protocols.
     let swapped = both
         .replace("protocol: udp", "protocol: none")
@@ -375,13 +388,13 @@ async fn tcp_and_udp_listeners_can_share_a_port() {
         .replace("to: web", "to: other")
         .replace("to: dns", "to: web")
         .replace("to: other", "to: dns");
-    let outcomes = rig.apply(&swapped).await;
+    let outcomes = proxy.apply(&swapped).await;
     assert!(
-        outcomes.iter().all(|one| one.result == Ok(edge)),
+        outcomes.iter().all(|first| first.result == Ok(edge)),
         "{outcomes:?}"
     );
     assert_eq!(exchange(&client(edge).await, "x").await, "udp:x");
-    assert_eq!(rig.get("/").await.text(), "tcp");
+    assert_eq!(proxy.get("/").await.text(), "tcp");
 }
 
 #[tokio::test]
@@ -391,9 +404,9 @@ async fn ipv6_on_both_sides() {
     let edge = free.local_addr().unwrap();
     drop(free);
     let text = config("", "", &[server.address]).replace("EDGE", &edge.to_string());
-    let rig = TestProxy::start(&text).await;
+    let proxy = TestProxy::start(&text).await;
     assert_eq!(
-        exchange(&client(rig.address("edge")).await, "x").await,
+        exchange(&client(proxy.address("edge")).await, "x").await,
         "six:x"
     );
 }
@@ -409,13 +422,13 @@ async fn a_wildcard_listener_responds_from_the_destination_address() {
     let four = config("", "", &[server.address]).replace("EDGE", &format!("0.0.0.0:{port}"));
     let six =
         format!("---\nkind: Listener\nname: six\nbind: \"[::]:{port}\"\nprotocol: udp\nto: dns\n");
-    let _rig = TestProxy::start(&(four + &six)).await;
+    let _proxy = TestProxy::start(&(four + &six)).await;
     // One socket sends to several addresses, each of which is a separate session.
     let client = client(([127, 0, 0, 1], port).into()).await;
     for last in [1, 2, 3, 2] {
-        let asked = SocketAddr::from(([127, 0, 0, last], port));
-        client.connect(asked).await.unwrap();
-        assert_eq!(exchange(&client, "x").await, "a:x", "{asked}");
+        let destination = SocketAddr::from(([127, 0, 0, last], port));
+        client.connect(destination).await.unwrap();
+        assert_eq!(exchange(&client, "x").await, "a:x", "{destination}");
     }
     assert_eq!(server.clients(), 3);
     let client = self::client((std::net::Ipv6Addr::LOCALHOST, port).into()).await;

@@ -85,24 +85,24 @@ fn config(path: &Path, settings: &str) -> String {
 async fn forwards_requests_to_a_socket_and_reuses_the_connection() {
     let (_directory, path) = socket_directory();
     let server = Server::with_body(&path, "hi");
-    let rig = TestProxy::start(&config(&path, "connections: { tcp_keepalive: {} }")).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config(&path, "connections: { tcp_keepalive: {} }")).await;
+    let mut client = proxy.connect().await;
     for _ in 0..3 {
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "hi");
     }
     assert_eq!(server.connections.load(Ordering::Relaxed), 1);
-    eventually("three lines", || rig.log.lines().len() == 3).await;
-    let shown = format!("unix:{}", path.display());
-    assert_eq!(rig.log.lines()[0]["upstream"], *shown);
+    eventually("three lines", || proxy.log.lines().len() == 3).await;
+    let label = format!("unix:{}", path.display());
+    assert_eq!(proxy.log.lines()[0]["upstream"], *label);
 }
 
 #[tokio::test]
 async fn a_socket_without_a_server_is_a_connect_failure() {
     let (directory, path) = socket_directory();
-    let rig = TestProxy::start(&config(&path, "")).await;
+    let proxy = TestProxy::start(&config(&path, "")).await;
     let fails = async || {
-        let response = rig.get("/").await;
+        let response = proxy.get("/").await;
         assert_eq!(response.status, 503);
         let status = response.header("proxy-status")[0].to_owned();
         assert!(status.contains("error=connection_refused"), "{status}");
@@ -119,11 +119,12 @@ async fn a_socket_without_a_server_is_a_connect_failure() {
     std::fs::remove_file(&path).unwrap();
     drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
     fails().await;
-    rig.wait_for_metric("http_downstream_rq_flags_total", "\"UF\"", 3.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_flags_total", "\"UF\"", 3.0)
         .await;
     std::fs::remove_file(&path).unwrap();
     let _server = Server::with_body(&path, "hi");
-    assert_eq!(rig.get("/").await.text(), "hi");
+    assert_eq!(proxy.get("/").await.text(), "hi");
     drop(directory);
 }
 
@@ -136,11 +137,11 @@ async fn fails_over_from_a_socket_to_other_endpoints() {
         "endpoints: [",
         &format!("endpoints: [\"{}\", ", backend.address),
     );
-    let rig = TestProxy::start(&both).await;
+    let proxy = TestProxy::start(&both).await;
     for _ in 0..4 {
-        assert_eq!(rig.get("/").await.text(), "other");
+        assert_eq!(proxy.get("/").await.text(), "other");
     }
-    assert!(rig.metric("cluster_upstream_cx_connect_fail_total", "") >= 1.0);
+    assert!(proxy.metric("cluster_upstream_cx_connect_fail_total", "") >= 1.0);
 }
 
 #[tokio::test]
@@ -152,19 +153,19 @@ async fn relays_tcp_and_half_close_to_a_socket() {
         bytes.reverse();
         stream.write_all(&bytes).await.unwrap();
     });
-    let rig = TestProxy::start(&format!(
+    let proxy = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: db\n\
          ---\nkind: Cluster\nname: db\nendpoints: [\"unix:{}\"]\n",
         path.display()
     ))
     .await;
     let sent: Vec<u8> = (0..1_000_000_u32).map(|at| (at % 251) as u8).collect();
-    let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     stream.write_all(&sent).await.unwrap();
     stream.shutdown().await.unwrap();
     let mut received = Vec::new();
     let read = timeout(TIMEOUT, stream.read_to_end(&mut received)).await;
-    read.expect("an answer in time").unwrap();
+    read.expect("a response in time").unwrap();
     received.reverse();
     assert!(received == sent, "{} bytes", received.len());
 }
@@ -189,9 +190,9 @@ async fn tls_and_http2_work_over_a_socket() {
         "http: h2\ntls: {{ trusted_ca: {}, sni: app.example }}",
         ca.ca().display()
     );
-    let rig = TestProxy::start(&config(&path, &settings)).await;
+    let proxy = TestProxy::start(&config(&path, &settings)).await;
     for _ in 0..3 {
-        assert_eq!(rig.get("/").await.status, 204);
+        assert_eq!(proxy.get("/").await.status, 204);
     }
 }
 

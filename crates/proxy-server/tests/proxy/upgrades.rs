@@ -111,9 +111,9 @@ fn yaml(backend: &Backend, route: &str, cluster: &str) -> String {
 }
 
 /// The only line of the access log.
-async fn line(rig: &TestProxy) -> serde_json::Value {
-    eventually("a line", || rig.log.lines().len() == 1).await;
-    rig.log.lines().remove(0)
+async fn line(proxy: &TestProxy) -> serde_json::Value {
+    eventually("a line", || proxy.log.lines().len() == 1).await;
+    proxy.log.lines().remove(0)
 }
 
 async fn expect_bytes(client: &mut Client, expected: &[u8]) {
@@ -138,8 +138,8 @@ struct Http2Tunnel {
 impl Http2Tunnel {
     /// Sends an extended CONNECT for this protocol, or a plain one, and `early` before the
     /// response.
-    async fn new(rig: &TestProxy, protocol: Option<&'static str>, early: &'static str) -> Self {
-        let client = http2::Client::connect(rig.address("edge")).await;
+    async fn new(proxy: &TestProxy, protocol: Option<&'static str>, early: &'static str) -> Self {
+        let client = http2::Client::connect(proxy.address("edge")).await;
         let uri = protocol.map_or("a:443", |_| "http://a/chat");
         let mut request = Request::builder()
             .method("CONNECT")
@@ -160,8 +160,10 @@ impl Http2Tunnel {
         let (response, mut to) = send.send_request(request, false).unwrap();
         to.send_data(Bytes::from_static(early.as_bytes()), false)
             .unwrap();
-        let answer = timeout(TIMEOUT, response).await.expect("an answer in time");
-        let (parts, from) = answer.unwrap().into_parts();
+        let reply = timeout(TIMEOUT, response)
+            .await
+            .expect("a response in time");
+        let (parts, from) = reply.unwrap().into_parts();
         Self {
             response: Response::from_parts(parts, ()),
             to,
@@ -184,7 +186,7 @@ impl Http2Tunnel {
     /// Waits for the stream to be reset, and returns the error code.
     async fn reset_reason(mut self) -> Reason {
         let read = timeout(TIMEOUT, read_all(&mut self.from)).await;
-        let error = read.expect("an end in time").unwrap_err();
+        let error = read.expect("the end of the stream in time").unwrap_err();
         error.reason().unwrap()
     }
 }
@@ -207,7 +209,7 @@ async fn exchange(client: Client, sent: Bytes) -> Vec<u8> {
     });
     let mut got = Vec::new();
     let all = timeout(TIMEOUT, read.read_to_end(&mut got)).await;
-    all.expect("an end in time").unwrap();
+    all.expect("the end of the stream in time").unwrap();
     drop(sending.await.unwrap());
     got
 }
@@ -215,8 +217,8 @@ async fn exchange(client: Client, sent: Bytes) -> Vec<u8> {
 #[tokio::test]
 async fn tunnels_data_and_half_close_for_an_http1_client() {
     for (backend, cluster) in [(http1_echo().await, ""), (http2_echo().await, "http: h2")] {
-        let rig = start_proxy(&backend, WEBSOCKET, cluster).await;
-        let mut client = rig.connect().await;
+        let proxy = start_proxy(&backend, WEBSOCKET, cluster).await;
+        let mut client = proxy.connect().await;
         // Some data arrives together with the head.
         client.send(&format!("{UPGRADE_REQUEST}early")).await;
         let head = client.head().await.unwrap();
@@ -238,13 +240,15 @@ async fn tunnels_data_and_half_close_for_an_http1_client() {
         let large = pattern(1_000_000);
         let got = exchange(client, large.clone()).await;
         assert!(got.strip_suffix(b"bye") == Some(&large[..]));
-        let line = line(&rig).await;
+        let line = line(&proxy).await;
         let logged = (&line["status"], &line["flags"], &line["bytes_received"]);
         assert_eq!(logged, (&101.into(), &"-".into(), &1_000_005.into()));
         assert!(line["bytes_sent"].as_u64().unwrap() > 1_000_000);
-        rig.wait_for_metric("cluster_upstream_rq_active", "", 0.0)
+        proxy
+            .wait_for_metric("cluster_upstream_rq_active", "", 0.0)
             .await;
-        rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+        proxy
+            .wait_for_metric("http_downstream_rq_active", "", 0.0)
             .await;
     }
 }
@@ -252,21 +256,21 @@ async fn tunnels_data_and_half_close_for_an_http1_client() {
 #[tokio::test]
 async fn tunnels_data_and_half_close_for_an_http2_client() {
     for (backend, cluster) in [(http1_echo().await, ""), (http2_echo().await, "http: h2")] {
-        let rig = start_proxy(&backend, WEBSOCKET, cluster).await;
-        let mut asked = Http2Tunnel::new(&rig, Some("websocket"), "early").await;
-        assert_eq!(asked.response.status(), StatusCode::OK);
-        let headers = asked.response.headers();
+        let proxy = start_proxy(&backend, WEBSOCKET, cluster).await;
+        let mut tunnel = Http2Tunnel::new(&proxy, Some("websocket"), "early").await;
+        assert_eq!(tunnel.response.status(), StatusCode::OK);
+        let headers = tunnel.response.headers();
         assert_eq!(headers["sec-websocket-protocol"], "chat");
         for none in ["sec-websocket-accept", "upgrade", "connection"] {
             assert!(!headers.contains_key(none), "{headers:?}");
         }
-        asked.expect_bytes(b"helloearly").await;
+        tunnel.expect_bytes(b"helloearly").await;
         let large = pattern(1_000_000);
-        let sending = send_all(asked.to, large.clone(), None);
-        let (got, ()) = tokio::join!(timeout(TIMEOUT, read_all(&mut asked.from)), sending);
-        let (got, _) = got.expect("an end in time").unwrap();
+        let sending = send_all(tunnel.to, large.clone(), None);
+        let (got, ()) = tokio::join!(timeout(TIMEOUT, read_all(&mut tunnel.from)), sending);
+        let (got, _) = got.expect("the end of the stream in time").unwrap();
         assert!(got.strip_suffix(b"bye") == Some(&large[..]));
-        let line = line(&rig).await;
+        let line = line(&proxy).await;
         let logged = (&line["status"], &line["flags"], &line["bytes_received"]);
         assert_eq!(logged, (&200.into(), &"-".into(), &1_000_005.into()));
         assert_eq!(line["bytes_sent"], 1_000_013);
@@ -274,7 +278,8 @@ async fn tunnels_data_and_half_close_for_an_http2_client() {
             (&line["method"], &line["path"]),
             (&"GET".into(), &"/chat".into())
         );
-        rig.wait_for_metric("cluster_upstream_rq_active", "", 0.0)
+        proxy
+            .wait_for_metric("cluster_upstream_rq_active", "", 0.0)
             .await;
     }
 }
@@ -284,8 +289,8 @@ async fn a_route_rejects_an_upgrade_that_it_does_not_list() {
     let backend = Backend::with_body("x").await;
     let plain = start_proxy(&backend, "", "").await;
     let other = start_proxy(&backend, "upgrades: [other]", "").await;
-    for rig in [&plain, &other] {
-        let mut client = rig.connect().await;
+    for proxy in [&plain, &other] {
+        let mut client = proxy.connect().await;
         client.send(UPGRADE_REQUEST).await;
         let refused = client.response().await;
         assert_eq!(refused.status, 403);
@@ -294,12 +299,12 @@ async fn a_route_rejects_an_upgrade_that_it_does_not_list() {
             "this route does not take such upgrades (see upgrades)\n"
         );
         assert!(refused.head.contains("error=http_upgrade_failed"));
-        assert_eq!(line(rig).await["flags"], "DPE");
+        assert_eq!(line(proxy).await["flags"], "DPE");
     }
     // Over HTTP/2 an ordinary 2xx response would accept the upgrade.
     for protocol in ["websocket", "foreign"] {
-        let asked = Http2Tunnel::new(&plain, Some(protocol), "").await;
-        assert_eq!(asked.response.status(), StatusCode::FORBIDDEN);
+        let tunnel = Http2Tunnel::new(&plain, Some(protocol), "").await;
+        assert_eq!(tunnel.response.status(), StatusCode::FORBIDDEN);
     }
     assert!(backend.seen().is_empty());
     // Over HTTP/1.1, an unknown or incomplete upgrade is forwarded as an ordinary request.
@@ -318,12 +323,12 @@ async fn a_direct_response_never_accepts_an_http2_upgrade() {
     let yes = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
                ---\nkind: VirtualHost\nname: all\ndomains: [\"*\"]\n\
                routes: [{ respond: { status: 200, body: x } }]\n";
-    let rig = TestProxy::start(yes).await;
-    let asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
-    assert_eq!(asked.response.status(), StatusCode::FORBIDDEN);
-    let asked = Http2Tunnel::new(&rig, None, "").await;
-    assert_eq!(asked.response.status(), StatusCode::METHOD_NOT_ALLOWED);
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(yes).await;
+    let tunnel = Http2Tunnel::new(&proxy, Some("websocket"), "").await;
+    assert_eq!(tunnel.response.status(), StatusCode::FORBIDDEN);
+    let tunnel = Http2Tunnel::new(&proxy, None, "").await;
+    assert_eq!(tunnel.response.status(), StatusCode::METHOD_NOT_ALLOWED);
+    let mut client = proxy.connect().await;
     client.send(UPGRADE_REQUEST).await;
     assert_eq!(client.response().await.text(), "x");
 }
@@ -335,8 +340,8 @@ async fn an_upstream_may_decline_without_losing_the_next_request() {
         false => ok("no"),
     })
     .await;
-    let rig = start_proxy(&backend, WEBSOCKET, "").await;
-    let mut client = rig.connect().await;
+    let proxy = start_proxy(&backend, WEBSOCKET, "").await;
+    let mut client = proxy.connect().await;
     // The pipelined request is served as if no upgrade had been requested.
     client
         .send(&format!(
@@ -347,10 +352,13 @@ async fn an_upstream_may_decline_without_losing_the_next_request() {
     assert_eq!(client.response().await.text(), "gone");
     assert_eq!(backend.seen()[0].connection, backend.seen()[1].connection);
     // To an HTTP/2 client the same response would mean acceptance.
-    let asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
-    assert_eq!(asked.response.status(), StatusCode::BAD_GATEWAY);
-    let about = asked.response.headers()["proxy-status"].to_str().unwrap();
-    assert!(about.contains("http_upgrade_failed"), "{about}");
+    let tunnel = Http2Tunnel::new(&proxy, Some("websocket"), "").await;
+    assert_eq!(tunnel.response.status(), StatusCode::BAD_GATEWAY);
+    let proxy_status = tunnel.response.headers()["proxy-status"].to_str().unwrap();
+    assert!(
+        proxy_status.contains("http_upgrade_failed"),
+        "{proxy_status}"
+    );
 }
 
 #[tokio::test]
@@ -363,12 +371,12 @@ async fn an_http2_upstream_may_decline_or_lack_extended_connect() {
     };
     for (builder, status) in [(extended(), 418), (server::Builder::new(), 502)] {
         let backend = upstream(builder, declines).await;
-        let rig = start_proxy(&backend, WEBSOCKET, "http: h2").await;
-        let mut client = rig.connect().await;
+        let proxy = start_proxy(&backend, WEBSOCKET, "http: h2").await;
+        let mut client = proxy.connect().await;
         client.send(UPGRADE_REQUEST).await;
         assert_eq!(client.response().await.status, status);
-        let asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
-        assert_eq!(asked.response.status().as_u16(), status);
+        let tunnel = Http2Tunnel::new(&proxy, Some("websocket"), "").await;
+        assert_eq!(tunnel.response.status().as_u16(), status);
     }
 }
 
@@ -387,13 +395,13 @@ async fn rejects_a_101_that_does_not_match_the_request() {
         (format!("{switch}upgrade: websocket\r\n\r\n"), 101, 502),
     ] {
         let backend = Backend::http(move |_| response.clone().into_bytes()).await;
-        let rig = start_proxy(&backend, WEBSOCKET, "").await;
-        let mut client = rig.connect().await;
+        let proxy = start_proxy(&backend, WEBSOCKET, "").await;
+        let mut client = proxy.connect().await;
         client.send(UPGRADE_REQUEST).await;
         let head = client.head().await.unwrap();
         assert!(head.starts_with(&format!("HTTP/1.1 {old} ")), "{head}");
-        let asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
-        assert_eq!(asked.response.status().as_u16(), new);
+        let tunnel = Http2Tunnel::new(&proxy, Some("websocket"), "").await;
+        assert_eq!(tunnel.response.status().as_u16(), new);
     }
 }
 
@@ -411,8 +419,8 @@ async fn an_upgrade_request_may_have_a_body() {
         tokio::io::copy(&mut read, &mut write).await.unwrap();
     })
     .await;
-    let rig = start_proxy(&backend, "upgrades: [tcp]", "").await;
-    let mut client = rig.connect().await;
+    let proxy = start_proxy(&backend, "upgrades: [tcp]", "").await;
+    let mut client = proxy.connect().await;
     client
         .send(
             "POST /exec HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: TCP\r\n\
@@ -428,8 +436,8 @@ async fn an_upgrade_request_may_have_a_body() {
 #[tokio::test]
 async fn only_get_can_upgrade_to_an_http2_upstream() {
     let backend = http2_echo().await;
-    let rig = start_proxy(&backend, WEBSOCKET, "http: h2").await;
-    let mut client = rig.connect().await;
+    let proxy = start_proxy(&backend, WEBSOCKET, "http: h2").await;
+    let mut client = proxy.connect().await;
     client
         .send(&UPGRADE_REQUEST.replace("GET", "OPTIONS"))
         .await;
@@ -455,9 +463,9 @@ async fn an_upstream_that_upgrades_before_the_body_arrives_is_not_blamed() {
     })
     .await;
     let cluster = "panic_threshold: 0\noutlier: { consecutive_5xx: 1 }";
-    let rig = start_proxy(&backend, "upgrades: [tcp]", cluster).await;
+    let proxy = start_proxy(&backend, "upgrades: [tcp]", cluster).await;
     for _ in 0..4 {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         client
             .send(
                 "PUT /exec HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: tcp\r\n\
@@ -466,12 +474,15 @@ async fn an_upstream_that_upgrades_before_the_body_arrives_is_not_blamed() {
             .await;
         let refused = client.response().await;
         assert_eq!(refused.status, 502);
-        let why = refused.header("proxy-status").concat();
-        assert!(why.contains("http_upgrade_failed"), "{why}");
-        assert_eq!(rig.get("/").await.text(), "x");
+        let proxy_status = refused.header("proxy-status").concat();
+        assert!(
+            proxy_status.contains("http_upgrade_failed"),
+            "{proxy_status}"
+        );
+        assert_eq!(proxy.get("/").await.text(), "x");
     }
     // Another endpoint would not wait either, so there is no retry.
-    assert_eq!(rig.metric("cluster_upstream_rq_retry_total", ""), 0.0);
+    assert_eq!(proxy.metric("cluster_upstream_rq_retry_total", ""), 0.0);
 }
 
 /// An upstream that accepts the upgrade, and resets the connection when it receives `die`.
@@ -501,13 +512,13 @@ async fn an_upstream_reset_is_forwarded_to_the_client() {
     assert_eq!(line(&old).await["flags"], "UC");
 
     let new = start_proxy(&backend, WEBSOCKET, "").await;
-    let mut asked = Http2Tunnel::new(&new, Some("websocket"), "").await;
-    asked.expect_bytes(b"hello").await;
-    asked
+    let mut tunnel = Http2Tunnel::new(&new, Some("websocket"), "").await;
+    tunnel.expect_bytes(b"hello").await;
+    tunnel
         .to
         .send_data(Bytes::from_static(b"die"), false)
         .unwrap();
-    assert_eq!(asked.reset_reason().await, Reason::CANCEL);
+    assert_eq!(tunnel.reset_reason().await, Reason::CANCEL);
     assert_eq!(line(&new).await["flags"], "UC");
 }
 
@@ -519,10 +530,10 @@ async fn forwards_what_an_upstream_sends_before_it_stops_reading() {
         // Closing with unread data sends a reset.
     })
     .await;
-    let rig = start_proxy(&backend, "upgrades: [connect]", "").await;
+    let proxy = start_proxy(&backend, "upgrades: [connect]", "").await;
     // With the second size, the client has finished sending when the upstream closes.
     for sent in [10_000_000, 2_000].repeat(10) {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         client
             .send("CONNECT b:443 HTTP/1.1\r\nhost: b:443\r\n\r\n")
             .await;
@@ -534,13 +545,13 @@ async fn forwards_what_an_upstream_sends_before_it_stops_reading() {
         });
         let mut received = [0; 9];
         let all = timeout(TIMEOUT, read.read_exact(&mut received)).await;
-        all.expect("an answer in time").unwrap();
+        all.expect("a response in time").unwrap();
         assert_eq!(&received, b"too large");
         sending.abort();
 
-        let mut asked = Http2Tunnel::new(&rig, None, "").await;
-        asked.to.send_data(pattern(sent), false).unwrap();
-        asked.expect_bytes(b"too large").await;
+        let mut tunnel = Http2Tunnel::new(&proxy, None, "").await;
+        tunnel.to.send_data(pattern(sent), false).unwrap();
+        tunnel.expect_bytes(b"too large").await;
     }
 }
 
@@ -562,9 +573,12 @@ async fn an_upstream_that_ends_its_stream_early_closes_the_tunnel_cleanly() {
     assert_eq!(exchange(client, pattern(1_000_000)).await, b"too large");
 
     let new = start_proxy(&backend, WEBSOCKET, "http: h2").await;
-    let mut asked = Http2Tunnel::new(&new, Some("websocket"), "x").await;
-    let received = timeout(TIMEOUT, read_all(&mut asked.from)).await;
-    assert_eq!(received.expect("an end in time").unwrap().0, b"too large");
+    let mut tunnel = Http2Tunnel::new(&new, Some("websocket"), "x").await;
+    let received = timeout(TIMEOUT, read_all(&mut tunnel.from)).await;
+    assert_eq!(
+        received.expect("the end of the stream in time").unwrap().0,
+        b"too large"
+    );
 }
 
 #[tokio::test]
@@ -586,27 +600,27 @@ async fn forwards_what_an_upstream_sends_before_a_reset() {
         }
     })
     .await;
-    let rig = start_proxy(&backend, WEBSOCKET, "http: h2").await;
-    let mut client = rig.connect().await;
+    let proxy = start_proxy(&backend, WEBSOCKET, "http: h2").await;
+    let mut client = proxy.connect().await;
     client.send(UPGRADE_REQUEST).await;
     client.head().await.unwrap();
     expect_bytes(&mut client, b"too late").await;
     assert!(!client.is_closed_cleanly().await);
-    let mut asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
-    asked.expect_bytes(b"too late").await;
-    assert_eq!(asked.reset_reason().await, Reason::CANCEL);
+    let mut tunnel = Http2Tunnel::new(&proxy, Some("websocket"), "").await;
+    tunnel.expect_bytes(b"too late").await;
+    assert_eq!(tunnel.reset_reason().await, Reason::CANCEL);
 }
 
 #[tokio::test]
 async fn a_client_reset_closes_the_upstream() {
-    let (told, mut ends) = mpsc::channel(4);
+    let (sender, mut ends) = mpsc::channel(4);
     let backend = Backend::raw(move |mut stream, _| {
-        let told = told.clone();
+        let sender = sender.clone();
         async move {
             accept_upgrade(&mut stream).await;
             let mut rest = Vec::new();
             let _ = stream.read_to_end(&mut rest).await;
-            told.send(rest).await.unwrap();
+            sender.send(rest).await.unwrap();
         }
     })
     .await;
@@ -624,9 +638,9 @@ async fn a_client_reset_closes_the_upstream() {
     assert_eq!(line(&old).await["flags"], "DC");
 
     let new = start_proxy(&backend, WEBSOCKET, "").await;
-    let mut asked = Http2Tunnel::new(&new, Some("websocket"), "y").await;
-    asked.expect_bytes(b"hello").await;
-    asked.to.send_reset(Reason::CANCEL);
+    let mut tunnel = Http2Tunnel::new(&new, Some("websocket"), "y").await;
+    tunnel.expect_bytes(b"hello").await;
+    tunnel.to.send_reset(Reason::CANCEL);
     ends.recv().await.unwrap();
     assert_eq!(line(&new).await["flags"], "DR");
     new.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
@@ -639,8 +653,8 @@ async fn a_tunnel_ends_at_its_idle_timeout_or_maximum_duration() {
         let backend = http1_echo().await;
         // The route's timeout covers only the handshake.
         let route = format!("{WEBSOCKET}\n    timeout: 10s\n    {limit}");
-        let rig = start_proxy(&backend, &route, "").await;
-        let mut client = rig.connect().await;
+        let proxy = start_proxy(&backend, &route, "").await;
+        let mut client = proxy.connect().await;
         client.send(UPGRADE_REQUEST).await;
         client.head().await.unwrap();
         expect_bytes(&mut client, b"hello").await;
@@ -650,8 +664,9 @@ async fn a_tunnel_ends_at_its_idle_timeout_or_maximum_duration() {
         } else {
             "UMSDR"
         };
-        assert_eq!(line(&rig).await["flags"], flag);
-        rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+        assert_eq!(line(&proxy).await["flags"], flag);
+        proxy
+            .wait_for_metric("cluster_upstream_cx_active", "", 0.0)
             .await;
     }
 }
@@ -660,8 +675,8 @@ async fn a_tunnel_ends_at_its_idle_timeout_or_maximum_duration() {
 async fn the_route_timeout_does_not_apply_after_the_upgrade() {
     let backend = http1_echo().await;
     let route = format!("{WEBSOCKET}\n    timeout: 50ms");
-    let rig = start_proxy(&backend, &route, "").await;
-    let mut client = rig.connect().await;
+    let proxy = start_proxy(&backend, &route, "").await;
+    let mut client = proxy.connect().await;
     client.send(UPGRADE_REQUEST).await;
     client.head().await.unwrap();
     expect_bytes(&mut client, b"hello").await;
@@ -674,11 +689,11 @@ async fn the_route_timeout_does_not_apply_after_the_upgrade() {
 async fn tunnels_count_against_an_explicit_connection_limit() {
     let backend = http1_echo().await;
     let cluster = "limits: { connections: 1 }\nconnect_timeout: 20ms";
-    let rig = start_proxy(&backend, WEBSOCKET, cluster).await;
-    let mut first = rig.connect().await;
+    let proxy = start_proxy(&backend, WEBSOCKET, cluster).await;
+    let mut first = proxy.connect().await;
     first.send(UPGRADE_REQUEST).await;
     first.head().await.unwrap();
-    let mut second = rig.connect().await;
+    let mut second = proxy.connect().await;
     second.send(UPGRADE_REQUEST).await;
     let refused = second.response().await;
     assert_eq!(refused.status, 503);
@@ -688,7 +703,8 @@ async fn tunnels_count_against_an_explicit_connection_limit() {
         refused.head
     );
     drop(first);
-    rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_active", "", 0.0)
         .await;
     second.send(UPGRADE_REQUEST).await;
     assert!(second.head().await.unwrap().starts_with("HTTP/1.1 101 "));
@@ -697,47 +713,51 @@ async fn tunnels_count_against_an_explicit_connection_limit() {
 #[tokio::test]
 async fn a_tunnel_survives_config_changes_and_drains_with_its_route() {
     let backend = http1_echo().await;
-    let mut rig = start_proxy(&backend, WEBSOCKET, "").await;
-    let mut client = rig.connect().await;
+    let mut proxy = start_proxy(&backend, WEBSOCKET, "").await;
+    let mut client = proxy.connect().await;
     client.send(UPGRADE_REQUEST).await;
     client.head().await.unwrap();
     expect_bytes(&mut client, b"hello").await;
-    let mut asked = Http2Tunnel::new(&rig, Some("websocket"), "").await;
-    asked.expect_bytes(b"hello").await;
+    let mut tunnel = Http2Tunnel::new(&proxy, Some("websocket"), "").await;
+    tunnel.expect_bytes(b"hello").await;
     // The endpoint and the timeout change, but the route still leads to the cluster.
     let elsewhere = Backend::with_body("x").await;
     let changed = yaml(&elsewhere, &format!("{WEBSOCKET}\n    timeout: 1s"), "");
-    rig.apply(&format!("{changed}drain_timeout: 20ms\n")).await;
+    proxy
+        .apply(&format!("{changed}drain_timeout: 20ms\n"))
+        .await;
     client.send("still").await;
     expect_bytes(&mut client, b"still").await;
     // Now the route no longer allows the upgrade.
     let changed = yaml(&elsewhere, "", "");
-    rig.apply(&format!("{changed}drain_timeout: 20ms\n")).await;
+    proxy
+        .apply(&format!("{changed}drain_timeout: 20ms\n"))
+        .await;
     assert!(client.is_closed().await);
-    assert_eq!(asked.reset_reason().await, Reason::CANCEL);
-    eventually("two lines", || rig.log.lines().len() == 2).await;
-    for line in rig.log.lines() {
+    assert_eq!(tunnel.reset_reason().await, Reason::CANCEL);
+    eventually("two lines", || proxy.log.lines().len() == 2).await;
+    for line in proxy.log.lines() {
         assert_eq!(line["flags"], "LC", "{line}");
         assert_eq!(line["details"], "no route leads there any more");
     }
     // The listener keeps serving other clients.
-    assert_eq!(rig.get("/").await.text(), "x");
+    assert_eq!(proxy.get("/").await.text(), "x");
 }
 
 #[tokio::test]
 async fn a_tunnel_ends_at_its_listeners_drain_deadline() {
     let backend = http1_echo().await;
-    let mut rig = start_proxy(&backend, WEBSOCKET, "").await;
-    let mut client = rig.connect().await;
+    let mut proxy = start_proxy(&backend, WEBSOCKET, "").await;
+    let mut client = proxy.connect().await;
     client.send(UPGRADE_REQUEST).await;
     client.head().await.unwrap();
     expect_bytes(&mut client, b"hello").await;
     let drain = "kind: Defaults\nname: default\naccess_log: json\ndrain_timeout: 200ms\n";
-    rig.apply(drain).await;
+    proxy.apply(drain).await;
     client.send("still").await;
     expect_bytes(&mut client, b"still").await;
     assert!(client.is_closed().await);
-    let line = line(&rig).await;
+    let line = line(&proxy).await;
     assert_eq!(
         (&line["flags"], &line["status"]),
         (&"LC".into(), &101.into())
@@ -761,8 +781,8 @@ async fn connect_reaches_an_endpoint_whatever_its_authority() {
     // The cluster's HTTP version is irrelevant, because the tunnel is plain TCP.
     for cluster in ["", "http: h2"] {
         let backend = tcp_echo().await;
-        let rig = start_proxy(&backend, "upgrades: [connect]", cluster).await;
-        let mut client = rig.connect().await;
+        let proxy = start_proxy(&backend, "upgrades: [connect]", cluster).await;
+        let mut client = proxy.connect().await;
         client
             .send("CONNECT b:443 HTTP/1.1\r\nhost: b:443\r\n\r\nearly")
             .await;
@@ -770,7 +790,7 @@ async fn connect_reaches_an_endpoint_whatever_its_authority() {
         expect_bytes(&mut client, b"early").await;
         let got = exchange(client, pattern(100_000)).await;
         assert!(got.strip_suffix(b"bye") == Some(&pattern(100_000)[..]));
-        let line = line(&rig).await;
+        let line = line(&proxy).await;
         assert_eq!(
             (&line["status"], &line["flags"]),
             (&200.into(), &"-".into())
@@ -780,15 +800,16 @@ async fn connect_reaches_an_endpoint_whatever_its_authority() {
             (&"CONNECT".into(), &100_005.into())
         );
 
-        let mut asked = Http2Tunnel::new(&rig, None, "early").await;
-        assert_eq!(asked.response.status(), StatusCode::OK);
-        assert_eq!(asked.response.version(), Version::HTTP_2);
-        asked.expect_bytes(b"early").await;
-        let sending = send_all(asked.to, pattern(100_000), None);
-        let (got, ()) = tokio::join!(timeout(TIMEOUT, read_all(&mut asked.from)), sending);
+        let mut tunnel = Http2Tunnel::new(&proxy, None, "early").await;
+        assert_eq!(tunnel.response.status(), StatusCode::OK);
+        assert_eq!(tunnel.response.version(), Version::HTTP_2);
+        tunnel.expect_bytes(b"early").await;
+        let sending = send_all(tunnel.to, pattern(100_000), None);
+        let (got, ()) = tokio::join!(timeout(TIMEOUT, read_all(&mut tunnel.from)), sending);
         assert!(got.unwrap().unwrap().0.strip_suffix(b"bye") == Some(&pattern(100_000)[..]));
         // No upstream connection is left open.
-        rig.wait_for_metric("cluster_upstream_cx_active", "", 0.0)
+        proxy
+            .wait_for_metric("cluster_upstream_cx_active", "", 0.0)
             .await;
     }
 }
@@ -798,7 +819,7 @@ async fn connect_needs_a_route_and_a_valid_authority() {
     let backend = tcp_echo().await;
     let off = start_proxy(&backend, WEBSOCKET, "").await;
     let on = start_proxy(&backend, "upgrades: [connect]", "").await;
-    for (rig, target, status) in [
+    for (proxy, target, status) in [
         (&off, "b:443", 405),
         (&on, "b", 400),
         (&on, "b:0", 400),
@@ -808,7 +829,7 @@ async fn connect_needs_a_route_and_a_valid_authority() {
         (&on, "http://b:443/", 400),
         (&on, "u@b:443", 400),
     ] {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         let next = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
         client
             .send(&format!(
@@ -821,8 +842,8 @@ async fn connect_needs_a_route_and_a_valid_authority() {
         assert_eq!(refused.header("connection"), ["close"]);
         assert!(client.is_closed().await);
     }
-    let asked = Http2Tunnel::new(&off, None, "").await;
-    assert_eq!(asked.response.status(), StatusCode::METHOD_NOT_ALLOWED);
+    let tunnel = Http2Tunnel::new(&off, None, "").await;
+    assert_eq!(tunnel.response.status(), StatusCode::METHOD_NOT_ALLOWED);
 }
 
 #[tokio::test]
@@ -830,8 +851,8 @@ async fn connect_reports_an_unreachable_endpoint() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = closed.local_addr().unwrap();
     drop(closed);
-    let rig = TestProxy::start(&config("upgrades: [connect]", "", &[address])).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config("upgrades: [connect]", "", &[address])).await;
+    let mut client = proxy.connect().await;
     client
         .send("CONNECT b:443 HTTP/1.1\r\nhost: b:443\r\n\r\nGET / HTTP/1.1\r\n")
         .await;
@@ -839,9 +860,10 @@ async fn connect_reports_an_unreachable_endpoint() {
     assert_eq!(refused.status, 503);
     assert_eq!(refused.header("connection"), ["close"]);
     assert!(client.is_closed().await);
-    let asked = Http2Tunnel::new(&rig, None, "").await;
-    assert_eq!(asked.response.status(), StatusCode::SERVICE_UNAVAILABLE);
-    rig.wait_for_metric("cluster_upstream_rq_retry_total", "", 4.0)
+    let tunnel = Http2Tunnel::new(&proxy, None, "").await;
+    assert_eq!(tunnel.response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    proxy
+        .wait_for_metric("cluster_upstream_rq_retry_total", "", 4.0)
         .await;
 }
 
@@ -855,10 +877,10 @@ async fn a_broken_connect_tunnel_is_reset_with_connect_error() {
             .unwrap();
     })
     .await;
-    let rig = start_proxy(&backend, "upgrades: [connect]", "").await;
-    let asked = Http2Tunnel::new(&rig, None, "die").await;
-    assert_eq!(asked.reset_reason().await, Reason::CONNECT_ERROR);
-    assert_eq!(line(&rig).await["flags"], "UC");
+    let proxy = start_proxy(&backend, "upgrades: [connect]", "").await;
+    let tunnel = Http2Tunnel::new(&proxy, None, "die").await;
+    assert_eq!(tunnel.reset_reason().await, Reason::CONNECT_ERROR);
+    assert_eq!(line(&proxy).await["flags"], "UC");
 }
 
 #[tokio::test]
@@ -876,8 +898,8 @@ async fn header_edits_apply_to_upgrades() {
         "{WEBSOCKET}\n    headers: {{ request: {{ set: {{ x-in: \"1\" }} }}, \
          response: {{ set: {{ x-out: \"2\" }}, remove: [server] }} }}"
     );
-    let rig = start_proxy(&backend, &route, "").await;
-    let mut client = rig.connect().await;
+    let proxy = start_proxy(&backend, &route, "").await;
+    let mut client = proxy.connect().await;
     client.send(UPGRADE_REQUEST).await;
     let head = client.head().await.unwrap();
     assert!(
@@ -909,21 +931,21 @@ async fn the_websocket_example_works() {
             &live.address.to_string(),
         )
         .replace("10.0.0.9:5432", &db.address.to_string());
-    let rig = TestProxy::start(&config).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&config).await;
+    let mut client = proxy.connect().await;
     let request = UPGRADE_REQUEST.replace("/chat", "/live/chat");
     client
         .send(&request.replace("host: a", "host: shop.example.com"))
         .await;
     assert!(client.head().await.unwrap().starts_with("HTTP/1.1 101 "));
     expect_bytes(&mut client, b"hello").await;
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     let request = "CONNECT db.example.com:5432 HTTP/1.1\r\nhost: db.example.com:5432\r\n\r\nquery";
     client.send(request).await;
     assert!(client.head().await.unwrap().starts_with("HTTP/1.1 200 "));
     expect_bytes(&mut client, b"query").await;
     // Ordinary requests for that host match no route.
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     client
         .send("GET / HTTP/1.1\r\nhost: db.example.com:5432\r\n\r\n")
         .await;

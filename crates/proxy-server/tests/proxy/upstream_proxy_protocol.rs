@@ -83,9 +83,9 @@ async fn an_upstream_connection_carries_one_clients_address_and_serves_only_that
         let headers = Headers::default();
         let backend = headers.active().await;
         let cluster = format!("proxy_protocol: {version}");
-        let rig = TestProxy::start(&config("", &cluster, &[backend.address])).await;
-        let edge = rig.address("edge");
-        let mut clients = [rig.connect().await, rig.connect().await];
+        let proxy = TestProxy::start(&config("", &cluster, &[backend.address])).await;
+        let edge = proxy.address("edge");
+        let mut clients = [proxy.connect().await, proxy.connect().await];
         for _ in 0..3 {
             for client in &mut clients {
                 client.send(GET).await;
@@ -98,11 +98,11 @@ async fn an_upstream_connection_carries_one_clients_address_and_serves_only_that
         assert_eq!(used, [0, 1, 0, 1, 0, 1]);
         // An HTTP/2 client also gets its own upstream connection.
         let stream = TcpStream::connect(edge).await.unwrap();
-        let told = line(&stream, edge);
+        let header_line = line(&stream, edge);
         let client = http2::Client::on(stream).await;
         assert_eq!(client.get("/").await.text(), "hi");
         assert_eq!(client.get("/").await.text(), "hi");
-        assert_eq!(headers.all()[2..], [told]);
+        assert_eq!(headers.all()[2..], [header_line]);
     }
 }
 
@@ -117,8 +117,8 @@ async fn forwards_the_address_from_a_downstream_proxy_header() {
     let text = config("", "proxy_protocol: v1", &[backend.address])
         .replace("protocol: http", "protocol: http\nproxy_protocol: optional")
         .replace("EDGE", &everywhere.to_string());
-    let rig = TestProxy::start(&text).await;
-    assert_eq!(rig.address("edge"), everywhere);
+    let proxy = TestProxy::start(&text).await;
+    assert_eq!(proxy.address("edge"), everywhere);
     let local = SocketAddr::from(([127, 0, 0, 1], everywhere.port()));
     let mut client = Client::connect(local).await;
     client
@@ -149,9 +149,9 @@ async fn the_header_is_sent_immediately_and_before_tls() {
     let headers = Headers::default();
     let received = headers.clone();
     let backend = Backend::raw(move |mut stream, _| {
-        let (heard, acceptor) = (received.clone(), acceptor.clone());
+        let (recorded, acceptor) = (received.clone(), acceptor.clone());
         async move {
-            if heard.read(&mut stream).await.is_some() {
+            if recorded.read(&mut stream).await.is_some() {
                 let mut stream = acceptor.accept(stream).await.unwrap();
                 stream.write_all(b"welcome").await.unwrap();
                 let _ = stream.read(&mut [0]).await;
@@ -159,7 +159,7 @@ async fn the_header_is_sent_immediately_and_before_tls() {
         }
     })
     .await;
-    let rig = TestProxy::start(&format!(
+    let proxy = TestProxy::start(&format!(
         "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: tcp\nto: db\n\
          ---\nkind: Cluster\nname: db\nendpoints: [\"{}\"]\nproxy_protocol: v2\n\
          tls: {{ trusted_ca: {}, sni: db.example }}\n",
@@ -167,12 +167,12 @@ async fn the_header_is_sent_immediately_and_before_tls() {
         ca.ca().display()
     ))
     .await;
-    let mut stream = TcpStream::connect(rig.address("edge")).await.unwrap();
+    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
     let mut greeting = [0; 7];
     let read = timeout(TIMEOUT, stream.read_exact(&mut greeting)).await;
     read.expect("a greeting in time").unwrap();
     assert_eq!(&greeting, b"welcome");
-    assert_eq!(headers.all(), [line(&stream, rig.address("edge"))]);
+    assert_eq!(headers.all(), [line(&stream, proxy.address("edge"))]);
 }
 
 #[tokio::test]
@@ -180,15 +180,15 @@ async fn changing_proxy_protocol_discards_pooled_connections() {
     let headers = Headers::default();
     let backend = headers.active().await;
     let with_header = config("", "proxy_protocol: v1", &[backend.address]);
-    let mut rig = TestProxy::start(&with_header).await;
-    let mut client = rig.connect().await;
+    let mut proxy = TestProxy::start(&with_header).await;
+    let mut client = proxy.connect().await;
     for text in [
         &with_header,
         &with_header,
         &config("", "", &[backend.address]),
         &with_header,
     ] {
-        rig.apply(text).await;
+        proxy.apply(text).await;
         client.send(GET).await;
         assert_eq!(client.response().await.text(), "hi");
     }

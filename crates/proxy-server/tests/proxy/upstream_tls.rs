@@ -41,14 +41,15 @@ async fn connects_with_tls_and_reuses_the_connection() {
     let own = ca.issue("own", &["api.example"]);
     let backend = tls_upstream(ca.server(&own, false)).await;
     let settings = format!("{}, sni: api.example", trusting(&ca));
-    let rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
-    let mut client = rig.connect().await;
+    let proxy = TestProxy::start(&tls_cluster(&settings, &backend)).await;
+    let mut client = proxy.connect().await;
     for _ in 0..3 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert_eq!(client.response().await.text(), "hi");
     }
     assert!(backend.seen().iter().all(|seen| seen.connection == 0));
-    rig.wait_for_metric("cluster_upstream_cx_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_total", "", 1.0)
         .await;
     // The header reports the downstream scheme, not the upstream one.
     assert_eq!(backend.seen()[0].header("x-forwarded-proto"), ["http"]);
@@ -60,7 +61,7 @@ async fn an_endpoint_that_fails_verification_gets_no_request() {
     let own = ca.issue("own", &["api.example", "spiffe://mesh/api"]);
     let backend = tls_upstream(ca.server(&own, false)).await;
     let trusting_ca = trusting(&ca);
-    let mut rig = TestProxy::start(&tls_cluster(&trusting_ca, &backend)).await;
+    let mut proxy = TestProxy::start(&tls_cluster(&trusting_ca, &backend)).await;
     for (settings, status, cause) in [
         // Without a server name, the certificate must contain the IP address.
         (trusting_ca.clone(), 503, "another name"),
@@ -90,30 +91,31 @@ async fn an_endpoint_that_fails_verification_gets_no_request() {
             "",
         ),
     ] {
-        rig.apply(&tls_cluster(&settings, &backend)).await;
-        let response = rig.get("/").await;
+        proxy.apply(&tls_cluster(&settings, &backend)).await;
+        let response = proxy.get("/").await;
         assert_eq!(response.status, status, "{settings}");
         if status == 503 {
-            let why = response.header("proxy-status").concat();
+            let proxy_status = response.header("proxy-status").concat();
             assert!(
-                why.contains("tls_certificate_error") && why.contains(cause),
-                "{why}"
+                proxy_status.contains("tls_certificate_error") && proxy_status.contains(cause),
+                "{proxy_status}"
             );
         }
     }
     let expired = ca.issue_expired("expired", &["api.example"]);
     let backend = tls_upstream(ca.server(&expired, false)).await;
-    rig.apply(&tls_cluster(
-        &format!("{trusting_ca}, sni: api.example"),
-        &backend,
-    ))
-    .await;
-    let response = rig.get("/").await;
-    let why = response.header("proxy-status").concat();
-    assert!(why.contains("not valid now"), "{why}");
+    proxy
+        .apply(&tls_cluster(
+            &format!("{trusting_ca}, sni: api.example"),
+            &backend,
+        ))
+        .await;
+    let response = proxy.get("/").await;
+    let proxy_status = response.header("proxy-status").concat();
+    assert!(proxy_status.contains("not valid now"), "{proxy_status}");
     eventually("all five to be counted", || {
-        rig.metric("cluster_ssl_connection_error_total", "") >= 5.0
-            && rig.metric("http_downstream_rq_flags_total", "\"UF\"") == 5.0
+        proxy.metric("cluster_ssl_connection_error_total", "") >= 5.0
+            && proxy.metric("http_downstream_rq_flags_total", "\"UF\"") == 5.0
     })
     .await;
 }
@@ -124,13 +126,16 @@ async fn an_endpoint_below_the_minimum_version_gets_no_request() {
     let own = ca.issue("own", &["api.example"]);
     let backend = tls_upstream(ca.tls12_server(&own)).await;
     let settings = format!("{}, sni: api.example", trusting(&ca));
-    let mut rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
-    assert_eq!(rig.get("/").await.text(), "hi");
+    let mut proxy = TestProxy::start(&tls_cluster(&settings, &backend)).await;
+    assert_eq!(proxy.get("/").await.text(), "hi");
     let settings = format!("{settings}, minimum_version: TLSv1_3");
-    rig.apply(&tls_cluster(&settings, &backend)).await;
-    let refused = rig.get("/").await;
-    let why = refused.header("proxy-status").concat();
-    assert!(refused.status == 503 && why.contains("tls_"), "{why}");
+    proxy.apply(&tls_cluster(&settings, &backend)).await;
+    let refused = proxy.get("/").await;
+    let proxy_status = refused.header("proxy-status").concat();
+    assert!(
+        refused.status == 503 && proxy_status.contains("tls_"),
+        "{proxy_status}"
+    );
     assert_eq!(backend.seen().len(), 1);
 }
 
@@ -144,16 +149,16 @@ async fn a_plaintext_endpoint_is_reported_as_a_tls_error() {
         let _ = stream.write_all(b"HTTP/1.1 400 What\r\n\r\n").await;
     })
     .await;
-    let mut rig = TestProxy::start(&tls_cluster(&trusting(&ca), &plain)).await;
-    let response = rig.get("/").await;
-    let why = response.header("proxy-status").concat();
+    let mut proxy = TestProxy::start(&tls_cluster(&trusting(&ca), &plain)).await;
+    let response = proxy.get("/").await;
+    let proxy_status = response.header("proxy-status").concat();
     assert!(
-        response.status == 503 && why.contains("tls_protocol_error"),
-        "{why}"
+        response.status == 503 && proxy_status.contains("tls_protocol_error"),
+        "{proxy_status}"
     );
     // Removing `tls` from the cluster leaves nothing of the old settings.
-    rig.apply(&config("", "", &[backend.address])).await;
-    assert_eq!(rig.get("/").await.text(), "hi");
+    proxy.apply(&config("", "", &[backend.address])).await;
+    assert_eq!(proxy.get("/").await.text(), "hi");
 }
 
 #[tokio::test]
@@ -163,13 +168,13 @@ async fn presents_a_client_certificate() {
     let client = ca.issue("client", &["skein.example"]);
     let backend = tls_upstream(ca.server(&own, true)).await;
     let settings = format!("{}, sni: api.example", trusting(&ca));
-    let mut rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
-    let refused = rig.get("/").await;
+    let mut proxy = TestProxy::start(&tls_cluster(&settings, &backend)).await;
+    let refused = proxy.get("/").await;
     assert!(matches!(refused.status, 502 | 503), "{}", refused.head);
     let settings = format!("{settings}, certificate: {}", client.yaml());
-    rig.apply(&tls_cluster(&settings, &backend)).await;
-    assert_eq!(rig.get("/").await.text(), "hi");
-    let left = rig.metric("cluster_ssl_certificate_expires_in_seconds", "client.crt");
+    proxy.apply(&tls_cluster(&settings, &backend)).await;
+    assert_eq!(proxy.get("/").await.text(), "hi");
+    let left = proxy.metric("cluster_ssl_certificate_expires_in_seconds", "client.crt");
     assert!(left > 86_400.0, "{left}");
 }
 
@@ -180,11 +185,14 @@ async fn uses_files_as_soon_as_they_appear() {
     let backend = tls_upstream(ca.server(&own, false)).await;
     let late = ca.path().join("late.pem");
     let settings = format!("trusted_ca: {}, sni: api.example", late.display());
-    let rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
-    let response = rig.get("/").await;
+    let proxy = TestProxy::start(&tls_cluster(&settings, &backend)).await;
+    let response = proxy.get("/").await;
     assert_eq!(response.status, 503, "{}", response.head);
-    rig.wait_for_metric("cluster_ssl_refused", "", 1.0).await;
-    let errors = rig.server.cluster_errors();
+    proxy
+        .wait_for_metric("cluster_ssl_load_failed", "", 1.0)
+        .await;
+    assert_eq!(proxy.metric("cluster_ssl_refused", ""), 1.0);
+    let errors = proxy.server.cluster_errors();
     let error = errors.borrow()[0].clone();
     assert_eq!(&*error.name.name, "web");
     assert!(
@@ -194,7 +202,7 @@ async fn uses_files_as_soon_as_they_appear() {
     std::fs::copy(ca.ca(), &late).unwrap();
     eventually("the error to clear", || errors.borrow().is_empty()).await;
     let deadline = tokio::time::Instant::now() + TIMEOUT;
-    while rig.get("/").await.status != 200 {
+    while proxy.get("/").await.status != 200 {
         assert!(
             tokio::time::Instant::now() < deadline,
             "the file is never read"
@@ -222,9 +230,9 @@ async fn sessions_with_an_upstream_are_resumed() {
     let response = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
     let backend = Backend::http_over(open, |_| response.to_vec()).await;
     let settings = format!("{}, sni: api.example", trusting(&ca));
-    let rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
+    let proxy = TestProxy::start(&tls_cluster(&settings, &backend)).await;
     for _ in 0..4 {
-        assert_eq!(rig.get("/").await.status, 200);
+        assert_eq!(proxy.get("/").await.status, 200);
     }
     assert_eq!(resumed.load(Ordering::Relaxed), 3);
 }
@@ -252,9 +260,9 @@ async fn closing_abruptly(ca: &Authority, response: String, raw: &'static [u8]) 
 async fn a_response_without_a_length_may_end_without_close_notify() {
     let (ca, body) = (Authority::new(), "0123456789".repeat(100_000));
     let backend = closing_abruptly(&ca, format!("HTTP/1.0 200 OK\r\n\r\n{body}"), b"").await;
-    let rig = TestProxy::start(&tls_cluster(&trusting(&ca), &backend)).await;
-    assert!(rig.get("/").await.text() == body);
-    let client = crate::http2::Client::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&tls_cluster(&trusting(&ca), &backend)).await;
+    assert!(proxy.get("/").await.text() == body);
+    let client = crate::http2::Client::connect(proxy.address("edge")).await;
     assert!(client.get("/").await.text() == body);
 }
 
@@ -268,11 +276,12 @@ async fn a_truncated_response_is_not_forwarded_as_complete() {
     ] {
         let ca = Authority::new();
         let backend = closing_abruptly(&ca, format!("HTTP/1.1 200 OK\r\n{rest}"), raw).await;
-        let rig = TestProxy::start(&tls_cluster(&trusting(&ca), &backend)).await;
-        let mut client = rig.connect().await;
+        let proxy = TestProxy::start(&tls_cluster(&trusting(&ca), &backend)).await;
+        let mut client = proxy.connect().await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert!(client.try_response().await.is_none(), "{rest}");
-        rig.wait_for_metric("http_downstream_rq_flags_total", "\"UC\"", 1.0)
+        proxy
+            .wait_for_metric("http_downstream_rq_flags_total", "\"UC\"", 1.0)
             .await;
     }
 }
@@ -291,18 +300,18 @@ async fn a_pinned_certificate_is_trusted_without_a_ca_or_a_name() {
         .collect();
     let settings = format!("pinned_sha256: ['{}']", pin.join(":"));
     let pinned = tls_upstream(ca.server(&own, false)).await;
-    let mut rig = TestProxy::start(&tls_cluster(&settings, &pinned)).await;
-    assert_eq!(rig.get("/").await.text(), "hi");
+    let mut proxy = TestProxy::start(&tls_cluster(&settings, &pinned)).await;
+    assert_eq!(proxy.get("/").await.text(), "hi");
     let probed = format!("tls: {{ {settings} }}\nprobe: {{ http: /, every: 50ms }}");
     wait_for_verdict(Verdict::Healthy, &probed, &pinned).await;
 
     let other = tls_upstream(ca.server(&ca.issue("other", &["127.0.0.1"]), false)).await;
-    rig.apply(&tls_cluster(&settings, &other)).await;
-    let refused = rig.get("/").await;
-    let why = refused.header("proxy-status").concat();
+    proxy.apply(&tls_cluster(&settings, &other)).await;
+    let refused = proxy.get("/").await;
+    let proxy_status = refused.header("proxy-status").concat();
     assert!(
-        refused.status == 503 && why.contains("tls_certificate_error"),
-        "{why}"
+        refused.status == 503 && proxy_status.contains("tls_certificate_error"),
+        "{proxy_status}"
     );
     assert!(other.seen().is_empty());
 }
@@ -313,8 +322,8 @@ async fn an_unusable_file_is_reported_while_the_previous_settings_serve() {
     let own = ca.issue("own", &["127.0.0.1"]);
     let backend = tls_upstream(ca.server(&own, false)).await;
     let good = tls_cluster(&trusting(&ca), &backend);
-    let mut rig = TestProxy::start(&good).await;
-    let errors = rig.server.cluster_errors();
+    let mut proxy = TestProxy::start(&good).await;
+    let errors = proxy.server.cluster_errors();
     let der = ca.path().join("ca.der");
     std::fs::write(&der, &own.read().0[0]).unwrap();
     let mismatched = Pair {
@@ -334,18 +343,19 @@ async fn an_unusable_file_is_reported_while_the_previous_settings_serve() {
         ),
     ] {
         assert!(errors.borrow().is_empty());
-        rig.apply(&tls_cluster(&settings, &backend)).await;
+        proxy.apply(&tls_cluster(&settings, &backend)).await;
         let error = errors.borrow()[0].error.to_string();
         assert!(error.contains(cause), "{error}");
-        assert_eq!(rig.get("/").await.text(), "hi");
-        rig.apply(&good).await;
+        assert_eq!(proxy.get("/").await.text(), "hi");
+        proxy.apply(&good).await;
     }
-    rig.apply(&tls_cluster(
-        &format!("trusted_ca: {}", typo.display()),
-        &backend,
-    ))
-    .await;
-    rig.apply("kind: Defaults\nname: default\n").await;
+    proxy
+        .apply(&tls_cluster(
+            &format!("trusted_ca: {}", typo.display()),
+            &backend,
+        ))
+        .await;
+    proxy.apply("kind: Defaults\nname: default\n").await;
     assert!(errors.borrow().is_empty());
 }
 
@@ -355,7 +365,7 @@ async fn an_http2_cluster_requires_h2_in_alpn() {
     let own = ca.issue("own", &["api.example"]);
     let tls = format!("http: h2\ntls: {{ {}, sni: api.example }}", trusting(&ca));
     let agrees = ca.server_with_alpn(&own, &["h2"]);
-    let speaking = Backend::raw(move |stream, _| {
+    let backend = Backend::raw(move |stream, _| {
         let accept = agrees.accept(stream);
         async move {
             let stream = accept.await.unwrap();
@@ -370,16 +380,16 @@ async fn an_http2_cluster_requires_h2_in_alpn() {
         }
     })
     .await;
-    let mut rig = TestProxy::start(&config("", &tls, &[speaking.address])).await;
-    assert_eq!(rig.get("/").await.status, 200);
+    let mut proxy = TestProxy::start(&config("", &tls, &[backend.address])).await;
+    assert_eq!(proxy.get("/").await.status, 200);
     // An endpoint that does not negotiate HTTP/2 may not support it.
     let silent = tls_upstream(ca.server(&own, false)).await;
-    rig.apply(&config("", &tls, &[silent.address])).await;
-    let response = rig.get("/").await;
-    let why = response.header("proxy-status").concat();
+    proxy.apply(&config("", &tls, &[silent.address])).await;
+    let response = proxy.get("/").await;
+    let proxy_status = response.header("proxy-status").concat();
     assert!(
-        response.status == 503 && why.contains("does not speak the HTTP"),
-        "{why}"
+        response.status == 503 && proxy_status.contains("does not speak the HTTP"),
+        "{proxy_status}"
     );
 }
 
@@ -402,14 +412,15 @@ async fn an_auto_cluster_negotiates_the_http_version() {
     })
     .await;
     let tls = format!("tls: {{ {}, sni: api.example }}", trusting(&ca));
-    let mut rig =
+    let mut proxy =
         TestProxy::start(&config("", &format!("http: auto\n{tls}"), &[new.address])).await;
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     for _ in 0..3 {
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert_eq!(client.response().await.text(), "h2 0");
     }
-    rig.wait_for_metric("cluster_upstream_cx_total", "", 1.0)
+    proxy
+        .wait_for_metric("cluster_upstream_cx_total", "", 1.0)
         .await;
     // An endpoint that negotiates nothing or HTTP/1.1 gets HTTP/1.1, also for concurrent requests.
     for acceptor in [
@@ -417,18 +428,19 @@ async fn an_auto_cluster_negotiates_the_http_version() {
         ca.server_with_alpn(&own, &["http/1.1"]),
     ] {
         let old = tls_upstream(acceptor).await;
-        rig.apply(&config("", &format!("http: auto\n{tls}"), &[old.address]))
+        proxy
+            .apply(&config("", &format!("http: auto\n{tls}"), &[old.address]))
             .await;
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         for _ in 0..3 {
             client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
             assert_eq!(client.response().await.text(), "hi");
         }
         assert!(old.seen().iter().all(|seen| seen.connection == 0));
-        let client = crate::http2::Client::connect(rig.address("edge")).await;
+        let client = crate::http2::Client::connect(proxy.address("edge")).await;
         let mut responses = Vec::new();
         for _ in 0..20 {
-            let request = crate::http2::ask("GET", "/");
+            let request = crate::http2::request_to("GET", "/");
             responses.push(client.start(request, true).await.0);
         }
         for response in responses {
@@ -493,8 +505,8 @@ async fn closing_an_idle_connection_sends_close_notify() {
         async move {
             let mut stream = accept.await.unwrap();
             loop {
-                let mut room = [0; 4096];
-                match stream.read(&mut room).await {
+                let mut buffer = [0; 4096];
+                match stream.read(&mut buffer).await {
                     // Without `close_notify` this would be an error.
                     Ok(0) => return ended.try_send(Ok(())).unwrap(),
                     Ok(_) => stream.write_all(&ok("hi")).await.unwrap(),
@@ -505,22 +517,22 @@ async fn closing_an_idle_connection_sends_close_notify() {
     })
     .await;
     let settings = format!("{}, sni: api.example", trusting(&ca));
-    let mut rig = TestProxy::start(&tls_cluster(&settings, &backend)).await;
-    assert_eq!(rig.get("/").await.text(), "hi");
+    let mut proxy = TestProxy::start(&tls_cluster(&settings, &backend)).await;
+    assert_eq!(proxy.get("/").await.text(), "hi");
     // Removing the endpoint closes its idle connections.
     let other = Backend::with_body("other").await;
-    rig.apply(&config("", "", &[other.address])).await;
+    proxy.apply(&config("", "", &[other.address])).await;
     assert_eq!(ends.recv().await, Some(Ok(())));
     // A connection that has reached its request limit.
-    let spent = "\nconnections: { max_requests_per_connection: 1 }";
-    let cluster = format!("tls: {{ {settings} }}{spent}");
-    rig.apply(&config("", &cluster, &[backend.address])).await;
-    assert_eq!(rig.get("/").await.text(), "hi");
+    let single_use = "\nconnections: { max_requests_per_connection: 1 }";
+    let cluster = format!("tls: {{ {settings} }}{single_use}");
+    proxy.apply(&config("", &cluster, &[backend.address])).await;
+    assert_eq!(proxy.get("/").await.text(), "hi");
     assert_eq!(ends.recv().await, Some(Ok(())));
     // A connection that has reached its idle timeout.
     let cluster = format!("tls: {{ {settings} }}\nidle_timeout: 20ms");
-    rig.apply(&config("", &cluster, &[backend.address])).await;
-    assert_eq!(rig.get("/").await.text(), "hi");
+    proxy.apply(&config("", &cluster, &[backend.address])).await;
+    assert_eq!(proxy.get("/").await.text(), "hi");
     assert_eq!(ends.recv().await, Some(Ok(())));
 }
 
@@ -547,8 +559,8 @@ async fn tls_on_both_sides_carries_large_bodies() {
         let tls = format!("protocol: http\ntls: {{ certificates: [{}] }}", own.yaml());
         tls_cluster(&settings, &backend).replace("protocol: http", &tls)
     };
-    let rig = TestProxy::start(&both(&own)).await;
-    let edge = rig.address("edge");
+    let proxy = TestProxy::start(&both(&own)).await;
+    let edge = proxy.address("edge");
     let mut client = crate::pki::connect(ca.client(None), edge, "edge.example").await;
     let body = "0123456789".repeat(300_000);
     let head = format!(
@@ -585,16 +597,16 @@ async fn auto_sni_uses_the_host_of_each_request() {
                     }
                     return;
                 }
-                let mut room = [0; 4096];
-                while let Ok(1..) = stream.read(&mut room).await {
+                let mut buffer = [0; 4096];
+                while let Ok(1..) = stream.read(&mut buffer).await {
                     stream.write_all(&ok(&text)).await.unwrap();
                 }
             }
         })
         .await;
         let cluster = format!("http: {http}\ntls: {{ {}, auto_sni: true }}", trusting(&ca));
-        let rig = TestProxy::start(&config("", &cluster, &[backend.address])).await;
-        let mut client = rig.connect().await;
+        let proxy = TestProxy::start(&config("", &cluster, &[backend.address])).await;
+        let mut client = proxy.connect().await;
         for (host, response) in [
             ("one.example", "0 one.example"),
             ("two.example:8443", "1 two.example"),
@@ -626,10 +638,10 @@ async fn an_invented_host_does_not_count_against_the_endpoint() {
              outlier: {{ consecutive_5xx: 1 }}\npanic_threshold: 0",
             trusting(&ca)
         );
-        let rig = TestProxy::start(&config("", &cluster, &[backend.address])).await;
+        let proxy = TestProxy::start(&config("", &cluster, &[backend.address])).await;
         for _ in 0..4 {
             for (host, status) in [("made-up.example", 503), ("api.example", 200)] {
-                let mut client = rig.connect().await;
+                let mut client = proxy.connect().await;
                 client
                     .send(&format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n"))
                     .await;
@@ -637,22 +649,22 @@ async fn an_invented_host_does_not_count_against_the_endpoint() {
             }
         }
         let ejected = "cluster_outlier_detection_ejections_enforced_total";
-        assert_eq!(rig.metric(ejected, ""), 0.0);
+        assert_eq!(proxy.metric(ejected, ""), 0.0);
     }
 }
 
 /// An HTTP/2 upstream for `api.example`. For any other server name it stalls and signals on the
 /// channel.
-async fn silent_on_unknown_sni(ca: &Authority, told: mpsc::Sender<()>) -> Backend {
+async fn silent_on_unknown_sni(ca: &Authority, sender: mpsc::Sender<()>) -> Backend {
     let own = ca.issue("own", &["api.example"]);
     let known = ca.server_with_alpn(&own, &["h2"]).config().clone();
     Backend::raw(move |stream, _| {
-        let (known, told) = (known.clone(), told.clone());
+        let (known, sender) = (known.clone(), sender.clone());
         async move {
             let hello = LazyConfigAcceptor::new(Acceptor::default(), stream);
             let hello = hello.await.unwrap();
             if hello.client_hello().server_name() != Some("api.example") {
-                told.send(()).await.unwrap();
+                sender.send(()).await.unwrap();
                 return std::future::pending().await;
             }
             let stream = hello.into_stream(known).await.unwrap();
@@ -669,17 +681,17 @@ async fn silent_on_unknown_sni(ca: &Authority, told: mpsc::Sender<()>) -> Backen
 #[tokio::test]
 async fn a_stalled_handshake_for_an_invented_host_does_not_count_against_the_endpoint() {
     let ca = Authority::new();
-    let (told, mut unknown_sni) = mpsc::channel(64);
-    let backend = silent_on_unknown_sni(&ca, told).await;
+    let (sender, mut unknown_sni) = mpsc::channel(64);
+    let backend = silent_on_unknown_sni(&ca, sender).await;
     let cluster = format!(
         "http: h2\nconnect_timeout: 100ms\ntls: {{ {}, auto_sni: true }}\n\
          outlier: {{ consecutive_5xx: 1 }}\npanic_threshold: 0",
         trusting(&ca)
     );
-    let rig = TestProxy::start(&config("", &cluster, &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", &cluster, &[backend.address])).await;
     let mut clients = Vec::new();
     for _ in 0..8 {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         client
             .send("GET / HTTP/1.1\r\nhost: made-up.example\r\n\r\n")
             .await;
@@ -690,7 +702,7 @@ async fn a_stalled_handshake_for_an_invented_host_does_not_count_against_the_end
     }
     unknown_sni.recv().await.unwrap();
     let ejected = "cluster_outlier_detection_ejections_enforced_total";
-    assert_eq!(rig.metric(ejected, ""), 0.0);
+    assert_eq!(proxy.metric(ejected, ""), 0.0);
 }
 
 #[tokio::test]
@@ -701,12 +713,12 @@ async fn an_unreachable_endpoint_is_blamed_whatever_the_server_name() {
         "connect_timeout: 100ms\ntls: {{ {}, auto_sni: true }}\noutlier: {{ consecutive_5xx: 1 }}",
         trusting(&ca)
     );
-    let rig = TestProxy::start(&config("retry: { times: 0 }", &cluster, &[gone.address])).await;
-    let response = rig.get("/").await;
+    let proxy = TestProxy::start(&config("retry: { times: 0 }", &cluster, &[gone.address])).await;
+    let response = proxy.get("/").await;
     assert_eq!(response.status, 503);
     assert!(response.header("proxy-status")[0].contains("error=connection_timeout"));
     let ejected = "cluster_outlier_detection_ejections_enforced_total";
-    rig.wait_for_metric(ejected, "", 1.0).await;
+    proxy.wait_for_metric(ejected, "", 1.0).await;
 }
 
 /// An endpoint with a connection for another name is healthy.
@@ -728,9 +740,9 @@ async fn endpoints_with_different_names_are_not_ejected() {
         ..ProxyOptions::default()
     };
     let addresses = [backends[0].address, backends[1].address];
-    let rig = TestProxy::start_with(options, &config("", &cluster, &addresses)).await;
+    let proxy = TestProxy::start_with(options, &config("", &cluster, &addresses)).await;
     let status_for = async |name: &str| {
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         client
             .send(&format!("GET / HTTP/1.1\r\nhost: {name}\r\n\r\n"))
             .await;
@@ -748,7 +760,7 @@ async fn endpoints_with_different_names_are_not_ejected() {
         }
     }
     let ejected = "cluster_outlier_detection_ejections_enforced_total";
-    assert_eq!(rig.metric(ejected, ""), 0.0);
+    assert_eq!(proxy.metric(ejected, ""), 0.0);
 }
 
 /// A name that another endpoint serves was not invented.
@@ -763,12 +775,12 @@ async fn ejects_an_endpoint_that_lacks_a_name_that_another_serves() {
         "tls: {{ {}, auto_sni: true }}\noutlier: {{ consecutive_5xx: 1 }}\npanic_threshold: 0",
         trusting(&ca)
     );
-    let rig = TestProxy::start(&config("", &cluster, &[good.address, broken.address])).await;
+    let proxy = TestProxy::start(&config("", &cluster, &[good.address, broken.address])).await;
     let ejected = "cluster_outlier_detection_ejections_enforced_total";
     let deadline = Instant::now() + TIMEOUT;
-    while rig.metric(ejected, "") != 1.0 {
+    while proxy.metric(ejected, "") != 1.0 {
         assert!(Instant::now() < deadline, "no endpoint was ejected");
-        let mut client = rig.connect().await;
+        let mut client = proxy.connect().await;
         client
             .send("GET / HTTP/1.1\r\nhost: api.example\r\n\r\n")
             .await;
@@ -779,8 +791,8 @@ async fn ejects_an_endpoint_that_lacks_a_name_that_another_serves() {
 #[tokio::test]
 async fn a_request_does_not_wait_for_a_connection_to_another_host() {
     let ca = Authority::new();
-    let (told, mut unknown_sni) = mpsc::channel(1);
-    let backend = silent_on_unknown_sni(&ca, told).await;
+    let (sender, mut unknown_sni) = mpsc::channel(1);
+    let backend = silent_on_unknown_sni(&ca, sender).await;
     let cluster = format!(
         "http: h2\nconnect_timeout: 60s\ntls: {{ {}, auto_sni: true }}",
         trusting(&ca)
@@ -789,13 +801,13 @@ async fn a_request_does_not_wait_for_a_connection_to_another_host() {
         workers: 1,
         ..ProxyOptions::default()
     };
-    let rig = TestProxy::start_with(options, &config("", &cluster, &[backend.address])).await;
-    let mut stuck = rig.connect().await;
+    let proxy = TestProxy::start_with(options, &config("", &cluster, &[backend.address])).await;
+    let mut stuck = proxy.connect().await;
     stuck
         .send("GET / HTTP/1.1\r\nhost: made-up.example\r\n\r\n")
         .await;
     unknown_sni.recv().await.unwrap();
-    let mut client = rig.connect().await;
+    let mut client = proxy.connect().await;
     client
         .send("GET / HTTP/1.1\r\nhost: api.example\r\n\r\n")
         .await;

@@ -20,7 +20,7 @@ impl Discovery {
     /// Replaces an origin's endpoints. Returns whether they changed.
     pub(crate) fn set(&mut self, origin: &DiscoveryTarget, endpoints: Arc<[Endpoint]>) -> bool {
         let current = self.endpoints.get(origin);
-        if current.map_or(endpoints.is_empty(), |known| *known == endpoints) {
+        if current.map_or(endpoints.is_empty(), |current| *current == endpoints) {
             return false;
         }
         if endpoints.is_empty() {
@@ -39,17 +39,17 @@ impl Discovery {
     /// Records that `cluster` uses its origins.
     pub(crate) fn subscribe(&mut self, cluster: &Cluster) {
         for EndpointLookup { origin, .. } in &cluster.lookups {
-            let users = self.subscribers.entry(origin.clone()).or_default();
-            users.insert(cluster.key.clone());
+            let subscribers = self.subscribers.entry(origin.clone()).or_default();
+            subscribers.insert(cluster.key.clone());
         }
     }
 
     /// Reverts [`Self::subscribe`].
     pub(crate) fn unsubscribe(&mut self, cluster: &Cluster) {
         for EndpointLookup { origin, .. } in &cluster.lookups {
-            if let Some(users) = self.subscribers.get_mut(origin) {
-                users.remove(&cluster.key);
-                if users.is_empty() {
+            if let Some(subscribers) = self.subscribers.get_mut(origin) {
+                subscribers.remove(&cluster.key);
+                if subscribers.is_empty() {
                     self.subscribers.remove(origin);
                 }
             }
@@ -58,7 +58,7 @@ impl Discovery {
 
     /// The keys of the clusters that use `origin`.
     pub(crate) fn subscribers(&self, origin: &DiscoveryTarget) -> Vec<Arc<str>> {
-        let users = self.subscribers.get(origin).into_iter().flatten();
-        users.cloned().collect()
+        let subscribers = self.subscribers.get(origin).into_iter().flatten();
+        subscribers.cloned().collect()
     }
 }

@@ -52,18 +52,18 @@ struct Gate {
     builds: Arc<AtomicUsize>,
 }
 
-fn gated(moved: channel::Sender<UpdateLog>) -> (ClusterManager, Gate) {
+fn gated(sender: channel::Sender<UpdateLog>) -> (ClusterManager, Gate) {
     let (starts, started) = mpsc::channel();
     let (proceed, gate) = mpsc::channel::<()>();
     let builds = Arc::new(AtomicUsize::new(0));
     let count = builds.clone();
-    let build_groups = move |cluster: &Cluster, fitness: &Availability, zone: Option<&str>| {
+    let build_groups = move |cluster: &Cluster, availability: &Availability, zone: Option<&str>| {
         starts.send(cluster.name.to_string()).unwrap();
         gate.recv_timeout(TIMEOUT).unwrap();
         count.fetch_add(1, Ordering::Relaxed);
-        EndpointGroups::new(cluster, fitness, zone)
+        EndpointGroups::new(cluster, availability, zone)
     };
-    let manager = ClusterManager::start_with(moved, Box::new(build_groups)).unwrap();
+    let manager = ClusterManager::start_with(sender, Box::new(build_groups)).unwrap();
     let gate = Gate {
         started,
         proceed,
@@ -89,8 +89,8 @@ fn eligible(upstream: &Upstream) -> Vec<usize> {
 
 #[tokio::test]
 async fn the_previous_table_serves_during_a_build_and_changes_are_coalesced() {
-    let (moved, mut news) = channel::channel(UpdateLog::default());
-    let (manager, gate) = gated(moved);
+    let (sender, mut receiver) = channel::channel(UpdateLog::default());
+    let (manager, gate) = gated(sender);
     let config = config(HASHED);
     let clusters = shared(&config);
     gate.release_one();
@@ -99,7 +99,7 @@ async fn the_previous_table_serves_during_a_build_and_changes_are_coalesced() {
     assert_eq!(gate.wait_started(), "web");
     let upstream = Upstream::new(clusters["default/web"].clone(), 0, None).unwrap();
     assert_eq!(eligible(&upstream), [0, 1]);
-    news.borrow_and_update();
+    receiver.borrow_and_update();
 
     manager.set_health(unhealthy(&config, 0));
     assert_eq!(gate.wait_started(), "web");
@@ -109,11 +109,11 @@ async fn the_previous_table_serves_during_a_build_and_changes_are_coalesced() {
         manager.set_health(unhealthy(&config, round % 2));
     }
     gate.release_one();
-    timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
+    timeout(TIMEOUT, receiver.changed()).await.unwrap().unwrap();
     assert_eq!(eligible(&upstream), [1]);
     gate.wait_started();
     gate.release_one();
-    timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
+    timeout(TIMEOUT, receiver.changed()).await.unwrap().unwrap();
     assert_eq!(eligible(&upstream), [0]);
     // Applying the same config again needs no build.
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
@@ -123,8 +123,8 @@ async fn the_previous_table_serves_during_a_build_and_changes_are_coalesced() {
 
 #[tokio::test]
 async fn a_health_change_reverted_before_its_build_costs_nothing() {
-    let (moved, mut news) = channel::channel(UpdateLog::default());
-    let (manager, gate) = gated(moved);
+    let (sender, mut receiver) = channel::channel(UpdateLog::default());
+    let (manager, gate) = gated(sender);
     let other = HASHED.replace("name: web", "name: api");
     let config = config(&format!("{HASHED}\n---\n{other}"));
     let clusters = shared(&config);
@@ -133,7 +133,7 @@ async fn a_health_change_reverted_before_its_build_costs_nothing() {
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
     applying.await.expect("both tables are built");
     let (_, _) = (gate.wait_started(), gate.wait_started());
-    news.borrow_and_update();
+    receiver.borrow_and_update();
 
     manager.set_health(unhealthy(&config, 0));
     gate.wait_started();
@@ -142,7 +142,7 @@ async fn a_health_change_reverted_before_its_build_costs_nothing() {
     gate.release_one();
     gate.wait_started();
     gate.release_one();
-    timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
+    timeout(TIMEOUT, receiver.changed()).await.unwrap().unwrap();
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
     applying.await.expect("no build is needed");
     assert_eq!(gate.builds.load(Ordering::Relaxed), 4);
@@ -150,16 +150,16 @@ async fn a_health_change_reverted_before_its_build_costs_nothing() {
 
 #[tokio::test]
 async fn a_panic_affects_only_one_cluster() {
-    let (moved, _news) = channel::channel(UpdateLog::default());
-    let work = |cluster: &Cluster, fitness: &Availability, zone: Option<&str>| {
+    let (sender, _news) = channel::channel(UpdateLog::default());
+    let work = |cluster: &Cluster, availability: &Availability, zone: Option<&str>| {
         assert_ne!(
             cluster.name.to_string(),
             "bad",
             "this cluster fails to build"
         );
-        EndpointGroups::new(cluster, fitness, zone)
+        EndpointGroups::new(cluster, availability, zone)
     };
-    let manager = ClusterManager::start_with(moved, Box::new(work)).unwrap();
+    let manager = ClusterManager::start_with(sender, Box::new(work)).unwrap();
     let bad = HASHED.replace("name: web", "name: bad");
     let config = config(&format!("{HASHED}\n---\n{bad}"));
     let clusters = shared(&config);
@@ -171,8 +171,8 @@ async fn a_panic_affects_only_one_cluster() {
 
 #[test]
 fn the_thread_exits_with_the_last_worker() {
-    let (moved, worker) = channel::channel(UpdateLog::default());
-    let manager = ClusterManager::start(moved).unwrap();
+    let (sender, worker) = channel::channel(UpdateLog::default());
+    let manager = ClusterManager::start(sender).unwrap();
     let orders = Arc::downgrade(&manager.inbox);
     drop(worker);
     drop(manager);
@@ -197,8 +197,8 @@ fn verdict(config: &CompiledConfig, health: Health) -> Arc<HealthView> {
 
 #[tokio::test]
 async fn removing_the_health_check_discards_its_verdicts() {
-    let (moved, _news) = channel::channel(UpdateLog::default());
-    let manager = ClusterManager::start(moved).unwrap();
+    let (sender, _news) = channel::channel(UpdateLog::default());
+    let manager = ClusterManager::start(sender).unwrap();
     let probed = config(HASHED);
     let clusters = shared(&probed);
     manager.set_health(unhealthy(&probed, 0));
@@ -215,20 +215,20 @@ async fn removing_the_health_check_discards_its_verdicts() {
 
 #[tokio::test]
 async fn consecutive_failures_eject_until_health_checks_see_a_recovery() {
-    let (moved, mut news) = channel::channel(UpdateLog::default());
-    let manager = ClusterManager::start(moved).unwrap();
+    let (sender, mut receiver) = channel::channel(UpdateLog::default());
+    let manager = ClusterManager::start(sender).unwrap();
     let config = config(&HASHED.replace("maglev", "maglev, outlier: {}"));
     let clusters = shared(&config);
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
     applying.await.expect("the table is built");
     let shared = clusters["default/web"].clone();
     let upstream = Upstream::new(shared.clone(), 0, None).unwrap();
-    news.borrow_and_update();
+    receiver.borrow_and_update();
     for status in [503, 503, 503, 503, 200, 500, 500, 500, 500, 500] {
         assert_eq!(eligible(&upstream), [0, 1]);
         upstream.record_response(0, status, tokio::time::Instant::now());
     }
-    timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
+    timeout(TIMEOUT, receiver.changed()).await.unwrap().unwrap();
     assert_eq!(eligible(&upstream), [1]);
     assert_eq!(shared.ejections.read().active.len(), 1);
     // Health checks see the endpoint fail and then recover.
@@ -236,7 +236,7 @@ async fn consecutive_failures_eject_until_health_checks_see_a_recovery() {
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
     applying.await.expect("no build is needed");
     manager.set_health(verdict(&config, Health::Healthy));
-    timeout(TIMEOUT, news.changed()).await.unwrap().unwrap();
+    timeout(TIMEOUT, receiver.changed()).await.unwrap().unwrap();
     assert_eq!(eligible(&upstream), [0, 1]);
     assert_eq!(shared.ejections.read().active, []);
 }
@@ -262,10 +262,10 @@ impl HoldingCluster {
     }
 
     fn new() -> Self {
-        let (moved, _updates) = channel::channel(UpdateLog::default());
+        let (sender, _updates) = channel::channel(UpdateLog::default());
         let config = Self::config(&[1]);
         Self {
-            manager: ClusterManager::start(moved).unwrap(),
+            manager: ClusterManager::start(sender).unwrap(),
             clusters: shared(&config),
             config,
             _updates,
@@ -298,7 +298,7 @@ impl HoldingCluster {
             .indices();
         let endpoints = &endpoint_set.cluster.endpoints;
         indices
-            .map(|place| endpoints[place].address.port())
+            .map(|index| endpoints[index].address.port())
             .collect()
     }
 }

@@ -121,13 +121,13 @@ impl OutlierCounters {
             }
             return;
         }
-        let limit = match kind {
+        let threshold = match kind {
             OutlierKind::Consecutive5xx => policy.consecutive_5xx,
             OutlierKind::ConsecutiveGatewayFailure => policy.consecutive_gateway_failure,
             _ => policy.consecutive_local_origin_failure,
         };
         let count = streak.fetch_add(1, Ordering::Relaxed).saturating_add(1);
-        if limit > 0 && count >= limit {
+        if threshold > 0 && count >= threshold {
             streak.store(0, Ordering::Relaxed);
             self.tripped.fetch_or(1 << kind.index(), Ordering::AcqRel);
             self.waker.wake();

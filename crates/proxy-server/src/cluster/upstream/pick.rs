@@ -119,7 +119,8 @@ impl Upstream {
         // Many endpoints are in back-off, so avoid them in bulk.
         let now = Instant::now();
         let indexed = self.endpoints.iter().enumerate();
-        let in_backoff = indexed.filter_map(|(at, one)| one.backoff.is_active(now).then_some(at));
+        let in_backoff =
+            indexed.filter_map(|(at, endpoint)| endpoint.backoff.is_active(now).then_some(at));
         avoid.extend(in_backoff.take(AVOIDED_MAX));
         let avoid = &avoid;
         let other = self.draw(rng, group, PickContext { avoid, ..context })?;

@@ -43,12 +43,12 @@ async fn call(
         return Err(HealthCheckError::Status(head.status.as_u16()));
     }
     check_status(&head.headers)?;
-    let answer = read(&mut body).await?;
+    let reply = read(&mut body).await?;
     if let Some(trailers) = body.trailers().await? {
         check_status(&trailers)?;
     }
     // The gRPC frame is a flag byte, a four-byte length and the message.
-    match answer.get(5..) {
+    match reply.get(5..) {
         Some(SERVING) => Ok(()),
         Some(_) => Err(HealthCheckError::NotServing),
         None => Err(HealthCheckError::Closed),

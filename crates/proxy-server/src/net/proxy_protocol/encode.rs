@@ -18,8 +18,11 @@ pub(crate) struct AddressPair {
 }
 
 /// Encodes the header for a client's connection or, given `None`, for the proxy's own.
-pub(crate) fn encode_header(version: ProxyProtocolVersion, ends: Option<&AddressPair>) -> Vec<u8> {
-    let pair = ends.map(|ends| same_family(ends.client, ends.local));
+pub(crate) fn encode_header(
+    version: ProxyProtocolVersion,
+    addresses: Option<&AddressPair>,
+) -> Vec<u8> {
+    let pair = addresses.map(|addresses| same_family(addresses.client, addresses.local));
     match version {
         ProxyProtocolVersion::V1 => encode_v1(pair),
         ProxyProtocolVersion::V2 => encode_v2(pair),
@@ -114,16 +117,16 @@ mod tests {
     proptest! {
         #[test]
         fn encoded_headers_parse_back(client in address(), local in address()) {
-            let ends = AddressPair { client, local };
+            let addresses = AddressPair { client, local };
             for version in [ProxyProtocolVersion::V1, ProxyProtocolVersion::V2] {
-                for told in [None, Some(&ends)] {
-                    let header = encode_header(version, told);
+                for announced in [None, Some(&addresses)] {
+                    let header = encode_header(version, announced);
                     let ProxyHeader::Complete { source, bytes } = parse_header(&header) else {
                         return Err(TestCaseError::fail(format!("{header:?}")));
                     };
                     prop_assert_eq!(bytes, header.len());
                     let plain = |end: SocketAddr| (end.ip().to_canonical(), end.port());
-                    prop_assert_eq!(source.map(plain), told.map(|ends| plain(ends.client)));
+                    prop_assert_eq!(source.map(plain), announced.map(|addresses| plain(addresses.client)));
                 }
             }
         }

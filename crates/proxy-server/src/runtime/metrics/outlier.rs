@@ -11,9 +11,9 @@ use crate::cluster::Ejections;
 
 /// Encodes the metrics of the clusters that have outlier detection enabled.
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
-    let watched = sources.config.clusters.values();
-    let watched = watched.filter(|cluster| cluster.outlier.is_some());
-    let snapshots = watched.filter_map(|cluster| {
+    let detecting = sources.config.clusters.values();
+    let detecting = detecting.filter(|cluster| cluster.outlier.is_some());
+    let snapshots = detecting.filter_map(|cluster| {
         let shared = sources.clusters.get(&cluster.key)?;
         Some((&*cluster.key, shared.ejections.read()))
     });

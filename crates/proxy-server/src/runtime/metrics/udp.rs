@@ -40,7 +40,8 @@ const CLUSTERS: &[Definition<ClusterCounters>] = &[(
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSources) -> fmt::Result {
     let is_udp = |name: &&String| {
         let mut listeners = sources.config.listeners.iter();
-        listeners.any(|(known, one)| one.is_udp() && known.to_string() == **name)
+        listeners
+            .any(|(configured, listener)| listener.is_udp() && configured.to_string() == **name)
     };
     let listeners = || sources.listeners.iter().filter(|(name, _)| is_udp(name));
     let series = listeners().map(|(name, counters)| (&**name, &**counters));

@@ -35,8 +35,8 @@ async fn one_byte_frames_wait_for_a_stalled_upstream() {
         },
     )
     .await;
-    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     raw.send(&[Frame::new(SETTINGS, ACK, 0, &[]), post(1, "/")])
         .await;
     let bytes = super::pattern(BYTES).into_iter();
@@ -74,8 +74,8 @@ fn early_replies(listener: &str) -> String {
 
 #[tokio::test]
 async fn an_upload_may_be_finished_after_a_local_reply() {
-    let rig = TestProxy::start(&early_replies("")).await;
-    let mut raw = Raw::connect(rig.address("edge")).await;
+    let proxy = TestProxy::start(&early_replies("")).await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
     // A 2xx is sent only after the upload.
     let errors = EARLY.into_iter().filter(|(_, status)| *status >= 300);
     for (stream, (path, _)) in (1..).step_by(2).zip(errors) {
@@ -101,7 +101,7 @@ async fn curl_shows_a_local_reply_to_a_large_upload() {
     }
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
-    let rig = TestProxy::start(&early_replies(&format!(
+    let proxy = TestProxy::start(&early_replies(&format!(
         "tls: {{ certificates: [{}] }}",
         own.yaml()
     )))
@@ -126,7 +126,7 @@ async fn curl_shows_a_local_reply_to_a_large_upload() {
         curl.arg("--data-binary")
             .arg(format!("@{}", file.display()));
         curl.arg("--connect-to")
-            .arg(format!("::{}", rig.address("edge")));
+            .arg(format!("::{}", proxy.address("edge")));
         curl.arg(format!("https://a.example{path}"));
         let output = curl.output().await.expect("curl to be installed");
         assert!(output.status.success(), "{path}: {output:?}");

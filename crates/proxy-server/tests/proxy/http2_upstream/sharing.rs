@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use crate::harness::{Backend, TestProxy, config, eventually};
 use crate::http2::{
     ACK, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, HEADERS, RST_STREAM, Raw, SETTINGS,
-    WINDOW_UPDATE, ask, block, cancel, read_all,
+    WINDOW_UPDATE, block, cancel, read_all, request_to,
 };
 
 /// A proxy with one worker, so that all clients share its connections.
@@ -61,8 +61,8 @@ async fn streaming(late: fn(u32) -> Vec<Frame>) -> (Backend, Arc<AtomicUsize>) {
 }
 
 /// Makes calls on one connection, 40 at a time, and cancels each after its first message.
-async fn cancel_calls(rig: &TestProxy, calls: u32) {
-    let mut raw = buffered(Raw::connect(rig.address("edge")).await);
+async fn cancel_calls(proxy: &TestProxy, calls: u32) {
+    let mut raw = buffered(Raw::connect(proxy.address("edge")).await);
     raw.send(&[Frame::new(WINDOW_UPDATE, 0, 0, &calls.to_be_bytes())])
         .await;
     for done in (0..calls).step_by(40) {
@@ -78,7 +78,8 @@ async fn cancel_calls(rig: &TestProxy, calls: u32) {
         raw.send(&streams.map(cancel).collect::<Vec<_>>()).await;
     }
     raw.stream.flush().await.unwrap();
-    rig.wait_for_metric("http_downstream_rq_active", "", 0.0)
+    proxy
+        .wait_for_metric("http_downstream_rq_active", "", 0.0)
         .await;
 }
 
@@ -99,13 +100,13 @@ async fn cancelled_calls_never_end_the_connection() {
         late
     })
     .await;
-    let rig = start_proxy(&backend).await;
-    cancel_calls(&rig, calls()).await;
+    let proxy = start_proxy(&backend).await;
+    cancel_calls(&proxy, calls()).await;
     let all = || cancelled.load(Ordering::Relaxed) == calls() as usize;
     eventually("all cancellations", all).await;
     // These responses follow the last late frames.
-    cancel_calls(&rig, 40).await;
-    assert_eq!(rig.metric("cluster_upstream_cx_total", ""), 1.0);
+    cancel_calls(&proxy, 40).await;
+    assert_eq!(proxy.metric("cluster_upstream_cx_total", ""), 1.0);
 }
 
 /// `h2` responds with a reset to frames for a stream that it no longer remembers, and counts those
@@ -125,14 +126,14 @@ async fn a_connection_with_many_stream_errors_is_replaced_gracefully() {
         }
     })
     .await;
-    let rig = start_proxy(&backend).await;
-    let mut client = rig.connect().await;
+    let proxy = start_proxy(&backend).await;
+    let mut client = proxy.connect().await;
     for _ in 0..4300 {
         // A POST is not retried.
         client.send("POST / HTTP/1.1\r\nhost: a\r\n\r\n").await;
         assert_eq!(client.response().await.text(), "x");
     }
-    assert_eq!(rig.metric("cluster_upstream_cx_total", ""), 3.0);
+    assert_eq!(proxy.metric("cluster_upstream_cx_total", ""), 3.0);
 }
 
 #[tokio::test]
@@ -153,13 +154,13 @@ async fn a_window_of_one_byte_frames_waits_for_a_stalled_client() {
         }
     })
     .await;
-    let rig = start_proxy(&backend).await;
-    let stalled = Client::connect(rig.address("edge")).await;
-    let (response, _) = stalled.start(ask("GET", "/"), true).await;
+    let proxy = start_proxy(&backend).await;
+    let stalled = Client::connect(proxy.address("edge")).await;
+    let (response, _) = stalled.start(request_to("GET", "/"), true).await;
     let mut body = response.await.unwrap().into_body();
     // This response is queued after all of those frames.
-    assert_eq!(rig.get("/").await.text(), "x");
+    assert_eq!(proxy.get("/").await.text(), "x");
     let (read, _) = read_all(&mut body).await.unwrap();
     assert!(read == [&super::pattern(BYTES - 1)[..], b"x"].concat());
-    assert_eq!(rig.metric("cluster_upstream_cx_total", ""), 1.0);
+    assert_eq!(proxy.metric("cluster_upstream_cx_total", ""), 1.0);
 }

@@ -9,7 +9,7 @@ use http::Response;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::harness::{Backend, TestProxy, config, read_head};
-use crate::http2::{Call, Client, ask, fields, read_response, upstream};
+use crate::http2::{Call, Client, fields, read_response, request_to, upstream};
 use crate::pki::Authority;
 
 #[tokio::test]
@@ -28,14 +28,14 @@ async fn a_length_of_zero_is_forwarded_wherever_the_stream_ends() {
         }
     };
     let backend = upstream(server::Builder::new(), serve).await;
-    let rig = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
+    let proxy = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
     let (new, mut old) = (
-        Client::connect(rig.address("edge")).await,
-        rig.connect().await,
+        Client::connect(proxy.address("edge")).await,
+        proxy.connect().await,
     );
     for path in ["/head", "/data"] {
         for method in ["GET", "POST"] {
-            let request = || ask(method, path).header("content-length", 0);
+            let request = || request_to(method, path).header("content-length", 0);
             let with_head = read_response(new.start(request(), true).await.0).await;
             for response in [with_head, new.post(request(), b"", None).await] {
                 let response = response.unwrap();
@@ -71,8 +71,8 @@ async fn the_limits_of_a_response_head_can_be_raised() {
     };
     let backend = upstream(server::Builder::new(), serve).await;
     let limited = |limits: &str| config("", &format!("http: h2\n{limits}"), &[backend.address]);
-    let mut rig = TestProxy::start(&limited("max_response_headers: 100")).await;
-    let mut client = rig.connect().await;
+    let mut proxy = TestProxy::start(&limited("max_response_headers: 100")).await;
+    let mut client = proxy.connect().await;
     let mut get = async |(count, bytes): (usize, usize)| {
         client
             .send(&format!("GET /{count}/{bytes} HTTP/1.1\r\nhost: a\r\n\r\n"))
@@ -92,10 +92,11 @@ async fn the_limits_of_a_response_head_can_be_raised() {
     assert_eq!(requests.load(Ordering::Relaxed), heads.len(), "no retry");
     // This leaves a connection that was opened with the lower limits.
     assert_eq!(get((1, 1)).await.status, 200);
-    rig.apply(&limited(
-        "max_response_headers: 200\nmax_response_head_size: 512KiB",
-    ))
-    .await;
+    proxy
+        .apply(&limited(
+            "max_response_headers: 200\nmax_response_head_size: 512KiB",
+        ))
+        .await;
     for head in heads {
         assert_eq!(get(head).await.header("set-cookie").len(), head.0);
     }
@@ -145,7 +146,7 @@ async fn a_websocket_to_an_auto_cluster_uses_the_version_that_can_carry_it() {
             "http: auto\ntls: {{ trusted_ca: {}, sni: api.example }}",
             trusted.display()
         );
-        let rig = TestProxy::start(&config(
+        let proxy = TestProxy::start(&config(
             "upgrades: [websocket]",
             &cluster,
             &[backend.address],
@@ -153,7 +154,7 @@ async fn a_websocket_to_an_auto_cluster_uses_the_version_that_can_carry_it() {
         .await;
         // First without, then with an HTTP/2 connection in the pool.
         for _ in 0..2 {
-            let mut client = rig.connect().await;
+            let mut client = proxy.connect().await;
             client
                 .send(
                     "GET / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
@@ -163,7 +164,7 @@ async fn a_websocket_to_an_auto_cluster_uses_the_version_that_can_carry_it() {
             let head = client.head().await.unwrap();
             assert!(head.starts_with("HTTP/1.1 101"), "{head}");
             assert_eq!(client.head().await.unwrap(), version);
-            assert_eq!(rig.get("/").await.text().trim(), "h2");
+            assert_eq!(proxy.get("/").await.text().trim(), "h2");
         }
     }
 }

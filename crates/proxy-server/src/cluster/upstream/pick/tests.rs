@@ -121,8 +121,8 @@ fn a_recovered_endpoint_starts_slowly() {
 #[test]
 fn an_endpoint_keeps_its_age_across_a_config_change() {
     let slow = "balance: round_robin, slow_start: {window: 30s}";
-    let one = cluster(&format!("endpoints: ['10.0.0.1:1'], {slow}"));
-    let before = upstream(&one, None);
+    let single = cluster(&format!("endpoints: ['10.0.0.1:1'], {slow}"));
+    let before = upstream(&single, None);
     age(&before.shared);
     before.record_response(0, 200, Instant::now());
     let two = cluster(&format!("{TWO}, {slow}"));
@@ -138,15 +138,15 @@ fn an_endpoint_keeps_its_age_across_a_config_change() {
 #[test]
 fn an_endpoint_keeps_its_age_when_others_are_discovered() {
     let slow = "balance: round_robin, slow_start: {window: 30s}";
-    let one = cluster(&format!("endpoints: ['10.0.0.1:1'], service: web, {slow}"));
-    let before = upstream(&one, None);
+    let single = cluster(&format!("endpoints: ['10.0.0.1:1'], service: web, {slow}"));
+    let before = upstream(&single, None);
     age(&before.shared);
     let another = Endpoint {
         address: "10.0.0.2:1".parse().unwrap(),
-        ..one.endpoints[0].clone()
+        ..single.endpoints[0].clone()
     };
-    let with = one.with_discovered(|_| Some(std::slice::from_ref(&another)));
-    publish_discovered(&before.shared, &one, &with, &HealthView::default(), None);
+    let with = single.with_discovered(|_| Some(std::slice::from_ref(&another)));
+    publish_discovered(&before.shared, &single, &with, &HealthView::default(), None);
     let after = before.refresh().expect("an endpoint was added");
     assert!(after.refresh().is_none(), "there is no further change");
     let counts = counts(&after);
@@ -174,14 +174,14 @@ fn skips_an_endpoint_in_connect_backoff_if_there_are_others() {
     for balance in ["least_request", "round_robin", "ring_hash", "peak_ewma"] {
         let cluster = cluster(&format!("{TWO}, balance: {balance}"));
         let upstream = upstream(&cluster, None);
-        let [one, two] = &*upstream.endpoints else {
+        let [single, two] = &*upstream.endpoints else {
             panic!("expected two endpoints");
         };
         // The working endpoint is busy, and the unreachable one is idle.
-        let _busy = (one.enter(), one.enter());
+        let _busy = (single.enter(), single.enter());
         two.backoff.record(false);
         assert_eq!(counts(&upstream), [1000, 0], "{balance}");
-        one.backoff.record(false);
+        single.backoff.record(false);
         assert_eq!(counts(&upstream).iter().sum::<usize>(), 1000, "{balance}");
         two.backoff.record(true);
         assert_eq!(counts(&upstream), [0, 1000], "{balance}");
