@@ -191,7 +191,11 @@ async fn reassigning_one_cluster_leaves_the_others_running() {
     let task = |checker: &HealthChecker, cluster| checker.running[&key(cluster, first)].task.id();
     let before = [task(&checker, a), task(&checker, c)];
     checker.assign_cluster(&b.into(), [(key(b, second), tcp(1))].into());
-    assert_eq!(verdict(&reports.borrow(), b, first), None, "at once");
+    assert_eq!(
+        verdict(&reports.borrow(), b, first),
+        None,
+        "an immediate check"
+    );
     let moved = |reports: &Reports| verdict(reports, b, second).is_some();
     until(&mut reports, "the other one is probed", moved).await;
     assert_eq!([task(&checker, a), task(&checker, c)], before);

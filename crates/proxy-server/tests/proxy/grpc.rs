@@ -230,7 +230,7 @@ async fn honours_grpc_timeout_up_to_the_route_limit() {
         let status = trailers_only(&late);
         assert_eq!(
             status,
-            ("4", "the upstream did not answer in time (see timeout)"),
+            ("4", "the upstream did not respond in time (see timeout)"),
             "{route}"
         );
     }
@@ -267,26 +267,21 @@ async fn a_call_that_times_out_mid_response_ends_with_a_status() {
             "timeout: 0s",
             Some("1S"),
             "4",
-            "the caller's time was over mid-answer",
+            "the call's grpc-timeout expired during the response",
         ),
         (
             "timeout: 1s",
             Some("1H"),
             "4",
-            "the route's time was over mid-answer",
+            "the route's timeout expired during the response",
         ),
         (
             "timeout: 1s",
             None,
             "14",
-            "the route's time was over mid-answer",
+            "the route's timeout expired during the response",
         ),
-        (
-            "idle_timeout: 1s",
-            Some("1H"),
-            "14",
-            "the answer stood still",
-        ),
+        ("idle_timeout: 1s", Some("1H"), "14", "the response stalled"),
     ];
     let calls = ends.map(async |(route, timeout, code, message)| {
         let proxy = start_proxy(&backend, route).await;

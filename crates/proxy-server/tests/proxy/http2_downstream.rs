@@ -171,7 +171,11 @@ async fn local_replies_give_their_reason() {
     let refused = read_response(client.start(connect, false).await.0)
         .await
         .unwrap();
-    assert_local_reply(&refused, 405, "CONNECT is not served (see upgrades)");
+    assert_local_reply(
+        &refused,
+        405,
+        "CONNECT is not enabled on this route (see upgrades)",
+    );
     let head = read_response(client.start(request_to("HEAD", "/"), true).await.0)
         .await
         .unwrap();

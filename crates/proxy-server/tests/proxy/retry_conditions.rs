@@ -112,11 +112,11 @@ async fn a_route_has_its_own_stream_timeouts() {
     })
     .await;
     for (limit, flag, details) in [
-        ("idle_timeout: 50ms", "SI", "the answer stood still"),
+        ("idle_timeout: 50ms", "SI", "the response stalled"),
         (
             "max_stream_duration: 50ms",
             "UMSDR",
-            "the route's max_stream_duration was over",
+            "the route's max_stream_duration expired",
         ),
     ] {
         let route = format!("timeout: 0s\n    {limit}");

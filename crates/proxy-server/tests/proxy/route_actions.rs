@@ -218,7 +218,7 @@ async fn rewrites_build_paths_and_hosts_from_the_request() {
     let response = client.response().await;
     assert_eq!(response.status, 500);
     let proxy_status = "skein; error=proxy_configuration_error; \
-               details=\"the route makes no valid path of this one\"";
+               details=\"the route rewrites this path to an invalid one\"";
     assert_eq!(response.header("proxy-status"), [proxy_status]);
     client.send("GET /old/a HTTP/1.1\r\nhost: h\r\n\r\n").await;
     assert_eq!(

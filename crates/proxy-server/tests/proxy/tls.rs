@@ -271,7 +271,7 @@ async fn a_listener_with_invalid_files_keeps_its_previous_config() {
     let outcomes = proxy.apply(&listener(&[&late], "", &backend)).await;
     let error = outcomes[0].result.as_ref().unwrap_err().to_string();
     assert!(
-        error.contains("late.crt") && error.contains("; give"),
+        error.contains("late.crt") && error.contains("; use a PEM file"),
         "{error}"
     );
     assert!(TcpStream::connect(outcomes[0].bind).await.is_err());

@@ -296,7 +296,7 @@ async fn a_route_rejects_an_upgrade_that_it_does_not_list() {
         assert_eq!(refused.status, 403);
         assert_eq!(
             refused.text(),
-            "this route does not take such upgrades (see upgrades)\n"
+            "this upgrade is not enabled on this route (see upgrades)\n"
         );
         assert!(refused.head.contains("error=http_upgrade_failed"));
         assert_eq!(line(proxy).await["flags"], "DPE");
@@ -738,7 +738,7 @@ async fn a_tunnel_survives_config_changes_and_drains_with_its_route() {
     eventually("two lines", || proxy.log.lines().len() == 2).await;
     for line in proxy.log.lines() {
         assert_eq!(line["flags"], "LC", "{line}");
-        assert_eq!(line["details"], "no route leads there any more");
+        assert_eq!(line["details"], "the route no longer leads to this cluster");
     }
     // The listener keeps serving other clients.
     assert_eq!(proxy.get("/").await.text(), "x");

@@ -73,7 +73,7 @@ async fn an_endpoint_that_fails_verification_gets_no_request() {
         (
             format!("{}, sni: api.example", trusting(&foreign)),
             503,
-            "no trusted CA",
+            "not from a trusted CA",
         ),
         (
             format!("{trusting_ca}, subject_alt_names: [spiffe://mesh/db]"),
@@ -112,7 +112,10 @@ async fn an_endpoint_that_fails_verification_gets_no_request() {
         .await;
     let response = proxy.get("/").await;
     let proxy_status = response.header("proxy-status").concat();
-    assert!(proxy_status.contains("not valid now"), "{proxy_status}");
+    assert!(
+        proxy_status.contains("has expired or is not yet valid"),
+        "{proxy_status}"
+    );
     eventually("all five to be counted", || {
         proxy.metric("cluster_ssl_connection_error_total", "") >= 5.0
             && proxy.metric("http_downstream_rq_flags_total", "\"UF\"") == 5.0
@@ -388,7 +391,8 @@ async fn an_http2_cluster_requires_h2_in_alpn() {
     let response = proxy.get("/").await;
     let proxy_status = response.header("proxy-status").concat();
     assert!(
-        response.status == 503 && proxy_status.contains("does not speak the HTTP"),
+        response.status == 503
+            && proxy_status.contains("does not support the configured HTTP version"),
         "{proxy_status}"
     );
 }

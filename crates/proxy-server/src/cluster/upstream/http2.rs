@@ -54,7 +54,8 @@ pub(crate) enum Negotiated {
 /// established, or on a new one. A connection with active streams counts as fresh.
 pub(crate) async fn acquire_stream(
     upstream: &Upstream,
-    (endpoint, reuse): (usize, Reuse<'_>),
+    endpoint: usize,
+    reuse: Reuse<'_>,
     timer: &mut Timer,
     deadline: ConnectDeadline<'_>,
 ) -> Result<Negotiated, ConnectError> {

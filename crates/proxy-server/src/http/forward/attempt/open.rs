@@ -59,7 +59,8 @@ pub(super) async fn open(
     if upstream.cluster.http != UpstreamHttp::H1 && !needs_http1 {
         let acquiring = Box::pin(acquire_stream(
             upstream,
-            (endpoint, reuse(false)),
+            endpoint,
+            reuse(false),
             timer,
             deadline,
         ));
