@@ -166,7 +166,9 @@ fn assert_rejoins(mesh: &mut Mesh, damaged: usize) {
     mesh.nodes[damaged].start();
     mesh.skein(&["put", "meanwhile", "1"]).ok();
     until("the node rejoins as a new member", || {
-        mesh.nodes[damaged].log().contains("joins its mesh anew")
+        mesh.nodes[damaged]
+            .log()
+            .contains("rejoining the mesh as a new member")
     });
     mesh.wait_formed();
     until("the node is a voter again", || {

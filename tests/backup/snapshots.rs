@@ -113,6 +113,6 @@ fn a_failed_scheduled_snapshot_is_reported_and_harmless() {
         mesh.nodes[0].metric("skein_snapshot_failures ") > 0.0
     });
     let log = mesh.nodes[0].log();
-    assert!(log.contains("no snapshot was saved"), "{log}");
+    assert!(log.contains("failed to save a scheduled snapshot"), "{log}");
     mesh.skein(&["put", "a", "1"]).ok();
 }

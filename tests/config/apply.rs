@@ -474,7 +474,7 @@ fn concurrent_changes_to_one_resource_are_serialized() {
             }
             // A writer that keeps losing the race gets an error, and nothing is changed.
             assert!(
-                result.stderr.contains("others keep changing"),
+                result.stderr.contains("being changed concurrently"),
                 "{}",
                 result.stderr
             );
@@ -548,10 +548,13 @@ fn explain_predicts_the_endpoint_of_a_hash() {
         assert!(named.len() > 1, "{path}: {named:?}");
     }
     for (path, why) in [
-        ("/ring", "the request has nothing of what is hashed"),
-        ("/address", "the client's address is hashed"),
-        ("/cookie", "a cookie would be made"),
-        ("/changed", "a header is hashed that is changed"),
+        ("/ring", "no hash policy matches the request"),
+        ("/address", "the key depends on the client address"),
+        ("/cookie", "the key depends on a randomly generated cookie"),
+        (
+            "/changed",
+            "the key depends on a header that the config edits",
+        ),
     ] {
         let text = mesh.skein(&["explain", path]).ok().stdout;
         let line = format!("no endpoint can be named: {why}");

@@ -334,7 +334,7 @@ fn transfers_leadership_and_removes_the_leader() {
     until("the node knows that it was removed", || {
         let own = next.status_of(&next.name);
         own.is_some_and(|own| {
-            let error = own["store_fault"].as_str().unwrap_or_default();
+            let error = own["store_error"].as_str().unwrap_or_default();
             error.contains("no longer a member")
         })
     });

@@ -120,7 +120,11 @@ fn a_wiped_first_node_without_seeds_never_bootstraps_a_second_mesh() {
     // The member list shows a voter as soon as its promotion starts. Killing the leader before that
     // commits would lose the quorum, so wait for the log instead.
     until("both others were promoted", || {
-        mesh.nodes[0].log().matches("changed the members").count() == 2
+        mesh.nodes[0]
+            .log()
+            .matches("changed the membership")
+            .count()
+            == 2
     });
     mesh.nodes[0].kill();
     // The survivors know of the first node's address only as a seed now.
@@ -291,7 +295,7 @@ fn a_replaced_member_that_returns_reports_it_and_stays_out() {
         let own = nodes
             .iter()
             .find(|node| node["addresses"]["peer"] == address)?;
-        Some(own["store_fault"].as_str()?.to_owned())
+        Some(own["store_error"].as_str()?.to_owned())
     });
     assert!(error.contains("no longer a member"), "{error}");
     let successor = format!("{}:2380", mesh.nodes[0].ip);

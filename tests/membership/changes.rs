@@ -48,7 +48,7 @@ fn transfers_leadership_and_removes_members_by_name() {
     until("the removed node reports it", || {
         let own = next.status_of(&next.name);
         own.is_some_and(|own| {
-            let error = own["store_fault"].as_str().unwrap_or_default();
+            let error = own["store_error"].as_str().unwrap_or_default();
             error.contains("no longer a member")
         })
     });

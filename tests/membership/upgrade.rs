@@ -91,7 +91,7 @@ fn a_rolling_upgrade_and_downgrade_lose_no_write() {
     until("the older build reports the version error", || {
         let own = mesh.nodes[0].status_of("n1");
         own.is_some_and(|own| {
-            own["store_fault"]
+            own["store_error"]
                 .as_str()
                 .unwrap_or_default()
                 .contains(&message)

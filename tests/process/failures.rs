@@ -285,7 +285,7 @@ fn garbage_on_any_port_closes_only_that_connection() {
         }
     }
     for port in ["client", "peer", "admin"] {
-        let series = format!("skein_port_strangers_total{{port=\"{port}\"}}");
+        let series = format!("skein_port_protocol_mismatches_total{{port=\"{port}\"}}");
         until("the protocol errors are counted", || {
             node.metric(&series) >= 3.0
         });
@@ -321,7 +321,7 @@ fn garbage_on_any_port_closes_only_that_connection() {
             .as_array()
             .unwrap()
             .iter()
-            .all(|node| node["store_fault"].is_null()),
+            .all(|node| node["store_error"].is_null()),
         "{status}"
     );
 }

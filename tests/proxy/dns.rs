@@ -44,15 +44,15 @@ fn a_dns_endpoint_serves_immediately_and_survives_a_dns_outage() {
 
     dns.set_behavior(DnsBehavior::Failing);
     until("the failure is reported", || {
-        let output = explain(&mesh).contains("the endpoint of before is used");
-        output && mesh.nodes[0].metric("skein_names_failing ") > 0.0
+        let output = explain(&mesh).contains("using the last known endpoint");
+        output && mesh.nodes[0].metric("skein_dns_names_failing ") > 0.0
     });
     let status = mesh.nodes[0].status_of("n1").unwrap();
     assert_eq!(
         status["state"], "SYNCED",
         "a DNS failure does not affect the state"
     );
-    assert_eq!(status["warnings"][0]["about"], "name shop.test:8000");
+    assert_eq!(status["warnings"][0]["subject"], "name shop.test:8000");
 
     until("the resolved address is saved", || {
         let kept = mesh.nodes[0].data.join("last-known-names.json");
@@ -90,7 +90,7 @@ fn a_dns_failure_is_a_warning_and_does_not_block_config_changes() {
             Some(0),
             "{output}"
         );
-        assert_eq!(output["warnings"][0]["about"], "name shop.test:8000");
+        assert_eq!(output["warnings"][0]["subject"], "name shop.test:8000");
     }
     let text = mesh.nodes[0].skein(&["status"]).ok().stdout;
     assert!(text.contains("n2: warning: name shop.test:8000"), "{text}");

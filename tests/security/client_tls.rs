@@ -237,7 +237,7 @@ fn a_protocol_mismatch_gets_an_error_and_does_not_affect_other_clients() {
     let secured = TlsMesh::start(1);
     let node = secured.node();
     let address = node.address(2379);
-    let mismatches = || node.metric("skein_port_strangers_total{port=\"client\"}");
+    let mismatches = || node.metric("skein_port_protocol_mismatches_total{port=\"client\"}");
     assert!(mismatches() < 1.0, "no mismatch yet");
 
     let plain = send_raw(address, b"POST /v3/kv/range HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();
@@ -294,7 +294,7 @@ fn a_protocol_mismatch_gets_an_error_and_does_not_affect_other_clients() {
         "{message}"
     );
     until("the mismatch is counted", || {
-        plain.nodes[0].metric("skein_port_strangers_total{port=\"client\"}") > 0.5
+        plain.nodes[0].metric("skein_port_protocol_mismatches_total{port=\"client\"}") > 0.5
     });
     plain.skein(&["put", "a", "1"]).ok();
 }
@@ -318,9 +318,9 @@ fn valid_certificate_files_are_reloaded_and_invalid_ones_ignored() {
     let refused = || node.metric("skein_tls_files_refused{port=\"client\"}") > 0.5;
     until("the bad file shows as a metric", refused);
     assert_eq!(node.skein(&["get", "a"]).ok().stdout, "one\n");
-    let output = node.status_of("n1").unwrap()["store_fault"].to_string();
+    let output = node.status_of("n1").unwrap()["store_error"].to_string();
     assert!(
-        output.contains(cert) && output.contains("goes on with the old"),
+        output.contains(cert) && output.contains("keeps using the previous certificates"),
         "{output}"
     );
     assert!(node.log().contains("no PEM certificate"), "{}", node.log());

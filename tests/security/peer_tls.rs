@@ -84,7 +84,7 @@ fn nodes_replicate_and_forward_over_tls_and_reject_untrusted_peers() {
         !message.contains("TLS handshake rejected"),
         "a certificate of the CA passes the handshake: {message}"
     );
-    let mismatches = || node.metric("skein_port_strangers_total{port=\"peer\"}");
+    let mismatches = || node.metric("skein_port_protocol_mismatches_total{port=\"peer\"}");
     until("the failed handshakes are counted", || mismatches() > 1.5);
     let before = mismatches();
     send_raw(node.address(2380), b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").unwrap();

@@ -292,7 +292,7 @@ fn a_sealed_key_is_accepted_only_under_its_own_name() {
     let sealed = mesh.skein(&["config", "get", "secret", "shop"]).ok().stdout;
     let copy = sealed.replace("name: shop", "name: blog");
     let refused = mesh.try_apply(&copy, &[]).exits(3).stderr;
-    let expected = "sealed for a Secret of another name";
+    let expected = "sealed for a Secret with a different name";
     assert!(refused.contains(expected), "{refused}");
     let again = mesh.try_apply(&sealed, &[]).ok().stdout;
     assert!(again.contains("1 unchanged"), "{again}");
@@ -504,14 +504,14 @@ fn an_unusable_file_of_a_cluster_is_reported_until_it_is_fixed() {
     );
     let status = || node.status_of("n1").expect("a status").to_string();
     assert!(status().contains("typo.pem"), "{}", status());
-    assert_eq!(node.metric("cluster_ssl_refused{"), 1.0);
+    assert_eq!(node.metric("cluster_ssl_load_failed{"), 1.0);
     until("the error is logged", || node.log().contains("typo.pem"));
 
     let ca = Authority::new(mesh.dir.path(), "ca");
     std::fs::copy(ca.ca(), &file).expect("copied");
     mesh.wait_synced();
     assert!(!status().contains("typo.pem"), "{}", status());
-    assert_eq!(node.metric("cluster_ssl_refused{"), 0.0);
+    assert_eq!(node.metric("cluster_ssl_load_failed{"), 0.0);
 }
 
 #[test]

@@ -247,7 +247,7 @@ fn half_open_calls_and_malformed_frames_do_not_affect_other_clients() {
     for _ in 0..count {
         open.call(RANGE, None);
     }
-    let mismatches = || node.metric("skein_port_strangers_total{port=\"client\"}");
+    let mismatches = || node.metric("skein_port_protocol_mismatches_total{port=\"client\"}");
     assert!(mismatches() < 1.0);
     // Announce a 16 MiB frame and then a 4 GiB message, and send neither.
     let mut large = RawClient::connect(node);
@@ -340,7 +340,7 @@ fn clients_that_do_not_read_share_a_memory_budget_and_are_disconnected() {
     let most = peak(node).saturating_sub(before);
     // Half of the requested total; typically 530 to 730 MiB.
     assert!(most < 1024 * MIB, "{} MiB", most / MIB);
-    assert!(node.log().contains("does not read its answers"));
+    assert!(node.log().contains("does not read its responses"));
 }
 
 #[test]
@@ -405,7 +405,7 @@ fn unfinished_requests_share_a_memory_budget() {
     let most = peak(node).saturating_sub(before);
     // Typically 560 MiB.
     assert!(most < 1024 * MIB, "{} MiB", most / MIB);
-    assert!(node.log().contains("does not end its requests"));
+    assert!(node.log().contains("does not finish its requests"));
 }
 
 /// A length-prefixed protobuf request to watch all keys from `key` on.
@@ -450,7 +450,7 @@ fn unread_and_slow_watches_share_a_memory_budget() {
     let most = peak(node).saturating_sub(before);
     // Typically 1,080 MiB of queued and encoded events, plus 128 MiB for the store itself.
     assert!(most < 1536 * MIB, "{} MiB", most / MIB);
-    assert!(node.log().contains("does not read its answers"));
+    assert!(node.log().contains("does not read its responses"));
 }
 
 fn watch_of(key: String) -> WatchRequest {

@@ -74,7 +74,7 @@ fn member_add_and_update_take_host_names() {
     let named = format!("localhost:{}", silent.local_addr().unwrap().port());
     let refused = mesh.skein(&["member", "add", &named]).exits(3).stderr;
     assert!(
-        refused.contains(&format!("answers at {named}")),
+        refused.contains(&format!("responds at {named}")),
         "{refused}"
     );
     let updated = mesh.skein(&["member", "update", "n1", &named, "-o", "json"]);

@@ -61,7 +61,7 @@ fn a_full_disk_pauses_the_store_of_that_node_but_not_its_traffic() {
             let output = node.status_of(&name);
             output.is_some_and(|output| {
                 let detached = output["role"] == "none" && output["state"] == "STALE";
-                let error = output["store_fault"].as_str().unwrap_or_default();
+                let error = output["store_error"].as_str().unwrap_or_default();
                 detached && error.contains("make room")
             })
         })
@@ -124,7 +124,7 @@ fn a_reopened_store_never_serves_older_state_than_before_the_disk_was_full() {
         }
     };
     until("the node notices the full disk", || {
-        damaged.log().contains("waits until there is room")
+        damaged.log().contains("the store waits for free space")
     });
     let shown = until_some("the paused store serves a local read", count);
     first.signal(Signal::STOP);
@@ -153,7 +153,7 @@ fn a_node_started_on_a_full_disk_serves_and_recovers_when_space_is_freed() {
     let value = "x".repeat(10_000);
     until("the node notices the full disk", || {
         mesh.nodes[0].skein(&["put", "much", &value]).ok();
-        damaged.log().contains("waits until there is room")
+        damaged.log().contains("the store waits for free space")
     });
     assert!(serves(damaged));
     free_space(damaged);

@@ -379,7 +379,10 @@ fn a_write_fails_over_only_if_it_was_certainly_not_proposed() {
     let unknown = skein(&[&["put", "a", "2"], &arguments[..]].concat()).exits(1);
     let (kind, message) = error(&unknown);
     assert_eq!(kind, "outcome_unknown", "{message}");
-    assert!(message.contains("read before trying again"), "{message}");
+    assert!(
+        message.contains("read the current state before retrying"),
+        "{message}"
+    );
     // Reads, and writes to other nodes, succeed once there is a new leader.
     until("the others elect a leader and write", || {
         follower.skein(&["put", "a", "3", "--timeout", "2s"]).code == 0

@@ -51,7 +51,7 @@ fn a_damaged_log_disables_the_store_of_one_node_but_no_traffic() {
     let reports = |node: &Node, part: &str| {
         node.status_of("n3").is_some_and(|output| {
             let detached = output["role"] == "none" && output["state"] == "STALE";
-            let error = output["store_fault"].as_str();
+            let error = output["store_error"].as_str();
             detached && error.is_some_and(|error| error.contains(part))
         })
     };
@@ -65,7 +65,7 @@ fn a_damaged_log_disables_the_store_of_one_node_but_no_traffic() {
     let ready = damaged.admin("/ready").unwrap();
     assert_eq!(ready.status, 200, "the proxy is ready: {}", ready.body);
     assert!(ready.body.contains(&path), "{}", ready.body);
-    assert!(damaged.metric("skein_store_fault") > 0.5);
+    assert!(damaged.metric("skein_store_error") > 0.5);
     assert_eq!(errors_with(damaged, &path), 1, "{}", damaged.log());
 
     // As the only endpoint it returns the error; as the first, the client fails over.
@@ -100,7 +100,7 @@ fn a_node_with_a_damaged_log_rejoins_as_a_new_member_without_losing_traffic() {
     mesh.nodes[2].start();
     let damaged = &mesh.nodes[2];
     until("the node reports the damage", || {
-        serves(damaged) && damaged.metric("skein_store_fault") > 0.5
+        serves(damaged) && damaged.metric("skein_store_error") > 0.5
     });
     let traffic = Traffic::start(&[mesh.nodes[0].address(8080), damaged.address(8080)], "any");
     // The keep-alive connections of a metrics scraper must not delay the rejoin.
@@ -126,11 +126,11 @@ fn a_node_with_a_damaged_log_rejoins_as_a_new_member_without_losing_traffic() {
     });
     drop(looked);
     assert!(
-        !damaged.log().contains("waits until that is mended"),
+        !damaged.log().contains("the control plane failed to start"),
         "{}",
         damaged.log()
     );
-    assert!(damaged.metric("skein_store_fault") < 0.5);
+    assert!(damaged.metric("skein_store_error") < 0.5);
     mesh.apply("kind: Defaults\nroute_timeout: 9s\n");
     mesh.wait_synced();
     traffic.wait_for(100);
@@ -179,7 +179,7 @@ fn ports_and_traffic_are_served_while_the_store_opens() {
     assert_eq!(node.admin("/ready").unwrap().status, 200);
     for call in [&["put", "k", "w"][..], &["get", "k", "--local"]] {
         let refused = node.skein(call).exits(1).stderr;
-        assert!(refused.contains("is opening"), "{call:?}: {refused}");
+        assert!(refused.contains("is still opening"), "{call:?}: {refused}");
     }
     drop(File::options().write(true).open(&pipe).unwrap());
     until("the store is open", || {

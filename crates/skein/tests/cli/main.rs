@@ -470,7 +470,7 @@ fn the_timeout_may_come_from_the_environment() {
     let result = finish(skein(&["get", "a", "--endpoints", &address]).env("SKEIN_TIMEOUT", "70ms"));
     assert_eq!(result.code, 1, "{}", result.err);
     assert!(
-        result.err.contains("no answer within 70 ms"),
+        result.err.contains("no response within 70 ms"),
         "{}",
         result.err
     );
