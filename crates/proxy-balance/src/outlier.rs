@@ -129,17 +129,6 @@ impl Outliers {
         true
     }
 
-    /// Like [`Outliers::try_eject`].
-    pub fn eject(
-        &mut self,
-        policy: &OutlierDetection,
-        found: (SocketAddr, OutlierKind),
-        now: Instant,
-        rng: &mut (impl Rng + ?Sized),
-    ) -> bool {
-        self.try_eject(policy, found.0, found.1, now, rng)
-    }
-
     /// Runs once per interval: ends expired ejections and ejects endpoints by this interval's
     /// rates. Returns whether anything changed.
     pub fn sweep(

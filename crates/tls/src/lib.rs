@@ -31,4 +31,4 @@ pub use proxy::upstream::{ClientContext, ClientSettings};
 pub use source::{LoadError, PemSource, TlsFiles};
 pub use version::Version;
 pub use x509::validity::date;
-pub use x509::xfcc::{PeerIdentity, xfcc_values};
+pub use x509::xfcc::PeerIdentity;

@@ -21,8 +21,8 @@ const SNAPSHOTS: &str = "snapshots";
 /// What a node logs when it rejoins after its log was corrupted, including if it was killed while
 /// doing so.
 const REJOIN_MESSAGES: [&str; 2] = [
-    "this node joins its mesh anew",
-    "the content of the data directory was being exchanged",
+    "rejoining the mesh as a new member",
+    "completed an interrupted replacement of the data directory",
 ];
 /// What it logs for a corrupt snapshot.
 const SKIPPED_SNAPSHOT_MESSAGE: &str = "skipped a corrupt snapshot";

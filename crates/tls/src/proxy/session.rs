@@ -189,11 +189,6 @@ impl Session {
         self.connection.handshake_kind() == Some(rustls::HandshakeKind::Resumed)
     }
 
-    /// The `X-Forwarded-Client-Cert` element for the peer's verified certificate, if it sent one.
-    pub fn peer_identity(&self) -> Option<String> {
-        self.peer().map(|peer| peer.xfcc_element())
-    }
-
     /// The identity in the peer's verified certificate, if it sent one.
     pub fn peer(&self) -> Option<PeerIdentity> {
         let chain = self.connection.peer_certificates()?;

@@ -72,7 +72,8 @@ impl PeerIdentity {
 }
 
 /// The values of `key`, such as `Subject`, in an XFCC element: unquoted, but not unescaped.
-pub fn xfcc_values<'a>(element: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
+#[cfg(any(test, fuzzing))]
+pub(crate) fn xfcc_values<'a>(element: &'a str, key: &'a str) -> impl Iterator<Item = &'a str> {
     let mut rest = Some(element);
     let parts = std::iter::from_fn(move || {
         let text = rest?;
