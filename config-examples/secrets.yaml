@@ -1,11 +1,12 @@
-# Certificates that the mesh keeps and brings to every node, in place of files there. Those below work, but
-# everybody knows their key: put your own in their place. This makes a Secret of two files:
+# Certificates stored in the mesh and distributed to every node, instead of local files. The example
+# certificates work, but their key is public: replace them with your own. To create a Secret from
+# two files:
 #
 #   jq -n --rawfile chain shop.pem --rawfile key shop.key \
 #     '{kind: "Secret", name: "shop", certificate_chain: $chain, private_key: $key}' | skein apply -f -
 #
-# The private key is sealed before it is stored, and never shown again. Apply the Secret anew when the
-# certificate is renewed: new connections are shown it at once, and those that stand go on.
+# The private key is sealed before it is stored, and is never shown again. After a renewal, apply
+# the Secret again: new connections get the new certificate at once, and existing ones continue.
 
 kind: Secret
 name: shop
