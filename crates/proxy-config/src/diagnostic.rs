@@ -1,13 +1,17 @@
-//! What is wrong with a config: where, what, and how to mend it.
+//! Diagnostics: where a config is wrong, what the problem is, and how to fix it.
 //!
-//! Owns the one text form that people and programs see. Never decides whether a fault is fatal.
+//! The same type describes errors and warnings; the caller decides whether one is fatal.
 
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// A place in an input text.
+/// The error for a private key in a field that anyone can read.
+pub(crate) const EXPOSED_PRIVATE_KEY: &str = "this field contains a private key and is not \
+     secret; put the key into a Secret as `private_key`";
+
+/// A position in an input.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Location {
     /// The input's name: a file, or `-` for standard input.
@@ -24,10 +28,9 @@ impl fmt::Display for Location {
     }
 }
 
-/// One thing that is wrong with a config.
+/// One problem in a config.
 ///
-/// Displayed as `<resource>: <path>: <fault>; <remedy>`, with the place in the input behind it
-/// where that is known. A part that is empty is left out.
+/// Displayed as `<resource>: <path>: <message>; <remedy> (<location>)`. Empty parts are omitted.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Diagnostic {
     /// The resource as `Kind/name`, or the input's name where there is no resource yet.
@@ -36,21 +39,19 @@ pub struct Diagnostic {
     pub path: String,
     /// What is wrong.
     pub message: String,
-    /// What to do about it.
+    /// How to fix it.
     pub remedy: String,
-    /// Where it was written.
+    /// The position in the input, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub location: Option<Location>,
 }
 
 impl Diagnostic {
-    /// A fault whose `text` is `fault; remedy`.
+    /// Creates a diagnostic from a `text` of the form `problem; remedy`.
     pub(crate) fn new(resource: impl Into<String>, path: impl Into<String>, text: &str) -> Self {
-        // Faults quote what they are about, and this would be read in terminals and logs.
+        // Messages quote their input and end up in terminals and logs.
         let text = match quotes_private_key(text) {
-            true => {
-                "a private key stands where one can read it; put it into a Secret as `private_key`"
-            }
+            true => EXPOSED_PRIVATE_KEY,
             false => text,
         };
         let (message, remedy) = text.split_once("; ").unwrap_or((text, ""));
@@ -87,7 +88,7 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// Displays text with its control characters escaped. Errors quote their input, and a refusal has
+/// Displays text with its control characters escaped. Errors quote their input, and a rejection has
 /// one error per line.
 struct OneLine<'a>(&'a str);
 
@@ -102,14 +103,14 @@ impl fmt::Display for OneLine<'_> {
 
 impl std::error::Error for Diagnostic {}
 
-/// Whether more than the first line of a private key is in it.
+/// Whether `text` contains more of a private key than its BEGIN line.
 fn quotes_private_key(text: &str) -> bool {
     const FIRST_LINE_ENDS: &str = "PRIVATE KEY-----";
     let key = text.split_once(FIRST_LINE_ENDS);
     key.is_some_and(|(_, key)| key.len() > FIRST_LINE_ENDS.len())
 }
 
-/// The known word nearest to `word`, if one is near enough to be meant.
+/// The known word closest to `word`, if it is close enough to be a typo.
 pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     /// Longer words are not worth the quadratic comparison.
     const WORD_BYTES_MAX: usize = 64;
@@ -127,7 +128,7 @@ pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) 
     (near.0 <= 1 + word.chars().count() / 4).then_some(near.1)
 }
 
-/// The remedy for an unknown word: the nearest one, or all.
+/// The remedy for an unknown word: the closest known word, or else the list of all.
 pub(crate) fn suggest(word: &str, known: &[&str]) -> String {
     match nearest(word, known.iter().copied()) {
         Some(near) => format!("did you mean `{near}`?"),
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_names_resource_path_fault_and_remedy() {
+    fn displays_resource_path_message_and_remedy() {
         let diagnostic = Diagnostic::new("Cluster/a", "endpoints[0]", "it is odd; make it even");
         assert_eq!(
             diagnostic.to_string(),
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_near_word_is_suggested() {
+    fn suggests_only_close_words() {
         let known = ["path_prefix", "path", "methods", "headers"];
         assert_eq!(nearest("path_prefx", known), Some("path_prefix"));
         assert_eq!(nearest("path-prefix", known), Some("path_prefix"));

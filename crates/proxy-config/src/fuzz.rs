@@ -1,19 +1,50 @@
-//! What must hold for whatever text is given for a config: targets of `fuzz/`.
+//! The fuzz targets of this crate, run from `fuzz/`.
 //!
-//! Owns these claims; a claim that does not hold panics. Not part of the product.
+//! Each target asserts properties that must hold for any input. Not compiled into the product.
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
 
 use model::ConfigRevision;
 
-use crate::compiled::{CompiledConfig, TargetNode};
-use crate::resource::CookieName;
-use crate::*;
+use crate::inspect::explain::explain;
+use crate::inspect::explain::live::EndpointHealth;
+use crate::inspect::explain::request::ExplainRequest;
+use crate::inspect::graph::graph;
+use crate::kind::Kind;
+use crate::kind::virtual_host::router::VirtualHost;
+use crate::matching::RequestView;
+use crate::matching::conditions::{Conditions, PathCondition};
+use crate::matching::headers::HeaderList;
+use crate::matching::value::ValueCondition;
+use crate::pipeline::compile::{CompiledConfig, compile, validate_config};
+use crate::pipeline::diff::diff;
+use crate::pipeline::parse::lenient::parse_put;
+use crate::pipeline::parse::{parse_documents, parse_value};
+use crate::pipeline::set::{Change, ConfigSet};
+use crate::policy::hash::CookieName;
+use crate::policy::headers::template::HeaderTemplate;
+use crate::policy::rewrite::substitution::{SearchPattern, TemplateText};
+use crate::registration::{Registry, check_registration};
+use crate::value::address::Address;
+use crate::value::bind::Bind;
+use crate::value::host::{Authority, normalize_host};
+use crate::value::http::{
+    GrpcName, HeaderName, HeaderText, HealthCheckPath, HostPort, Method, PathText, UpgradeName,
+};
+use crate::value::name::{Name, Reference};
+use crate::value::network::Network;
+use crate::value::path::{EscapedSlashes, normalize_path};
+use crate::value::pattern::{PathTemplate, Pattern};
+use crate::value::pem::{CertificatePem, PrivateKey};
+use crate::value::selector::TargetNode;
+use crate::value::server_name::ServerName;
+use crate::value::tls::{AlpnName, FilePath, SubjectName};
+use crate::value::units::{Size, Time};
 
 type Feed = fn(&[u8]);
 
-/// By name.
+/// The targets by name.
 pub const TARGETS: &[(&str, Feed)] = &[
     ("config_yaml", yaml),
     ("config_json", json),
@@ -23,8 +54,7 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("registration", registration),
 ];
 
-/// What can be read is written so that it says the same again, compiles with whatever is beside it,
-/// and can be explained and drawn.
+/// Any config that parses survives a round trip, compiles, and can be explained and graphed.
 fn yaml(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -32,7 +62,7 @@ fn yaml(bytes: &[u8]) {
     let resources = match parse_documents("in.yaml", text) {
         Ok(resources) => resources,
         Err(errors) => {
-            assert!(!errors.is_empty(), "refused for no reason");
+            assert!(!errors.is_empty(), "rejected without a diagnostic");
             return;
         }
     };
@@ -46,7 +76,7 @@ fn yaml(bytes: &[u8]) {
     check_compiles(&resources.into_iter().collect());
 }
 
-/// What the store could hold, or a client could put, under the keys of each kind.
+/// Arbitrary stored values and puts, under a key of each kind.
 fn json(bytes: &[u8]) {
     for kind in Kind::ALL {
         let key = format!("/skein/config/default/{kind}/a");
@@ -80,8 +110,9 @@ fn check_compiles(set: &ConfigSet) {
     explain_every_route(&compiled.config);
 }
 
-/// Any request to any config: its first line is a method, a host and a path, then come headers, an empty
-/// line, and the config. Each virtual host is asked, whatever its domains are.
+/// An arbitrary request against an arbitrary config. The input is a line with method, host and
+/// path, then headers, an empty line and the config. Every virtual host is searched, whatever its
+/// domains.
 fn routes(bytes: &[u8]) {
     let Some((head, config)) = std::str::from_utf8(bytes)
         .ok()
@@ -128,7 +159,7 @@ fn routes(bytes: &[u8]) {
     .to_string();
 }
 
-/// Asks every listener for what its own routes want.
+/// Explains, on every listener, a request built to match each of its routes.
 fn explain_every_route(config: &CompiledConfig) {
     for (name, listener) in &config.listeners {
         let hosts = listener
@@ -145,23 +176,26 @@ fn explain_every_route(config: &CompiledConfig) {
     }
 }
 
-fn check_index_matches_scan(virtual_host: &VirtualHost, ask: &ExplainRequest) {
-    let (path, query) = ask.path.split_once('?').unwrap_or((&ask.path, ""));
-    let headers: HeaderList = ask.headers.iter().cloned().collect();
+fn check_index_matches_scan(virtual_host: &VirtualHost, explained: &ExplainRequest) {
+    let (path, query) = explained
+        .path
+        .split_once('?')
+        .unwrap_or((&explained.path, ""));
+    let headers: HeaderList = explained.headers.iter().cloned().collect();
     let request = RequestView {
-        host: &ask.host,
+        host: &explained.host,
         path,
         query,
-        method: &ask.method,
+        method: &explained.method,
         headers: &headers,
     };
     let mut routes = virtual_host.routes();
     let linear = routes.position(|(conditions, _)| conditions.check(&request).is_ok());
     let found = virtual_host.route(&request).map(|route| route.index);
-    assert_eq!(found, linear, "{ask:?}");
+    assert_eq!(found, linear, "{explained:?}");
 }
 
-/// A request that has what a route names, as far as that is plain.
+/// A request that satisfies the route's literal conditions.
 fn simplest_request(
     listener: String,
     domains: &[Authority],
@@ -203,7 +237,7 @@ fn simplest_request(
     }
 }
 
-/// Every word of a config, read as each of its kinds, says the same when it is written again.
+/// Every scalar type survives a round trip through its text form.
 fn values(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -233,7 +267,7 @@ fn values(bytes: &[u8]) {
     round_trip::<TemplateText>(text);
     round_trip::<SearchPattern>(text);
     round_trip::<CertificatePem>(text);
-    // It is never written.
+    // A private key has no `Display`.
     let _ = text.parse::<PrivateKey>();
     if let Some(pattern) = round_trip::<Pattern>(text) {
         pattern.matches("/a/b");
@@ -252,7 +286,7 @@ fn round_trip<T: FromStr<Err: Display> + Display + Debug + PartialEq>(text: &str
     Some(word)
 }
 
-/// What is in its normal form stays as it is.
+/// Normalization is idempotent.
 fn hosts_and_paths(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
@@ -271,7 +305,8 @@ fn hosts_and_paths(bytes: &[u8]) {
     }
 }
 
-/// Admission and every node judge a registration alike. The first line is the end of its key.
+/// Admission and the registry agree on whether a registration is valid. The first line is the end
+/// of the key.
 fn registration(bytes: &[u8]) {
     let end = bytes.iter().position(|byte| *byte == b'\n');
     let (key, value) = bytes.split_at(end.unwrap_or(bytes.len()));
@@ -297,6 +332,6 @@ fn registration(bytes: &[u8]) {
 mod replay;
 
 #[test]
-fn what_was_found_stays_mended() {
+fn replays_the_fuzz_corpus() {
     replay::replay(TARGETS);
 }

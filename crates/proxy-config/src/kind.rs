@@ -1,7 +1,216 @@
-//! The resource kinds.
+//! The resource kinds, and the trait that each of them implements.
+//!
+//! To add a kind, implement [`ResourceKind`] for its spec in a module of this folder, and add it to
+//! the `kinds!` list below. Parsing, linking and the JSON Schema then handle it generically.
 
 pub(crate) mod cluster;
+pub(crate) mod context;
 pub(crate) mod defaults;
+pub(crate) mod dependency;
 pub(crate) mod listener;
+pub(crate) mod resource;
 pub(crate) mod secret;
 pub(crate) mod virtual_host;
+
+use std::any::Any;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::diagnostic::suggest;
+use crate::syntax::decode::{FieldError, Input, decode};
+use crate::syntax::tree::Node;
+use crate::validation::Validator;
+use cluster::ClusterSpec;
+use context::{CompileContext, Output};
+use defaults::DefaultsSpec;
+use dependency::{Claim, Dependency};
+use listener::ListenerSpec;
+use resource::Metadata;
+use secret::SecretSpec;
+use virtual_host::VirtualHostSpec;
+
+kinds! {
+    /// Mesh-wide settings.
+    Defaults(DefaultsSpec),
+    /// A certificate and its key, or trusted CAs.
+    Secret(SecretSpec),
+    /// A group of upstream endpoints.
+    Cluster(Box<ClusterSpec>),
+    /// The routes for a set of domains.
+    VirtualHost(VirtualHostSpec),
+    /// An address to bind.
+    Listener(ListenerSpec),
+}
+
+/// The behavior of one resource kind, implemented by its spec.
+pub(crate) trait ResourceKind: DeserializeOwned + JsonSchema {
+    const KIND: Kind;
+    /// The compiled form, which is the same for every node.
+    type Compiled: Any + Send + Sync;
+
+    /// Checks the resource on its own.
+    fn validate(&self, metadata: &Metadata, at: Validator<'_>);
+
+    /// The resources that this one refers to, with its requirements on each.
+    fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>>;
+
+    /// Compiles the resource. Returns `None` if a reference is unresolved, which linking reports.
+    fn compile(&self, context: &CompileContext<'_>) -> Option<Self::Compiled>;
+
+    /// What this resource cannot share with another one on the same node, such as a port.
+    fn claims(&self) -> Vec<Claim<'_>> {
+        Vec::new()
+    }
+
+    /// Checks the compiled resource. Runs after every compilation.
+    fn verify(&self, _context: &CompileContext<'_>, _at: Validator<'_>) {}
+
+    /// Reports harmless problems in the compiled resource. Runs when the resource itself changes.
+    fn lint(&self, _context: &CompileContext<'_>, _at: Validator<'_>) {}
+}
+
+/// Defines [`Kind`] and [`Spec`] from the list of kinds, and dispatches to [`ResourceKind`].
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $kind:ident($spec:ty),)*) => {
+        /// The kind of a resource. Kinds are compiled in this order, so a compiled resource can
+        /// embed those of earlier kinds.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        pub enum Kind {
+            $($(#[$doc])* $kind,)*
+        }
+
+        /// The fields of a resource that are specific to its kind.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+        #[serde(untagged)]
+        pub enum Spec {
+            $($(#[$doc])* $kind($spec),)*
+        }
+
+        impl Kind {
+            /// All kinds.
+            pub const ALL: [Self; [$(stringify!($kind)),*].len()] = [$(Self::$kind),*];
+
+            /// The name, as in `kind: Listener`.
+            pub const fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$kind => stringify!($kind),)*
+                }
+            }
+
+            /// Decodes a spec of this kind. See [`decode`] for `common_fields`.
+            pub(crate) fn decode(
+                self,
+                node: &Node,
+                common_fields: &'static [&'static str],
+                input: Input,
+            ) -> Result<Spec, Vec<FieldError>> {
+                match self {
+                    $(Self::$kind => decode(node, common_fields, input).map(Spec::$kind),)*
+                }
+            }
+
+            pub(crate) fn spec_schema(self, generator: &mut SchemaGenerator) -> Schema {
+                match self {
+                    $(Self::$kind => <$spec>::json_schema(generator),)*
+                }
+            }
+        }
+
+        impl Spec {
+            pub(crate) fn kind(&self) -> Kind {
+                match self {
+                    $(Self::$kind(_) => Kind::$kind,)*
+                }
+            }
+
+            pub(crate) fn validate(&self, metadata: &Metadata, at: Validator<'_>) {
+                match self {
+                    $(Self::$kind(spec) => spec.validate(metadata, at),)*
+                }
+            }
+
+            pub(crate) fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
+                match self {
+                    $(Self::$kind(spec) => spec.references(namespace),)*
+                }
+            }
+
+            pub(crate) fn compile(&self, context: &CompileContext<'_>) -> Option<Output> {
+                match self {
+                    $(Self::$kind(spec) => spec.compile(context).map(Output::new),)*
+                }
+            }
+
+            pub(crate) fn claims(&self) -> Vec<Claim<'_>> {
+                match self {
+                    $(Self::$kind(spec) => spec.claims(),)*
+                }
+            }
+
+            pub(crate) fn verify(&self, context: &CompileContext<'_>, at: Validator<'_>) {
+                match self {
+                    $(Self::$kind(spec) => spec.verify(context, at),)*
+                }
+            }
+
+            pub(crate) fn lint(&self, context: &CompileContext<'_>, at: Validator<'_>) {
+                match self {
+                    $(Self::$kind(spec) => spec.lint(context, at),)*
+                }
+            }
+        }
+    };
+}
+use kinds;
+
+impl Kind {
+    /// The kind with exactly this name.
+    fn from_exact(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.as_str() == name)
+    }
+
+    /// The remedy for an unknown kind.
+    pub(crate) fn suggest(name: &str) -> String {
+        suggest(name, &Self::ALL.map(Self::as_str))
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// The text is not a resource kind.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{word}` is not a kind; {remedy}")]
+pub struct ParseKindError {
+    word: String,
+    remedy: String,
+}
+
+impl FromStr for Kind {
+    type Err = ParseKindError;
+
+    /// Accepts any case, optional `-` or `_`, and the plural.
+    fn from_str(text: &str) -> Result<Self, ParseKindError> {
+        let plain = |word: &str| word.to_ascii_lowercase().replace(['-', '_'], "");
+        let word = plain(text);
+        let is_valid = |kind: &Self| {
+            let known = plain(kind.as_str());
+            word == known || word.strip_suffix('s') == Some(known.as_str())
+        };
+        Self::ALL
+            .into_iter()
+            .find(is_valid)
+            .ok_or_else(|| ParseKindError {
+                word: text.to_owned(),
+                remedy: Self::suggest(text),
+            })
+    }
+}

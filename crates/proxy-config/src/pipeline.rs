@@ -1,6 +1,12 @@
-//! The stages from text to the config that a node runs: parse, link and compile.
+//! The stages from text to the config that a node runs.
+//!
+//! 1. `parse` turns text or a stored value into a resource and validates it on its own.
+//! 2. `set` holds the resources of one store revision.
+//! 3. `link` validates the resources against each other and compiles them.
+//! 4. `compile` selects the part that one node runs.
+//!
+//! `since` gates new fields on the version of the mesh, and `schema` generates the JSON Schema.
 
-pub(crate) mod assemble;
 pub(crate) mod clusters;
 pub(crate) mod compile;
 pub(crate) mod diff;

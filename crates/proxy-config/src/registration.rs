@@ -1,8 +1,8 @@
-//! Endpoints that register themselves: keys `/skein/endpoints/<namespace>/<service>/<id>`, each with
-//! an endpoint as its value, and bound to the lease of who wrote it.
+//! Service registration: endpoints stored under `/skein/endpoints/<namespace>/<service>/<id>`, each
+//! bound to its writer's lease.
 //!
-//! Owns the form of key and value, and the newest state of all of them, one change at a time. Never
-//! gives up a service for one of its values: what cannot be read is left out, and told.
+//! Defines the key and value formats, and a registry that is updated one change at a time. An
+//! invalid value is skipped and reported; the rest of its service stays in use.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -12,28 +12,27 @@ use imbl::OrdMap;
 use model::ENDPOINT_PREFIX;
 use serde::{Deserialize, Serialize};
 
-use crate::compiled::{Endpoint, EndpointSource, ResourceName};
 use crate::diagnostic::Diagnostic;
-use crate::kind::cluster::discovery::PRIORITY_MAX;
-use crate::pipeline::assemble::labels;
-use crate::pipeline::parse::{decode_text, parse_settings};
+use crate::kind::cluster::endpoint::{Endpoint, EndpointSource, PRIORITY_MAX};
+use crate::pipeline::parse::lenient::{decode_text, parse_settings};
 use crate::pipeline::set::Change;
+use crate::value::address::Address;
 use crate::value::host::normalize_host;
-use crate::value::{Address, Name};
+use crate::value::labels::Labels;
+use crate::value::name::{Name, ResourceName};
 
-/// A value has at most so many bytes: what a proxy keeps of each of thousands of endpoints.
+/// The maximum size of a value. Every proxy keeps thousands of them in memory.
 pub const REGISTRATION_BYTES_MAX: usize = 16 * 1024;
-/// An id has at most so many bytes.
 const ID_BYTES_MAX: usize = 253;
-/// No address has so many bytes; what is longer is not repeated in a message.
+/// Longer than any address. A longer value is not quoted in errors.
 const ADDRESS_BYTES_MAX: usize = 64;
 
-/// An endpoint as it registered itself.
+/// A registered endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Registration {
     /// The endpoint.
     pub endpoint: Endpoint,
-    /// It finishes what it has and wants nothing new.
+    /// Whether the endpoint finishes its requests in flight but gets no new ones.
     pub draining: bool,
 }
 
@@ -58,10 +57,10 @@ fn default_weight() -> u32 {
     1
 }
 
-/// Whose registration a key is: the service and the id.
+/// Splits a registration key into the service and the id.
 fn parse_key(key: &str) -> Result<(ResourceName, Arc<str>), String> {
     let form =
-        || "no key of a registration; write /skein/endpoints/NAMESPACE/SERVICE/ID".to_owned();
+        || "not a valid registration key; use /skein/endpoints/NAMESPACE/SERVICE/ID".to_owned();
     let rest = key.strip_prefix(ENDPOINT_PREFIX).ok_or_else(form)?;
     let mut parts = rest.split('/');
     let (Some(namespace), Some(service), Some(id), None) =
@@ -74,7 +73,8 @@ fn parse_key(key: &str) -> Result<(ResourceName, Arc<str>), String> {
     let visible = id.bytes().all(|byte| byte.is_ascii_graphic());
     if id.is_empty() || id.len() > ID_BYTES_MAX || !visible {
         return Err(format!(
-            "{id:?} is no id; use 1 to {ID_BYTES_MAX} visible ASCII characters but `/`"
+            "{id:?} is not a valid id; use 1 to {ID_BYTES_MAX} visible ASCII characters except \
+             `/`"
         ));
     }
     let service = ResourceName {
@@ -88,10 +88,11 @@ fn parse_key(key: &str) -> Result<(ResourceName, Arc<str>), String> {
 fn parse_registration(id: &Arc<str>, value: &[u8]) -> Result<Registration, String> {
     if value.len() > REGISTRATION_BYTES_MAX {
         return Err(format!(
-            "it has more than {REGISTRATION_BYTES_MAX} bytes; keep to what the endpoint is"
+            "the value has more than {REGISTRATION_BYTES_MAX} bytes; shorten it"
         ));
     }
-    let text = std::str::from_utf8(value).map_err(|_| "it is no text; write UTF-8".to_owned())?;
+    let text =
+        std::str::from_utf8(value).map_err(|_| "the value is not text; use UTF-8".to_owned())?;
     let text = text.trim();
     let fields = if text.starts_with('{') {
         serde_json::from_str(text).map_err(|error| {
@@ -99,7 +100,8 @@ fn parse_registration(id: &Arc<str>, value: &[u8]) -> Result<Registration, Strin
         })?
     } else {
         if text.len() > ADDRESS_BYTES_MAX {
-            let text = "it is neither an address nor an object; write ip:port, or {\"address\": \"ip:port\"}";
+            let text = "the value is neither an address nor an object; write ip:port, or \
+                 {\"address\": \"ip:port\"}";
             return Err(text.to_owned());
         }
         let address = text.parse::<Address>().map_err(|error| error.to_string())?;
@@ -127,7 +129,7 @@ impl RegistrationFields {
         Self {
             address: Address::Ip(endpoint.address),
             weight: endpoint.weight,
-            // It was a name when it was read.
+            // The zone was validated when it was parsed.
             zone: endpoint.zone.as_ref().and_then(|zone| zone.parse().ok()),
             priority: endpoint.priority,
             labels: pairs.collect(),
@@ -138,26 +140,25 @@ impl RegistrationFields {
 
     fn registration(self, id: &Arc<str>) -> Result<Registration, String> {
         if self.weight == 0 {
-            return Err("weight: it is 0; give at least 1, or `draining`".to_owned());
+            return Err("weight: value is 0; set at least 1, or use `draining`".to_owned());
         }
         if self.priority > PRIORITY_MAX {
-            return Err(format!(
-                "priority: out of bounds; give 0 (the first choice) to {PRIORITY_MAX}"
-            ));
+            return Err(format!("priority: out of range; set 0 to {PRIORITY_MAX}"));
         }
         if self.labels.keys().any(String::is_empty) {
-            return Err("labels: a label has no name; give one, such as version".to_owned());
+            return Err("labels: a label name is empty; use a name such as version".to_owned());
         }
         let address = match self.address {
             Address::Ip(address) => address,
             Address::Unix(_) => {
-                let text = "address: a socket is one node's own, and this is for all; give ip:port";
+                let text = "address: a Unix socket is local to one node and cannot be \
+                     registered; use ip:port";
                 return Err(text.to_owned());
             }
             Address::Name(name) => {
                 return Err(format!(
-                    "address: {name} is a name, and what registers is one endpoint; give ip:port, or \
-                     write the name into the `endpoints` of a Cluster"
+                    "address: {name} is a DNS name, but a registration is a single endpoint; use \
+                     ip:port, or add the name to a Cluster's `endpoints`"
                 ));
             }
         };
@@ -172,7 +173,7 @@ impl RegistrationFields {
                 weight: self.weight,
                 zone: self.zone.map(|zone| zone.shared().clone()),
                 priority: self.priority,
-                labels: labels(&self.labels),
+                labels: Labels::from(&self.labels),
                 hostname: hostname.transpose()?,
                 source: EndpointSource::Registered(id.clone()),
             },
@@ -181,14 +182,14 @@ impl RegistrationFields {
     }
 }
 
-/// What is wrong with a key or value below `/skein/endpoints/`, if anything is: what admission asks.
+/// Validates a key and value under `/skein/endpoints/`, for admission.
 pub fn check_registration(key: &[u8], value: &[u8]) -> Option<Diagnostic> {
     let text = String::from_utf8_lossy(key);
     match parse_key(&text) {
         Ok((service, id)) => parse_registration(&id, value)
             .err()
             .map(|text| registration_error(&service, &id, &text)),
-        Err(text_of_fault) => Some(Diagnostic::new(&*text, "key", &text_of_fault)),
+        Err(error) => Some(Diagnostic::new(&*text, "key", &error)),
     }
 }
 
@@ -214,18 +215,18 @@ struct Entry {
     content: Result<Arc<Registration>, Diagnostic>,
 }
 
-/// All registrations of a store at one moment. Cloning shares everything.
+/// A snapshot of all registrations in the store. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Registry {
     services: OrdMap<ResourceName, OrdMap<Arc<str>, Entry>>,
-    /// Keys that are none of a registration.
+    /// Keys that are not valid registration keys.
     invalid_keys: OrdMap<String, Diagnostic>,
-    /// How many of the others cannot be read.
+    /// The number of invalid values in `services`.
     unreadable: usize,
 }
 
 impl Registry {
-    /// Makes a change. The service whose registrations it changed, if it did.
+    /// Applies a change, and returns the affected service, if any.
     pub fn apply(&mut self, change: Change<'_>) -> Option<ResourceName> {
         let key = String::from_utf8_lossy(change.key);
         let (service, id) = match parse_key(&key) {
@@ -265,13 +266,13 @@ impl Registry {
         Some(service)
     }
 
-    /// The services with registrations, read or not.
+    /// The services that have registrations, valid or not.
     pub fn services(&self) -> impl Iterator<Item = &ResourceName> {
         self.services.keys()
     }
 
-    /// The endpoints of a service that may be used, by their ids. Of those with one address the
-    /// one counts that was written last; if it drains, none.
+    /// The usable endpoints of a service, ordered by id. Among registrations with the same address
+    /// the newest wins; if that one is draining, the address is omitted.
     pub fn endpoints(&self, service: &ResourceName) -> Arc<[Endpoint]> {
         let mut newest: HashMap<SocketAddr, i64> = HashMap::new();
         for (entry, known) in self.readable(service) {
@@ -280,7 +281,7 @@ impl Registry {
         }
         let mut endpoints = Vec::with_capacity(newest.len());
         for (entry, known) in self.readable(service) {
-            // Taken out, so that of two of one transaction the first counts.
+            // Remove the entry, so that the first of two from the same transaction wins.
             let is_newest = newest.get(&known.endpoint.address) == Some(&entry.mod_revision);
             if is_newest && newest.remove(&known.endpoint.address).is_some() && !known.draining {
                 endpoints.push(known.endpoint.clone());
@@ -294,7 +295,7 @@ impl Registry {
         known.filter_map(|(_, entry)| Some((entry, &**entry.content.as_ref().ok()?)))
     }
 
-    /// What of a service's registrations is not used, and why.
+    /// The registrations of a service that are not used, each with the reason.
     pub fn unused(&self, service: &ResourceName) -> Vec<String> {
         let used: HashMap<SocketAddr, EndpointSource> = self
             .endpoints(service)
@@ -313,7 +314,7 @@ impl Registry {
                     let address = known.endpoint.address;
                     if used.get(&address) != Some(&known.endpoint.source) {
                         reasons.push(format!(
-                            "endpoint {service}/{id}: {address} was registered again since"
+                            "endpoint {service}/{id}: {address} has a newer registration"
                         ));
                     }
                 }
@@ -322,10 +323,12 @@ impl Registry {
         reasons
     }
 
-    /// All that can be read as keys, values and modification revisions, from which the same follows.
+    /// The valid registrations as key, value and mod revision. Applying them recreates the
+    /// registry.
     pub fn key_values(&self) -> impl Iterator<Item = (String, String, i64)> {
         let services = self.services.iter();
-        let all = services.flat_map(|(service, known)| known.iter().map(move |one| (service, one)));
+        let all =
+            services.flat_map(|(service, known)| known.iter().map(move |entry| (service, entry)));
         all.filter_map(|(service, (id, entry))| {
             let ResourceName { namespace, name } = service;
             let key = format!("{ENDPOINT_PREFIX}{namespace}/{name}/{id}");
@@ -338,16 +341,16 @@ impl Registry {
         })
     }
 
-    /// The faults of all that cannot be read.
+    /// The diagnostics of all invalid registrations.
     pub fn errors(&self) -> impl Iterator<Item = &Diagnostic> {
-        // Nearly always there are none, and then nothing is to be looked through.
+        // Skip the scan in the common case that all are valid.
         let services = self.services.values().filter(|_| self.unreadable > 0);
         let entries = services.flat_map(OrdMap::values);
         let errors = entries.filter_map(|entry| entry.content.as_ref().err());
         self.invalid_keys.values().chain(errors)
     }
 
-    /// The fault of one key, if it has one.
+    /// The diagnostic of one key, if it is invalid.
     pub fn error(&self, key: &[u8]) -> Option<&Diagnostic> {
         let key = String::from_utf8_lossy(key);
         match parse_key(&key) {
@@ -362,18 +365,18 @@ impl Registry {
         }
     }
 
-    /// How many cannot be read.
+    /// The number of invalid registrations.
     pub fn rejected(&self) -> usize {
         self.invalid_keys.len() + self.unreadable
     }
 
-    /// How many can be read.
+    /// The number of valid registrations.
     pub fn len(&self) -> usize {
         let all: usize = self.services.values().map(OrdMap::len).sum();
         all - self.unreadable
     }
 
-    /// Whether none can be read.
+    /// Whether there are no valid registrations.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -1,7 +1,7 @@
-//! The compiled config as the dataflow graph that it is: listener → virtual host → route → cluster
-//! → endpoint.
+//! `skein graph`: the compiled config as a graph of listener → virtual host → route → cluster →
+//! endpoint.
 //!
-//! Owns the graph and its renderings. Never measures: rates are joined by the node ids.
+//! The graph holds no measurements; callers join rates by node id.
 
 mod render;
 
@@ -10,12 +10,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::compiled::{
-    CaSource, CertificateSource, Cluster, CompiledConfig, Listener, Protocol, Split,
-};
+use crate::kind::cluster::Cluster;
+use crate::kind::cluster::split::Split;
+use crate::kind::listener::{Listener, Protocol};
 use crate::kind::virtual_host::router::VirtualHost;
+use crate::pipeline::compile::CompiledConfig;
+use crate::policy::tls::{CaSource, CertificateSource};
 
-/// A graph whose edges lead from where requests come in to where they go out.
+/// A graph whose edges follow the flow of requests.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Graph {
     /// The nodes, each once, listeners first.
@@ -29,13 +31,13 @@ pub struct Graph {
 pub struct GraphNode {
     /// Unique and stable, such as `cluster:default/web`.
     pub id: String,
-    /// What it is.
+    /// The type of the node.
     pub kind: GraphNodeKind,
-    /// What to show.
+    /// The text to display.
     pub label: String,
 }
 
-/// What a node of a [`Graph`] is.
+/// The type of a [`GraphNode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GraphNodeKind {
@@ -49,18 +51,18 @@ pub enum GraphNodeKind {
     Cluster,
     /// An upstream address.
     Endpoint,
-    /// A certificate, or CAs, that a listener or a cluster uses.
+    /// A certificate or CA bundle used by a listener or cluster.
     Secret,
 }
 
 /// An edge of a [`Graph`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GraphEdge {
-    /// The id where it begins.
+    /// The id of the source node.
     pub from: String,
-    /// The id where it ends.
+    /// The id of the target node.
     pub to: String,
-    /// A share, as `90/100`; empty where there is no choice.
+    /// A weight such as `90/100`, or another annotation; may be empty.
     pub label: String,
 }
 
@@ -69,8 +71,8 @@ pub fn graph(config: &CompiledConfig) -> Graph {
     graph_with(config, &Arc::clone)
 }
 
-/// As [`graph`], with clusters as `found` makes them of those of the config: with the endpoints that
-/// were found since.
+/// Like [`graph`], but passes each cluster through `with_discovered` to add its discovered
+/// endpoints.
 pub fn graph_with(
     config: &CompiledConfig,
     with_discovered: &dyn Fn(&Arc<Cluster>) -> Arc<Cluster>,
@@ -96,7 +98,7 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// Adds a node; whether it is new.
+    /// Adds a node, and returns whether it is new.
     fn node(&mut self, id: &str, kind: GraphNodeKind, label: String) -> bool {
         let is_new = self.known.insert(id.to_owned());
         if is_new {
@@ -190,7 +192,7 @@ impl Builder<'_> {
                 let route_id = format!("route:{}/{}/{}", name.namespace, name.name, route.index);
                 let mut label = format!("routes[{}] {conditions}", route.index);
                 if route.action.local_reply_kind().is_some() {
-                    // The request ends there: there is no node behind it.
+                    // A local reply has no downstream node in the graph, so the label shows it.
                     label = format!("{label}: {}", route.action);
                 }
                 self.node(&route_id, GraphNodeKind::Route, label);

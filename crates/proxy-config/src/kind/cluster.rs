@@ -1,288 +1,361 @@
-//! The kind Cluster as written.
+//! The `Cluster` kind: a group of upstream endpoints and the policies for using them.
 
 pub(crate) mod discovery;
+pub(crate) mod endpoint;
 pub(crate) mod split;
+mod validate;
 
-use std::collections::BTreeMap;
-use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
 
 use schemars::JsonSchema;
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{Error, MapAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
-use crate::compiled::{Balance, ProxyProtocolVersion, UpstreamHttp};
-use crate::resource::{
-    ClusterTlsSpec, ConnectionsSpec, HeadersSpec, HealthCheckSpec, OutlierSpec, SubsetsSpec,
-    is_default,
-};
+use super::{Kind, ResourceKind};
+use crate::kind::context::CompileContext;
+use crate::kind::defaults::CompiledDefaults;
+use crate::kind::dependency::Dependency;
+use crate::kind::resource::Metadata;
+use crate::kind::secret::secret_dependency;
+use crate::policy::balance::{Balance, SlowStart, SlowStartSpec};
+use crate::policy::connections::{Connections, ConnectionsSpec};
+use crate::policy::headers::{HeaderChanges, HeadersSpec};
+use crate::policy::health_check::{CheckedCluster, HealthCheck, HealthCheckSpec};
+use crate::policy::limits::{Limits, LimitsSpec, TunnelLimits};
+use crate::policy::outlier::{OutlierDetection, OutlierSpec};
+use crate::policy::proxy_protocol::ProxyProtocolVersion;
+use crate::policy::subset::{Subsets, SubsetsSpec};
+use crate::policy::tls::upstream::{ClusterTls, ClusterTlsSpec};
+use crate::policy::upstream_http::{HttpOptions, UpstreamHttp};
+use crate::validation::Validator;
+use crate::value::is_default;
+use crate::value::name::{Reference, ResourceName};
 use crate::value::units::{Size, Time};
-use crate::value::{Address, Name, Reference};
+use endpoint::{Endpoint, EndpointLookup, EndpointSpec};
 
-/// A group of upstream endpoints and how to use it.
+// Envoy's defaults.
+const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+const DEFAULT_PANIC_THRESHOLD: u8 = 50;
+const DEFAULT_RING_SIZE: u32 = 1024;
+const DEFAULT_OVERPROVISIONING: u32 = 140;
+
+/// A group of upstream endpoints and the settings for using them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterSpec {
-    /// The endpoints: `ip:port`; `host:port` for all addresses that DNS has of a host (A and AAAA);
-    /// `srv:_service._tcp.domain` for the hosts, ports, priorities and weights that it has of a service
-    /// (SRV); `unix:/path` for a socket of the node. Or each of them with weight and zone. What is at a
-    /// path may be another server on each node: it is judged by each node for itself. May be left out
-    /// where there is a `service`.
+    /// The static endpoints: `ip:port`; `host:port` for all A and AAAA records of a host;
+    /// `srv:_service._tcp.domain` for the targets, ports, priorities and weights of SRV records; or
+    /// `unix:/path` for a socket on the node. A socket may be a different server on each node, so
+    /// each node checks its health separately. The long form adds weight, zone, priority and
+    /// labels. Required unless `service` is set.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<EndpointSpec>,
-    /// Endpoints that register themselves as this service, with keys
-    /// `/skein/endpoints/NAMESPACE/SERVICE/ID` of the store, are used beside `endpoints`; left out:
-    /// none. `namespace/service` for one of another namespace.
+    /// Also uses the endpoints registered for this service, under the store keys
+    /// `/skein/endpoints/NAMESPACE/SERVICE/ID`. Write `namespace/service` for a service in another
+    /// namespace.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<Reference>,
-    /// Which HTTP the endpoints are spoken to, whatever the clients speak; left out: `h1`.
+    /// The upstream HTTP version, independent of the client's.
+    ///
+    /// Default: `h1`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub http: UpstreamHttp,
-    /// `true`: over HTTP/1.1, header names keep their case in both directions, for peers that compare them case by
-    /// case. Names that Skein adds, or that arrive over HTTP/2, are written `Like-This`. Trailers stay in lower
-    /// case. Left out: all names are sent in lower case.
+    /// Over HTTP/1.1, keeps the case of header names in both directions, for peers that compare
+    /// them case-sensitively. Names that Skein adds, or that arrive over HTTP/2, are written
+    /// `Like-This`. Trailers stay in lower case. If `false`, all names are sent in lower case.
+    ///
+    /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.2"))]
     pub preserve_header_case: bool,
-    /// `true`: the `BootstrapExpect` header is forwarded, and the client gets the endpoint's `100 Continue` or its refusal,
-    /// so that a rejected body is never uploaded. Left out: Skein sends `100 Continue` itself once it is connected.
+    /// Forwards the `Expect` header, so that the client gets the endpoint's `100 Continue` or its
+    /// rejection and never uploads a rejected body. If `false`, Skein sends `100 Continue` itself
+    /// once it is connected.
+    ///
+    /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.2"))]
     pub forward_expect: bool,
-    /// The largest response head, 1KiB to 1MiB. A larger one becomes a 502 and is not retried. Left out: 64KiB.
+    /// The maximum size of a response head, 1KiB to 1MiB. A larger one becomes a 502 and is not
+    /// retried.
+    ///
+    /// Default: `64KiB`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
     pub max_response_head_size: Option<Size>,
-    /// The most header fields in a response, 1 to 10000. One with more becomes a 502 and is not retried. Left
-    /// out: 1000.
+    /// The maximum number of header fields in a response, 1 to 10000. A response with more becomes
+    /// a 502 and is not retried.
+    ///
+    /// Default: `1000`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
     pub max_response_headers: Option<u32>,
-    /// How an endpoint is chosen. Left out: `least_request`.
+    /// The load balancing policy.
+    ///
+    /// Default: `least_request`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub balance: Balance,
-    /// The active health check: by three nodes for all, or with `nodes` by each of those for itself. Left out: none.
+    /// The active health check. Three nodes check each endpoint and share the result with the mesh.
+    /// If the cluster has `nodes`, each selected node checks for itself.
+    ///
+    /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<Box<HealthCheckSpec>>,
-    /// Whether, and how, TLS is spoken with the endpoints, by probes too; left out: it is not.
+    /// TLS to the endpoints, also used by health checks.
+    ///
+    /// Default: plaintext.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Box<ClusterTlsSpec>>,
-    /// Connections begin with a header of the PROXY protocol, before TLS, that says who the client is:
-    /// `v1` or `v2`. A connection is used again for its own client alone; other `http` than h1 has no
-    /// such connection. Probes speak for themselves. Left out: they do not.
+    /// Starts each connection with a PROXY protocol header of this version, before TLS, that
+    /// carries the client's address. A connection is then reused only for the same client, so this
+    /// requires `http: h1`. Health checks send a header for their own connection.
+    ///
+    /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<ProxyProtocolVersion>,
-    /// What at most may be in flight, per node.
+    /// Circuit breaker limits, per node.
+    ///
+    /// Default: `{}`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: LimitsSpec,
-    /// The time for making a connection; left out: Defaults' `connect_timeout`, 5s. An endpoint that cannot be
-    /// reached is passed by for a second, where there are others.
+    /// The timeout for establishing a connection. After a failed connect, the endpoint is skipped
+    /// for one second if there are others.
+    ///
+    /// Default: `connect_timeout` of Defaults (`5s`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connect_timeout: Option<Time>,
-    /// A pooled connection that has been idle this long is not reused; nor is one that is about to reach the
-    /// timeout in the endpoint's `Keep-Alive` header. Left out: 1h.
+    /// A pooled connection that has been idle this long is not reused, nor is one that is about to
+    /// reach the timeout in the endpoint's `Keep-Alive` header.
+    ///
+    /// Default: `1h`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<Time>,
-    /// How long connections to endpoints are used, and how they are kept.
+    /// Connection lifetime and keepalive.
+    ///
+    /// Default: `{}`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub connections: ConnectionsSpec,
-    /// Below this share of healthy endpoints, in percent, all are used; 0: never. Left out: 50.
+    /// When fewer than this percentage of the endpoints are healthy, all endpoints are used. 0
+    /// disables panic mode.
+    ///
+    /// Default: `50`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub panic_threshold: Option<u8>,
-    /// For `ring_hash`: a ring has at least so many points, 1 to 1048576; left out: 1024. More of
-    /// them share more evenly, and cost memory and time at each change.
+    /// For `ring_hash`: the minimum number of points on the ring, 1 to 1048576. More points spread
+    /// the load more evenly, but cost memory and time whenever the endpoints change.
+    ///
+    /// Default: `1024`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub minimum_ring_size: Option<u32>,
-    /// For `ring_hash`, `maglev` and `ip_hash`: an endpoint takes at most so many percent of its fair
-    /// share of the requests in flight; what is more goes to the next one in the table, 100 to 10000.
-    /// Left out: however many its keys bring. Each worker counts its own requests.
+    /// For `ring_hash`, `maglev` and `ip_hash`: an endpoint's maximum share of the requests in
+    /// flight, as a percentage of its fair share, 100 to 10000. The excess goes to the next
+    /// endpoint in the table. Each worker counts its own requests.
+    ///
+    /// Default: unbounded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash_balance_factor: Option<u32>,
-    /// For `round_robin` and `least_request`: endpoints that are new or healthy again come to their
-    /// share little by little; left out: at once.
+    /// For `round_robin` and `least_request`: ramps up the traffic to new and recovered endpoints.
+    ///
+    /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slow_start: Option<SlowStartSpec>,
-    /// Outlier detection: endpoints whose answers are bad are taken out for a while; left out: never.
+    /// Outlier detection: temporarily ejects endpoints that return errors.
+    ///
+    /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outlier: Option<Box<OutlierSpec>>,
-    /// The endpoints are divided by their labels, for routes that want a `subset`; left out: they
-    /// are not.
+    /// Divides the endpoints by label, for routes that select a `subset`.
+    ///
+    /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subsets: Option<SubsetsSpec>,
-    /// `true`: endpoints in the node's own zone come first, as if the others had a lower priority.
+    /// Prefers endpoints in the node's zone, as if the others had a lower priority.
+    ///
+    /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub prefer_zone: bool,
-    /// A priority, or the node's zone, keeps all requests while its healthy share times this is at
-    /// least 100 percent, and passes on what is missing; in percent, 100 to 1000. Left out: 140.
+    /// A priority level, or the node's zone, keeps all traffic while its healthy share times this
+    /// factor is at least 100 percent. The shortfall spills over to the next level. In percent, 100
+    /// to 1000.
+    ///
+    /// Default: `140`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overprovisioning_factor: Option<u32>,
-    /// What is changed of headers for this cluster: after the route's changes.
+    /// Header mutations for this cluster, applied after the route's.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: HeadersSpec,
 }
 
-/// How endpoints come to their whole share: after a time t they get max(`min_weight_percent`,
-/// (t / `window`)^(1 / `aggression`)) of their weight.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SlowStartSpec {
-    /// How long it takes.
-    pub window: Time,
-    /// 1: evenly. Higher: quicker in the beginning, 1 to 100. Left out: 1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub aggression: Option<u32>,
-    /// The share in the beginning, 1 to 100; left out: 10.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub min_weight_percent: Option<u8>,
-}
+impl ResourceKind for ClusterSpec {
+    const KIND: Kind = Kind::Cluster;
+    type Compiled = Cluster;
 
-/// One endpoint.
-#[derive(Debug, Clone, PartialEq, Eq, JsonSchema)]
-#[schemars(untagged)]
-pub enum EndpointSpec {
-    /// The address alone.
-    Address(Address),
-    /// The long form.
-    Fields(EndpointFields),
-}
-
-/// The long form of an endpoint.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct EndpointFields {
-    /// Where it listens.
-    pub address: Address,
-    /// Its share, relative to the others'; 1 unless given. Of a host, that of each of its addresses; a
-    /// service has weights of its own.
-    #[serde(default = "one", skip_serializing_if = "is_one")]
-    pub weight: u32,
-    /// The zone that it is in.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub zone: Option<Name>,
-    /// 0, unless given, is the first choice; endpoints of a higher number get only what those of
-    /// lower numbers are not healthy enough for. 0 to 127. The priorities of a service's own records,
-    /// from 0 in their order, are added to it.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub priority: u32,
-    /// What `subsets` know it by, such as `{ version: v2 }`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: BTreeMap<String, String>,
-}
-
-fn one() -> u32 {
-    1
-}
-
-// Serde calls it with a reference.
-#[allow(clippy::trivially_copy_pass_by_ref)]
-fn is_one(number: &u32) -> bool {
-    *number == 1
-}
-
-impl EndpointSpec {
-    /// Where it listens.
-    pub fn address(&self) -> &Address {
-        match self {
-            Self::Address(address) => address,
-            Self::Fields(fields) => &fields.address,
-        }
+    fn validate(&self, _: &Metadata, at: Validator<'_>) {
+        validate::validate_cluster(self, at);
     }
 
-    /// Its share.
-    pub fn weight(&self) -> u32 {
-        match self {
-            Self::Address(_) => 1,
-            Self::Fields(fields) => fields.weight,
-        }
+    fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
+        let secrets = self.tls.iter().flat_map(|tls| tls.secrets());
+        secrets
+            .map(|secret| secret_dependency(secret, namespace))
+            .collect()
     }
 
-    /// The zone that it is in.
-    pub fn zone(&self) -> Option<&Name> {
-        match self {
-            Self::Address(_) => None,
-            Self::Fields(fields) => fields.zone.as_ref(),
-        }
-    }
-
-    /// Its labels.
-    pub fn labels(&self) -> Option<&BTreeMap<String, String>> {
-        match self {
-            Self::Address(_) => None,
-            Self::Fields(fields) => Some(&fields.labels),
-        }
-    }
-
-    /// Its priority.
-    pub fn priority(&self) -> u32 {
-        match self {
-            Self::Address(_) => 0,
-            Self::Fields(fields) => fields.priority,
-        }
+    fn compile(&self, context: &CompileContext<'_>) -> Option<Cluster> {
+        let Self {
+            ref endpoints,
+            ref service,
+            http,
+            preserve_header_case,
+            forward_expect,
+            max_response_head_size,
+            max_response_headers,
+            balance,
+            probe: _,
+            tls: _,
+            proxy_protocol,
+            ref limits,
+            connect_timeout,
+            idle_timeout,
+            ref connections,
+            panic_threshold,
+            minimum_ring_size,
+            hash_balance_factor,
+            ref slow_start,
+            ref outlier,
+            ref subsets,
+            prefer_zone,
+            overprovisioning_factor,
+            ref headers,
+        } = *self;
+        let name = context.resource.name();
+        let inherited = &CompiledDefaults::from_outputs(context.outputs).inherited;
+        let (tls, probe) = self.compile_tls_and_health_check(context)?;
+        let (limits, tunnels) = limits.compile();
+        let http_options = HttpOptions {
+            preserve_header_case,
+            forward_expect,
+            ..HttpOptions::default()
+        };
+        Some(Cluster {
+            key: format!("{}/{}", name.namespace, name.name).into(),
+            endpoints: endpoints.iter().filter_map(EndpointSpec::compile).collect(),
+            lookups: EndpointLookup::all(service.as_ref(), endpoints, &name.namespace),
+            name,
+            http,
+            http_options: http_options
+                .with_head_limits(max_response_head_size, max_response_headers),
+            balance,
+            probe,
+            tls,
+            proxy_protocol,
+            limits,
+            tunnels,
+            connect_timeout: connect_timeout.map_or(inherited.connect_timeout, |time| time.0),
+            idle_timeout: idle_timeout.map_or(DEFAULT_IDLE_TIMEOUT, |time| time.0),
+            connections: connections.compile(),
+            panic_threshold: panic_threshold.unwrap_or(DEFAULT_PANIC_THRESHOLD),
+            minimum_ring_size: minimum_ring_size.unwrap_or(DEFAULT_RING_SIZE),
+            hash_balance_factor,
+            slow_start: slow_start.as_ref().map(SlowStartSpec::compile),
+            subsets: subsets.as_ref().map(SubsetsSpec::compile),
+            outlier: outlier.as_deref().map(OutlierSpec::compile),
+            prefer_zone,
+            overprovisioning_factor: overprovisioning_factor.unwrap_or(DEFAULT_OVERPROVISIONING),
+            headers: headers.compile(),
+        })
     }
 }
 
-impl Serialize for EndpointSpec {
-    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Address(address) => address.serialize(out),
-            Self::Fields(fields) => fields.serialize(out),
-        }
+impl ClusterSpec {
+    /// Compiles the two fields that can embed Secrets; `None` if one is missing.
+    fn compile_tls_and_health_check(
+        &self,
+        context: &CompileContext<'_>,
+    ) -> Option<(Option<Arc<ClusterTls>>, Option<HealthCheck>)> {
+        let tls = match &self.tls {
+            Some(spec) => Some(Arc::new(spec.compile(self.http, context)?)),
+            None => None,
+        };
+        let Some(spec) = &self.probe else {
+            return Some((tls, None));
+        };
+        let cluster = CheckedCluster {
+            http: self.http,
+            tls_spec: self.tls.as_deref(),
+            tls: tls.clone(),
+            proxy_protocol: self.proxy_protocol,
+            is_shared: context.resource.nodes().is_none(),
+        };
+        Some((tls, Some(spec.compile(cluster, context)?)))
+    }
+
+    pub(crate) fn has_unix_socket(&self) -> bool {
+        self.endpoints
+            .iter()
+            .any(|endpoint| endpoint.address().socket().is_some())
     }
 }
 
-impl<'de> Deserialize<'de> for EndpointSpec {
-    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        struct ShortOrLong;
-
-        impl<'de> Visitor<'de> for ShortOrLong {
-            type Value = EndpointSpec;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an address or a map with address, weight, zone, priority and labels")
-            }
-
-            fn visit_str<E: Error>(self, text: &str) -> Result<EndpointSpec, E> {
-                text.parse().map(EndpointSpec::Address).map_err(E::custom)
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, input: A) -> Result<EndpointSpec, A::Error> {
-                let fields = EndpointFields::deserialize(MapAccessDeserializer::new(input))?;
-                // What the short form can say is kept in it: one way to say it.
-                Ok(match fields {
-                    EndpointFields {
-                        address,
-                        weight: 1,
-                        zone: None,
-                        priority: 0,
-                        ref labels,
-                    } if labels.is_empty() => EndpointSpec::Address(address),
-                    fields => EndpointSpec::Fields(fields),
-                })
-            }
-        }
-
-        input.deserialize_any(ShortOrLong)
-    }
-}
-
-/// What at most may be in flight to a cluster, per node.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct LimitsSpec {
-    /// Connections; left out: 1024.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub connections: Option<u32>,
-    /// Requests that wait for a connection; left out: 1024.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pending: Option<u32>,
-    /// Requests under way, waiting ones and copies among them, where `http` is h2 or auto; left out: 1024.
-    /// Else each takes a connection, and `connections` limits them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub requests: Option<u32>,
-    /// WebSockets, other upgrades and CONNECT tunnels. An established tunnel does not count against the default
-    /// `connections` and `requests`. It does count against those that are set, unless this is set too. Left out: 65536.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub tunnels: Option<u32>,
-    /// Retries at one time that are always allowed; left out: 3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub retries: Option<u32>,
-    /// Retries at one time, in percent of the active requests; left out: 20.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub retry_budget: Option<u8>,
+/// A compiled cluster: upstream endpoints and the settings for using them.
+#[derive(Debug, Clone)]
+pub struct Cluster {
+    /// The cluster's name.
+    pub name: ResourceName,
+    /// `namespace/name`, even in the default namespace. Identifies the cluster in health reports
+    /// and metrics.
+    pub key: Arc<str>,
+    /// The static endpoints in config order, followed by the discovered ones.
+    pub endpoints: Box<[Endpoint]>,
+    /// Where further endpoints are discovered.
+    pub lookups: Box<[EndpointLookup]>,
+    /// The upstream HTTP version.
+    pub http: UpstreamHttp,
+    /// Options for upstream HTTP messages.
+    pub http_options: HttpOptions,
+    /// The load balancing policy.
+    pub balance: Balance,
+    /// The active health check, if any.
+    pub probe: Option<HealthCheck>,
+    /// Upstream TLS, if enabled.
+    pub tls: Option<Arc<ClusterTls>>,
+    /// The version of the PROXY protocol header to send, if any.
+    pub proxy_protocol: Option<ProxyProtocolVersion>,
+    /// Circuit breaker limits, per node.
+    pub limits: Limits,
+    /// Limits for upgraded connections and CONNECT tunnels.
+    pub tunnels: TunnelLimits,
+    /// The timeout for establishing a connection.
+    pub connect_timeout: Duration,
+    /// How long a pooled connection may stay unused.
+    pub idle_timeout: Duration,
+    /// Connection lifetime and keepalive.
+    pub connections: Connections,
+    /// When fewer than this percentage of the endpoints are healthy, all are used; 0 disables panic
+    /// mode.
+    pub panic_threshold: u8,
+    /// The minimum number of points on a hash ring.
+    pub minimum_ring_size: u32,
+    /// Bounded-load hashing: an endpoint's maximum share of the requests in flight, as a percentage
+    /// of its fair share. `None` means unbounded.
+    pub hash_balance_factor: Option<u32>,
+    /// Slow start for new and recovered endpoints, if enabled.
+    pub slow_start: Option<SlowStart>,
+    /// Subset load balancing, if enabled.
+    pub subsets: Option<Subsets>,
+    /// Outlier detection, if enabled.
+    pub outlier: Option<OutlierDetection>,
+    /// Whether endpoints in the node's zone are preferred.
+    pub prefer_zone: bool,
+    /// Multiplies the healthy share of a priority level, in percent: with 140, a level keeps all
+    /// traffic until fewer than 72 percent of its endpoints are healthy.
+    pub overprovisioning_factor: u32,
+    /// Header mutations, applied after the route's.
+    pub headers: HeaderChanges,
 }

@@ -1,64 +1,292 @@
-//! The kind Defaults as written.
+//! The `Defaults` kind: mesh-wide settings.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::compiled::AccessLog;
-use crate::resource::RetrySpec;
+use super::{Kind, ResourceKind};
+use crate::kind::context::{CompileContext, Outputs};
+use crate::kind::dependency::Dependency;
+use crate::kind::resource::{Metadata, ResourceId};
+use crate::policy::retry::RetrySpec;
+use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
+use crate::validation::Validator;
+use crate::value::name::{DEFAULT_NAMESPACE, Name};
 use crate::value::path::EscapedSlashes;
 use crate::value::units::{Size, Time};
 
-/// Mesh-wide settings. There is at most one, in namespace `default` under the name `default`.
+// Envoy's defaults.
+const DEFAULT_ROUTE_TIMEOUT: Duration = Duration::from_secs(15);
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Mesh-wide settings. There is at most one, named `default` in the namespace `default`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DefaultsSpec {
-    /// The `timeout` of routes that set none, response body included; `0s`: no limit. Left out: 15s for the
-    /// response head only.
+    /// The `timeout` of routes that set none, including the response body. `0s` disables it.
+    ///
+    /// Default: `15s`, for the response head only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route_timeout: Option<Time>,
-    /// For routes that give no `max_request_body`; left out: no limit.
+    /// The `max_request_body` of routes that set none.
+    ///
+    /// Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_request_body: Option<Size>,
-    /// For routes that give no `retry`; `{ times: 0 }`: never. Left out: twice, on
-    /// `connect-failure` and `reset`.
+    /// The `retry` policy of routes that set none. `{ times: 0 }` disables retries.
+    ///
+    /// Default: 2 retries on `connect-failure` and `reset`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry: Option<RetrySpec>,
-    /// For clusters that give none; left out: 5s.
+    /// The `connect_timeout` of clusters that set none.
+    ///
+    /// Default: `5s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connect_timeout: Option<Time>,
-    /// Hops of proxies in front whose `x-forwarded-for` is believed; left out: 0.
+    /// The number of proxies in front of Skein whose `x-forwarded-for` is trusted.
+    ///
+    /// Default: `0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trusted_hops: Option<u32>,
-    /// Whether and how requests are logged; left out: none.
+    /// The access log format.
+    ///
+    /// Default: `none`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_log: Option<AccessLog>,
-    /// What to do with `%2F` and `%5C` in paths; left out: refuse.
+    /// How `%2F` and `%5C` in paths are handled.
+    ///
+    /// Default: `refuse`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub escaped_slashes: Option<EscapedSlashes>,
-    /// `true`: URLs may contain raw UTF-8, and paths a `%` that starts no escape. Routes match them as if they were
-    /// escaped (`%C3%A9`, `%25`), and they are forwarded as sent. Left out: they get a 400.
+    /// Accepts raw UTF-8 in URLs, and a `%` that starts no escape in paths. Routes match them as if
+    /// they were escaped (`%C3%A9`, `%25`), and they are forwarded as sent. If `false`, such
+    /// requests get a 400.
+    ///
+    /// Default: `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
     pub lenient_urls: Option<bool>,
-    /// The largest request head, 1KiB to 1MiB; left out: 60KiB.
+    /// The maximum size of a request head, 1KiB to 1MiB.
+    ///
+    /// Default: `60KiB`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_head_size: Option<Size>,
-    /// The time for a request head to arrive whole; left out: 10s.
+    /// The timeout for receiving a complete request head.
+    ///
+    /// Default: `10s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub head_timeout: Option<Time>,
-    /// A kept-alive client connection without a request for so long is closed; left out: 1h.
+    /// Closes a downstream connection that has had no request for this long.
+    ///
+    /// Default: `1h`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<Time>,
-    /// A body without progress for so long is cut; left out: 5m.
+    /// Aborts a request or response body that has made no progress for this long.
+    ///
+    /// Default: `5m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream_idle_timeout: Option<Time>,
-    /// The time for a request to arrive whole, its body included; left out, or `0s`: as long as something
-    /// comes. It ends streams of a client's, too, as some of gRPC: for listeners that strangers reach.
+    /// The timeout for receiving a complete request, including its body. `0s` disables it. It also
+    /// ends client streams, such as those of gRPC, and is meant for listeners exposed to untrusted
+    /// clients.
+    ///
+    /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_timeout: Option<Time>,
-    /// The time that open requests get when their listener closes or asks more of its clients, their cluster is
-    /// gone, or no route would take them any more; connections that went over to another protocol, and those of TCP, when no
-    /// route leads to their cluster any more, too (another subset of it, or a weight of 0, ends none). What comes back in
-    /// that time calls the drain off. Left out: 30s.
+    /// How long requests in flight may continue after their listener is closed or tightens its
+    /// client requirements, their cluster is removed, or no route matches them any more. Upgraded
+    /// and TCP connections are also drained when no route leads to their cluster any more; a
+    /// different subset or a weight of 0 does not drain them. Reverting the change within this time
+    /// cancels the drain.
+    ///
+    /// Default: `30s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_timeout: Option<Time>,
+}
+
+impl ResourceKind for DefaultsSpec {
+    const KIND: Kind = Kind::Defaults;
+    type Compiled = CompiledDefaults;
+
+    fn validate(&self, metadata: &Metadata, at: Validator<'_>) {
+        let Self {
+            route_timeout: _,
+            max_request_body: _,
+            retry,
+            connect_timeout,
+            trusted_hops: _,
+            access_log: _,
+            escaped_slashes: _,
+            lenient_urls: _,
+            max_head_size,
+            head_timeout,
+            idle_timeout,
+            stream_idle_timeout,
+            request_timeout: _,
+            drain_timeout: _,
+        } = self;
+        at.field("name").reject_if(
+            metadata.name != Name::default() || metadata.namespace != Name::default(),
+            "there is only one Defaults; remove its name and namespace",
+        );
+        at.field("nodes").reject_if(
+            metadata.nodes.is_some(),
+            "Defaults are mesh-wide; remove `nodes`",
+        );
+        if let Some(retry) = retry {
+            retry.validate(at.field("retry"));
+        }
+        at.field("connect_timeout").nonzero_time(*connect_timeout);
+        at.field("head_timeout").nonzero_time(*head_timeout);
+        at.field("idle_timeout").nonzero_time(*idle_timeout);
+        at.field("stream_idle_timeout")
+            .nonzero_time(*stream_idle_timeout);
+        at.field("max_head_size").head_size(*max_head_size);
+    }
+
+    fn references(&self, _: &Arc<str>) -> Vec<Dependency<'_>> {
+        Vec::new()
+    }
+
+    fn compile(&self, _: &CompileContext<'_>) -> Option<CompiledDefaults> {
+        Some(CompiledDefaults::new(self))
+    }
+}
+
+/// The compiled form of the `Defaults` resource.
+#[derive(Debug)]
+pub(crate) struct CompiledDefaults {
+    /// The settings that the proxy reads at run time.
+    pub(crate) settings: Defaults,
+    pub(crate) inherited: InheritedDefaults,
+}
+
+/// The settings that are compiled into routes and clusters. Changing one recompiles every resource.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct InheritedDefaults {
+    pub(crate) route_timeout: Option<Duration>,
+    pub(crate) is_route_timeout_set: bool,
+    pub(crate) max_request_body: Option<u64>,
+    pub(crate) retry: Arc<RetryPolicy>,
+    pub(crate) connect_timeout: Duration,
+}
+
+impl CompiledDefaults {
+    /// The id of the only `Defaults` resource.
+    pub(crate) fn id() -> ResourceId {
+        ResourceId {
+            kind: Kind::Defaults,
+            name: Name::default().within(&DEFAULT_NAMESPACE.into()),
+        }
+    }
+
+    /// The applied Defaults, or the built-in ones if there is no such resource.
+    pub(crate) fn from_outputs(outputs: &Outputs) -> Arc<Self> {
+        let applied = outputs.get::<DefaultsSpec>(&Self::id().name);
+        applied.unwrap_or_else(|| Arc::new(Self::new(&DefaultsSpec::default())))
+    }
+
+    fn new(spec: &DefaultsSpec) -> Self {
+        let DefaultsSpec {
+            route_timeout,
+            max_request_body,
+            ref retry,
+            connect_timeout,
+            trusted_hops,
+            access_log,
+            escaped_slashes,
+            lenient_urls,
+            max_head_size,
+            head_timeout,
+            idle_timeout,
+            stream_idle_timeout,
+            request_timeout,
+            drain_timeout,
+        } = *spec;
+        let built_in = Defaults::default();
+        let or = |time: Option<Time>, default| time.map_or(default, |time| time.0);
+        let max_head_bytes = max_head_size.and_then(|size| usize::try_from(size.0).ok());
+        let settings = Defaults {
+            trusted_hops: trusted_hops.unwrap_or(built_in.trusted_hops),
+            access_log: access_log.unwrap_or(built_in.access_log),
+            escaped_slashes: escaped_slashes.unwrap_or(built_in.escaped_slashes),
+            lenient_urls: lenient_urls.unwrap_or(built_in.lenient_urls),
+            max_head_bytes: max_head_bytes.unwrap_or(built_in.max_head_bytes),
+            head_timeout: or(head_timeout, built_in.head_timeout),
+            idle_timeout: or(idle_timeout, built_in.idle_timeout),
+            stream_idle_timeout: or(stream_idle_timeout, built_in.stream_idle_timeout),
+            request_timeout: or(request_timeout, built_in.request_timeout),
+            drain_timeout: or(drain_timeout, built_in.drain_timeout),
+        };
+        let retry = retry
+            .as_ref()
+            .map(|spec| spec.compile(PolicySource::Defaults));
+        let inherited = InheritedDefaults {
+            route_timeout: route_timeout.map_or(Some(DEFAULT_ROUTE_TIMEOUT), Time::as_limit),
+            is_route_timeout_set: route_timeout.is_some(),
+            max_request_body: max_request_body.and_then(Size::as_limit),
+            retry: Arc::new(retry.unwrap_or(RetryPolicy::BUILT_IN)),
+            connect_timeout: or(connect_timeout, DEFAULT_CONNECT_TIMEOUT),
+        };
+        Self {
+            settings,
+            inherited,
+        }
+    }
+}
+
+/// Mesh-wide settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Defaults {
+    /// The number of proxies in front whose `x-forwarded-for` is trusted.
+    pub trusted_hops: u32,
+    /// The access log format.
+    pub access_log: AccessLog,
+    /// How `%2F` and `%5C` in paths are handled.
+    pub escaped_slashes: EscapedSlashes,
+    /// Whether raw UTF-8 and a bare `%` are accepted in URLs.
+    pub lenient_urls: bool,
+    /// The maximum size of a request head; a larger one gets a 431.
+    pub max_head_bytes: usize,
+    /// The timeout for receiving a complete request head.
+    pub head_timeout: Duration,
+    /// The timeout for a downstream connection without requests.
+    pub idle_timeout: Duration,
+    /// The timeout for a request or response body that makes no progress.
+    pub stream_idle_timeout: Duration,
+    /// The timeout for receiving a complete request; zero disables it.
+    pub request_timeout: Duration,
+    /// How long requests in flight may continue after their listener or cluster is removed.
+    pub drain_timeout: Duration,
+}
+
+impl Default for Defaults {
+    fn default() -> Self {
+        Self {
+            trusted_hops: 0,
+            access_log: AccessLog::default(),
+            escaped_slashes: EscapedSlashes::default(),
+            lenient_urls: false,
+            max_head_bytes: 60 * 1024,
+            head_timeout: Duration::from_secs(10),
+            idle_timeout: Duration::from_secs(3600),
+            stream_idle_timeout: Duration::from_secs(300),
+            request_timeout: Duration::ZERO,
+            drain_timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+/// The access log format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AccessLog {
+    /// No access log. The keyword is `none` because some YAML parsers read `off` as a boolean.
+    #[default]
+    #[serde(rename = "none")]
+    Off,
+    /// One JSON object per request on stdout.
+    Json,
 }

@@ -1,92 +1,385 @@
-//! The kind Listener as written.
+//! The `Listener` kind: an address to bind and the protocol served there.
 
 pub(crate) mod clients;
 pub(crate) mod passthrough;
-pub(crate) mod validate;
+mod validate;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::resource::{
-    ConnectionKeepaliveSpec, HeadersSpec, ListenerTlsSpec, ProxyProtocolSpec, Targets,
-    TlsRouteSpec, is_default,
-};
-use crate::value::Bind;
+use super::{Kind, ResourceKind};
+use crate::kind::cluster::split::{Split, Targets};
+use crate::kind::context::CompileContext;
+use crate::kind::dependency::{Claim, ClaimKey, Dependency};
+use crate::kind::resource::Metadata;
+use crate::kind::secret::secret_dependency;
+use crate::kind::virtual_host::router::Router;
+use crate::policy::connections::ConnectionKeepaliveSpec;
+use crate::policy::headers::{HeaderChanges, HeadersSpec};
+use crate::policy::proxy_protocol::{ProxyProtocolPolicy, ProxyProtocolSpec};
+use crate::policy::tls::downstream::{ListenerTls, ListenerTlsSpec};
+use crate::validation::Validator;
+use crate::value::bind::Bind;
+use crate::value::is_default;
+use crate::value::name::ResourceName;
 use crate::value::path::EscapedSlashes;
+use crate::value::selector::TargetNode;
 use crate::value::units::Time;
+use clients::ClientSettings;
+use passthrough::{TlsRouteSpec, TlsRoutes};
 
-/// An address that nodes bind, and what is spoken there.
+// Envoy's defaults.
+const DEFAULT_TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+const DEFAULT_UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// An address that nodes bind, and the protocol served there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListenerSpec {
-    /// `":8080"` for the node's `--proxy-ip`, or `ip:port`.
+    /// The address: `":8080"` for the node's `--proxy-ip`, or `ip:port`.
     pub bind: Bind,
-    /// What is spoken there.
+    /// The protocol to serve.
     pub protocol: ListenerProtocol,
-    /// Whether, and how, TLS is spoken below that; left out: it is not.
+    /// Terminates TLS.
+    ///
+    /// Default: plaintext.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<ListenerTlsSpec>,
-    /// Whether connections begin with a header of the PROXY protocol, version 1 or 2, that says
-    /// who the client is: `required`, or `optional`, or a map with the sources that are trusted; without
-    /// those, whoever can connect can claim to be anybody. It must come within Defaults' `head_timeout`. Left out: they do not.
+    /// Accepts a PROXY protocol header (version 1 or 2) with the client's address at the start of
+    /// each connection: `required`, `optional`, or a map that also lists the trusted sources.
+    /// Without trusted sources, any client can claim any address. The header must arrive within the
+    /// `head_timeout` of Defaults.
+    ///
+    /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<ProxyProtocolSpec>,
-    /// For `tls_passthrough` only: where connections go by what they ask for. The nearest name wins,
-    /// wherever it is written: a name itself, then the longest `*.x`, then routes without names.
+    /// For `tls_passthrough`: routes by SNI and ALPN. The most specific name wins, regardless of
+    /// order: an exact name, then the longest `*.x`, then routes without names.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<TlsRouteSpec>,
-    /// Where connections go: for `tcp` and `udp`, and needed there; for `tls_passthrough`, where those go that
-    /// no route takes, which are closed otherwise.
+    /// The target clusters. Required for `tcp` and `udp`. For `tls_passthrough`, the target of
+    /// connections that match no route, which are otherwise closed.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<Targets>,
-    /// For `tcp`, `tls_passthrough` and `udp`: a connection or session without a byte for so long is closed,
-    /// `0s`: never. For `http`: a connection without a request, though one that never sent a byte ends at
-    /// `head_timeout`. Left out: 1h, 1m for `udp`, and for `http` Defaults' `idle_timeout`.
+    /// For `tcp`, `tls_passthrough` and `udp`: closes a connection or session that has had no
+    /// traffic for this long; `0s` disables it. For `http`: closes a connection that has had no
+    /// request for this long; one that never sent a byte is closed at `head_timeout`.
+    ///
+    /// Default: `1h`; `1m` for `udp`; from Defaults for `http`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<Time>,
-    /// For `http`: the time for a request head to arrive whole. Over HTTP/2 a late one ends the
-    /// connection, on which nothing can be sent before it. Left out: Defaults' `head_timeout`.
+    /// For `http`: the timeout for receiving a complete request head. Over HTTP/2 it closes the
+    /// connection, because an incomplete header block blocks all other frames.
+    ///
+    /// Default: from Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub head_timeout: Option<Time>,
-    /// For `http`: a body without progress for so long is cut, unless its route has an `idle_timeout`. Left
-    /// out: Defaults' `stream_idle_timeout`.
+    /// For `http`: aborts a body that has made no progress for this long, unless its route sets
+    /// `idle_timeout`.
+    ///
+    /// Default: from Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream_idle_timeout: Option<Time>,
-    /// For `http`: the time for a request to arrive whole, its body included, `0s`: as long as something comes.
-    /// It ends streams of a client's, too, as some of gRPC. Left out: Defaults' `request_timeout`.
+    /// For `http`: the timeout for receiving a complete request, including its body. `0s` disables
+    /// it. It also ends client streams, such as those of gRPC.
+    ///
+    /// Default: from Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_timeout: Option<Time>,
-    /// For `http`: hops of proxies in front whose `x-forwarded-for` is believed. Left out: Defaults'
-    /// `trusted_hops`.
+    /// For `http`: the number of proxies in front whose `x-forwarded-for` is trusted.
+    ///
+    /// Default: from Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trusted_hops: Option<u32>,
-    /// For `http`: what to do with `%2F` and `%5C` in paths. Left out: Defaults' `escaped_slashes`.
+    /// For `http`: how `%2F` and `%5C` in paths are handled.
+    ///
+    /// Default: from Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub escaped_slashes: Option<EscapedSlashes>,
-    /// For `http`: whether URLs may contain raw UTF-8, and paths a `%` that starts no escape. Left out: Defaults'
-    /// `lenient_urls`.
+    /// For `http`: accepts raw UTF-8 in URLs, and a `%` that starts no escape in paths.
+    ///
+    /// Default: from Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
     pub lenient_urls: Option<bool>,
-    /// For `http`: a client that speaks HTTP/2 is asked by PING whether it is still there; left out: never.
+    /// For `http`: PING keepalive for HTTP/2 clients.
+    ///
+    /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_keepalive: Option<Box<ConnectionKeepaliveSpec>>,
-    /// What is changed of headers on this listener, for `http` only: before all other changes.
+    /// For `http`: header mutations, applied before those of all other levels.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: HeadersSpec,
 }
 
-/// What a listener speaks.
+/// The protocol of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ListenerProtocol {
-    /// HTTP/1.1 and HTTP/2, whichever a client begins with; VirtualHosts attach to it.
+    /// HTTP/1.1 and HTTP/2, detected per connection. Virtual hosts attach to it.
     Http,
-    /// Bytes, passed on as they are.
+    /// TCP proxying.
     Tcp,
-    /// Datagrams: those of one client go to one endpoint, until neither sends any for the
-    /// `idle_timeout`. A cluster's `limits.connections` bounds such sessions.
+    /// UDP proxying. A client's datagrams form a session with one endpoint, which ends after
+    /// `idle_timeout` without traffic. The cluster's `limits.connections` limits the number of
+    /// sessions.
     Udp,
-    /// TLS that is not ended here: where a connection goes is read from its first message, and every
-    /// byte is passed on as it is. It must arrive within Defaults' `head_timeout`, in 16 KiB.
+    /// TLS without termination: the connection is routed by its ClientHello and forwarded
+    /// unchanged. The ClientHello must fit in 16 KiB and arrive within the `head_timeout` of
+    /// Defaults.
     TlsPassthrough,
+}
+
+impl ResourceKind for ListenerSpec {
+    const KIND: Kind = Kind::Listener;
+    type Compiled = ListenerTemplate;
+
+    fn validate(&self, _: &Metadata, at: Validator<'_>) {
+        validate::validate_listener(self, at);
+    }
+
+    fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
+        let secrets = self.tls.iter().flat_map(ListenerTlsSpec::secrets);
+        let mut all: Vec<_> = secrets
+            .map(|secret| secret_dependency(secret, namespace))
+            .collect();
+        for cluster in self
+            .to
+            .iter()
+            .flat_map(|to| to.references(namespace, "to", None))
+        {
+            all.push(match self.protocol {
+                ListenerProtocol::Udp => {
+                    cluster.require(|_, cluster| validate::check_udp_cluster(cluster))
+                }
+                _ => cluster,
+            });
+        }
+        for (index, route) in self.routes.iter().enumerate() {
+            all.extend(
+                route
+                    .to
+                    .references(namespace, &format!("routes[{index}].to"), None),
+            );
+        }
+        all
+    }
+
+    fn claims(&self) -> Vec<Claim<'_>> {
+        vec![Claim {
+            key: ClaimKey::Port(self.bind.port),
+            path: "bind".to_owned(),
+            conflict: Box::new(|_, other| validate::check_bind_conflict(self, other)),
+        }]
+    }
+
+    fn compile(&self, context: &CompileContext<'_>) -> Option<ListenerTemplate> {
+        let Self {
+            bind,
+            protocol,
+            ref tls,
+            ref proxy_protocol,
+            ref routes,
+            ref to,
+            idle_timeout,
+            head_timeout,
+            stream_idle_timeout,
+            request_timeout,
+            trusted_hops,
+            escaped_slashes,
+            lenient_urls,
+            ref connection_keepalive,
+            ref headers,
+        } = *self;
+        let to = match to {
+            Some(to) => Some(to.compile(&BTreeMap::new(), context)?),
+            None => None,
+        };
+        let idle_timeout_or = |default| idle_timeout.map_or(Some(default), Time::as_limit);
+        let protocol = match protocol {
+            ListenerProtocol::Http => Protocol::Http(HttpListener {
+                router: Arc::default(),
+                headers: headers.compile(),
+                clients: ClientSettings {
+                    head_timeout: head_timeout.map(|time| time.0),
+                    idle_timeout: idle_timeout.map(|time| time.0),
+                    stream_idle_timeout: stream_idle_timeout.map(|time| time.0),
+                    request_timeout: request_timeout.map(|time| time.0),
+                    trusted_hops,
+                    escaped_slashes,
+                    lenient_urls,
+                    keepalive: connection_keepalive.as_ref().map(|spec| spec.compile()),
+                },
+            }),
+            ListenerProtocol::Tcp => Protocol::Tcp(TcpListener {
+                to: to?,
+                idle_timeout: idle_timeout_or(DEFAULT_TCP_IDLE_TIMEOUT),
+            }),
+            ListenerProtocol::Udp => Protocol::Udp(UdpListener {
+                to: to?,
+                idle_timeout: idle_timeout_or(DEFAULT_UDP_IDLE_TIMEOUT),
+            }),
+            ListenerProtocol::TlsPassthrough => Protocol::TlsPassthrough(TlsPassthrough {
+                routes: TlsRouteSpec::compile_all(routes, context)?,
+                to,
+                idle_timeout: idle_timeout_or(DEFAULT_TCP_IDLE_TIMEOUT),
+            }),
+        };
+        Some(ListenerTemplate {
+            name: context.resource.name(),
+            bind,
+            protocol,
+            tls: match tls {
+                Some(spec) => Some(spec.compile(self.is_http(), context)?),
+                None => None,
+            },
+            proxy_protocol: proxy_protocol.as_ref().map(ProxyProtocolSpec::compile),
+        })
+    }
+}
+
+impl ListenerSpec {
+    pub(crate) fn is_http(&self) -> bool {
+        self.protocol == ListenerProtocol::Http
+    }
+}
+
+/// A compiled listener without the two parts that depend on the node: its IP address and its
+/// router.
+#[derive(Debug)]
+pub(crate) struct ListenerTemplate {
+    name: ResourceName,
+    bind: Bind,
+    protocol: Protocol,
+    tls: Option<ListenerTls>,
+    proxy_protocol: Option<ProxyProtocolPolicy>,
+}
+
+impl ListenerTemplate {
+    /// The listener on one node. `router` is called only for an HTTP listener.
+    pub(crate) fn for_node(
+        &self,
+        node: &TargetNode,
+        router: impl FnOnce() -> Arc<Router>,
+    ) -> Listener {
+        let mut protocol = self.protocol.clone();
+        if let Protocol::Http(http) = &mut protocol {
+            http.router = router();
+        }
+        Listener {
+            name: self.name.clone(),
+            bind: self.bind.resolve(node.proxy_ip),
+            protocol,
+            tls: self.tls.clone(),
+            proxy_protocol: self.proxy_protocol.clone(),
+        }
+    }
+}
+
+/// A compiled listener.
+#[derive(Debug)]
+pub struct Listener {
+    /// The listener's name.
+    pub name: ResourceName,
+    /// The address to bind, with the node's `--proxy-ip` filled in.
+    pub bind: SocketAddr,
+    /// The protocol and its settings.
+    pub protocol: Protocol,
+    /// TLS termination, if enabled.
+    pub tls: Option<ListenerTls>,
+    /// How PROXY protocol headers are accepted; `None` if they are not.
+    pub proxy_protocol: Option<ProxyProtocolPolicy>,
+}
+
+impl Listener {
+    /// The router of an HTTP listener.
+    pub fn router(&self) -> Option<&Arc<Router>> {
+        match &self.protocol {
+            Protocol::Http(http) => Some(&http.router),
+            Protocol::Tcp(_) | Protocol::Udp(_) | Protocol::TlsPassthrough(_) => None,
+        }
+    }
+
+    /// Whether the listener binds a UDP port.
+    pub fn is_udp(&self) -> bool {
+        matches!(self.protocol, Protocol::Udp(_))
+    }
+
+    /// The protocol, for display.
+    pub fn protocol_description(&self) -> &'static str {
+        let is_optional = self.tls.as_ref().is_some_and(|tls| tls.is_optional);
+        match (&self.protocol, &self.tls) {
+            (Protocol::Http(_), Some(_)) if is_optional => "http, over TLS or plain",
+            (Protocol::Tcp(_), Some(_)) if is_optional => "tcp, over TLS or plain",
+            (Protocol::Http(_), None) => "http",
+            (Protocol::Http(_), Some(_)) => "http over TLS",
+            (Protocol::Tcp(_), None) => "tcp",
+            (Protocol::Tcp(_), Some(_)) => "tcp over TLS",
+            (Protocol::Udp(_), _) => "udp",
+            (Protocol::TlsPassthrough(_), _) => "TLS passthrough",
+        }
+    }
+}
+/// A listener's protocol.
+#[derive(Debug, Clone)]
+pub enum Protocol {
+    /// HTTP/1.1 and HTTP/2, routed by host and path.
+    Http(HttpListener),
+    /// TCP proxying.
+    Tcp(TcpListener),
+    /// UDP proxying, with one session per client.
+    Udp(UdpListener),
+    /// TLS routed by SNI, without termination.
+    TlsPassthrough(TlsPassthrough),
+}
+
+/// The settings of an HTTP listener.
+#[derive(Debug, Clone)]
+pub struct HttpListener {
+    /// Finds the route of a request.
+    pub router: Arc<Router>,
+    /// The listener's header mutations, which are applied first.
+    pub headers: HeaderChanges,
+    /// Settings for downstream clients.
+    pub clients: ClientSettings,
+}
+
+/// The settings of a TCP listener.
+#[derive(Debug, Clone)]
+pub struct TcpListener {
+    /// The target clusters.
+    pub to: Split,
+    /// Closes a connection with no traffic in either direction; `None` disables it.
+    pub idle_timeout: Option<Duration>,
+}
+
+/// The settings of a UDP listener.
+#[derive(Debug, Clone)]
+pub struct UdpListener {
+    /// The target clusters.
+    pub to: Split,
+    /// Ends a session with no traffic in either direction; `None` disables it.
+    pub idle_timeout: Option<Duration>,
+}
+
+/// The settings of a TLS passthrough listener.
+#[derive(Debug, Clone)]
+pub struct TlsPassthrough {
+    /// Routes by SNI and ALPN.
+    pub routes: TlsRoutes,
+    /// The target of connections that match no route; `None` closes them.
+    pub to: Option<Split>,
+    /// Closes a connection with no traffic in either direction; `None` disables it.
+    pub idle_timeout: Option<Duration>,
 }

@@ -1,173 +1,207 @@
-//! The kind VirtualHost as written.
+//! The `VirtualHost` kind: the routes for a set of domains.
 
 pub(crate) mod expect;
-pub(crate) mod ignored;
+pub(crate) mod mirror;
 pub(crate) mod route;
 pub(crate) mod router;
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::matching::spec::{HeaderSpec, QuerySpec};
-use crate::resource::{
-    HashSpec, HeadersSpec, MirrorSpec, RedirectSpec, RespondSpec, RetrySpec, RewriteSpec, Targets,
-    is_default,
-};
+use super::{Kind, ResourceKind, Spec};
+use crate::kind::context::CompileContext;
+use crate::kind::dependency::{Claim, ClaimKey, Dependency};
+use crate::kind::resource::{Metadata, Resource};
+use crate::policy::headers::HeadersSpec;
+use crate::validation::Validator;
 use crate::value::host::Authority;
-use crate::value::pattern::{PathTemplate, Pattern};
-use crate::value::units::{Size, Time};
-use crate::value::{GrpcName, HeaderName, Method, PathText, Reference, UpgradeName};
+use crate::value::is_default;
+use crate::value::name::{Reference, ResourceName};
+use crate::value::selector::may_overlap;
+use expect::Expectation;
+use route::{RouteCompiler, RouteSpec};
+use router::VirtualHost;
 
-/// Routes for some domains.
+/// The routes for a set of domains.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VirtualHostSpec {
-    /// The http listeners that it attaches to; left out: every one.
+    /// The http listeners to attach to.
+    ///
+    /// Default: all http listeners.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listeners: Option<Vec<Reference>>,
-    /// The hosts that it serves: exact, `*.x` for all below x, `x.*` for all that begin with x, or
-    /// `"*"`. With `:8443` behind it, requests for that port alone, as the client wrote it (it leaves
-    /// out 80, or 443 over TLS); without, for any. Exact comes before `*.x`, that before `x.*`, longer
-    /// ones before shorter ones, and of the same hosts those with a port first.
+    /// The hosts to serve: an exact name, `*.x` for all subdomains of x, `x.*` for all hosts that
+    /// start with x, or `"*"`. With a port such as `:8443`, an entry matches only requests whose
+    /// host has that port (clients omit 80, and 443 over TLS); without one, it matches any port.
+    /// Precedence is exact, then `*.x`, then `x.*`; longer before shorter; and for the same
+    /// pattern, the entry with a port first.
     pub domains: Vec<Authority>,
     /// The routes; the first that matches wins.
     pub routes: Vec<RouteSpec>,
-    /// What is changed of headers for all routes: after the listener's changes, before the route's.
+    /// Header mutations for all routes, applied after the listener's and before the route's.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: HeadersSpec,
-    /// Requests and where they must go: checked before any change of this is accepted.
+    /// Routing tests. A change that makes one fail is rejected.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expect: Vec<Expectation>,
 }
 
-/// One route.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RouteSpec {
-    /// Which requests; left out: all.
-    #[serde(default, rename = "match", skip_serializing_if = "is_default")]
-    pub matches: MatchSpec,
-    /// Where they go. A route has `to`, `redirect` or `respond`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub to: Option<Targets>,
-    /// What is changed of a request before it goes there.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rewrite: Option<Box<RewriteSpec>>,
-    /// Another URL that the client shall ask for.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub redirect: Option<Box<RedirectSpec>>,
-    /// An answer without any upstream.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub respond: Option<Box<RespondSpec>>,
-    /// The whole time for a request, retries included, from its last byte. A body is read when there is a connection
-    /// for it and the upstream takes it, and each wait for that may take as long. `0s`: no limit. Left out: Defaults'
-    /// `route_timeout`, or else 15s for the response head only, after which `idle_timeout` applies.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timeout: Option<Time>,
-    /// A request without a byte in either direction for so long is ended; `0s`: never. Left out: the
-    /// Defaults' `stream_idle_timeout`, 5m.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub idle_timeout: Option<Time>,
-    /// The whole time from a request's head to the end of its answer, also while it is still being
-    /// received. Left out: no limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_stream_duration: Option<Time>,
-    /// For gRPC: a call's own `grpc-timeout` counts from its begin in place of `timeout`, up to this.
-    /// `0s`: however long it is. Left out: up to `timeout` or `route_timeout`, if one is set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub grpc_timeout_max: Option<Time>,
-    /// A longer body is refused with 413, as soon as that is known. What a stream of gRPC sends counts as one body,
-    /// what follows an upgrade does not. `0B`: no limit. Left out: Defaults' `max_request_body`, no limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_request_body: Option<Size>,
-    /// When to try again; `{ times: 0 }`: never. Left out: Defaults' `retry`, twice on
-    /// `connect-failure` and `reset`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub retry: Option<Box<RetrySpec>>,
-    /// What clients may go over to: `websocket`, or another protocol by the name that they ask for it
-    /// with, over HTTP/1.1 and over HTTP/2 (RFC 8441), whichever the cluster is spoken to; and `connect`
-    /// for the method CONNECT, whose bytes go to an endpoint of `to` as they are, wherever the client
-    /// wanted them to. `timeout` counts until then, afterwards `idle_timeout` does. Left out: nothing.
-    /// Who asks for WebSocket is answered 403 then, who asks for CONNECT 405; other protocols are not
-    /// passed on.
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    pub upgrades: Box<[UpgradeName]>,
-    /// What a request is known by, for clusters that balance by `ring_hash` or `maglev`: requests
-    /// alike in it go to the same endpoint, whichever node or worker takes them.
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    pub hash: Box<[HashSpec]>,
-    /// Where copies of the requests go, beside `to`.
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    pub mirror: Box<[MirrorSpec]>,
-    /// The endpoints that have these labels, such as `{ version: v2 }`: one of the cluster's
-    /// `subsets`. Left out: any.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub subset: BTreeMap<String, String>,
-    /// What is changed of headers: after the virtual host's changes, before the cluster's.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub headers: HeadersSpec,
+impl ResourceKind for VirtualHostSpec {
+    const KIND: Kind = Kind::VirtualHost;
+    type Compiled = VirtualHost;
+
+    fn validate(&self, _: &Metadata, at: Validator<'_>) {
+        let Self {
+            listeners,
+            domains,
+            routes,
+            headers,
+            expect,
+        } = self;
+        at.field("listeners").reject_if(
+            listeners.as_ref().is_some_and(Vec::is_empty),
+            "the list is empty; remove the field to attach to every http listener",
+        );
+        at.field("listeners").unique(listeners.iter().flatten());
+        at.field("domains").reject_if(
+            domains.is_empty(),
+            "the list is empty; add a domain, or \"*\" for all",
+        );
+        at.field("domains").unique(domains);
+        headers.validate(at.field("headers"));
+        at.field("routes")
+            .reject_if(routes.is_empty(), "the list is empty; add a route");
+        for (index, route) in routes.iter().enumerate() {
+            route.validate(at.field("routes").item(index));
+        }
+        for (index, expectation) in expect.iter().enumerate() {
+            expectation.validate(domains, at.field("expect").item(index));
+        }
+    }
+
+    fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
+        let mut all = Vec::new();
+        for (index, route) in self.routes.iter().enumerate() {
+            route.add_references(index, namespace, &mut all);
+        }
+        for (index, listener) in self.listeners.iter().flatten().enumerate() {
+            let path = format!("listeners[{index}]");
+            let dependency = Dependency::new(Kind::Listener, listener, namespace, path);
+            all.push(
+                dependency
+                    .require(check_listener_is_http)
+                    .require(check_listener_nodes),
+            );
+        }
+        all
+    }
+
+    fn claims(&self) -> Vec<Claim<'_>> {
+        let domains = self.domains.iter().enumerate();
+        let claims = domains.map(|(index, domain)| Claim {
+            key: ClaimKey::Domain(domain.clone()),
+            path: format!("domains[{index}]"),
+            conflict: Box::new(move |host, other| {
+                self.shares_listener(host.namespace(), other).then(|| {
+                    format!(
+                        "{} already serves `{domain}` on the same listener; remove it from one of \
+                         them, or give them different listeners or nodes",
+                        other.id()
+                    )
+                })
+            }),
+        });
+        claims.collect()
+    }
+
+    fn compile(&self, context: &CompileContext<'_>) -> Option<VirtualHost> {
+        let Self {
+            listeners: _,
+            domains,
+            routes: specs,
+            headers,
+            expect: _,
+        } = self;
+        let mut compiler = RouteCompiler::new(headers, context);
+        let mut routes = Vec::with_capacity(specs.len());
+        for (index, spec) in specs.iter().enumerate() {
+            routes.push(Arc::new(compiler.compile(index, spec)?));
+        }
+        // If only a referenced resource changed, the route index can be reused.
+        if let Some(previous) = context.own_output::<Self>() {
+            return Some(previous.with_routes(routes));
+        }
+        let conditions = specs.iter().map(|spec| spec.matches.compile());
+        let routes = conditions.zip(routes).collect();
+        Some(VirtualHost::new(
+            context.resource.name(),
+            domains.clone(),
+            routes,
+        ))
+    }
+
+    fn verify(&self, context: &CompileContext<'_>, at: Validator<'_>) {
+        let Some(host) = context.own_output::<Self>() else {
+            return;
+        };
+        for (index, expectation) in self.expect.iter().enumerate() {
+            if let Some(failure) = expectation.run(context.resource.namespace(), &host) {
+                at.field("expect").item(index).reject(failure);
+            }
+        }
+    }
+
+    fn lint(&self, context: &CompileContext<'_>, at: Validator<'_>) {
+        let Some(host) = context.own_output::<Self>() else {
+            return;
+        };
+        for (index, earlier) in host.unreachable() {
+            at.field("routes").item(index).reject(format_args!(
+                "this route can never match, because routes[{earlier}] matches all its requests \
+                 first; move it before that route, or remove it"
+            ));
+        }
+    }
 }
 
-/// Which requests a route takes: all that is given must hold.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct MatchSpec {
-    /// This path and all below it, on whole segments: `/api` takes `/api` and `/api/x`, never
-    /// `/apis`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub path_prefix: Option<PathText>,
-    /// This path alone.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub path: Option<PathText>,
-    /// Paths of this form: `/users/{id}/files/{*rest}`. `{id}` is one segment that is not empty,
-    /// `{*rest}` all that is left, at least a character.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub path_template: Option<PathTemplate>,
-    /// Paths all of which match this regular expression (RE2's syntax).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub path_regex: Option<Box<Pattern>>,
-    /// gRPC calls, known by their content type, of this method (`package.Service/Method`) or of all
-    /// methods of this service (`package.Service`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub grpc: Option<GrpcName>,
-    /// One of these methods.
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    pub methods: Box<[Method]>,
-    /// All of these headers. Two are always there, as the upstream is told: `host` is the target's, and `x-forwarded-proto`
-    /// how the client came, or what a trusted proxy says.
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    pub headers: Box<[HeaderSpec]>,
-    /// All of these query parameters.
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    pub query: Box<[QuerySpec]>,
+impl VirtualHostSpec {
+    /// Whether this virtual host, which is in `namespace`, could share a listener with `other`.
+    fn shares_listener(&self, namespace: &Arc<str>, other: &Resource) -> bool {
+        self.listeners.as_ref().is_none_or(|listeners| {
+            let mut names = listeners.iter().map(|name| name.resolve(namespace));
+            names.any(|name| attaches(other, &name))
+        })
+    }
 }
 
-/// A request, and where it must go: `to` a cluster, to another URL (`redirect`), or to an answer of
-/// Skein's own (`status`).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Expectation {
-    /// The path, and a query if routes look at it.
-    pub get: String,
-    /// The method; left out: GET.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub method: Option<Method>,
-    /// The host; left out: one of the virtual host's.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub host: Option<String>,
-    /// The headers.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub headers: BTreeMap<HeaderName, String>,
-    /// The cluster: the only one, or one of a split.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub to: Option<Reference>,
-    /// The status that Skein answers with: a `respond`'s, a `redirect`'s, or 404 where no route
-    /// takes it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub status: Option<u16>,
-    /// The URL that it is redirected to, if it was asked for over http.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub redirect: Option<String>,
+/// Whether `resource` is a virtual host that attaches to `listener`.
+pub(crate) fn attaches(resource: &Resource, listener: &ResourceName) -> bool {
+    match &resource.spec {
+        Spec::VirtualHost(spec) => spec.listeners.as_ref().is_none_or(|listeners| {
+            listeners
+                .iter()
+                .any(|named| named.resolve(resource.namespace()) == *listener)
+        }),
+        _ => false,
+    }
+}
+
+fn check_listener_is_http(_: &Resource, listener: &Resource) -> Option<String> {
+    let is_http = matches!(&listener.spec, Spec::Listener(spec) if spec.is_http());
+    let id = listener.id();
+    (!is_http).then(|| format!("{id} is not an http listener; use one with `protocol: http`"))
+}
+
+fn check_listener_nodes(host: &Resource, listener: &Resource) -> Option<String> {
+    let id = listener.id();
+    (!may_overlap(listener.nodes(), host.nodes())).then(|| {
+        format!("{id} is on none of the nodes that this resource is on; make their `nodes` overlap")
+    })
 }

@@ -1,42 +1,45 @@
-//! Routes that a request has come to: by their path, and perhaps by more of what they demand.
+//! A bucket: the routes that share a path, indexed by their header, query and method conditions.
 //!
-//! Owns that of many only those are looked at which could take the request by the values that they
-//! demand, of headers and of query parameters. A route is found by the one that it shares with the
-//! fewest, and those that share it are a bucket again; at last by its method. A header that must not
-//! have some value is found by being there.
+//! Each route is indexed by its rarest requirement, and the routes that share that one form a
+//! nested bucket. Routes with no requirement left are indexed by method. An inverted header
+//! condition is indexed as the presence of the header.
+
+pub(super) mod patterns;
+mod value_index;
 
 use std::collections::BTreeMap;
 
-use super::value::{ValueCondition, decoded, query_pairs, query_value};
-use super::value_index::ByValue;
-use crate::kind::virtual_host::router::{Conditions, HashMap, RequestView};
+use super::{HashMap, RequestView};
+use crate::matching::conditions::Conditions;
+use crate::matching::value::{ValueCondition, decoded, query_pairs, query_value};
+use value_index::ByValue;
 
-/// Fewer routes are tried one by one, and fewer names are asked for one by one.
+/// Fewer routes, or fewer names, are scanned linearly.
 const INDEXED_FROM: usize = 4;
-/// A route is found by so many of its demands at most; those that share all of them are tried one by one.
+/// The maximum nesting of buckets. Routes that share this many requirements are scanned linearly.
 const DEPTH_MAX: usize = 8;
 
-/// Which routes are candidates, of those whose condition only a match can tell.
+/// Which routes a search visits among those with a prefix, suffix or pattern condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Candidates {
     /// Those that may match the request.
     Matching,
-    /// All in the right place.
+    /// All of them, whether or not the condition matches.
     All,
 }
 
-/// One look-up of the first route that takes a request.
+/// One search for the first matching route.
 pub(crate) struct Search<'a> {
     pub(crate) request: &'a RequestView<'a>,
     pub(crate) candidates: Candidates,
-    /// Whether the candidate of this number does.
+    /// Whether the route with this index matches.
     pub(crate) matches: &'a mut dyn FnMut(u32) -> bool,
-    /// The best one so far: from here on none is looked at.
+    /// The index of the best match so far. Only earlier routes are tried.
     pub(crate) before: u32,
 }
 
 impl Search<'_> {
-    /// Tries these routes, which ascend.
+    /// Tries `routes`, which must be in ascending order.
     fn try_routes(&mut self, routes: &[u32]) {
         let mut earlier = routes.iter().take_while(|route| **route < self.before);
         if let Some(found) = earlier.find(|route| (self.matches)(**route)) {
@@ -45,37 +48,37 @@ impl Search<'_> {
     }
 }
 
-/// What a bucket is completed by.
+/// The inputs for indexing a bucket.
 #[derive(Clone, Copy)]
 pub(crate) struct BuildContext<'a> {
-    /// By the number of the route.
+    /// The conditions of all routes, by index.
     pub(crate) conditions: &'a [Conditions],
-    /// What its routes were found by on the way to it.
+    /// The requirements that the enclosing buckets have already checked.
     pub(crate) known: &'a [Requirement<'a>],
 }
 
-/// Some routes of one table.
+/// A set of routes of one table.
 #[derive(Debug, Default)]
 pub(crate) struct Bucket {
     first: Option<u32>,
-    /// Those that are tried for every request; ascending.
+    /// The routes that are tried for every request, in ascending order.
     plain: Vec<u32>,
-    /// The others. Most buckets have none, and there are many buckets.
+    /// The other routes. Boxed, because there are many buckets and most have no index.
     index: Option<Box<Index>>,
 }
 
-/// Routes by something that they demand.
+/// Routes indexed by one of their requirements.
 #[derive(Debug, Default)]
 struct Index {
-    /// By the name and then the value.
+    /// By header name, then by value.
     header: HashMap<Box<str>, ByValue>,
-    /// Likewise.
+    /// By parameter name, then by value.
     query: HashMap<Box<str>, ByValue>,
-    /// Those that demand no further value; ascending.
+    /// The routes with no further requirement, in ascending order.
     method: HashMap<Box<str>, Vec<u32>>,
 }
 
-/// What the value of this name must be.
+/// A condition on the value of one header or query parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Requirement<'a> {
     Header(&'a str, &'a ValueCondition),
@@ -83,21 +86,21 @@ pub(crate) enum Requirement<'a> {
 }
 
 impl Bucket {
-    /// Adds a route behind all that it has.
+    /// Appends a route.
     pub(crate) fn push(&mut self, route: u32) {
         self.first.get_or_insert(route);
         self.plain.push(route);
     }
 
-    /// Whether it has a route before the best one so far.
+    /// Whether the bucket has a route before the best match so far.
     pub(crate) fn is_before(&self, search: &Search<'_>) -> bool {
         self.first.is_some_and(|first| first < search.before)
     }
 
-    /// Makes the index, when all routes are there.
+    /// Builds the index. Call it after the last `push`.
     pub(crate) fn build_index(&mut self, context: BuildContext<'_>) {
         let conditions = |route: &u32| &context.conditions[*route as usize];
-        // Nothing after a route that takes all requests of its path can be reached.
+        // A route with only a path condition shadows all later ones.
         let matches_all = |route: &u32| conditions(route).is_path_only();
         if let Some(last) = self.plain.iter().position(matches_all) {
             self.plain.truncate(last + 1);
@@ -144,7 +147,7 @@ impl Bucket {
 }
 
 impl Requirement<'_> {
-    /// What it costs to search a value for it, in routes that are looked at.
+    /// The cost of checking this requirement, in units of one route evaluation.
     fn search_cost(self) -> usize {
         let (Self::Header(_, value) | Self::Query(_, value)) = self;
         match value {
@@ -154,7 +157,7 @@ impl Requirement<'_> {
     }
 }
 
-/// What a route demands beyond what is known.
+/// The requirements of a route that are not in `known`.
 fn requirements<'a>(
     conditions: &'a Conditions,
     known: &[Requirement<'a>],
@@ -175,7 +178,7 @@ fn requirements<'a>(
 }
 
 impl Index {
-    /// Takes the routes that are found by each demand.
+    /// Indexes and stores the bucket of each requirement.
     fn fill(&mut self, buckets: HashMap<Requirement<'_>, Bucket>, context: BuildContext<'_>) {
         for (requirement, mut bucket) in buckets {
             let known = &[context.known, &[requirement]].concat();
@@ -199,7 +202,7 @@ impl Index {
         }
     }
 
-    /// Goes by the names of the routes while they are few, else by those of the request.
+    /// Iterates over the indexed names if there are few, otherwise over the request's.
     fn search_headers(&self, search: &mut Search<'_>) {
         let headers = search.request.headers;
         let mut by_value = |name: &str, values: &ByValue| {
@@ -218,7 +221,7 @@ impl Index {
         });
     }
 
-    /// Likewise.
+    /// Like `search_headers`, for query parameters.
     fn search_query(&self, search: &mut Search<'_>) {
         let query = search.request.query;
         if self.query.len() < INDEXED_FROM {
@@ -229,7 +232,7 @@ impl Index {
             }
             return;
         }
-        // The first value counts, and a name that is repeated shall cost no second search.
+        // Only the first value counts, and a repeated name must not cost a second search.
         let mut first = BTreeMap::new();
         for (name, value) in query_pairs(query) {
             if let Some(values) = self.query.get(&*name) {

@@ -1,43 +1,42 @@
-//! What a route asks of a request.
+//! The compiled `match` of a route.
 //!
-//! Owns the meaning of `match`: the reference by which the index in `table` is tested. Never
-//! decides between two routes.
+//! This defines what matching means. The index in `table` is tested against it.
 
 use std::fmt;
 
-use super::value::{HeaderCondition, QueryCondition};
-use crate::kind::virtual_host::router::RequestView;
+use super::RequestView;
+use crate::matching::value::{HeaderCondition, QueryCondition};
 use crate::value::pattern::{PathTemplate, Pattern};
 
 /// The conditions of one route; all must hold.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Conditions {
-    /// Which paths.
+    /// The path condition.
     pub path: PathCondition,
-    /// Which methods, in capitals; empty: all.
+    /// The methods, in upper case; empty matches all.
     pub methods: Box<[Box<str>]>,
-    /// Which headers.
+    /// The header conditions.
     pub headers: Box<[HeaderCondition]>,
-    /// Which query parameters.
+    /// The query parameter conditions.
     pub query: Box<[QueryCondition]>,
-    /// gRPC only: the content type says so.
+    /// Whether the content type must be gRPC's.
     pub grpc: bool,
 }
 
-/// Which paths a route takes.
+/// A condition on the path.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum PathCondition {
-    /// All.
+    /// Any path.
     #[default]
     Any,
-    /// This path and everything below it, on whole segments: `/api` takes `/api`, `/api/` and
-    /// `/api/x`, never `/apis`. A slash at the end of the prefix changes nothing.
+    /// This path and everything below it, on whole segments: `/api` matches `/api`, `/api/` and
+    /// `/api/x`, but not `/apis`. A trailing slash in the prefix makes no difference.
     Prefix(Box<str>),
-    /// This path alone, to the letter.
+    /// Exactly this path.
     Exact(Box<str>),
-    /// Paths of this form.
+    /// Paths that match this template.
     Template(PathTemplate),
-    /// Paths all of which match this.
+    /// Paths that match this expression in full.
     Regex(Box<Pattern>),
 }
 
@@ -52,12 +51,12 @@ pub enum Mismatch<'a> {
     Header(&'a HeaderCondition),
     /// This query parameter is missing or has another value.
     Query(&'a QueryCondition),
-    /// It is no gRPC.
+    /// The request is not a gRPC call.
     Grpc,
 }
 
 impl Conditions {
-    /// Whether all hold; else the first that does not.
+    /// Checks all conditions, and returns the first that fails.
     pub fn check(&self, request: &RequestView<'_>) -> Result<(), Mismatch<'_>> {
         if !self.path.matches(request.path) {
             return Err(Mismatch::Path(&self.path));
@@ -94,7 +93,7 @@ impl Conditions {
         }
     }
 
-    /// Whether every request that `other` takes is taken by this too.
+    /// Whether this matches every request that `other` matches.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         let methods = self.methods.is_empty()
             || (!other.methods.is_empty()
@@ -113,13 +112,13 @@ impl Conditions {
         self.path.covers(&other.path) && methods && headers && query && (other.grpc || !self.grpc)
     }
 
-    /// Whether the path decides alone.
+    /// Whether the path is the only condition.
     pub(crate) fn is_path_only(&self) -> bool {
         self.methods.is_empty() && self.headers.is_empty() && self.query.is_empty() && !self.grpc
     }
 }
 
-/// By the content type, as Envoy: `application/grpc`, alone or with `+proto`, `;...`.
+/// As in Envoy: the content type is `application/grpc`, optionally followed by `+proto` or `;...`.
 fn is_grpc(request: &RequestView<'_>) -> bool {
     request.headers.value("content-type").is_some_and(|value| {
         let rest = value.strip_prefix("application/grpc");
@@ -128,7 +127,7 @@ fn is_grpc(request: &RequestView<'_>) -> bool {
 }
 
 impl PathCondition {
-    /// Whether `path` is meant.
+    /// Whether `path` matches.
     pub fn matches(&self, path: &str) -> bool {
         match self {
             Self::Any => true,
@@ -147,7 +146,7 @@ impl PathCondition {
             (_, Self::Any) => false,
             (_, Self::Exact(path)) => self.matches(path),
             (Self::Prefix(_), Self::Prefix(path)) => self.matches(path),
-            // Every path of theirs begins with these whole segments.
+            // Every path that `other` matches starts with these literal segments.
             (Self::Prefix(_), Self::Template(theirs)) => self.matches(theirs.head()),
             (Self::Prefix(_), Self::Regex(theirs)) => theirs
                 .head()
@@ -192,7 +191,7 @@ impl fmt::Display for Conditions {
 impl fmt::Display for Mismatch<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Path(path) => write!(f, "the path is not {path}"),
+            Self::Path(path) => write!(f, "the path does not match {path}"),
             Self::Method(methods) => write!(f, "the method is not {}", methods.join(" or ")),
             Self::Header(header) => header.fmt_mismatch(f),
             Self::Query(query) => query.fmt_mismatch(f),

@@ -1,6 +1,4 @@
-//! The headers of a request, as routing asks about them.
-//!
-//! Owns that several of one name are one list. Never says what a value must be.
+//! Request headers as route matching reads them. Repeated headers form one list.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,15 +7,15 @@ const PROTO: &str = "x-forwarded-proto";
 
 /// The headers of a request. Names are in lower case.
 pub trait Headers {
-    /// The value of a header. Several are one list, joined by `, ` (RFC 9110, 5.3): whoever saw only one of
-    /// them could be shown another than the upstream reads.
+    /// The value of a header. Repeated headers are joined by `, ` (RFC 9110, 5.3); otherwise a
+    /// route could match one value while the upstream reads another.
     fn value(&self, name: &str) -> Option<Cow<'_, str>>;
 
     /// Calls `visit` once with each name that has a value.
     fn names(&self, visit: &mut dyn FnMut(&str));
 }
 
-/// The scheme by which a client came to the first of the proxies that made this `x-forwarded-proto`.
+/// The scheme that the client used at the first proxy, according to this `x-forwarded-proto` value.
 pub fn first_scheme(header: &str) -> &'static str {
     let first = header.split(',').next().unwrap_or_default();
     match first.trim().eq_ignore_ascii_case("https") {
@@ -26,13 +24,14 @@ pub fn first_scheme(header: &str) -> &'static str {
     }
 }
 
-/// The headers of a request that is only thought of. Collected from names, in any case, and values.
+/// The headers of a simulated request, for `explain` and `expect`. Names may be collected in any
+/// case.
 #[derive(Debug, Clone, Default)]
 pub struct HeaderList(BTreeMap<String, String>);
 
 impl HeaderList {
-    /// With what every request has, whatever came: the host of its target, and how it came, unless a proxy that
-    /// `is_trusted` says that.
+    /// Adds the headers that every request has: `host`, and `x-forwarded-proto` unless a trusted
+    /// proxy has set it.
     pub(crate) fn with_implicit_headers(
         mut self,
         host: &str,

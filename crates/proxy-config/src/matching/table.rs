@@ -1,30 +1,28 @@
-//! The index over a virtual host's routes: a tree of path segments whose nodes hold candidates.
+//! The route index of a virtual host: a trie of path segments whose nodes hold buckets of routes.
 //!
-//! Owns that the first matching route wins at a cost that follows the request: one step per path
-//! segment, and per step only the routes with that very path, of which many are found by what they
-//! demand (`bucket`). At a template's variable the tree is followed two ways, and
-//! no template has many. Regular expressions wait where the segments that they surely begin with end;
-//! where they are many, few of them are tried (`patterns`). Never decides what a condition
-//! means.
+//! A lookup takes one step per path segment and searches only the buckets on the way. It branches
+//! at template variables, of which there are few. A regular expression is stored at the node where
+//! its literal prefix ends.
 
 use std::collections::BTreeMap;
 
-use super::bucket::{Bucket, BuildContext, Candidates, Search};
-use super::patterns::Patterns;
-use super::value::{ValueCondition, encoded};
-use crate::kind::virtual_host::router::{
-    Conditions, HashMap, HeaderList, PathCondition, RequestView,
-};
+use super::{HashMap, RequestView};
+use crate::matching::bucket::patterns::Patterns;
+use crate::matching::bucket::{Bucket, BuildContext, Candidates, Search};
+use crate::matching::conditions::{Conditions, PathCondition};
+use crate::matching::headers::HeaderList;
+use crate::matching::value::{ValueCondition, encoded};
 use crate::value::pattern::{Pattern, Segment, split_segment};
 
-/// What the routes of one virtual host match, and the index over it. Where they lead is not in it.
+/// The conditions of a virtual host's routes, and the index over them. It holds no actions, so it
+/// can be reused when only clusters change.
 #[derive(Debug)]
 pub(crate) struct RouteTable {
-    /// By the number of the route.
+    /// By route index.
     conditions: Box<[Conditions]>,
     /// The candidates for every path.
     any: Bucket,
-    /// Regular expressions of which no segment is sure.
+    /// Regular expressions without a literal prefix.
     unanchored: Patterns,
     /// The tree; the first node is `/`.
     nodes: Vec<Node>,
@@ -33,11 +31,11 @@ pub(crate) struct RouteTable {
 /// One path segment, as reached from the root.
 #[derive(Debug, Default)]
 struct Node {
-    /// Routes whose prefix ends here. Most nodes have one of the three.
+    /// Routes whose prefix ends here. Most nodes have only one of the three buckets.
     prefix: Option<Box<Bucket>>,
     /// Routes whose exact path, or template, ends here.
     exact: Option<Box<Bucket>>,
-    /// Routes whose template takes all that is left.
+    /// Routes whose template captures the rest of the path from here.
     rest: Option<Box<Bucket>>,
     /// Routes whose regular expression begins with the segments up to here, if any.
     regexes: Option<Box<Patterns>>,
@@ -107,7 +105,7 @@ impl RouteTable {
                 regexes.build_index();
             }
         }
-        // An allocator may leave a block that shrinks as it is.
+        // Copy instead of `shrink_to_fit`: an allocator may not release the tail of a block.
         let mut nodes = Vec::with_capacity(table.nodes.len());
         nodes.append(&mut table.nodes);
         table.nodes = nodes;
@@ -118,7 +116,7 @@ impl RouteTable {
         &self.conditions
     }
 
-    /// The index of the first route whose conditions hold.
+    /// The index of the first matching route.
     pub(crate) fn find(&self, request: &RequestView<'_>) -> Option<usize> {
         let matches = |route: &Conditions| route.check_beyond_path(request).is_ok();
         self.first(
@@ -129,8 +127,9 @@ impl RouteTable {
         )
     }
 
-    /// See [`crate::kind::virtual_host::router::VirtualHost::unreachable`]. A route that covers another one matches the plainest
-    /// request of it, so only the candidates for that request are looked at.
+    /// The routes that can never match, each with the earlier route that shadows it. A route that
+    /// covers another must match its simplest request, so only that request's candidates are
+    /// checked.
     pub(crate) fn unreachable(&self) -> Vec<(usize, usize)> {
         let mut found = Vec::new();
         for (index, conditions) in self.conditions.iter().enumerate() {
@@ -149,7 +148,7 @@ impl RouteTable {
                     None => "*".to_owned(),
                 },
             };
-            // Of several values the first one counts.
+            // Only the first value of a parameter counts, so exact values go first.
             let (exact, loose): (Vec<_>, _) = conditions
                 .query
                 .iter()
@@ -172,7 +171,7 @@ impl RouteTable {
         found
     }
 
-    /// Of the routes before `end` whose path condition holds, the first one that `takes` the request.
+    /// The first route before `end` whose path condition holds and that `matches` accepts.
     fn first(
         &self,
         request: &RequestView<'_>,
@@ -194,8 +193,8 @@ impl RouteTable {
         Some(search.before as usize).filter(|found| *found < end)
     }
 
-    /// Tries what lies at a node and below it on the way of the path of which `rest` is left.
-    /// Calls itself once for each variable on the way, of which no template has many.
+    /// Searches the node `at` and its descendants along the remaining path `rest`. Recurses once
+    /// per template variable.
     fn descend(&self, at: u32, mut rest: Option<&str>, search: &mut Search<'_>) {
         let mut node = &self.nodes[at as usize];
         loop {
@@ -228,7 +227,7 @@ impl RouteTable {
         }
     }
 
-    /// How many routes a look-up takes a look at.
+    /// The number of routes that a lookup evaluates.
     #[cfg(test)]
     pub(crate) fn routes_evaluated(&self, request: &RequestView<'_>) -> usize {
         let mut count = 0;
@@ -245,7 +244,7 @@ impl RouteTable {
     }
 }
 
-/// The node of `path`, made where it is missing. `""` is the root, `/` a child of it.
+/// The node for `path`, created if necessary. `""` is the root, and `/` is a child of it.
 fn grow<'a>(nodes: &'a mut Vec<Node>, path: &str) -> &'a mut Node {
     let mut at = 0;
     for segment in path.split('/').skip(1) {
@@ -254,7 +253,7 @@ fn grow<'a>(nodes: &'a mut Vec<Node>, path: &str) -> &'a mut Node {
     &mut nodes[at]
 }
 
-/// The node where a template ends, and whether it takes all that is left there.
+/// The node where a template ends, and whether the template captures the rest of the path there.
 fn grow_template<'a>(nodes: &'a mut Vec<Node>, segments: &[Segment]) -> (&'a mut Node, bool) {
     let mut at = 0;
     for segment in segments {

@@ -1,6 +1,4 @@
-//! Conditions on values: of headers and of query parameters.
-//!
-//! Owns what a value must be, and how a query is read for that. Never changes what is forwarded.
+//! Conditions on header and query parameter values, and query decoding for them.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,20 +7,20 @@ use percent_encoding::percent_decode_str;
 
 use crate::value::pattern::Pattern;
 
-/// What a value must be.
+/// A condition on a value.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum ValueCondition {
-    /// Anything, but it must be there.
+    /// Any value.
     Present,
-    /// This, to the letter.
+    /// Equals this.
     Exact(Box<str>),
-    /// It begins so.
+    /// Starts with this.
     Prefix(Box<str>),
-    /// It ends so.
+    /// Ends with this.
     Suffix(Box<str>),
-    /// It has this somewhere.
+    /// Contains this.
     Contains(Box<str>),
-    /// All of it matches.
+    /// Matches this expression in full.
     Regex(Pattern),
 }
 
@@ -33,8 +31,8 @@ pub struct HeaderCondition {
     pub name: Box<str>,
     /// The value.
     pub value: ValueCondition,
-    /// The value must be another. A header that is missing has no value, and so fulfils no condition
-    /// but that it is missing (as in Envoy).
+    /// Whether the condition is inverted. As in Envoy, an absent header meets only an inverted
+    /// `Present`.
     pub invert: bool,
 }
 
@@ -48,7 +46,6 @@ pub struct QueryCondition {
 }
 
 impl ValueCondition {
-    /// Whether a value that is there fulfils it.
     pub(crate) fn matches(&self, value: &str) -> bool {
         match self {
             Self::Present => true,
@@ -60,7 +57,7 @@ impl ValueCondition {
         }
     }
 
-    /// Whether every value that fulfils `other` fulfils this.
+    /// Whether this matches every value that `other` matches.
     fn covers(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Present, _) => true,
@@ -69,7 +66,7 @@ impl ValueCondition {
         }
     }
 
-    /// The only value that fulfils it.
+    /// The only value that matches, if there is one.
     pub(crate) fn exact(&self) -> Option<&str> {
         match self {
             Self::Exact(exact) => Some(exact),
@@ -79,7 +76,7 @@ impl ValueCondition {
 }
 
 impl HeaderCondition {
-    /// Whether a header with this value, or without any, fulfils it.
+    /// Whether a header with this value, or an absent one, matches.
     pub fn matches(&self, value: Option<&str>) -> bool {
         match (value, &self.value) {
             (None, ValueCondition::Present) => self.invert,
@@ -88,7 +85,7 @@ impl HeaderCondition {
         }
     }
 
-    /// Whether every request that fulfils `other` fulfils this.
+    /// Whether this matches every request that `other` matches.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         if self.name != other.name {
             return false;
@@ -102,7 +99,7 @@ impl HeaderCondition {
         }
     }
 
-    /// The only value that fulfils it.
+    /// The only value that matches, if there is one.
     pub(crate) fn exact(&self) -> Option<&str> {
         self.value.exact().filter(|_| !self.invert)
     }
@@ -130,8 +127,7 @@ pub(crate) fn query_pairs(query: &str) -> impl Iterator<Item = (Cow<'_, str>, &s
     pairs.map(|(name, value)| (decoded(name), value))
 }
 
-/// A text without percent-encoding and with `+` as a space, as forms write it. A `%` without two
-/// digits stays.
+/// Decodes percent-escapes, and `+` as a space. An invalid escape is kept.
 pub(crate) fn decoded(text: &str) -> Cow<'_, str> {
     if !text.contains('+') {
         return percent_decode_str(text).decode_utf8_lossy();
@@ -140,7 +136,7 @@ pub(crate) fn decoded(text: &str) -> Cow<'_, str> {
     Cow::Owned(percent_decode_str(&spaced).decode_utf8_lossy().into_owned())
 }
 
-/// A parameter that is read as this name and value.
+/// Encodes one parameter so that it decodes to this name and value.
 pub(crate) fn encoded(name: &str, value: &str) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.append_pair(name, value).finish()
@@ -160,12 +156,12 @@ impl fmt::Display for ValueCondition {
 }
 
 impl ValueCondition {
-    /// What a value is not, for people.
+    /// Describes how a value fails this condition.
     fn fmt_mismatch(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Present => f.write_str("is missing"),
             Self::Exact(value) => write!(f, "is not {value}"),
-            Self::Prefix(value) => write!(f, "does not begin with {value}"),
+            Self::Prefix(value) => write!(f, "does not start with {value}"),
             Self::Suffix(value) => write!(f, "does not end with {value}"),
             Self::Contains(value) => write!(f, "does not contain {value}"),
             Self::Regex(pattern) => write!(f, "does not match {pattern}"),
@@ -193,10 +189,10 @@ impl HeaderCondition {
                 write!(f, "header {} ", self.name)?;
                 value.fmt_mismatch(f)
             }
-            (true, ValueCondition::Present) => write!(f, "header {} is there", self.name),
+            (true, ValueCondition::Present) => write!(f, "header {} is present", self.name),
             (true, value) => write!(
                 f,
-                "header {0} is missing, or has what it must not have ({0}{value})",
+                "header {0} is missing, or matches the inverted condition ({0}{value})",
                 self.name
             ),
         }
@@ -234,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_header_fulfils_only_that_it_is_missing() {
+    fn an_absent_header_matches_only_inverted_presence() {
         let header = |value, invert| HeaderCondition {
             name: "x".into(),
             value,

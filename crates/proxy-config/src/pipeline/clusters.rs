@@ -1,33 +1,31 @@
 //! The clusters of a compiled config, by name.
 //!
-//! Owns that two revisions are compared at the cost of what differs between them, however many
-//! clusters both have. Never compiles one.
+//! Comparing two revisions costs time proportional to their difference, not to their size.
 
 use std::fmt;
-use std::ops::Index;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
-use crate::compiled::{Cluster, ResourceName};
-use crate::pipeline::link::Shared;
+use crate::kind::cluster::Cluster;
+use crate::value::name::ResourceName;
 
-/// Clusters by name. Cloning shares all of them.
+/// Clusters by name. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Clusters(OrdMap<ResourceName, Shared<Cluster>>);
+pub struct Clusters(OrdMap<ResourceName, ByIdentity>);
 
-/// One cluster before and after. Where both are there, they are not the same `Arc`.
+/// One cluster before and after a change. If both exist, they are different `Arc`s.
 #[derive(Debug, Clone, Copy)]
 pub struct ClusterChange<'a> {
-    /// `None`: it is new.
+    /// `None` if the cluster was added.
     pub before: Option<&'a Arc<Cluster>>,
-    /// `None`: it is gone.
+    /// `None` if the cluster was removed.
     pub after: Option<&'a Arc<Cluster>>,
 }
 
 impl ClusterChange<'_> {
-    /// Whether that holds before or after.
+    /// Whether `predicate` is true for the old or the new cluster.
     pub fn either(&self, predicate: impl Fn(&Cluster) -> bool) -> bool {
         let both = [self.before, self.after];
         both.into_iter().flatten().any(|cluster| predicate(cluster))
@@ -35,27 +33,28 @@ impl ClusterChange<'_> {
 }
 
 impl Clusters {
-    /// The cluster of this name.
+    /// Looks up a cluster by name.
     pub fn get(&self, name: &ResourceName) -> Option<&Arc<Cluster>> {
         self.0.get(name).map(|cluster| &cluster.0)
     }
 
-    /// All of them, ordered by name.
+    /// All clusters, ordered by name.
     pub fn values(&self) -> impl Iterator<Item = &Arc<Cluster>> {
         self.0.values().map(|cluster| &cluster.0)
     }
 
-    /// How many there are.
+    /// The number of clusters.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no clusters.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// What is not as in `older`. The cost follows the difference where one came from the other.
+    /// The clusters that differ from `older`. If one map was derived from the other, the cost is
+    /// proportional to the difference.
     pub fn changed_since<'a>(
         &'a self,
         older: &'a Self,
@@ -72,7 +71,7 @@ impl Clusters {
     }
 
     pub(crate) fn insert(&mut self, name: ResourceName, cluster: Arc<Cluster>) {
-        self.0.insert(name, Shared(cluster));
+        self.0.insert(name, ByIdentity(cluster));
     }
 
     pub(crate) fn remove(&mut self, name: &ResourceName) {
@@ -80,10 +79,10 @@ impl Clusters {
     }
 }
 
-impl Index<&ResourceName> for Clusters {
+impl std::ops::Index<&ResourceName> for Clusters {
     type Output = Arc<Cluster>;
 
-    /// The cluster of this name, which must be there.
+    /// Panics if the cluster does not exist.
     fn index(&self, name: &ResourceName) -> &Arc<Cluster> {
         &self.0[name].0
     }
@@ -92,5 +91,15 @@ impl Index<&ResourceName> for Clusters {
 impl fmt::Debug for Clusters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.values()).finish()
+    }
+}
+
+/// A cluster that is compared by identity, so that a recompiled one always counts as changed.
+#[derive(Clone)]
+struct ByIdentity(Arc<Cluster>);
+
+impl PartialEq for ByIdentity {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
     }
 }

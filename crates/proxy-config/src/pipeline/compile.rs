@@ -1,53 +1,62 @@
-//! The linked resources to what one node's proxy runs.
+//! Turns linked resources into the config that one node runs.
 //!
-//! Owns the choice by `nodes` and the addresses to bind. Incremental: what did not change keeps its
-//! `Arc`, and costs nothing. Never refuses: that is done in `link`.
+//! Applies the `nodes` selectors and compiles listeners for the node's address. It is incremental:
+//! whatever did not change keeps its `Arc`. Nothing is rejected here; that happens in `link`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use model::ConfigRevision;
 
-use crate::compiled::{
-    CompiledConfig, HttpListener, Listener, Protocol, ResourceName, TargetNode, TcpListener,
-    TlsPassthrough, UdpListener,
-};
 use crate::diagnostic::Diagnostic;
-use crate::kind::virtual_host::router::Router;
-use crate::pipeline::assemble;
-use crate::pipeline::link::{Linked, attaches};
+use crate::kind::cluster::ClusterSpec;
+use crate::kind::defaults::Defaults;
+use crate::kind::listener::{Listener, ListenerSpec};
+use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::virtual_host::router::{Router, VirtualHost};
+use crate::kind::virtual_host::{VirtualHostSpec, attaches};
+use crate::kind::{Kind, ResourceKind};
+use crate::pipeline::clusters::Clusters;
+use crate::pipeline::link::Linked;
 use crate::pipeline::set::ConfigSet;
-use crate::resource::{Kind, ListenerProtocol, ListenerSpec, Resource, ResourceId, Spec};
+use crate::value::name::ResourceName;
+use crate::value::selector::TargetNode;
 
-/// The most resources of a mesh; a change that leads to more is refused.
+/// The maximum number of resources in a mesh. A change that would exceed it is rejected.
 pub const RESOURCES_MAX: usize = 100_000;
 
-/// A set of resources that is consistent: what admission accepts. Cloning shares everything.
+/// Everything one node's proxy needs, compiled for that node.
+#[derive(Debug, Clone, Default)]
+pub struct CompiledConfig {
+    /// The config revision that this was compiled from.
+    pub config_revision: ConfigRevision,
+    /// The listeners of this node.
+    pub listeners: BTreeMap<ResourceName, Arc<Listener>>,
+    /// The clusters of this node.
+    pub clusters: Clusters,
+    /// Mesh-wide settings.
+    pub defaults: Arc<Defaults>,
+    /// The node's zone.
+    pub zone: Option<Arc<str>>,
+}
+/// A consistent set of resources, as admission accepts it. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Validated {
     linked: Linked,
 }
 
-/// Whether a set of resources may come into force: every value readable, every reference resolved,
-/// no two in each other's way on any node, every `expect` true.
-///
-/// # Errors
-/// All faults.
-pub fn validate_config(set: &ConfigSet) -> Result<Validated, Vec<Diagnostic>> {
-    Validated::default().next(set)
-}
-
 impl Validated {
-    /// As [`validate_config`], at the cost of what changed since this set.
+    /// Like [`validate_config`], but revalidates only what differs from this set.
     ///
     /// # Errors
-    /// All faults.
+    /// All diagnostics.
     pub fn next(&self, set: &ConfigSet) -> Result<Self, Vec<Diagnostic>> {
         let linked = self.linked.advance(set);
         let mut errors = linked.errors();
         if set.len() > RESOURCES_MAX {
             let text = format!(
-                "there would be {} resources, more than the limit of {RESOURCES_MAX}; remove some",
+                "the config would have {} resources, more than the limit of {RESOURCES_MAX}; \
+                 remove some",
                 set.len()
             );
             errors.push(Diagnostic::new("config", "", &text));
@@ -59,13 +68,12 @@ impl Validated {
         }
     }
 
-    /// Whether this is `set`.
+    /// Whether this holds exactly the resources of `set`.
     pub fn is_same_as(&self, set: &ConfigSet) -> bool {
         self.linked.is(set)
     }
 
-    /// What one node runs of it; as [`compile`], but what is compiled for every node alike is
-    /// shared with this.
+    /// Like [`compile`], but shares the node-independent parts with this set.
     pub fn compile(
         &self,
         target: &TargetNode,
@@ -76,7 +84,7 @@ impl Validated {
         project(self.linked.clone(), target, previous, config_revision)
     }
 
-    /// What is odd but harmless, such as a route that can never match.
+    /// Harmless problems, such as a route that can never match.
     pub fn warnings(&self) -> Vec<Diagnostic> {
         self.linked.warnings()
     }
@@ -87,35 +95,44 @@ impl Validated {
     }
 }
 
-/// What one node runs, and what it could not bring into force. Cloning shares everything but the
-/// list of faults.
+/// Validates a whole config: every value parses, every reference resolves, no two resources
+/// conflict on any node, and every `expect` passes.
+///
+/// # Errors
+/// All diagnostics.
+pub fn validate_config(set: &ConfigSet) -> Result<Validated, Vec<Diagnostic>> {
+    Validated::default().next(set)
+}
+
+/// The config that one node runs, and the resources that it could not apply. Cloning copies only
+/// the diagnostics.
 #[derive(Debug, Clone)]
 pub struct Compiled {
     /// What the proxy runs.
     pub config: Arc<CompiledConfig>,
-    /// The faults of the resources that keep their previous version, or are left out for want of
-    /// one.
+    /// The diagnostics of rejected resources. Each such resource keeps its previous version, or is
+    /// absent if it had none.
     pub rejected: Vec<Diagnostic>,
     linked: Linked,
     target: TargetNode,
 }
 
 impl Compiled {
-    /// The same for all nodes, if nothing is refused.
+    /// The node-independent part, if nothing was rejected.
     pub fn checked(&self) -> Option<Validated> {
         let linked = self.linked.clone();
         self.rejected.is_empty().then_some(Validated { linked })
     }
 
-    /// The resources in force, at their previous version where the newest is refused: what a node
-    /// keeps as its last-known-good.
+    /// The applied resources, with the previous version of any that was rejected. A node saves this
+    /// as its last known good config.
     pub fn applied(&self) -> &ConfigSet {
         &self.linked.applied
     }
 }
 
-/// Compiles for one node, as far as `set` is consistent. With a `previous` result for the same
-/// node, the cost follows the change, and what did not change keeps its `Arc`.
+/// Compiles the consistent part of `set` for one node. With a `previous` result for the same node,
+/// the cost is proportional to the change, and whatever did not change keeps its `Arc`.
 pub fn compile(
     set: &ConfigSet,
     target: &TargetNode,
@@ -130,7 +147,7 @@ pub fn compile(
     project(linked, target, previous, config_revision)
 }
 
-/// What of `linked` one node runs. `previous` is for the same node.
+/// Selects the part of `linked` that one node runs. `previous` must be for the same node.
 fn project(
     linked: Linked,
     target: &TargetNode,
@@ -162,7 +179,7 @@ fn project(
     }
 }
 
-/// From one linked state to the next, on one node.
+/// Updates one node's config from one linked state to the next.
 struct Projection<'a> {
     linked: &'a Linked,
     before: &'a Linked,
@@ -171,13 +188,23 @@ struct Projection<'a> {
 }
 
 impl<'a> Projection<'a> {
-    /// The resource, where it is in force on this node.
-    fn here(&self, state: &'a Linked, id: &ResourceId) -> Option<&'a Arc<Resource>> {
-        let selected = |resource: &&Arc<Resource>| {
-            let nodes = resource.metadata.nodes.as_ref();
-            nodes.is_none_or(|nodes| nodes.selects(self.target))
+    /// The resource, if it is applied and selects this node.
+    fn selected(&self, state: &'a Linked, id: &ResourceId) -> Option<&'a Arc<Resource>> {
+        let resource = state.applied.resource(id)?;
+        let nodes = resource.nodes();
+        nodes
+            .is_none_or(|nodes| nodes.selects(self.target))
+            .then_some(resource)
+    }
+
+    /// The compiled resource, if it is applied and selects this node.
+    fn output<K: ResourceKind>(&self, name: &ResourceName) -> Option<Arc<K::Compiled>> {
+        let id = ResourceId {
+            kind: K::KIND,
+            name: name.clone(),
         };
-        state.applied.resource(id).filter(selected)
+        self.selected(self.linked, &id)?;
+        self.linked.outputs.get::<K>(name)
     }
 
     fn touched(&self, kind: Kind) -> impl Iterator<Item = &'a ResourceId> {
@@ -186,152 +213,84 @@ impl<'a> Projection<'a> {
 
     fn clusters(&self, config: &mut CompiledConfig) {
         for id in self.touched(Kind::Cluster) {
-            let here = self.here(self.linked, id);
-            let here =
-                here.and_then(|_| self.linked.clusters.get(&id.name).map(|cluster| &cluster.0));
-            match here {
-                Some(cluster) => config.clusters.insert(id.name.clone(), cluster.clone()),
+            match self.output::<ClusterSpec>(&id.name) {
+                Some(cluster) => config.clusters.insert(id.name.clone(), cluster),
                 None => config.clusters.remove(&id.name),
             }
         }
     }
 
     fn listeners(&self, config: &mut CompiledConfig) {
-        let old_routers: BTreeMap<ResourceName, Arc<Router>> = config
-            .listeners
-            .iter()
-            .filter_map(|(name, listener)| Some((name.clone(), listener.router()?.clone())))
-            .collect();
-        let mut rebuilt: BTreeMap<ResourceName, Option<Arc<Router>>> = BTreeMap::new();
-        for (name, router) in &old_routers {
-            if let Some(router) = self.patched(name, router) {
-                rebuilt.insert(name.clone(), Some(router));
+        // The listeners to rebuild, each with its router if it has one already.
+        let mut stale: BTreeMap<ResourceName, Option<Arc<Router>>> = BTreeMap::new();
+        for (name, listener) in &config.listeners {
+            if let Some(router) = listener
+                .router()
+                .and_then(|router| self.updated_router(name, router))
+            {
+                stale.insert(name.clone(), Some(router));
             }
         }
         for id in self.touched(Kind::Listener) {
-            let known = old_routers.get(&id.name).cloned();
-            rebuilt.entry(id.name.clone()).or_insert(known);
-        }
-        for (name, router) in rebuilt {
-            let id = ResourceId {
-                kind: Kind::Listener,
-                name: name.clone(),
-            };
-            let listener = self.here(self.linked, &id).and_then(|resource| {
-                let Spec::Listener(spec) = &resource.spec else {
-                    return None;
-                };
-                self.listener(resource, spec, router)
-            });
-            match listener {
-                Some(listener) => drop(config.listeners.insert(name, Arc::new(listener))),
-                None => drop(config.listeners.remove(&name)),
-            }
-        }
-    }
-
-    fn listener(
-        &self,
-        resource: &Resource,
-        spec: &ListenerSpec,
-        router: Option<Arc<Router>>,
-    ) -> Option<Listener> {
-        let name = resource.name();
-        let secrets = crate::policy::tls::compile::Secrets {
-            all: &self.linked.applied,
-            namespace: resource.namespace(),
-        };
-        let split = |to| {
-            let to = (to, &BTreeMap::new());
-            assemble::split(to, resource, &self.linked.clusters)
-        };
-        let protocol = match spec.protocol {
-            ListenerProtocol::Http => {
-                let router = router.unwrap_or_else(|| self.router(&name));
-                let headers = assemble::header_changes(&spec.headers);
-                Protocol::Http(HttpListener {
-                    router,
-                    headers,
-                    clients: assemble::clients(spec),
-                })
-            }
-            ListenerProtocol::Tcp => {
-                let to = split(spec.to.as_ref()?)?;
-                let idle_timeout = assemble::tcp_idle_timeout(spec.idle_timeout);
-                Protocol::Tcp(TcpListener { to, idle_timeout })
-            }
-            ListenerProtocol::Udp => {
-                let to = split(spec.to.as_ref()?)?;
-                let idle_timeout = assemble::udp_idle_timeout(spec.idle_timeout);
-                Protocol::Udp(UdpListener { to, idle_timeout })
-            }
-            ListenerProtocol::TlsPassthrough => {
-                let to = match &spec.to {
-                    Some(to) => Some(split(to)?),
-                    None => None,
-                };
-                Protocol::TlsPassthrough(TlsPassthrough {
-                    routes: assemble::tls_routes(&spec.routes, resource, &self.linked.clusters)?,
-                    to,
-                    idle_timeout: assemble::tcp_idle_timeout(spec.idle_timeout),
-                })
-            }
-        };
-        Some(Listener {
-            name,
-            bind: spec.bind.resolve(self.target.proxy_ip),
-            protocol,
-            proxy_protocol: spec.proxy_protocol.as_ref().map(assemble::introductions),
-            tls: match &spec.tls {
-                Some(tls) => Some(crate::policy::tls::compile::listener(
-                    tls,
-                    spec.protocol,
-                    secrets,
-                )?),
-                None => None,
-            },
-        })
-    }
-
-    /// The router of a listener that had none.
-    fn router(&self, listener: &ResourceName) -> Arc<Router> {
-        let attached = self.linked.hosts.iter().filter_map(|(name, host)| {
-            let id = ResourceId {
-                kind: Kind::VirtualHost,
-                name: name.clone(),
-            };
-            let resource = self.here(self.linked, &id)?;
-            attaches(resource, listener).then(|| host.0.clone())
-        });
-        Arc::new(Router::new(attached))
-    }
-
-    /// The router with its virtual hosts that changed; `None` where none did.
-    fn patched(&self, listener: &ResourceName, router: &Arc<Router>) -> Option<Arc<Router>> {
-        let attached = |state: &'a Linked, id: &ResourceId| {
-            let resource = self.here(state, id)?;
-            state
-                .hosts
+            let router = config
+                .listeners
                 .get(&id.name)
-                .map(|host| &host.0)
-                .filter(|_| attaches(resource, listener))
+                .and_then(|listener| listener.router());
+            stale
+                .entry(id.name.clone())
+                .or_insert_with(|| router.cloned());
+        }
+        for (name, router) in stale {
+            let Some(template) = self.output::<ListenerSpec>(&name) else {
+                config.listeners.remove(&name);
+                continue;
+            };
+            let router = || router.unwrap_or_else(|| self.new_router(&name));
+            let listener = template.for_node(self.target, router);
+            config.listeners.insert(name, Arc::new(listener));
+        }
+    }
+
+    /// The virtual host `id`, if it attaches to `listener` on this node.
+    fn attached(
+        &self,
+        state: &'a Linked,
+        id: &ResourceId,
+        listener: &ResourceName,
+    ) -> Option<Arc<VirtualHost>> {
+        self.selected(state, id)
+            .filter(|resource| attaches(resource, listener))?;
+        state.outputs.get::<VirtualHostSpec>(&id.name)
+    }
+
+    fn new_router(&self, listener: &ResourceName) -> Arc<Router> {
+        let hosts = self
+            .linked
+            .outputs
+            .0
+            .keys()
+            .filter(|id| id.kind == Kind::VirtualHost);
+        Arc::new(Router::new(
+            hosts.filter_map(|id| self.attached(self.linked, id, listener)),
+        ))
+    }
+
+    /// `router` with its changed virtual hosts replaced; `None` if none changed.
+    fn updated_router(&self, listener: &ResourceName, router: &Router) -> Option<Arc<Router>> {
+        let attached_in = |state| -> Vec<_> {
+            let hosts = self.touched(Kind::VirtualHost);
+            hosts
+                .filter_map(|id| self.attached(state, id, listener))
+                .collect()
         };
-        let hosts: Vec<_> = self.touched(Kind::VirtualHost).collect();
-        let removed: Vec<_> = hosts
-            .iter()
-            .filter_map(|id| attached(self.before, id))
-            .collect();
-        let added: Vec<_> = hosts
-            .iter()
-            .filter_map(|id| attached(self.linked, id))
-            .collect();
+        let (removed, added) = (attached_in(self.before), attached_in(self.linked));
         if removed.is_empty() && added.is_empty() {
             return None;
         }
-        let mut next = Router::clone(router);
-        // First all that go: a domain may move from one to another.
-        removed.iter().for_each(|host| next.remove(host));
-        added.iter().for_each(|host| next.insert(host));
-        Some(Arc::new(next))
+        let mut router = router.clone();
+        // Remove first, because a domain may move between virtual hosts.
+        removed.iter().for_each(|host| router.remove(host));
+        added.iter().for_each(|host| router.insert(host));
+        Some(Arc::new(router))
     }
 }

@@ -1,13 +1,13 @@
-//! What a new config means for the sockets of a node.
-//!
-//! Owns which listeners stay open. Never opens or closes one.
+//! Which listener sockets a config change keeps, opens and closes.
 
-use crate::compiled::{CompiledConfig, Listener, ResourceName};
+use crate::kind::listener::Listener;
+use crate::pipeline::compile::CompiledConfig;
+use crate::value::name::ResourceName;
 
-/// Listeners by what is to be done, each list ordered by name.
+/// The listeners affected by a config change, each list ordered by name.
 ///
-/// A listener that stays on its address and protocol is kept, and what it serves is swapped: its
-/// connections never notice. One that moves is both opened and closed.
+/// A listener whose address and protocol stay the same keeps its socket and its connections. One
+/// that moves appears in both `open` and `close`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListenerDiff {
     /// Bound before and after at the same address.
@@ -18,7 +18,7 @@ pub struct ListenerDiff {
     pub close: Vec<ResourceName>,
 }
 
-/// What is to be done to get from `old` to `new`.
+/// Compares the listeners of `old` and `new`.
 pub fn diff(old: &CompiledConfig, new: &CompiledConfig) -> ListenerDiff {
     let mut diff = ListenerDiff::default();
     for (name, listener) in &new.listeners {

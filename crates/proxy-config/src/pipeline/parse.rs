@@ -1,7 +1,6 @@
-//! Text to resources: the faults of every document are told, each with its place.
+//! Parses text and stored values into resources, and reports every error with its position.
 //!
-//! Owns what can be said of one resource, or one input, without knowing the others of the store.
-//! Never links.
+//! Each resource is validated on its own here. Rules between resources are in `link`.
 
 pub(crate) mod lenient;
 #[cfg(test)]
@@ -12,46 +11,49 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use serde::de::DeserializeOwned;
-
 use crate::diagnostic::{Diagnostic, Location};
-use crate::resource::{
-    ClusterSpec, DefaultsSpec, Kind, ListenerSpec, Metadata, RESOURCE_BYTES_MAX, Resource,
-    ResourceId, SCHEMA, SecretSpec, Spec, VirtualHostSpec,
-};
+use crate::kind::resource::{Metadata, RESOURCE_BYTES_MAX, Resource, ResourceId, SCHEMA};
+use crate::kind::{Kind, Spec};
 use crate::syntax::decode::{FieldError, Input, decode};
-use crate::syntax::tree::{
-    Entry, Node, Position, Style, SyntaxError, Value, parse_json, parse_yaml,
-};
-use crate::value::DEFAULT_NAMESPACE;
+use crate::syntax::root_cause::with_root_cause;
+use crate::syntax::tree::json::parse_json;
+use crate::syntax::tree::yaml::parse_yaml;
+use crate::syntax::tree::{Entry, Node, Position, Style, SyntaxError, Value};
+use crate::value::name::DEFAULT_NAMESPACE;
 
-pub use lenient::{decode_text, parse_put, parse_settings};
-
-/// A longer name is none, and is not told.
+/// A longer name is invalid, and is not quoted in errors.
 const NAME_BYTES_REPORTED_MAX: usize = 64;
+/// The fields that every kind has.
+const COMMON_FIELDS: &[&str] = &[
+    "kind",
+    "schema",
+    "namespace",
+    "name",
+    "labels",
+    "annotations",
+    "nodes",
+];
 
-/// Reads every document of one input, YAML or JSON; `source` names it in faults.
+/// Parses every YAML or JSON document of one input. `source` names the input in diagnostics.
 ///
 /// # Errors
-/// All faults of all documents; a syntax fault, or an input above
-/// [`INPUT_BYTES_MAX`](crate::INPUT_BYTES_MAX), alone.
+/// The diagnostics of all documents, or a single one for a syntax error or an input larger than
+/// [`INPUT_BYTES_MAX`](crate::INPUT_BYTES_MAX).
 pub fn parse_documents(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     parse_sources([(source, text)])
 }
 
-/// Reads several inputs as one: no resource may be written twice in them.
+/// Parses several inputs together. No resource may be defined twice.
 ///
 /// # Errors
-/// All faults of all inputs.
+/// The diagnostics of all inputs.
 pub fn parse_sources<'a>(
     sources: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     let mut resources = Vec::new();
     let mut errors = Vec::new();
     for (source, text) in sources {
-        match crate::syntax::root_cause::with_root_cause(source, text, |text| {
-            read_source(source, text)
-        }) {
+        match with_root_cause(source, text, |text| read_source(source, text)) {
             Ok(mut found) => resources.append(&mut found),
             Err(mut found) => errors.append(&mut found),
         }
@@ -64,7 +66,7 @@ pub fn parse_sources<'a>(
                 .as_ref()
                 .map(ToString::to_string)
                 .unwrap_or_default();
-            let text = format!("it is written twice, first at {at}; keep one of them");
+            let text = format!("defined twice, first at {at}; remove one");
             let id = resource.id().to_string();
             errors.push(Diagnostic::new(id, "", &text).at(resource.location.clone()));
         }
@@ -95,10 +97,10 @@ fn read_source(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Diagnostic
     }
 }
 
-/// Reads what the store holds under `key`: JSON, in the spellings that every version reads.
+/// Parses the value stored under `key`: JSON, in the spellings that every version reads.
 ///
 /// # Errors
-/// All faults of the value, also where it says another kind or name than its key.
+/// All diagnostics of the value, including a kind or name that differs from the key's.
 pub fn parse_value(key: &str, value: &[u8]) -> Result<Resource, Vec<Diagnostic>> {
     let id = id_of_key(key)?;
     let label = id.to_string();
@@ -111,7 +113,7 @@ pub fn parse_value(key: &str, value: &[u8]) -> Result<Resource, Vec<Diagnostic>>
         Err(error) => return Err(vec![reader.syntax(&label, &error)]),
     };
     check_id(&resource, &id)?;
-    // It stays for long, and may have thousands of routes.
+    // The resource is long-lived and may have thousands of routes.
     if let Spec::VirtualHost(spec) = &mut resource.spec {
         spec.routes.shrink_to_fit();
     }
@@ -120,8 +122,8 @@ pub fn parse_value(key: &str, value: &[u8]) -> Result<Resource, Vec<Diagnostic>>
 
 fn id_of_key(key: &str) -> Result<ResourceId, Vec<Diagnostic>> {
     ResourceId::from_key(key).ok_or_else(|| {
-        let text = "this is not the key of a resource; write /skein/config/<namespace>/<kind>/<name>, \
-                    or use `skein apply`";
+        let text = "not a valid resource key; use /skein/config/<namespace>/<kind>/<name>, or \
+             `skein apply`";
         vec![Diagnostic::new(key, "", text)]
     })
 }
@@ -131,7 +133,7 @@ fn check_id(resource: &Resource, id: &ResourceId) -> Result<(), Vec<Diagnostic>>
         return Ok(());
     }
     let text = format!(
-        "the value under this key says that it is {}; write it under {}",
+        "the value under this key defines {}; store it under {}",
         resource.id(),
         resource.key()
     );
@@ -140,7 +142,7 @@ fn check_id(resource: &Resource, id: &ResourceId) -> Result<(), Vec<Diagnostic>>
 
 /// Turns trees into resources.
 struct Reader {
-    /// The input's name; none for stored values, which have no places either.
+    /// The input's name; `None` for stored values, which have no positions.
     file: Option<Arc<str>>,
     input: Input,
 }
@@ -170,20 +172,13 @@ impl Reader {
     fn read(&self, tree: Node, label: &str) -> Result<Resource, Vec<Diagnostic>> {
         let (kind, label) = self.read_header(&tree, label)?;
         let (metadata, rest) = split_metadata(tree, kind);
-        let to_diagnostics = |findings: Vec<FieldError>| -> Vec<Diagnostic> {
-            let error = |finding: FieldError| {
-                Diagnostic::new(&*label, finding.path, &finding.text)
-                    .at(self.location(finding.position))
+        let to_diagnostics = |errors: Vec<FieldError>| -> Vec<Diagnostic> {
+            let error = |error: FieldError| {
+                Diagnostic::new(&*label, error.path, &error.text).at(self.location(error.position))
             };
-            findings.into_iter().map(error).collect()
+            errors.into_iter().map(error).collect()
         };
-        let spec = match kind {
-            Kind::Defaults => spec::<DefaultsSpec>(&rest, self.input).map(Spec::Defaults),
-            Kind::Cluster => spec::<Box<ClusterSpec>>(&rest, self.input).map(Spec::Cluster),
-            Kind::VirtualHost => spec::<VirtualHostSpec>(&rest, self.input).map(Spec::VirtualHost),
-            Kind::Listener => spec::<ListenerSpec>(&rest, self.input).map(Spec::Listener),
-            Kind::Secret => spec::<SecretSpec>(&rest, self.input).map(Spec::Secret),
-        };
+        let spec = kind.decode(&rest, COMMON_FIELDS, self.input);
         match (decode::<Metadata>(&metadata, &[], self.input), spec) {
             (Ok(metadata), Ok(spec)) => {
                 let resource = Resource {
@@ -191,38 +186,38 @@ impl Reader {
                     spec,
                     location: self.location(rest.position),
                 };
-                let mut findings = crate::validation::check(&resource);
+                let mut errors = resource.validate().errors;
                 let size = resource.canonical_json().len();
                 if size > RESOURCE_BYTES_MAX {
                     let text = format!(
                         "its stored form has {size} bytes, more than the limit of {} KiB; split it",
                         RESOURCE_BYTES_MAX >> 10
                     );
-                    findings.push(FieldError {
+                    errors.push(FieldError {
                         path: String::new(),
                         text,
                         position: rest.position,
                     });
                 }
-                for finding in &mut findings {
-                    finding.position = rest.locate(&finding.path);
+                for error in &mut errors {
+                    error.position = rest.locate(&error.path);
                 }
-                if findings.is_empty() {
+                if errors.is_empty() {
                     Ok(resource)
                 } else {
-                    Err(to_diagnostics(findings))
+                    Err(to_diagnostics(errors))
                 }
             }
             (metadata, spec) => {
-                let findings = [metadata.err(), spec.err()];
+                let errors = [metadata.err(), spec.err()];
                 Err(to_diagnostics(
-                    findings.into_iter().flatten().flatten().collect(),
+                    errors.into_iter().flatten().flatten().collect(),
                 ))
             }
         }
     }
 
-    /// The kind, and what to call this resource in faults.
+    /// Returns the kind, and the resource's label for diagnostics.
     fn read_header(&self, tree: &Node, label: &str) -> Result<(Kind, String), Vec<Diagnostic>> {
         let error = |path: &str, text: &str, node: &Node| {
             vec![Diagnostic::new(label, path, text).at(self.location(node.position))]
@@ -230,7 +225,7 @@ impl Reader {
         if !matches!(tree.value, Value::Map(_)) {
             return Err(error(
                 "",
-                "expected a map of fields; begin with `kind:` and `name:`",
+                "expected a map of fields; start with `kind:` and `name:`",
                 tree,
             ));
         }
@@ -259,7 +254,7 @@ impl Reader {
                     node,
                 )
             })?;
-        // What is pasted in the wrong place may be anything, a private key too.
+        // A misplaced paste could be anything, including a private key.
         let text = |field| {
             let text = tree.field(field).and_then(Node::text);
             text.filter(|text| text.len() <= NAME_BYTES_REPORTED_MAX)
@@ -296,20 +291,7 @@ impl Reader {
     }
 }
 
-fn spec<T: DeserializeOwned>(rest: &Node, input: Input) -> Result<T, Vec<FieldError>> {
-    const COMMON_FIELDS: &[&str] = &[
-        "kind",
-        "schema",
-        "namespace",
-        "name",
-        "labels",
-        "annotations",
-        "nodes",
-    ];
-    decode(rest, COMMON_FIELDS, input)
-}
-
-/// Parts the fields of [`Metadata`] from those of the kind; what `head` read goes.
+/// Separates the fields of [`Metadata`] from those of the kind, and drops `kind` and `schema`.
 fn split_metadata(tree: Node, kind: Kind) -> (Node, Node) {
     const HEAD_FIELDS: [&str; 2] = ["kind", "schema"];
     const METADATA_FIELDS: [&str; 5] = ["namespace", "name", "labels", "annotations", "nodes"];
@@ -324,7 +306,7 @@ fn split_metadata(tree: Node, kind: Kind) -> (Node, Node) {
             }
         }
     }
-    // There is one Defaults only: it needs no name.
+    // Defaults is a singleton, so its name is optional.
     if kind == Kind::Defaults && !metadata.iter().any(|entry| *entry.key == *"name") {
         let node = Node::new(
             Value::Scalar(DEFAULT_NAMESPACE.into(), Style::Quoted),

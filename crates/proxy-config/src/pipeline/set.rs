@@ -1,18 +1,17 @@
-//! The config resources of the store at one moment: a persistent set, cheap to clone and to
+//! A snapshot of the config resources in the store: a persistent map that is cheap to clone and
 //! compare.
 //!
-//! Owns the step from keys and values to resources, one change at a time. Never links: a set may be
-//! inconsistent, and a value in it may be unreadable.
+//! The set is not linked, so it may be inconsistent or hold invalid values.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 
 use crate::diagnostic::Diagnostic;
-use crate::pipeline::link::changed;
+use crate::kind::resource::{Resource, ResourceId};
 use crate::pipeline::parse::parse_value;
-use crate::resource::{Resource, ResourceId};
 
 /// One change of a key.
 #[derive(Debug, Clone, Copy)]
@@ -21,42 +20,41 @@ pub struct Change<'a> {
     pub key: &'a [u8],
     /// The new value; `None`: the key is deleted.
     pub value: Option<&'a [u8]>,
-    /// The revision of the store that made it; 0 where there is none yet.
+    /// The store revision of the change; 0 if it is not committed yet.
     pub mod_revision: i64,
 }
 
-/// A set of resources. Cloning shares everything.
+/// A set of resources. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct ConfigSet {
-    entries: OrdMap<ResourceId, Entry>,
-    /// Keys that are none of a resource, with the fault.
+    entries: OrdMap<ResourceId, StoredEntry>,
+    /// Keys that are not valid resource keys, with their diagnostics.
     invalid_keys: OrdMap<Arc<str>, Arc<[Diagnostic]>>,
 }
 
 /// What one key holds.
 #[derive(Debug, Clone)]
-pub(crate) struct Entry {
+pub(crate) struct StoredEntry {
     pub(crate) content: Result<Arc<Resource>, Arc<[Diagnostic]>>,
     mod_revision: i64,
 }
 
-impl PartialEq for Entry {
-    /// Whether it says the same; that costs nothing where it is the very same.
+impl PartialEq for StoredEntry {
+    /// Compares the content. This is a pointer comparison if both share it.
     fn eq(&self, other: &Self) -> bool {
         self.content == other.content
     }
 }
 
 impl ConfigSet {
-    /// The set of these keys, values and modification revisions.
+    /// Builds a set from keys, values and mod revisions.
     pub fn from_pairs<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         pairs: impl IntoIterator<Item = (K, V, i64)>,
     ) -> Self {
         Self::default().replaced(pairs)
     }
 
-    /// The set of these keys, values and modification revisions, which shares with this one what
-    /// they have in common.
+    /// Like [`from_pairs`](Self::from_pairs), but shares unchanged resources with this set.
     #[must_use]
     pub fn replaced<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
@@ -74,12 +72,12 @@ impl ConfigSet {
         set
     }
 
-    /// Makes these changes in their order.
+    /// Applies the changes in order.
     pub fn apply<'a>(&mut self, changes: impl IntoIterator<Item = Change<'a>>) {
         self.apply_reusing(changes, &Self::default());
     }
 
-    /// As [`apply`](Self::apply), and shares with `known` what both have then.
+    /// Like [`apply`](Self::apply), but shares any equal resources with `known`.
     pub fn apply_reusing<'a>(
         &mut self,
         changes: impl IntoIterator<Item = Change<'a>>,
@@ -103,7 +101,7 @@ impl ConfigSet {
         match (id, content) {
             (Some(id), content) => {
                 let content = content.map(Arc::new).map_err(Into::into);
-                // The same value again changes nothing, and so costs nothing later.
+                // Reuse the `Arc` of an equal resource, so that later comparisons are cheap.
                 let content = content.map(|new| {
                     let known = [self.resource(&id), known.resource(&id)];
                     let same = known.into_iter().flatten().find(|known| ***known == *new);
@@ -112,7 +110,7 @@ impl ConfigSet {
                 let mod_revision = change.mod_revision;
                 self.entries.insert(
                     id,
-                    Entry {
+                    StoredEntry {
                         content,
                         mod_revision,
                     },
@@ -125,7 +123,7 @@ impl ConfigSet {
         }
     }
 
-    /// Takes what `from` holds of a resource over, as it is.
+    /// Copies the entry for `id` from `from`, or removes it if `from` has none.
     pub(crate) fn adopt(&mut self, id: &ResourceId, from: &Self) {
         match from.entries.get(id) {
             Some(entry) => drop(self.entries.insert(id.clone(), entry.clone())),
@@ -133,7 +131,7 @@ impl ConfigSet {
         }
     }
 
-    /// Puts a resource in, as a write of it to the store will.
+    /// Inserts a resource, as a write to the store would.
     pub fn insert(&mut self, resource: Resource) {
         let resource = Arc::new(resource);
         let id = resource.id();
@@ -144,29 +142,29 @@ impl ConfigSet {
             .unwrap_or(resource));
         self.entries.insert(
             id,
-            Entry {
+            StoredEntry {
                 content,
                 mod_revision: 0,
             },
         );
     }
 
-    /// Takes a resource out. Whether there was one.
+    /// Removes a resource, and returns whether it existed.
     pub fn remove(&mut self, id: &ResourceId) -> bool {
         self.entries.remove(id).is_some()
     }
 
-    /// The resource; `None` where there is none or its value is unreadable.
+    /// The resource; `None` if it is absent or invalid.
     pub fn resource(&self, id: &ResourceId) -> Option<&Arc<Resource>> {
         self.entries.get(id)?.content.as_ref().ok()
     }
 
-    /// The revision of the store that last wrote it.
+    /// The store revision that last modified the resource.
     pub fn mod_revision(&self, id: &ResourceId) -> Option<i64> {
         self.entries.get(id).map(|entry| entry.mod_revision)
     }
 
-    /// The readable resources, ordered by kind, namespace and name.
+    /// The valid resources, ordered by kind, namespace and name.
     pub fn resources(&self) -> impl Iterator<Item = &Arc<Resource>> {
         self.entries
             .values()
@@ -178,27 +176,27 @@ impl ConfigSet {
         self.entries.len() + self.invalid_keys.len()
     }
 
-    /// Whether there is no key.
+    /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    pub(crate) fn entry(&self, id: &ResourceId) -> Option<&Entry> {
+    pub(crate) fn entry(&self, id: &ResourceId) -> Option<&StoredEntry> {
         self.entries.get(id)
     }
 
-    /// The faults of keys that are none of a resource.
+    /// The diagnostics of keys that are not valid resource keys.
     pub(crate) fn invalid_key_errors(&self) -> impl Iterator<Item = &Diagnostic> {
         self.invalid_keys.values().flat_map(|errors| errors.iter())
     }
 
-    /// What differs from `older`. The cost follows the difference where one set came from the
-    /// other.
+    /// The resources that differ from `older`. If one set was derived from the other, the cost is
+    /// proportional to the difference.
     pub fn changed_since<'a>(&'a self, older: &'a Self) -> impl Iterator<Item = ResourceId> + 'a {
         changed(&older.entries, &self.entries)
     }
 
-    /// Whether it says the same as `other`.
+    /// Whether both sets have the same content.
     pub(crate) fn is_same_as(&self, other: &Self) -> bool {
         self.changed_since(other).next().is_none()
             && changed(&other.invalid_keys, &self.invalid_keys)
@@ -215,4 +213,16 @@ impl FromIterator<Resource> for ConfigSet {
             .for_each(|resource| set.insert(resource));
         set
     }
+}
+
+/// The keys whose values differ between two maps.
+pub(crate) fn changed<'a, K: Ord + Clone, V: PartialEq>(
+    older: &'a OrdMap<K, V>,
+    newer: &'a OrdMap<K, V>,
+) -> impl Iterator<Item = K> + 'a {
+    older.diff(newer).map(|item| match item {
+        DiffItem::Add(key, _)
+        | DiffItem::Remove(key, _)
+        | DiffItem::Update { new: (key, _), .. } => key.clone(),
+    })
 }

@@ -1,100 +1,124 @@
-//! Which version added which kind, field or word of the config.
+//! Rejects kinds, fields and keywords that are newer than the oldest node of the mesh.
 //!
-//! Owns the table, and the search of a resource for what is newer than the mesh. A node that is
-//! older would refuse the resource, so it must not be accepted before every node knows it.
+//! An older node would fail to parse such a resource, so admission must not accept it yet. Each
+//! addition declares its version where it is defined, with `#[schemars(extend("x-since" =
+//! "0.2"))]`, and this module reads that from the JSON Schema. A test in `tests/config/versions.rs`
+//! fails if the attribute is missing.
+
+use std::sync::LazyLock;
 
 use model::Version;
+use serde_json::Value as Json;
 
 use crate::diagnostic::Diagnostic;
-use crate::resource::ResourceId;
-use crate::syntax::tree::{Node, Value, parse_json};
+use crate::kind::resource::ResourceId;
+use crate::pipeline::schema::json_schema;
+use crate::syntax::tree::json::parse_json;
+use crate::syntax::tree::{Node, Value};
 
-/// Something that a version added. Whoever adds a field, writes it down here.
-#[derive(Debug, Clone, Copy)]
+/// A kind, field or keyword that was added after version 0.1.
+#[derive(Debug)]
 struct Addition {
-    /// The kind of resource, such as `Cluster`.
-    kind: &'static str,
-    /// The field, such as `routes.mirror`: lists are passed through. Empty: the kind itself.
-    path: &'static str,
-    /// The word in that field; `None`: the field, whatever is in it.
-    word: Option<&'static str>,
+    kind: String,
+    /// The field, without list indexes, such as `routes.mirror`. Empty for the kind itself.
+    path: String,
+    /// The new keyword in that field; `None` if the whole field is new.
+    keyword: Option<String>,
     since: Version,
 }
 
-/// All that was added since the first version.
-const ADDITIONS: &[Addition] = &[
-    field_of_0_2("Cluster", "forward_expect"),
-    field_of_0_2("Cluster", "limits.tunnels"),
-    field_of_0_2("Cluster", "max_response_head_size"),
-    field_of_0_2("Cluster", "max_response_headers"),
-    field_of_0_2("Cluster", "preserve_header_case"),
-    field_of_0_2("Cluster", "probe.healthy_statuses"),
-    field_of_0_2("Cluster", "probe.hold_new_endpoints"),
-    field_of_0_2("Cluster", "tls.pinned_sha256"),
-    field_of_0_2("Defaults", "lenient_urls"),
-    field_of_0_2("Listener", "lenient_urls"),
-];
+/// Built on first use, which happens only in a mesh that has older nodes.
+static ADDITIONS: LazyLock<Vec<Addition>> = LazyLock::new(|| additions(&json_schema()));
 
-const fn field_of_0_2(kind: &'static str, path: &'static str) -> Addition {
-    Addition {
-        kind,
-        path,
-        word: None,
-        since: Version { major: 0, minor: 2 },
-    }
-}
-
-/// What the resource `value` under `key` uses that nodes of version `mesh` do not know. A value
-/// that cannot be read uses nothing: reading it tells the fault.
+/// An error for everything in the resource `value` under `key` that nodes of version `mesh` do not
+/// know. A value that does not parse yields none, because parsing reports it.
 pub fn newer_than(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
-    search(ADDITIONS, mesh, key, value)
-}
-
-fn search(table: &[Addition], mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
-    let newer = || table.iter().filter(|one| one.since > mesh);
-    if newer().next().is_none() {
+    if mesh >= Version::CURRENT {
         return Vec::new();
     }
+    search(&ADDITIONS, mesh, key, value)
+}
+
+fn additions(root: &Json) -> Vec<Addition> {
+    let mut found = Vec::new();
+    for schema in root["oneOf"].as_array().into_iter().flatten() {
+        let kind = schema["title"].as_str().unwrap_or_default();
+        collect_additions(root, schema, kind, "", &mut found);
+    }
+    found
+}
+
+fn collect_additions(
+    root: &Json,
+    schema: &Json,
+    kind: &str,
+    path: &str,
+    found: &mut Vec<Addition>,
+) {
+    if let Some(since) = schema["x-since"].as_str() {
+        found.push(Addition {
+            kind: kind.to_owned(),
+            path: path.to_owned(),
+            keyword: schema["const"].as_str().map(str::to_owned),
+            since: since.parse().expect("x-since is a version"),
+        });
+    }
+    for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+        let dot = if path.is_empty() { "" } else { "." };
+        collect_additions(root, field, kind, &format!("{path}{dot}{name}"), found);
+    }
+    let definition = schema["$ref"]
+        .as_str()
+        .and_then(|to| root.pointer(&to[1..]));
+    let forms = ["anyOf", "oneOf"].map(|key| schema[key].as_array());
+    let forms = forms.into_iter().flatten().flatten();
+    for inner in forms.chain(definition).chain(schema.get("items")) {
+        collect_additions(root, inner, kind, path, found);
+    }
+}
+
+fn search(additions: &[Addition], mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
     let (Some(id), Ok(tree)) = (ResourceId::from_key(key), parse_json(value)) else {
         return Vec::new();
     };
-    let kind = id.kind.to_string();
     let mut errors = Vec::new();
-    for addition in newer().filter(|one| one.kind == kind) {
-        let mut found = Vec::new();
-        let steps: Vec<&str> = addition
-            .path
-            .split('.')
-            .filter(|it| !it.is_empty())
-            .collect();
-        find(&tree, &steps, addition.word, String::new(), &mut found);
-        errors.extend(found.into_iter().map(|path| {
-            let (what, since) = (addition.what(), addition.since);
-            let text = format!(
-                "{what} needs every node at version {since} or newer, and the mesh is at {mesh}; \
-                 upgrade the older nodes first"
-            );
-            Diagnostic::new(id.to_string(), path, &text)
-        }));
+    for Addition {
+        kind,
+        path,
+        keyword,
+        since,
+    } in additions
+    {
+        if *since <= mesh || kind != id.kind.as_str() {
+            continue;
+        }
+        let steps: Vec<&str> = path.split_terminator('.').collect();
+        let mut paths = Vec::new();
+        find(&tree, &steps, keyword.as_deref(), String::new(), &mut paths);
+        let what = match keyword {
+            Some(keyword) => &format!("`{keyword}`"),
+            None if steps.is_empty() => "this kind",
+            None => "this field",
+        };
+        let text = format!(
+            "{what} needs every node at version {since} or newer, and the mesh is at {mesh}; \
+             upgrade the older nodes first"
+        );
+        errors.extend(
+            paths
+                .into_iter()
+                .map(|path| Diagnostic::new(id.to_string(), path, &text)),
+        );
     }
     errors
 }
 
-impl Addition {
-    fn what(&self) -> String {
-        match self.word {
-            Some(word) => format!("`{word}`"),
-            None if self.path.is_empty() => "this kind".to_owned(),
-            None => "this field".to_owned(),
-        }
-    }
-}
-
-/// Collects the places below `node` to which `steps` lead, with `word` in them if there is one.
-fn find(node: &Node, steps: &[&str], word: Option<&str>, path: String, found: &mut Vec<String>) {
+/// Collects the paths below `node` that `steps` leads to. With a `keyword`, only those that have
+/// this value.
+fn find(node: &Node, steps: &[&str], keyword: Option<&str>, path: String, found: &mut Vec<String>) {
     if let Value::List(items) = &node.value {
         for (index, item) in items.iter().enumerate() {
-            find(item, steps, word, format!("{path}[{index}]"), found);
+            find(item, steps, keyword, format!("{path}[{index}]"), found);
         }
         return;
     }
@@ -102,53 +126,50 @@ fn find(node: &Node, steps: &[&str], word: Option<&str>, path: String, found: &m
         Some((step, rest)) => {
             if let Some(next) = node.field(step) {
                 let dot = if path.is_empty() { "" } else { "." };
-                find(next, rest, word, format!("{path}{dot}{step}"), found);
+                find(next, rest, keyword, format!("{path}{dot}{step}"), found);
             }
         }
-        None if word.is_none_or(|word| node.text() == Some(word)) && !node.is_null() => {
+        None if keyword.is_none_or(|keyword| node.text() == Some(keyword)) && !node.is_null() => {
             found.push(path);
         }
         None => {}
     }
 }
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kind::Kind;
 
     const fn v(minor: u16) -> Version {
         Version { major: 0, minor }
     }
 
-    const TABLE: &[Addition] = &[
-        Addition {
-            kind: "VirtualHost",
-            path: "routes.mirror",
-            word: None,
-            since: v(2),
-        },
-        Addition {
-            kind: "Cluster",
-            path: "balance",
-            word: Some("maglev"),
-            since: v(3),
-        },
-        Addition {
-            kind: "Listener",
-            path: "",
-            word: None,
-            since: v(3),
-        },
-    ];
+    fn table() -> Vec<Addition> {
+        additions(&serde_json::json!({
+            "oneOf": [
+                { "title": "VirtualHost", "properties": {
+                    "routes": { "items": { "$ref": "#/$defs/Route" } },
+                } },
+                { "title": "Cluster", "properties": {
+                    "balance": { "oneOf": [
+                        { "const": "random" },
+                        { "const": "maglev", "x-since": "0.3" },
+                    ] },
+                } },
+                { "title": "Listener", "x-since": "0.3" },
+            ],
+            "$defs": { "Route": { "properties": { "mirror": { "x-since": "0.2" } } } },
+        }))
+    }
 
     fn search(mesh: Version, kind: &str, fields: &str) -> Vec<String> {
         let key = format!("/skein/config/default/{kind}/x");
-        let errors = super::search(TABLE, mesh, &key, fields.as_bytes());
+        let errors = super::search(&table(), mesh, &key, fields.as_bytes());
         errors.iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn a_newer_field_is_found_where_it_is_used() {
+    fn reports_a_newer_field_where_it_is_used() {
         let host = r#"{"routes":[{"to":"a"},{"to":"b","mirror":"c"}]}"#;
         assert_eq!(
             search(v(1), "VirtualHost", host),
@@ -164,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_word_is_told_from_older_ones() {
+    fn reports_only_the_newer_keyword() {
         let found = search(v(2), "Cluster", r#"{"balance":"maglev"}"#);
         assert!(
             found[0].starts_with("Cluster/x: balance: `maglev` needs"),
@@ -175,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_kind_is_refused_as_a_whole() {
+    fn reports_a_newer_kind() {
         let found = search(v(2), "Listener", "{}");
         assert!(
             found[0].starts_with("Listener/x: this kind needs"),
@@ -184,17 +205,41 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_left_to_the_reader() {
+    fn ignores_values_that_do_not_parse() {
         assert!(search(v(1), "Cluster", "{").is_empty());
-        assert!(super::search(TABLE, v(1), "/skein/config/odd", b"{}").is_empty());
+        assert!(super::search(&table(), v(1), "/skein/config/odd", b"{}").is_empty());
     }
 
-    /// Nothing may be newer than this build, or the mesh could never use it.
+    /// The mesh could never use an addition that is newer than this build.
     #[test]
-    fn the_table_names_no_future() {
-        for addition in ADDITIONS {
+    fn no_addition_is_newer_than_this_build() {
+        for addition in &*ADDITIONS {
             assert!(addition.since <= Version::CURRENT, "{addition:?}");
-            assert!(addition.kind.parse::<crate::Kind>().is_ok(), "{addition:?}");
+            assert!(addition.kind.parse::<Kind>().is_ok(), "{addition:?}");
         }
+    }
+
+    #[test]
+    fn finds_the_additions_of_version_0_2() {
+        let of_0_2 = ADDITIONS.iter().filter(|addition| addition.since == v(2));
+        let mut found: Vec<_> = of_0_2
+            .map(|addition| format!("{}.{}", addition.kind, addition.path))
+            .collect();
+        found.sort();
+        assert_eq!(
+            found,
+            [
+                "Cluster.forward_expect",
+                "Cluster.limits.tunnels",
+                "Cluster.max_response_head_size",
+                "Cluster.max_response_headers",
+                "Cluster.preserve_header_case",
+                "Cluster.probe.healthy_statuses",
+                "Cluster.probe.hold_new_endpoints",
+                "Cluster.tls.pinned_sha256",
+                "Defaults.lenient_urls",
+                "Listener.lenient_urls",
+            ]
+        );
     }
 }

@@ -1,54 +1,231 @@
-//! The field `hash` of a route as written.
+//! Hash policies: the parts of a request that consistent hashing uses as its key.
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::resource::is_default;
+use crate::validation::{Validator, exactly_one};
+use crate::value::http::{HeaderName, PathText, is_token};
 use crate::value::units::Time;
-use crate::value::{HeaderName, PathText, ValueError, is_token, text_form};
+use crate::value::{ValueError, is_default, text_form};
 
-/// What a request is known by: one of `header`, `cookie`, `source_ip` and `query_parameter`. Of
-/// several in a list, all that a request has are hashed together, in their order.
+/// The maximum number of hash policies on a route.
+const POLICIES_MAX: usize = 16;
+
+/// One input to a request's hash: exactly one of `header`, `cookie`, `source_ip` and
+/// `query_parameter`. All inputs in the list that the request has are hashed together, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HashSpec {
-    /// The value of this header: as the config sets it, else as it came; of all its values, in whatever order, if it
-    /// has several. Without an `x-forwarded-for` that is the peer's address.
+    /// Hashes this header, after any mutation by the config. Multiple values are all hashed,
+    /// regardless of their order. For `x-forwarded-for`, the peer address is used if the header is
+    /// absent.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub header: Option<HeaderName>,
-    /// The value of a cookie.
+    /// Hashes a cookie.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cookie: Option<CookieSpec>,
-    /// `true`: the client's address, with Defaults' `trusted_hops`.
+    /// Hashes the client address, honoring `trusted_hops`.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_ip: Option<bool>,
-    /// The first value of this query parameter, as it is written.
+    /// Hashes the first value of this query parameter, without decoding it.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub query_parameter: Option<String>,
-    /// `true`: if there is a hash by now, the rest of the list is left out.
+    /// Skips the rest of the list if there is a hash after this entry.
+    ///
+    /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub terminal: bool,
 }
 
-/// A cookie to hash, which Skein can make.
+/// A cookie to hash, which Skein can also generate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CookieSpec {
-    /// Its name.
+    /// The cookie's name.
     pub name: CookieName,
-    /// A client without it is given one that it keeps for so long; `0s`: until it is closed. Left
-    /// out: none is made, and such a client has no hash here.
+    /// Generates the cookie, with this lifetime, for clients that do not send it. `0s` generates a
+    /// session cookie. Without `ttl`, such clients contribute no hash.
+    ///
+    /// Default: not generated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<Time>,
-    /// The path of the cookie that is made; left out: the folder of the request.
+    /// The `Path` attribute of the generated cookie.
+    ///
+    /// Default: the directory of the request path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<PathText>,
 }
 
-/// The name of a cookie (RFC 6265, 4.1.1). Capitals count.
+impl HashSpec {
+    pub(crate) fn validate_all(policies: &[Self], at: Validator<'_>) {
+        at.max_entries(policies.len(), POLICIES_MAX, "remove some");
+        for (index, policy) in policies.iter().enumerate() {
+            policy.validate(at.item(index));
+        }
+    }
+
+    fn validate(&self, at: Validator<'_>) {
+        let Self {
+            header,
+            cookie,
+            source_ip,
+            query_parameter,
+            terminal: _,
+        } = self;
+        let inputs = [
+            header.is_some(),
+            cookie.is_some(),
+            source_ip.is_some(),
+            query_parameter.is_some(),
+        ];
+        at.reject_if(
+            !exactly_one(&inputs) || *source_ip == Some(false),
+            "a hash policy needs exactly one input; set `header: name`, `cookie: { name: name }`, \
+             `source_ip: true` or `query_parameter: name`",
+        );
+        if let Some(cookie) = cookie {
+            cookie.validate(at.field("cookie"));
+        }
+        if let Some(name) = query_parameter {
+            let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"&=#".contains(&byte);
+            at.field("query_parameter").reject_if(
+                name.is_empty() || !name.bytes().all(is_allowed),
+                "invalid parameter name; write it as it appears in the query, such as user",
+            );
+        }
+    }
+
+    /// `None` only for a spec that does not pass validation.
+    pub(crate) fn compile(&self) -> Option<HashPolicy> {
+        let Self {
+            header,
+            cookie,
+            source_ip,
+            query_parameter,
+            terminal,
+        } = self;
+        let on = if let Some(header) = header {
+            HashOn::Header(header.as_str().into())
+        } else if let Some(cookie) = cookie {
+            cookie.compile()
+        } else if let Some(name) = query_parameter {
+            HashOn::QueryParameter(name.as_str().into())
+        } else if *source_ip == Some(true) {
+            HashOn::SourceIp
+        } else {
+            return None;
+        };
+        Some(HashPolicy {
+            on,
+            terminal: *terminal,
+        })
+    }
+}
+
+impl CookieSpec {
+    fn validate(&self, at: Validator<'_>) {
+        let Self { name: _, ttl, path } = self;
+        let Some(path) = path else { return };
+        let at = at.field("path");
+        at.reject_if(
+            ttl.is_none(),
+            "applies only to a generated cookie; add `ttl`, or remove it",
+        );
+        at.reject_if(
+            path.as_str().contains(';'),
+            "a cookie path cannot contain `;`; remove it",
+        );
+    }
+
+    fn compile(&self) -> HashOn {
+        let Self { name, ttl, path } = self;
+        HashOn::Cookie {
+            name: name.as_str().into(),
+            new: ttl.map(|ttl| NewCookie {
+                ttl: ttl.0,
+                path: path.as_ref().map(|path| path.as_str().into()),
+            }),
+        }
+    }
+}
+
+/// One input to a request's hash.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HashPolicy {
+    /// What is hashed.
+    pub on: HashOn,
+    /// Whether later policies are skipped once there is a hash.
+    pub terminal: bool,
+}
+
+impl fmt::Display for HashPolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.on)?;
+        if self.terminal {
+            f.write_str(", terminal")?;
+        }
+        Ok(())
+    }
+}
+
+/// The part of a request that is hashed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HashOn {
+    /// The values of the named header.
+    Header(Box<str>),
+    /// The value of a cookie.
+    Cookie {
+        /// The cookie's name.
+        name: Box<str>,
+        /// The cookie to generate for a client that has none; `None` generates nothing.
+        new: Option<NewCookie>,
+    },
+    /// The client's address.
+    SourceIp,
+    /// The value of the named query parameter.
+    QueryParameter(Box<str>),
+}
+
+impl fmt::Display for HashOn {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Header(name) => write!(f, "header {name}"),
+            Self::Cookie { name, new: None } => write!(f, "cookie {name}"),
+            Self::Cookie {
+                name,
+                new: Some(new),
+            } => write!(
+                f,
+                "cookie {name} (generated if missing, ttl {})",
+                Time(new.ttl)
+            ),
+            Self::SourceIp => f.write_str("source_ip"),
+            Self::QueryParameter(name) => write!(f, "query_parameter {name}"),
+        }
+    }
+}
+
+/// A session affinity cookie that the proxy generates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewCookie {
+    /// The cookie's lifetime; zero makes it a session cookie.
+    pub ttl: Duration,
+    /// The cookie's `Path` attribute.
+    pub path: Option<Box<str>>,
+}
+/// A case-sensitive cookie name (RFC 6265, 4.1.1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CookieName(Box<str>);
 
@@ -66,7 +243,7 @@ impl FromStr for CookieName {
         if (1..=256).contains(&text.len()) && text.bytes().all(is_token) {
             return Ok(Self(text.into()));
         }
-        let error = "is not the name of a cookie; use letters, digits and `-`, such as session";
+        let error = "is not a cookie name; use letters, digits and `-`, such as session";
         Err(ValueError(format!("{text:?} {error}")))
     }
 }

@@ -1,7 +1,338 @@
-//! Header mutations.
+//! Header mutations, which listeners, virtual hosts, routes and clusters all configure alike.
 
-pub(crate) mod compile;
-pub(crate) mod compiled;
-pub(crate) mod explain;
-pub(crate) mod spec;
-pub(crate) mod validate;
+pub(crate) mod template;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use http::HeaderMap;
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::validation::Validator;
+use crate::value::http::HeaderName;
+use template::{HeaderTemplate, Variable};
+
+/// The maximum number of mutations of a request or a response at one level.
+const MUTATIONS_MAX: usize = 64;
+/// Headers that the config cannot change: framing headers, hop-by-hop headers, and those that the
+/// proxy writes itself.
+const RESERVED: [&str; 18] = [
+    "connection",
+    "content-length",
+    "date",
+    "expect",
+    "http2-settings",
+    "keep-alive",
+    "proxy-authenticate",
+    "proxy-authorization",
+    "proxy-connection",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+    "x-envoy-original-path",
+    "x-forwarded-for",
+    "x-forwarded-proto",
+    "x-request-id",
+    "host",
+];
+
+/// Header mutations. They are applied in the order listener, virtual host, route, cluster, so the
+/// most specific level wins (like Envoy with `most_specific_header_mutations_wins`).
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct HeadersSpec {
+    /// Mutations of requests before they are forwarded. Routes match the headers that the client
+    /// sent.
+    ///
+    /// Default: none.
+    #[serde(
+        default,
+        deserialize_with = "unless_empty",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub request: Option<Box<HeaderEditsSpec>>,
+    /// Mutations of responses before they are sent to the client. They also apply to local replies
+    /// once a route has matched.
+    ///
+    /// Default: none.
+    #[serde(
+        default,
+        deserialize_with = "unless_empty",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub response: Option<Box<HeaderEditsSpec>>,
+}
+
+/// Reads `{}` as `None`, which saves the allocation.
+fn unless_empty<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<Box<HeaderEditsSpec>>, D::Error> {
+    let edits = Option::<Box<HeaderEditsSpec>>::deserialize(from)?;
+    Ok(edits.filter(|edits| **edits != HeaderEditsSpec::default()))
+}
+
+/// The mutations of a request or response. They are applied in the order `remove`, `set`, `add`,
+/// `add_if_absent`, and by name within each map. If a value with variables expands to nothing or to
+/// more than 8 KiB, `set` removes the header and the others add nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct HeaderEditsSpec {
+    /// Headers to remove.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remove: Vec<HeaderName>,
+    /// Headers to set, replacing any existing values.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub set: BTreeMap<HeaderName, HeaderTemplate>,
+    /// Headers to append to any existing values.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub add: BTreeMap<HeaderName, HeaderTemplate>,
+    /// Headers to set only if they are absent.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub add_if_absent: BTreeMap<HeaderName, HeaderTemplate>,
+}
+
+impl HeadersSpec {
+    pub(crate) fn validate(&self, at: Validator<'_>) {
+        let Self { request, response } = self;
+        for (side, edits) in [("request", request), ("response", response)] {
+            if let Some(edits) = edits {
+                edits.validate(at.field(side));
+            }
+        }
+        if let Some(edits) = request {
+            edits.validate_request_variables(at.field("request"));
+        }
+    }
+
+    pub(crate) fn compile(&self) -> HeaderChanges {
+        let Self { request, response } = self;
+        let compile = |edits: Option<&HeaderEditsSpec>| {
+            edits.map(HeaderEditsSpec::compile).unwrap_or_default()
+        };
+        HeaderChanges {
+            request: compile(request.as_deref()),
+            response: compile(response.as_deref()),
+        }
+    }
+}
+
+impl HeaderEditsSpec {
+    /// The fields that write values, with their names.
+    fn writes(&self) -> [(&'static str, &BTreeMap<HeaderName, HeaderTemplate>); 3] {
+        let Self {
+            remove: _,
+            set,
+            add,
+            add_if_absent,
+        } = self;
+        [("set", set), ("add", add), ("add_if_absent", add_if_absent)]
+    }
+
+    fn validate(&self, at: Validator<'_>) {
+        at.field("remove")
+            .unique(self.remove.iter().map(HeaderName::as_str));
+        for (index, name) in self.remove.iter().enumerate() {
+            reject_reserved_header(name, at.field("remove").item(index));
+        }
+        let mut count = self.remove.len();
+        for (field, values) in self.writes() {
+            count += values.len();
+            for name in values.keys() {
+                reject_reserved_header(name, at.field(field).field(name.as_str()));
+            }
+        }
+        at.reject_if(
+            count > MUTATIONS_MAX,
+            format_args!("{count} mutations, more than the limit of {MUTATIONS_MAX}; remove some"),
+        );
+    }
+
+    fn validate_request_variables(&self, at: Validator<'_>) {
+        for (field, values) in self.writes() {
+            let at = at.field(field);
+            for (name, value) in values {
+                let at = at.field(name.as_str());
+                at.reject_if(
+                    field != "set" && value.uses_client_certificate(),
+                    format_args!(
+                        "`{field}` keeps the client's own value, which could pass for certificate \
+                         data; use `set`"
+                    ),
+                );
+                if let Some(variable) = value.response_only_variable() {
+                    at.reject(format_args!(
+                        "`%{variable}%` is only available in responses; use it in `response`"
+                    ));
+                }
+            }
+        }
+    }
+
+    /// Removals come first, so that a header can be removed and then added again.
+    fn compile(&self) -> Box<[HeaderChange]> {
+        let Self {
+            remove,
+            set,
+            add,
+            add_if_absent,
+        } = self;
+        let removed = remove.iter().filter_map(HeaderName::to_http);
+        let mut changes: Vec<_> = removed.map(HeaderChange::Remove).collect();
+        let mut push = |values: &BTreeMap<HeaderName, HeaderTemplate>, change: fn(_, _) -> _| {
+            for (name, value) in values {
+                changes.extend(name.to_http().map(|name| change(name, value.clone())));
+            }
+        };
+        push(set, HeaderChange::Set);
+        push(add, HeaderChange::Add);
+        push(add_if_absent, HeaderChange::AddIfAbsent);
+        changes.into()
+    }
+}
+
+/// Rejects a header that the config is not allowed to change.
+pub(crate) fn reject_reserved_header(name: &HeaderName, at: Validator<'_>) {
+    match name.as_str() {
+        "host" => at.reject("the host cannot be changed here; use `rewrite: { host: name }`"),
+        name => at.reject_if(
+            RESERVED.contains(&name),
+            format_args!("`{name}` is managed by Skein; remove it"),
+        ),
+    }
+}
+
+/// The header mutations of one level: a listener, virtual host, route or cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct HeaderChanges {
+    /// Applied to requests before they are forwarded.
+    pub request: Box<[HeaderChange]>,
+    /// Applied to responses before they are sent to the client.
+    pub response: Box<[HeaderChange]>,
+}
+
+/// One header mutation. The mutations of a level are applied in order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HeaderChange {
+    /// Removes the header.
+    Remove(http::HeaderName),
+    /// Replaces all values of the header.
+    Set(http::HeaderName, HeaderTemplate),
+    /// Appends a value.
+    Add(http::HeaderName, HeaderTemplate),
+    /// Sets the value if the header is absent.
+    AddIfAbsent(http::HeaderName, HeaderTemplate),
+}
+
+impl HeaderChange {
+    /// The header that is changed.
+    pub fn name(&self) -> &http::HeaderName {
+        match self {
+            Self::Remove(name)
+            | Self::Set(name, _)
+            | Self::Add(name, _)
+            | Self::AddIfAbsent(name, _) => name,
+        }
+    }
+
+    /// This mutation with its variables expanded for one request; `None` if it would have no
+    /// effect.
+    pub fn resolved(&self, write_variable: &dyn Fn(&Variable, &mut Vec<u8>)) -> Option<Self> {
+        Some(match self {
+            Self::Remove(name) => Self::Remove(name.clone()),
+            Self::Set(name, template) => match template.resolved(write_variable) {
+                Some(template) => Self::Set(name.clone(), template),
+                None => Self::Remove(name.clone()),
+            },
+            Self::Add(name, template) => {
+                Self::Add(name.clone(), template.resolved(write_variable)?)
+            }
+            Self::AddIfAbsent(name, template) => {
+                Self::AddIfAbsent(name.clone(), template.resolved(write_variable)?)
+            }
+        })
+    }
+
+    /// Applies the mutation. `write_variable` appends the value of a variable.
+    ///
+    /// An empty value is not added. Setting one removes the header, so that a value from the client
+    /// cannot pass for one from the config.
+    pub fn apply(&self, headers: &mut HeaderMap, write_variable: &dyn Fn(&Variable, &mut Vec<u8>)) {
+        match self {
+            Self::Remove(name) => {
+                headers.remove(name);
+            }
+            Self::Set(name, template) => match template.value(write_variable) {
+                Some(value) => drop(headers.insert(name.clone(), value)),
+                None => drop(headers.remove(name)),
+            },
+            Self::Add(name, template) => {
+                if let Some(value) = template.value(write_variable) {
+                    headers.append(name.clone(), value);
+                }
+            }
+            Self::AddIfAbsent(name, template) => {
+                if !headers.contains_key(name)
+                    && let Some(value) = template.value(write_variable)
+                {
+                    headers.insert(name.clone(), value);
+                }
+            }
+        }
+    }
+}
+
+impl fmt::Display for HeaderChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Remove(name) => write!(f, "remove {name}"),
+            Self::Set(name, value) => write!(f, "set {name}: {value}"),
+            Self::Add(name, value) => write!(f, "add {name}: {value}"),
+            Self::AddIfAbsent(name, value) => write!(f, "add {name}: {value} if absent"),
+        }
+    }
+}
+/// Header mutations, in the order in which they are applied.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ExplainedHeaders {
+    /// Request mutations, each with the level that configures it.
+    pub request: Vec<String>,
+    /// Response mutations, each with the level that configures it.
+    pub response: Vec<String>,
+}
+
+impl ExplainedHeaders {
+    pub(crate) fn new(levels: &[(&str, &HeaderChanges)]) -> Self {
+        let text = |side: fn(&HeaderChanges) -> &[HeaderChange]| {
+            let changes = levels.iter().flat_map(|(level, changes)| {
+                let changes = side(changes).iter();
+                changes.map(move |change| format!("{change} ({level})"))
+            });
+            changes.collect()
+        };
+        Self {
+            request: text(|changes| &changes.request),
+            response: text(|changes| &changes.response),
+        }
+    }
+}
+
+impl fmt::Display for ExplainedHeaders {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (side, changes) in [("request", &self.request), ("response", &self.response)] {
+            for change in changes {
+                writeln!(f, "{side} header: {change}")?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,15 +1,13 @@
-//! What clients of a route may go over to: other protocols (RFC 9110, 7.8), and the method CONNECT.
-//!
-//! Owns that the names are compared as the protocol says, whatever their case. Never looks at a request.
+//! Protocol upgrades (RFC 9110, 7.8) and CONNECT tunnels.
 
 use std::fmt;
 
-use crate::value::UpgradeName;
+use crate::value::http::UpgradeName;
 
-/// The word for the method CONNECT, which asks for bytes and no protocol.
+/// The keyword for the CONNECT method, which is not a protocol.
 const CONNECT: &str = "connect";
 
-/// What clients of a route may go over to; by default nothing.
+/// The upgrades that a route allows; none by default.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Upgrades {
     /// In lower case.
@@ -27,19 +25,19 @@ impl Upgrades {
         }
     }
 
-    /// The name, in lower case, of a protocol that is asked for, if clients may go over to it.
+    /// The lower-case name of the requested protocol, if it is allowed.
     pub fn protocol(&self, requested: &str) -> Option<&str> {
         let known = self.protocols.iter();
         let mut known = known.filter(|name| name.eq_ignore_ascii_case(requested));
         known.next().map(|name| &**name)
     }
 
-    /// Whether CONNECT is served.
+    /// Whether CONNECT is allowed.
     pub fn connect(&self) -> bool {
         self.connect
     }
 
-    /// Whether there is nothing to go over to.
+    /// Whether no upgrade is allowed.
     pub fn is_empty(&self) -> bool {
         self.protocols.is_empty() && !self.connect
     }

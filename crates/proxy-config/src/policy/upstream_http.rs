@@ -1,4 +1,4 @@
-//! How HTTP is spoken with a cluster's endpoints: the version, message options and tunnels.
+//! The upstream HTTP version, and options for upstream messages.
 
 use std::fmt;
 
@@ -7,22 +7,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::value::units::Size;
 
-/// Which HTTP a cluster's endpoints are spoken to, whatever their clients speak.
+/// The HTTP version used with a cluster's endpoints, independent of the client's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UpstreamHttp {
     /// HTTP/1.1: one request at a time on a connection.
     #[default]
     H1,
-    /// HTTP/2, known beforehand: up to 100 requests at a time on a connection. gRPC needs it.
+    /// HTTP/2 with prior knowledge: up to 100 concurrent requests per connection. Required for
+    /// gRPC.
     H2,
-    /// As an endpoint and Skein agree in the TLS handshake (ALPN): HTTP/2 if it speaks that, else
-    /// HTTP/1.1. Needs `tls`.
+    /// Negotiated by ALPN: HTTP/2 if the endpoint supports it, otherwise HTTP/1.1. Requires `tls`.
     Auto,
 }
 
 impl UpstreamHttp {
-    /// The word of the config.
+    /// The keyword in the config.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::H1 => "h1",
@@ -70,35 +70,13 @@ impl fmt::Display for HttpOptions {
     }
 }
 
-/// How upgraded connections and CONNECT tunnels count against a cluster's limits, per node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TunnelLimits {
-    /// The most tunnels, including those still being set up.
-    pub max: u32,
-    /// An established tunnel still counts against the connection limit.
-    pub count_as_connections: bool,
-    /// An established tunnel still counts against the request limit.
-    pub count_as_requests: bool,
-}
-
-impl Default for TunnelLimits {
-    fn default() -> Self {
+impl HttpOptions {
+    /// These options with the cluster's limits on response heads, where it sets any.
+    pub(crate) fn with_head_limits(self, size: Option<Size>, fields: Option<u32>) -> Self {
         Self {
-            max: 65_536,
-            count_as_connections: false,
-            count_as_requests: false,
+            max_head_bytes: size.map_or(self.max_head_bytes, |size| size.0 as usize),
+            max_head_fields: fields.map_or(self.max_head_fields, |fields| fields as usize),
+            ..self
         }
-    }
-}
-
-impl fmt::Display for TunnelLimits {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at most {} tunnels", self.max)?;
-        f.write_str(match (self.count_as_connections, self.count_as_requests) {
-            (true, true) => ", which count as connections and requests too",
-            (true, false) => ", which count as connections too",
-            (false, true) => ", which count as requests too",
-            (false, false) => "",
-        })
     }
 }

@@ -1,5 +1,4 @@
-//! What a registration may say, what becomes of one that says something else, and who counts where
-//! two say the same.
+//! Tests of the registration format, invalid values and duplicate addresses.
 
 use super::*;
 
@@ -66,7 +65,7 @@ fn a_value_is_an_address_or_an_object() {
                 weight: 3,
                 zone: Some("z1".into()),
                 priority: 2,
-                labels: crate::compiled::Labels::new([("version", "v2")]),
+                labels: Labels::new([("version", "v2")]),
                 hostname: Some("web-1.example.com".into()),
                 source: EndpointSource::Registered("b".into()),
             },
@@ -75,7 +74,7 @@ fn a_value_is_an_address_or_an_object() {
 }
 
 #[test]
-fn a_fault_names_the_registration_what_is_wrong_and_the_remedy() {
+fn errors_name_the_registration_the_problem_and_the_remedy() {
     let long = "x".repeat(ADDRESS_BYTES_MAX + 1);
     let huge = " ".repeat(REGISTRATION_BYTES_MAX + 1);
     for (value, error) in [
@@ -85,7 +84,7 @@ fn a_fault_names_the_registration_what_is_wrong_and_the_remedy() {
         ("0.0.0.0:80", "is not an address"),
         (
             "unix:/run/app.sock",
-            "a socket is one node's own, and this is for all; give ip:port",
+            "a Unix socket is local to one node and cannot be registered; use ip:port",
         ),
         (&*long, "neither an address nor an object"),
         (&*huge, "more than 16384 bytes"),
@@ -98,7 +97,7 @@ fn a_fault_names_the_registration_what_is_wrong_and_the_remedy() {
         ),
         (
             r#"{"address": "10.0.0.1:80", "weight": 0}"#,
-            "weight: it is 0; give at least 1",
+            "weight: value is 0; set at least 1",
         ),
         (
             r#"{"address": "10.0.0.1:80", "weight": -1}"#,
@@ -106,11 +105,11 @@ fn a_fault_names_the_registration_what_is_wrong_and_the_remedy() {
         ),
         (
             r#"{"address": "10.0.0.1:80", "priority": 128}"#,
-            "priority: out of bounds",
+            "priority: out of range",
         ),
         (
             r#"{"address": "10.0.0.1:80", "labels": {"": "x"}}"#,
-            "a label has no name",
+            "a label name is empty",
         ),
         (
             r#"{"address": "10.0.0.1:80", "zone": "a b"}"#,
@@ -118,7 +117,7 @@ fn a_fault_names_the_registration_what_is_wrong_and_the_remedy() {
         ),
         (
             r#"{"address": "10.0.0.1:80", "hostname": "a b"}"#,
-            "hostname: it has a character",
+            "hostname: it contains an invalid character",
         ),
         (r#"{"address": "10.0.0.1:80"} x"#, "trailing characters"),
     ] {
@@ -132,23 +131,26 @@ fn a_fault_names_the_registration_what_is_wrong_and_the_remedy() {
         assert!(text.len() < 400, "{text}");
     }
     let found = check_registration(KEY.as_bytes(), b"\xff").unwrap();
-    assert!(found.to_string().contains("it is no text"), "{found}");
+    assert!(
+        found.to_string().contains("the value is not text"),
+        "{found}"
+    );
     assert_eq!(check_registration(KEY.as_bytes(), b"10.0.0.1:80"), None);
 }
 
 #[test]
 fn a_key_names_namespace_service_and_id() {
     for (key, error) in [
-        ("/skein/endpoints/", "no key of a registration"),
-        ("/skein/endpoints/web/1", "no key of a registration"),
+        ("/skein/endpoints/", "not a valid registration key"),
+        ("/skein/endpoints/web/1", "not a valid registration key"),
         (
             "/skein/endpoints/default/web/a/b",
-            "no key of a registration",
+            "not a valid registration key",
         ),
         ("/skein/endpoints/default//1", "is not a name"),
         ("/skein/endpoints/-/web/1", "is not a name"),
-        ("/skein/endpoints/default/web/", "is no id"),
-        ("/skein/endpoints/default/web/a b", "is no id"),
+        ("/skein/endpoints/default/web/", "is not a valid id"),
+        ("/skein/endpoints/default/web/a b", "is not a valid id"),
     ] {
         let found = check_registration(key.as_bytes(), b"10.0.0.1:80").expect(key);
         assert!(found.to_string().contains(error), "{key}: {found}");
@@ -170,7 +172,7 @@ fn a_key_names_namespace_service_and_id() {
 }
 
 #[test]
-fn what_cannot_be_read_is_left_out_and_the_rest_stays() {
+fn an_invalid_registration_does_not_affect_the_others() {
     let mut registry = Registry::default();
     put(&mut registry, "a", "10.0.0.1:80", 2);
     put(&mut registry, "b", "10.0.0.2:80", 3);
@@ -184,7 +186,7 @@ fn what_cannot_be_read_is_left_out_and_the_rest_stays() {
     );
     assert!(registry.error(b"/skein/endpoints/default/web/a").is_some());
     assert!(registry.error(b"/skein/endpoints/default/web/b").is_none());
-    // It comes right, and the other one goes.
+    // Fix the invalid one and delete the other.
     put(&mut registry, "a", "10.0.0.3:80", 5);
     assert_eq!(delete(&mut registry, "b"), Some(service()));
     assert_eq!(addresses(&registry), ["10.0.0.3:80"]);
@@ -196,7 +198,7 @@ fn what_cannot_be_read_is_left_out_and_the_rest_stays() {
 }
 
 #[test]
-fn of_two_with_one_address_the_one_written_last_counts() {
+fn the_newest_registration_of_an_address_wins() {
     let mut registry = Registry::default();
     let draining = r#"{"address": "10.0.0.1:80", "draining": true}"#;
     put(
@@ -214,9 +216,9 @@ fn of_two_with_one_address_the_one_written_last_counts() {
     let unused = registry.unused(&service());
     assert_eq!(
         unused,
-        ["endpoint web/old: 10.0.0.1:80 was registered again since"]
+        ["endpoint web/old: 10.0.0.1:80 has a newer registration"]
     );
-    // The one before drains: that says nothing about the one that took its place.
+    // Draining the old registration does not affect its replacement.
     put(&mut registry, "old", draining, 3);
     put(&mut registry, "new", "10.0.0.1:80", 4);
     assert_eq!(weights(&registry), [1]);
@@ -227,14 +229,14 @@ fn of_two_with_one_address_the_one_written_last_counts() {
         unused.contains(&"endpoint web/new: 10.0.0.1:80 is draining".to_owned()),
         "{unused:?}"
     );
-    // Both of one transaction: one of them.
+    // Of two from the same transaction, one is used.
     put(&mut registry, "a", "10.0.0.9:80", 6);
     put(&mut registry, "b", "10.0.0.9:80", 6);
     assert_eq!(addresses(&registry), ["10.0.0.9:80"]);
 }
 
 #[test]
-fn what_is_known_can_be_written_down_and_read_again() {
+fn the_registry_survives_a_round_trip() {
     let mut registry = Registry::default();
     let long = r#"{"address": "[2001:db8::1]:80", "weight": 3, "zone": "z1", "priority": 2,
                    "labels": {"version": "v2", "a": "b"}, "hostname": "web", "draining": true}"#;

@@ -1,12 +1,12 @@
-//! Trees to typed values through serde, with every fault told where it is.
+//! Decodes a tree into typed values with serde, and reports the position of every error.
 //!
-//! Owns recovery: a faulty part is set aside and decoding goes on, so that one pass over an input
-//! tells all that is wrong with it. Never guesses a value for what it set aside.
+//! After an error, the invalid node is skipped and decoding restarts, so that one run reports
+//! everything that is wrong with the input. No value is substituted for a skipped node.
 
 mod access;
 mod error;
 mod foreign;
-mod keyword;
+pub(crate) mod keyword;
 mod scalar;
 
 use std::cell::RefCell;
@@ -17,11 +17,11 @@ use serde::de::{DeserializeOwned, Deserializer, Expected, Visitor};
 use crate::diagnostic::suggest;
 use crate::syntax::tree::{Node, Position, Style, Value};
 use access::{Fields, Items};
-pub(crate) use error::DecodeError;
-pub(crate) use keyword::Keyword;
+use error::DecodeError;
+use keyword::Keyword;
 use scalar::{Scalar, ScalarError};
 
-/// The most faults that are told of one document.
+/// The maximum number of errors reported per document.
 const ERRORS_MAX: usize = 64;
 
 /// What is being decoded, which decides the spellings that are accepted.
@@ -35,17 +35,17 @@ pub(crate) enum Input {
     Settings,
 }
 
-/// One fault of a tree.
+/// An error in one field of a document.
 #[derive(Debug)]
 pub(crate) struct FieldError {
     pub(crate) path: String,
-    /// `fault; remedy`.
+    /// `problem; remedy`.
     pub(crate) text: String,
     pub(crate) position: Position,
 }
 
-/// Decodes `node`, or says all that is wrong with it. Fields of the root in `elsewhere` are known
-/// but decoded by somebody else.
+/// Decodes `node`, or returns all its errors. `common_fields` are valid at the root, but the caller
+/// decodes them.
 pub(crate) fn decode<T: DeserializeOwned>(
     node: &Node,
     common_fields: &'static [&'static str],
@@ -81,7 +81,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
 }
 
 impl Node {
-    /// Sets aside the descendant at this address.
+    /// Marks the descendant at this address as skipped.
     fn skip(&self, origin: *const Self) {
         if std::ptr::eq(self, origin) {
             self.is_skipped.set(true);
@@ -95,7 +95,7 @@ impl Node {
     }
 }
 
-/// The way from the root to a node.
+/// The path from the root to a node.
 #[derive(Clone, Copy)]
 struct Step<'a> {
     parent: Option<&'a Self>,
@@ -121,12 +121,12 @@ impl fmt::Display for Step<'_> {
     }
 }
 
-/// Reads one node as what the visitor asks for.
+/// A serde deserializer for one node.
 #[derive(Clone, Copy)]
 struct Decoder<'a> {
     node: &'a Node,
     step: Option<&'a Step<'a>>,
-    /// Unknown fields: told, and passed over.
+    /// Errors for unknown fields, which are reported and then skipped.
     unknown: &'a RefCell<Vec<FieldError>>,
     common_fields: &'static [&'static str],
     input: Input,
@@ -146,7 +146,7 @@ impl<'a> Decoder<'a> {
     }
 
     fn mismatch(&self, expected: &str) -> DecodeError {
-        self.mismatch_with(expected, &format!("give {expected}"))
+        self.mismatch_with(expected, &format!("use {expected}"))
     }
 
     fn mismatch_with(&self, expected: &str, remedy: &str) -> DecodeError {
@@ -158,7 +158,7 @@ impl<'a> Decoder<'a> {
             Value::Map(_) => "a map".to_owned(),
         };
         let remedy = if self.node.is_null() {
-            "give a value or leave the field out"
+            "set a value or remove the field"
         } else {
             remedy
         };
@@ -166,7 +166,7 @@ impl<'a> Decoder<'a> {
         DecodeError::from_text(text).locate(self)
     }
 
-    /// The scalar as a text.
+    /// The scalar as a string.
     fn as_text(&self) -> Result<&'a str, DecodeError> {
         self.node.text().ok_or_else(|| {
             // Envoy's long form of a duration.
@@ -192,7 +192,7 @@ impl<'a> Decoder<'a> {
             }
             _ => Err(ScalarError::Invalid),
         };
-        read.map_err(|refusal| match refusal {
+        read.map_err(|error| match error {
             ScalarError::Invalid => self.mismatch(expected),
             ScalarError::Ambiguous(remedy) => self.mismatch_with(expected, remedy),
         })
@@ -207,7 +207,7 @@ impl<'a> Decoder<'a> {
                     next: 0,
                 })
                 .map_err(|error| error.locate(&self)),
-            _ => Err(self.mismatch_with("a list", "give a list, such as [a] or [a, b]")),
+            _ => Err(self.mismatch_with("a list", "use a list, such as [a] or [a, b]")),
         }
     }
 
@@ -248,7 +248,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         self.input != Input::Stored
     }
 
-    /// Asked for by fields with a short and a long form.
+    /// Used by fields that have a short and a long form.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         match &self.node.value {
             Value::List(_) => self.items(visitor),
@@ -287,7 +287,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         self.deserialize_str(visitor)
     }
 
-    /// A field that is written has a value: nothing is not the same as left out.
+    /// A field that is present must have a value: null is not the same as absent.
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         visitor.visit_some(self)
     }
@@ -337,7 +337,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
     }
 }
 
-/// The text for a field that a struct does not have.
+/// The error message for a field that a struct does not have.
 fn unknown_field(name: &str, known: &[&str], input: Input) -> String {
     if name == "filters" {
         return format!("`{name}` is not supported yet; remove it");

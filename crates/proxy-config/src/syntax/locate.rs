@@ -1,11 +1,13 @@
-//! Finds again where something was written, for faults that are found without the text.
+//! Maps a field path back to its source position, for diagnostics that are produced without the
+//! source text.
 //!
-//! Owns no fault. Costs a reading of the text, and so is for texts in which something is wrong.
+//! This parses the input again, so use it only when there is an error to report.
 
 use std::sync::Arc;
 
 use crate::diagnostic::Location;
-use crate::syntax::tree::{Node, parse_yaml};
+use crate::syntax::tree::Node;
+use crate::syntax::tree::yaml::parse_yaml;
 
 /// One input, as [`parse_sources`](crate::parse_sources) read it.
 #[derive(Debug)]
@@ -15,7 +17,7 @@ pub struct SourceMap {
 }
 
 impl SourceMap {
-    /// Reads an input anew; one that is no YAML has no places.
+    /// Parses an input. Invalid YAML yields a map without positions.
     pub fn new(source: &str, text: &str) -> Self {
         Self {
             file: source.into(),
@@ -23,8 +25,8 @@ impl SourceMap {
         }
     }
 
-    /// The place of the field at `path`, such as `routes[2].to`, in the resource that is written at
-    /// `resource`; or of the last one on the way there that is written.
+    /// The position of the field at `path` (such as `routes[2].to`) in the resource that starts at
+    /// `resource`, or of its deepest existing ancestor.
     pub fn locate(&self, resource: &Location, path: &str) -> Option<Location> {
         let mut documents = self.documents.iter();
         let document = documents.find(|it| {

@@ -1,11 +1,12 @@
-//! Finds the real cause when an input is refused because of how it was copied or generated: a
+//! Finds the root cause when an input is rejected because of how it was copied or generated: a
 //! no-break space, typographic quotes, a Markdown fence, an unrendered template.
 //!
 //! Runs only after a failure, so such characters stay valid where they are content. A character is
 //! blamed only if replacing it changes the errors. Never quotes the input, which may hold a key.
 
 use crate::diagnostic::{Diagnostic, Location};
-use crate::syntax::tree::{check_size, parse_yaml};
+use crate::syntax::tree::encoding::check_size;
+use crate::syntax::tree::yaml::parse_yaml;
 
 /// The most characters that are tested as the cause; each test parses the input again.
 const SUSPECTS_MAX: usize = 8;
@@ -140,14 +141,15 @@ fn without_comment(line: &str) -> &str {
     }
 }
 
-/// The character that causes `faults`, followed by the errors that remain without any of its kind.
+/// The character that causes the `original` errors, followed by the errors that remain without any
+/// of its kind.
 fn foreign_character(
     source: &str,
     text: &str,
-    faults: &[Diagnostic],
+    original: &[Diagnostic],
     errors_of: impl Fn(&str) -> Vec<Diagnostic>,
 ) -> Option<Vec<Diagnostic>> {
-    let suspects = suspects(text, &lines_of(faults));
+    let suspects = suspects(text, &lines_of(original));
     if suspects.is_empty() {
         return None;
     }
@@ -156,7 +158,7 @@ fn foreign_character(
         a.iter().map(gist).eq(b.iter().map(gist))
     };
     let remaining = errors_of(&plain_text(text, None));
-    if same(faults, &remaining) {
+    if same(original, &remaining) {
         return None;
     }
     let matters = |suspect: &&Suspect| {

@@ -1,26 +1,19 @@
-//! A document as a tree of nodes that know where they were written.
-//!
-//! Owns the composition of YAML events and of JSON into one shape, within limits. Never decides
-//! what a field means.
+//! A YAML or JSON document as a tree of nodes with source positions.
 
-mod encoding;
-mod json;
-mod yaml;
+pub(crate) mod encoding;
+pub(crate) mod json;
+pub(crate) mod yaml;
 
 use std::cell::Cell;
 
-pub(crate) use encoding::{check_size, decode_bytes};
-pub(crate) use json::parse_json;
-pub(crate) use yaml::parse_yaml;
-
-/// The largest input text; more is refused unread.
+/// The maximum size of an input. A larger one is rejected without parsing.
 pub const INPUT_BYTES_MAX: usize = 8 << 20;
-/// The deepest nesting of lists and maps; more is refused.
+/// The maximum nesting of lists and maps.
 const DEPTH_MAX: usize = 64;
-/// The most nodes of one input, counting what anchors keep and aliases repeat; more is refused.
+/// The maximum number of nodes in one input, including copies for anchors and aliases.
 const NODES_MAX: usize = 2_000_000;
 
-/// A line and a column, from 1; (0, 0) where nothing was written.
+/// A line and a column, counted from 1; (0, 0) if unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Position {
     pub(crate) line: usize,
@@ -32,14 +25,14 @@ pub(crate) struct Position {
 pub(crate) struct Node {
     pub(crate) value: Value,
     pub(crate) position: Position,
-    /// Decoding found a fault here and goes on as if this were not written.
+    /// Set when decoding finds an error here. Later passes ignore the node.
     pub(crate) is_skipped: Cell<bool>,
 }
 
 /// What a node holds.
 #[derive(Debug, Clone)]
 pub(crate) enum Value {
-    /// A word whose type follows from the field that it is given for.
+    /// A scalar, whose type is determined by the field that it is decoded into.
     Scalar(Box<str>, Style),
     List(Vec<Node>),
     Map(Vec<Entry>),
@@ -48,12 +41,12 @@ pub(crate) enum Value {
 /// How a scalar was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Style {
-    /// YAML without quotes: text, a number, a truth value or nothing, as the field asks. `no` for
-    /// a text is the text `no`.
+    /// Unquoted YAML: a string, number, boolean or null, as the field requires. In a string field,
+    /// `no` is the string `no`.
     Plain,
-    /// Text for certain.
+    /// Always a string.
     Quoted,
-    /// No text for certain: a bare word of JSON.
+    /// Never a string: a JSON number, boolean or null.
     Bare,
 }
 
@@ -65,10 +58,10 @@ pub(crate) struct Entry {
     pub(crate) node: Node,
 }
 
-/// The text is no document.
+/// The input is not a valid document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SyntaxError {
-    /// `fault; remedy`.
+    /// `problem; remedy`.
     pub(crate) text: String,
     pub(crate) position: Position,
 }
@@ -99,7 +92,7 @@ impl Node {
         }
     }
 
-    /// The word, where this is one that can be text.
+    /// The scalar's text, if it can be a string.
     pub(crate) fn text(&self) -> Option<&str> {
         match &self.value {
             Value::Scalar(text, Style::Plain | Style::Quoted) if !self.is_null() => Some(text),
@@ -117,7 +110,8 @@ impl Node {
         }
     }
 
-    /// The place of the node at `path` (as in `routes[2].match`), or of the last one on the way.
+    /// The position of the node at `path` (such as `routes[2].match`), or of its deepest existing
+    /// ancestor.
     pub(crate) fn locate(&self, path: &str) -> Position {
         let steps = path.split(['.', '[', ']']).filter(|step| !step.is_empty());
         let mut at = self;
@@ -134,7 +128,7 @@ impl Node {
         at.position
     }
 
-    /// The number of nodes from here on.
+    /// The number of nodes in this subtree.
     fn count(&self) -> usize {
         1 + match &self.value {
             Value::Scalar(..) => 0,

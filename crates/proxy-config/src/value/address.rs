@@ -1,33 +1,35 @@
-//! The word for where an endpoint listens.
+//! Endpoint addresses.
 
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use super::{DnsName, FilePath, ValueError, text_form};
+use super::{ValueError, text_form};
+use crate::value::dns_name::DnsName;
+use crate::value::tls::FilePath;
 
 const UNIX: &str = "unix:";
 const SERVICE: &str = "srv:";
-/// What the kernel takes as the path of a socket (`sun_path`, without the byte that ends it).
+/// The size of `sun_path`, without the terminating NUL.
 const UNIX_BYTES_MAX: usize = 107;
-/// No datagram is ever forwarded to it (RFC 6666), so no real endpoint is there.
+/// The discard-only prefix (RFC 6666), which no real endpoint uses.
 const DISCARD_PREFIX: [u16; 4] = [0x100, 0, 0, 0];
 
-/// Where endpoints listen: IP and port, the path of a Unix socket, or a name that leads to some.
+/// An endpoint address: an IP address and port, a Unix socket, or a DNS name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Address {
     /// An IP address and a port.
     Ip(SocketAddr),
-    /// A Unix socket of the node.
+    /// A Unix socket on the node.
     Unix(Arc<str>),
-    /// Wherever DNS says.
+    /// A name to resolve.
     Name(DnsName),
 }
 
 impl Address {
-    /// What the endpoint is known by: its address, or one of 100::/64 that stands for the path of
-    /// its socket, the same on all nodes and in all versions. `None`: it is not one endpoint.
+    /// The address that identifies the endpoint; `None` for a DNS name. A Unix socket gets a
+    /// synthetic address in 100::/64, which is the same on all nodes and in all versions.
     pub fn identity(&self) -> Option<SocketAddr> {
         match self {
             Self::Name(_) => None,
@@ -72,7 +74,7 @@ impl FromStr for Address {
         if let Some(path) = text.strip_prefix(UNIX) {
             let known: FilePath = path.parse().map_err(|_| {
                 ValueError(format!(
-                    "{text:?} is not a Unix socket; write its path from the root, such as \
+                    "{text:?} is not a Unix socket; use an absolute path, such as \
                      unix:/run/app.sock"
                 ))
             })?;
@@ -103,8 +105,8 @@ impl FromStr for Address {
             }
             _ => text.parse().map(Self::Name).map_err(|_| {
                 ValueError(format!(
-                    "{text:?} is not an address to connect to; write ip:port such as 10.0.0.1:8000, \
-                     host:port, srv:_service._tcp.domain, or unix:/path"
+                    "{text:?} is not an address to connect to; write ip:port such as \
+                     10.0.0.1:8000, host:port, srv:_service._tcp.domain, or unix:/path"
                 ))
             }),
         }
@@ -123,8 +125,8 @@ impl fmt::Display for Address {
 
 text_form!(
     Address,
-    "An address, as ip:port; a host that DNS knows, as host:port; a service that it knows, as \
-     srv:_service._tcp.domain; or the path of a Unix socket of the node, as unix:/path.",
+    "`ip:port`, `host:port` for a DNS name, `srv:_service._tcp.domain` for SRV records, or \
+     `unix:/path` for a socket on the node.",
     "^(unix:/.*[^/]|srv:_.*|.*:[0-9]+)$"
 );
 
@@ -133,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sockets_are_paths_that_the_kernel_takes() {
+    fn socket_paths_are_absolute_and_fit_sun_path() {
         let longest = format!("unix:/{}", "a".repeat(UNIX_BYTES_MAX - 1));
         for good in ["unix:/run/app.sock", &longest] {
             let address: Address = good.parse().unwrap();
@@ -141,12 +143,12 @@ mod tests {
             assert_eq!(&**address.socket().unwrap(), &good[UNIX.len()..]);
         }
         for (bad, expected) in [
-            ("unix:", "write its path from the root"),
-            ("unix:app.sock", "write its path from the root"),
-            ("unix:/run/", "write its path from the root"),
-            ("unix:/a\0b", "write its path from the root"),
+            ("unix:", "use an absolute path"),
+            ("unix:app.sock", "use an absolute path"),
+            ("unix:/run/", "use an absolute path"),
+            ("unix:/a\0b", "use an absolute path"),
             (&*format!("{longest}a"), "at most 107 bytes"),
-            ("unix:@name", "write its path from the root"),
+            ("unix:@name", "use an absolute path"),
             ("unix", "or unix:/path"),
         ] {
             let error = bad.parse::<Address>().unwrap_err().to_string();
@@ -154,9 +156,9 @@ mod tests {
         }
     }
 
-    /// Nodes of different versions tell each other of it.
+    /// Nodes of different versions exchange this address.
     #[test]
-    fn what_stands_for_a_socket_never_changes() {
+    fn the_synthetic_address_of_a_socket_is_stable() {
         let address = |text: &str| text.parse::<Address>().unwrap();
         let identity = |text: &str| address(text).identity().unwrap().to_string();
         assert_eq!(

@@ -1,6 +1,4 @@
-//! The word for names that lead to endpoints by way of DNS.
-//!
-//! Owns what DNS can be asked for, and which name a certificate has to be for. Never asks.
+//! DNS names that resolve to endpoints.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,17 +7,17 @@ use std::sync::Arc;
 use super::ValueError;
 
 const SERVICE: &str = "srv:";
-/// What DNS can carry (RFC 1035, 2.3.4), as text.
+/// The limits of RFC 1035, 2.3.4, in text form.
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
 
-/// What DNS is asked for. Lower-case; with a dot at its end it is whole, else the node's search list
-/// may complete it.
+/// A DNS name to resolve, in lower case. Without a trailing dot, the node's search list may
+/// complete it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DnsName {
     /// The addresses of a host (A and AAAA), each with this port: `host:port`.
     Host {
-        /// Its name.
+        /// The host name.
         name: Arc<str>,
         /// The port.
         port: u16,
@@ -29,8 +27,9 @@ pub enum DnsName {
 }
 
 impl DnsName {
-    /// The name that was asked for, as certificates and `Host` have it: of a service its domain, for
-    /// whoever forges an answer could name any host that he has a certificate of (RFC 6125, 6.2.1).
+    /// The name for certificate verification and the `Host` header. For a service it is the queried
+    /// domain, not the SRV target, because a forged response could name any host that the attacker
+    /// has a certificate for (RFC 6125, 6.2.1).
     pub fn hostname(&self) -> &str {
         let name = match self {
             Self::Host { name, .. } => name,
@@ -40,7 +39,7 @@ impl DnsName {
     }
 }
 
-/// Whether DNS could know it. What ends with a number would be an address.
+/// Whether `text` is a valid DNS name. A numeric last label would make it an IP address.
 fn is_name(text: &str) -> bool {
     let text = text.strip_suffix('.').unwrap_or(text);
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
@@ -66,7 +65,7 @@ impl FromStr for DnsName {
             return match is_service(name) {
                 true => Ok(Self::Service(name.to_ascii_lowercase().into())),
                 false => Err(ValueError(format!(
-                    "{text:?} is no service of DNS; write srv:_http._tcp.shop.internal"
+                    "{text:?} is not an SRV name; write srv:_http._tcp.shop.internal"
                 ))),
             };
         }
@@ -78,7 +77,7 @@ impl FromStr for DnsName {
                 port,
             }),
             _ => Err(ValueError(format!(
-                "{text:?} is no host and port; write api.internal:8000"
+                "{text:?} is not a host and port; write api.internal:8000"
             ))),
         }
     }
@@ -98,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_what_dns_can_be_asked_for() {
+    fn accepts_only_valid_dns_names() {
         for (good, hostname) in [
             ("api.internal:8000", "api.internal"),
             ("api.internal.:8000", "api.internal"),

@@ -1,40 +1,42 @@
-//! Hosts: the form in which a request's host is matched, and the domains of a virtual host.
-//!
-//! Owns what counts as the same host. Never looks anything up and never resolves a name.
+//! Host normalization, and the domain patterns of virtual hosts.
 
 use std::borrow::Cow;
 use std::fmt;
+use std::str::FromStr;
 
-/// The longest host name that DNS can carry; a longer one is refused.
+use super::{ValueError, text_form};
+
+/// The maximum length of a DNS name.
 const HOST_BYTES_MAX: usize = 253;
 
-/// Why a text is not a host.
+/// Why a host is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HostError {
-    /// Nothing is left after the port.
+    /// The name is empty.
     #[error("it is empty")]
     Empty,
-    /// More bytes than a name can have.
+    /// The name is longer than DNS allows.
     #[error("it is longer than 253 bytes")]
     TooLong,
-    /// User information, white space, or another character that no host has.
-    #[error("it has a character that no host name has")]
+    /// User information, white space or another invalid character.
+    #[error("it contains an invalid character")]
     BadCharacter,
-    /// Only one dot, the root's, can stand at the end.
+    /// More than one trailing dot.
     #[error("it ends with more than one dot")]
     Dots,
-    /// What follows the colon is not a port.
-    #[error("what follows its colon is not a port")]
+    /// The text after the colon is not a port.
+    #[error("its port is invalid")]
     BadPort,
 }
 
-/// `host` as it is matched: lower-case, without port and without the root's trailing dot. Borrows
-/// when nothing but the end is cut. An IPv6 literal keeps its brackets.
+/// Normalizes `host` for matching: lower case, without the port and the trailing dot. Allocates
+/// only to change the case. An IPv6 literal keeps its brackets.
 pub fn normalize_host(host: &str) -> Result<Cow<'_, str>, HostError> {
     split_host(host).map(|(name, _)| name)
 }
 
-/// As [`normalize_host`], with the port that was cut. An empty one is none (RFC 3986, 3.2.3).
+/// Like [`normalize_host`], but also returns the port. An empty port counts as none (RFC 3986,
+/// 3.2.3).
 pub fn split_host(host: &str) -> Result<(Cow<'_, str>, Option<u16>), HostError> {
     let (name, port) = split_port(host)?;
     let name = name.strip_suffix('.').unwrap_or(name);
@@ -65,17 +67,16 @@ pub fn split_host(host: &str) -> Result<(Cow<'_, str>, Option<u16>), HostError> 
     Ok((name, port))
 }
 
-/// What a byte is in a host.
 #[derive(Debug, Clone, Copy)]
 enum ByteClass {
     Plain,
     Upper,
-    /// Of an IPv6 literal alone.
+    /// Valid only in an IPv6 literal.
     Literal,
     Invalid,
 }
 
-/// Each request has a host, and each byte of it is looked at.
+/// A lookup table, because every byte of every request's host is checked.
 const BYTE_CLASSES: [ByteClass; 256] = {
     let mut kinds = [ByteClass::Invalid; 256];
     let mut byte = 0;
@@ -128,24 +129,24 @@ fn split_port(host: &str) -> Result<(&str, Option<u16>), HostError> {
     if digits.is_empty() {
         return Ok((name, None));
     }
-    // That is all that a number may have beside digits.
+    // `parse` accepts a leading `+`, which a port must not have.
     match digits.parse() {
         Ok(port) if !digits.starts_with('+') => Ok((name, Some(port))),
         _ => Err(HostError::BadPort),
     }
 }
 
-/// One entry of a virtual host's `domains`: hosts, whatever the port, or with this port alone.
+/// One entry of a virtual host's `domains`: a host pattern with an optional port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Authority {
-    /// The hosts.
+    /// The host pattern.
     pub domain: Domain,
-    /// The port that the client must have asked; `None`: any, or none.
+    /// The port that the request's host must have; `None` matches any port, or none.
     pub port: Option<u16>,
 }
 
 impl Authority {
-    /// Reads a [`Domain`], perhaps with `:port` behind it.
+    /// Parses a [`Domain`] with an optional `:port`.
     pub fn parse(text: &str) -> Result<Self, HostError> {
         let (name, port) = split_port(text)?;
         if port == Some(0) || (port.is_none() && name != text) {
@@ -155,7 +156,7 @@ impl Authority {
         Ok(Self { domain, port })
     }
 
-    /// Whether a host and port as [`split_host`] returns them are meant.
+    /// Whether a host and port, as returned by [`split_host`], match.
     pub fn matches(&self, host: &str, port: Option<u16>) -> bool {
         (self.port.is_none() || self.port == port) && self.domain.matches(host)
     }
@@ -177,14 +178,14 @@ impl fmt::Display for Authority {
     }
 }
 
-/// The hosts that a virtual host serves.
+/// A host pattern.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Domain {
-    /// This host alone.
+    /// Exactly this host.
     Exact(Box<str>),
-    /// `*.x`: every host below `x`, at any depth, but not `x`. Holds `.x`.
+    /// `*.x`: every subdomain of `x` at any depth, but not `x`. Holds `.x`.
     Suffix(Box<str>),
-    /// `x.*`: every host that begins with the labels of `x`, and has more. Holds `x.`.
+    /// `x.*`: every host that starts with the labels of `x` and has more. Holds `x.`.
     Prefix(Box<str>),
     /// `*`: every host.
     Any,
@@ -217,7 +218,7 @@ impl Domain {
         })
     }
 
-    /// Whether a host in the form of [`normalize_host`] is meant.
+    /// Whether a host, as returned by [`normalize_host`], matches.
     pub fn matches(&self, host: &str) -> bool {
         match self {
             Self::Exact(name) => **name == *host,
@@ -238,7 +239,25 @@ impl fmt::Display for Domain {
         }
     }
 }
+impl FromStr for Authority {
+    type Err = ValueError;
 
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        Self::parse(text).map_err(|error| {
+            ValueError(format!(
+                "{text:?} is not a domain: {error}; write shop.example.com, *.example.com, \
+                 shop.* or \"*\", optionally with a port such as `:8443`"
+            ))
+        })
+    }
+}
+
+text_form!(
+    Authority,
+    "A host name, `*.name` for its subdomains, `name.*` for hosts that start with it, or `*`. An \
+     optional `:port` restricts it to that port.",
+    "^(\\*|(\\*\\.)?[^*:/]+|[^*:/]+\\.\\*|\\[[^*/]+\\])(:[0-9]+)?$"
+);
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -263,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_that_could_mean_two_things_are_refused() {
+    fn rejects_ambiguous_hosts() {
         for (given, error) in [
             ("", HostError::Empty),
             (":80", HostError::Empty),
@@ -286,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_mean_hosts_below_at_any_depth() {
+    fn wildcards_match_at_any_depth() {
         let suffix = Domain::parse("*.Example.com").unwrap();
         assert!(suffix.matches("a.example.com") && suffix.matches("a.b.example.com"));
         assert!(!suffix.matches("example.com") && !suffix.matches("badexample.com"));
@@ -302,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_domain_with_a_port_means_that_port_alone() {
+    fn a_domain_with_a_port_matches_only_that_port() {
         for (text, host, taken) in [
             ("A.test:8443", "a.test:8443", true),
             ("a.test:8443", "A.test.:08443", true),

@@ -1,18 +1,230 @@
-//! Words that become parts of messages: what holds one can be written into a head as it is.
+//! Values that appear in HTTP messages: paths, methods, headers, hosts and protocol names.
+//!
+//! Each is safe to write into a message head unchanged.
 
 use std::fmt;
 use std::str::FromStr;
 
-use super::{ValueError, is_token, text_form};
+use super::{ValueError, text_form};
 use crate::value::host::normalize_host;
+use crate::value::path::{EscapedSlashes, normalize_path};
 
+/// The maximum length of a route or health check path.
+const PATH_BYTES_MAX: usize = 4096;
 /// The longest value of a header that config sets.
 const VALUE_BYTES_MAX: usize = 4096;
 /// The longest name of a protocol.
 const NAME_BYTES_MAX: usize = 64;
-/// Protocols that are a matter of one connection: who speaks them next is another one.
+/// Protocols that are negotiated per connection and cannot be proxied.
 const HOP_BY_HOP: [&str; 4] = ["h2", "h2c", "http", "tls"];
+/// A path to match. It starts with `/`, has no query, and is normalized; otherwise it could never
+/// match.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PathText(Box<str>);
 
+impl PathText {
+    /// The path.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for PathText {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        if text.len() > PATH_BYTES_MAX {
+            let text = format!("the path is longer than {PATH_BYTES_MAX} bytes; shorten it");
+            return Err(ValueError(text));
+        }
+        // `%2F` is allowed, because it matches under `escaped_slashes: keep`.
+        let error = match normalize_path(text, EscapedSlashes::Keep) {
+            Ok(normal) if *normal == *text => return Ok(Self(text.into())),
+            Ok(normal) => format!(
+                "{text:?} never matches, because request paths are normalized first; write \
+                 {normal:?}"
+            ),
+            Err(error) => format!("{text:?} is not a path: {error}; write it as /like/this"),
+        };
+        Err(ValueError(error))
+    }
+}
+
+impl fmt::Display for PathText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+text_form!(
+    PathText,
+    "A path, starting with `/`, without a query.",
+    "^/[^?#]*$"
+);
+
+/// The path of an HTTP health check, with an optional query.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HealthCheckPath(Box<str>);
+
+impl HealthCheckPath {
+    /// The path and query.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for HealthCheckPath {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let visible = text
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && byte != b'#');
+        if text.starts_with('/') && visible && text.len() <= PATH_BYTES_MAX {
+            return Ok(Self(text.into()));
+        }
+        Err(ValueError(format!(
+            "{text:?} is not a health check path; write it as /like/this"
+        )))
+    }
+}
+
+impl fmt::Display for HealthCheckPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+text_form!(HealthCheckPath, "A path, starting with `/`.", "^/[^#]*$");
+
+/// An HTTP method, in upper case however it was written.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Method(Box<str>);
+
+impl Method {
+    /// The method.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for Method {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        if (1..=32).contains(&text.len()) && text.bytes().all(is_token) {
+            return Ok(Self(text.to_ascii_uppercase().into()));
+        }
+        Err(ValueError(format!(
+            "{text:?} is not a method; write one word, such as GET"
+        )))
+    }
+}
+
+impl fmt::Display for Method {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+text_form!(
+    Method,
+    "An HTTP method, such as GET.",
+    "^\\S+$",
+    stored = |text| !text.bytes().any(|byte| byte.is_ascii_lowercase())
+);
+
+/// The name of a header, in lower case however it was written.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HeaderName(Box<str>);
+
+impl HeaderName {
+    /// The name, in lower case.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for HeaderName {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        if !text.is_empty() && text.len() <= 256 && text.bytes().all(is_token) {
+            return Ok(Self(text.to_ascii_lowercase().into()));
+        }
+        let error = "is not a header name; use letters, digits and `-`, such as x-tenant";
+        Err(ValueError(format!("{text:?} {error}")))
+    }
+}
+
+impl fmt::Display for HeaderName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+text_form!(
+    HeaderName,
+    "The name of a header.",
+    "^[!#$%&'*+.^_`|~0-9A-Za-z-]+$"
+);
+
+impl HeaderName {
+    /// The same name as the `http` crate's type. Both are lower-case tokens, so this never fails.
+    pub(crate) fn to_http(&self) -> Option<http::HeaderName> {
+        http::HeaderName::from_bytes(self.0.as_bytes()).ok()
+    }
+}
+
+/// A gRPC method as `package.Service/Method`, or a whole service as `package.Service`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GrpcName(Box<str>);
+
+impl GrpcName {
+    /// The name.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Whether this names a method rather than a service.
+    pub fn is_method(&self) -> bool {
+        self.0.contains('/')
+    }
+}
+
+impl FromStr for GrpcName {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let is_name = |name: &str| {
+            let part = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+            !name.is_empty() && name.bytes().all(part)
+        };
+        let (service, method) = match text.split_once('/') {
+            Some((service, method)) => (service, Some(method)),
+            None => (text, None),
+        };
+        if service.split('.').all(is_name) && method.is_none_or(is_name) && text.len() <= 1024 {
+            return Ok(Self(text.into()));
+        }
+        Err(ValueError(format!(
+            "{text:?} is not a gRPC method; write it as package.Service/Method, or \
+             package.Service for a whole service"
+        )))
+    }
+}
+
+impl fmt::Display for GrpcName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+text_form!(
+    GrpcName,
+    "A gRPC method as `package.Service/Method`, or a whole service as `package.Service`.",
+    "^[A-Za-z0-9_.]+(/[A-Za-z0-9_]+)?$"
+);
 /// The value of a header: visible characters, spaces and tabs between them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeaderText(Box<str>);
@@ -33,8 +245,8 @@ impl FromStr for HeaderText {
             return Ok(Self(text.into()));
         }
         Err(ValueError(format!(
-            "{text:?} is not the value of a header; use at most {VALUE_BYTES_MAX} visible ASCII \
-             characters, with spaces only between them"
+            "{text:?} is not a valid header value; use at most {VALUE_BYTES_MAX} visible ASCII \
+             characters, without leading or trailing spaces"
         )))
     }
 }
@@ -51,7 +263,7 @@ text_form!(
     "^([!-~]([\\t -~]*[!-~])?)?$"
 );
 
-/// A host, perhaps with a port.
+/// A host with an optional port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostPort(Box<str>);
 
@@ -69,7 +281,7 @@ impl FromStr for HostPort {
         match normalize_host(text) {
             Ok(_) if !text.contains('*') && !text.ends_with(':') => Ok(Self(text.into())),
             Ok(_) => Err(ValueError(format!(
-                "{text:?} is not one host; write shop.example.com or shop.example.com:8443"
+                "{text:?} is not a single host; write shop.example.com or shop.example.com:8443"
             ))),
             Err(error) => Err(ValueError(format!(
                 "{text:?} is not a host: {error}; write shop.example.com or shop.example.com:8443"
@@ -84,10 +296,9 @@ impl fmt::Display for HostPort {
     }
 }
 
-text_form!(HostPort, "A host, perhaps with a port.", "^[^/@* ]+$");
+text_form!(HostPort, "A host with an optional port.", "^[^/@* ]+$");
 
-/// A protocol to go over to, as `Upgrade` names it (RFC 9110, 7.8); in lower case however it was
-/// written.
+/// The name of a protocol in `Upgrade` (RFC 9110, 7.8), in lower case.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct UpgradeName(Box<str>);
 
@@ -109,14 +320,15 @@ impl FromStr for UpgradeName {
         };
         if !is_name(name) || !version.is_none_or(is_name) || text.len() > NAME_BYTES_MAX {
             return Err(ValueError(format!(
-                "{text:?} is not the name of a protocol; write websocket, connect, or one like spdy/3.1"
+                "{text:?} is not a protocol name; write websocket, connect, or a name such as \
+                 spdy/3.1"
             )));
         }
         let lower = text.to_ascii_lowercase();
         let name = lower.split('/').next().unwrap_or_default();
         if HOP_BY_HOP.contains(&name) {
             return Err(ValueError(format!(
-                "`{text}` is agreed on between neighbours, and cannot be passed on; leave it out"
+                "`{text}` is negotiated per connection and cannot be proxied; remove it"
             )));
         }
         Ok(Self(lower.into()))
@@ -131,16 +343,19 @@ impl fmt::Display for UpgradeName {
 
 text_form!(
     UpgradeName,
-    "A protocol to go over to, such as `websocket`, or `connect`.",
+    "An upgrade protocol such as `websocket`, or `connect` for the CONNECT method.",
     "^[!#$%&'*+.^_`|~0-9A-Za-z-]+(/[!#$%&'*+.^_`|~0-9A-Za-z-]+)?$"
 );
-
+/// RFC 9110, 5.6.2.
+pub(crate) fn is_token(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
+}
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_ends_a_header_is_a_value_or_a_host() {
+    fn rejects_values_that_could_inject_a_header() {
         for bad in [
             "a\r\nb: c",
             "a\nb",

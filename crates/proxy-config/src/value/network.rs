@@ -1,4 +1,4 @@
-//! The word for a range of addresses.
+//! CIDR ranges.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -27,9 +27,8 @@ impl FromStr for Network {
             Some((address, bits)) => (address, Some(bits)),
             None => (text, None),
         };
-        let error =
-            |remedy: &str| ValueError(format!("{text:?} is no range of addresses; {remedy}"));
-        let default_remedy = "write one as 10.0.0.0/8 or fd00::/8, or an address";
+        let error = |remedy: &str| ValueError(format!("{text:?} is not a CIDR range; {remedy}"));
+        let default_remedy = "write 10.0.0.0/8, fd00::/8 or a single address";
         let first: IpAddr = address.parse().map_err(|_| error(default_remedy))?;
         let first = first.to_canonical();
         let range = match bits {
@@ -43,7 +42,9 @@ impl FromStr for Network {
         };
         if range.network() != first {
             let (start, truncated) = (range.network(), range.trunc());
-            return Err(error(&format!("it begins at {start}: write {truncated}")));
+            return Err(error(&format!(
+                "the range starts at {start}: write {truncated}"
+            )));
         }
         Ok(Self(range))
     }
@@ -60,7 +61,7 @@ impl fmt::Display for Network {
 
 text_form!(
     Network,
-    "A range of addresses, as 10.0.0.0/8, or one address.",
+    "A CIDR range such as 10.0.0.0/8, or a single address.",
     "^[0-9a-fA-F.:]+(/[0-9]+)?$"
 );
 
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_hold_what_begins_alike() {
+    fn ranges_contain_the_addresses_with_their_prefix() {
         for (range, inside, outside) in [
             ("10.0.0.0/8", "10.255.0.1", "11.0.0.0"),
             ("10.0.0.0/8", "::ffff:10.1.2.3", "::a00:1"),
@@ -104,7 +105,7 @@ mod tests {
         }
         let error = "10.0.0.1/8".parse::<Network>().unwrap_err().to_string();
         assert!(
-            error.ends_with("it begins at 10.0.0.0: write 10.0.0.0/8"),
+            error.ends_with("the range starts at 10.0.0.0: write 10.0.0.0/8"),
             "{error}"
         );
     }

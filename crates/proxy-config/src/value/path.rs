@@ -1,37 +1,36 @@
-//! The one form of a path, in which it is matched (RFC 3986, 6.2.2), and what of it is forwarded.
+//! Path normalization (RFC 3986, 6.2.2).
 //!
-//! Owns what two spellings have in common, so that none of those that RFC 3986 calls the same passes by a
-//! route. Other escapes (`%3A`) stay as they are: to a signed request, or to an upstream, they may mean
-//! something else than the character. The client's own spelling is kept for forwarding (`spelling`).
-//! Never sees a query.
+//! Routes match the normalized path, so that no equivalent spelling can bypass one. Other escapes
+//! (`%3A`) are kept, because an upstream or a request signature may distinguish them from the
+//! character. The client's spelling is kept for forwarding (`spelling`). The query is not handled
+//! here.
 
-mod spelling;
+pub(crate) mod spelling;
 
 use std::borrow::Cow;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use spelling::{Rewritten, Spelling};
-
-/// What to do with `%2F` and `%5C`: slashes for some upstreams, none for others, and so a way past
-/// a route.
+/// How `%2F` and `%5C` in a path are handled. Some upstreams decode them to slashes and others do
+/// not, which can let a request bypass a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum EscapedSlashes {
-    /// Answer 400. The default, for it is the only one that cannot be used to slip by.
+    /// Respond with 400. The only setting that is safe with every upstream.
     #[default]
     Refuse,
-    /// Leave them: no segment ends there. For upstreams that do not decode them either.
+    /// Keep them escaped, so that they do not separate segments. For upstreams that do not decode
+    /// them either.
     Keep,
-    /// Take them as slashes, for matching and forwarding alike.
+    /// Decode them to slashes, both for matching and for forwarding.
     Decode,
 }
 
 /// Which URLs a listener accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct UrlRules {
-    /// What to do with `%2F` and `%5C`.
+    /// How `%2F` and `%5C` are handled.
     pub escaped_slashes: EscapedSlashes,
     /// Raw UTF-8, and a `%` that starts no escape, are accepted.
     pub lenient: bool,
@@ -59,15 +58,15 @@ impl UrlRules {
     }
 }
 
-/// Why a path is refused (a 400).
+/// Why a path is rejected with a 400.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
-    /// It does not begin with `/`.
-    #[error("it does not begin with `/`")]
+    /// It does not start with `/`.
+    #[error("it does not start with `/`")]
     NotAbsolute,
     /// A control character, white space, `?`, `#`, a backslash or a byte outside of ASCII, or
     /// `%00`.
-    #[error("it has a character that a path cannot have")]
+    #[error("it contains an invalid character")]
     BadCharacter,
     /// A `%` without two hexadecimal digits.
     #[error("it has a `%` without two hexadecimal digits")]
@@ -76,10 +75,10 @@ pub enum PathError {
     #[error("it has an escaped slash")]
     EscapedSlash,
     /// More `..` than segments before them.
-    #[error("its `..` lead out of the root")]
+    #[error("a `..` segment leads above the root")]
     AboveRoot,
-    /// `.` or `..` before a `;`: a name to most, and to servers that drop what follows it the way to
-    /// another segment.
+    /// `.` or `..` followed by `;`. Most servers treat it as a name, but those that strip path
+    /// parameters treat it as a dot segment.
     #[error("it has a `.` or `..` with a parameter")]
     DotParameter,
     /// Unescaped UTF-8 under strict [`UrlRules`].
@@ -91,7 +90,7 @@ pub enum PathError {
 }
 
 impl PathError {
-    /// What the client is told, with the setting that would accept its request if there is one.
+    /// The body of the 400 reply. Names the setting that would accept the request, if there is one.
     pub fn reply_body(self) -> &'static str {
         match self {
             Self::EscapedSlash => {
@@ -107,20 +106,20 @@ impl PathError {
     }
 }
 
-/// The path of a request, in both forms that there are of it.
+/// A request path in its normalized and its forwarded form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestPath<'a> {
-    /// As [`normalize_path`] returns it: what routes are found by.
+    /// The result of [`normalize_path`], which routes match.
     pub normalized: Cow<'a, str>,
-    /// As it is forwarded; `None` where that is the same.
+    /// The forwarded form; `None` if it equals the normalized one.
     full: Option<Box<str>>,
 }
 
 impl<'a> RequestPath<'a> {
-    /// Reads the path that a client sent.
+    /// Parses the path that a client sent.
     ///
     /// # Errors
-    /// It is none, or one that two readers could understand differently.
+    /// The path is invalid, or servers could interpret it differently.
     pub fn new(path: &'a str, rules: impl Into<UrlRules>) -> Result<Self, PathError> {
         let rules = rules.into();
         let escaped = rules.escaped_slashes;
@@ -145,7 +144,7 @@ impl<'a> RequestPath<'a> {
         })
     }
 
-    /// One that no client sent so.
+    /// Wraps a path that is already normalized.
     pub fn from_normalized(path: Cow<'a, str>) -> Self {
         Self {
             normalized: path,
@@ -153,9 +152,10 @@ impl<'a> RequestPath<'a> {
         }
     }
 
-    /// The path as it is forwarded: with the client's escapes and empty segments, since signatures cover
-    /// them. Dot segments are resolved, and empty segments at the start or in a path with dot segments are
-    /// dropped: servers disagree on where `/a//../b` leads, and on whether `//a/b` names a host.
+    /// The path as it is forwarded: with the client's escapes and empty segments, since signatures
+    /// cover them. Dot segments are resolved, and empty segments at the start or in a path with dot
+    /// segments are dropped: servers disagree on where `/a//../b` leads, and on whether `//a/b`
+    /// names a host.
     pub fn full(&self) -> &str {
         self.full.as_deref().unwrap_or(&self.normalized)
     }
@@ -195,8 +195,8 @@ pub fn normalize_path(path: &str, escaped: EscapedSlashes) -> Result<Cow<'_, str
     })
 }
 
-/// What may stand in a path as it is. Wider than RFC 3986 by characters that browsers leave as they
-/// are and that no upstream takes for a delimiter.
+/// Whether `byte` may appear unescaped. Also allows characters beyond RFC 3986 that browsers do not
+/// escape and no upstream treats as a delimiter.
 fn is_path_byte(byte: u8) -> bool {
     byte.is_ascii_graphic() && !b"?#\\".contains(&byte)
 }
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spellings_of_one_path_become_one() {
+    fn normalizes_equivalent_spellings() {
         for (given, expected) in [
             ("/", "/"),
             ("//", "/"),
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_segments_go_on_where_all_readers_agree() {
+    fn forwards_empty_segments_where_they_are_unambiguous() {
         for (given, normal, full) in [
             ("/a/b", "/a/b", "/a/b"),
             (
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_normal_already_is_borrowed() {
+    fn a_normalized_path_is_borrowed() {
         for path in ["/", "/a/b.c/d", "/.well-known/x", "/a%20b"] {
             let normal = normalize_path(path, EscapedSlashes::Refuse);
             assert!(matches!(normal, Ok(Cow::Borrowed(_))), "{path}");
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_paths_are_refused() {
+    fn rejects_ambiguous_paths() {
         for (given, error) in [
             ("", PathError::NotAbsolute),
             ("*", PathError::NotAbsolute),
@@ -367,7 +367,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn normalising_twice_changes_nothing(path in "/[a-c./%2eEfF5C]{0,24}") {
+        fn normalization_is_idempotent(path in "/[a-c./%2eEfF5C]{0,24}") {
             for escaped in [EscapedSlashes::Refuse, EscapedSlashes::Keep, EscapedSlashes::Decode] {
                 if let Ok(once) = normalize_path(&path, escaped) {
                     let twice = normalize_path(&once, escaped);

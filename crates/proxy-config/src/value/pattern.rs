@@ -1,8 +1,7 @@
-//! Regular expressions and path templates, as config writes them.
+//! Regular expressions and path templates.
 //!
-//! Owns their limits, and what is known of every path that one takes: the literal segments that it
-//! begins with, and the pieces that it has in it. Never takes more time than a multiple of the
-//! length of what it is asked about.
+//! Both are limited in size and match in linear time. For the route index, this module also
+//! extracts the literal prefix and the literal substrings that every match must have.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -12,13 +11,14 @@ use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Class, ClassBytes, Hir, HirKind};
 
-use crate::value::{PathText, ValueError, text_form};
+use super::{ValueError, text_form};
+use crate::value::http::PathText;
 
 /// The longest regular expression.
 const PATTERN_BYTES_MAX: usize = 1024;
-/// The most memory of a compiled expression, and of what it remembers while it is used.
+/// The memory limit of a compiled expression, and of its DFA cache.
 pub(crate) const PATTERN_SIZE_MAX: usize = 256 * 1024;
-/// The most variables of a template. The index may have to follow two ways at each.
+/// The maximum number of variables in a template. The route index may branch at each.
 const VARIABLES_MAX: usize = 8;
 
 /// A regular expression that must match a whole value, in RE2's syntax: no look-around and no
@@ -27,7 +27,8 @@ const VARIABLES_MAX: usize = 8;
 pub struct Pattern {
     text: Box<str>,
     whole: Regex,
-    /// Segments that begin every path which matches, such as `/users`; `None` where none is sure.
+    /// The literal segments that every matching path starts with, such as `/users`, if there are
+    /// any.
     head: Option<Box<str>>,
 }
 
@@ -42,23 +43,23 @@ impl Pattern {
         self.whole.is_match(value.as_bytes())
     }
 
-    /// The expression for a whole value, to be put into a set.
+    /// The anchored expression, for use in a regex set.
     pub(crate) fn whole(&self) -> &str {
         self.whole.as_str()
     }
 
-    /// The path to which all that match are below: whole segments, without a slash at the end.
+    /// The literal prefix of every matching path: whole segments, without a trailing slash.
     pub(crate) fn head(&self) -> Option<&str> {
         self.head.as_deref()
     }
 }
 
-/// Compiles an expression within the limits; the fault says what is wrong with it.
-pub(crate) fn compile(text: &str) -> Result<Regex, ValueError> {
+/// Compiles an expression within the size limits.
+pub(crate) fn compile_regex(text: &str) -> Result<Regex, ValueError> {
     if text.len() > PATTERN_BYTES_MAX {
-        let fault =
+        let message =
             format!("the regular expression is longer than {PATTERN_BYTES_MAX} bytes; shorten it");
-        return Err(ValueError::new(fault));
+        return Err(ValueError::new(message));
     }
     build_regex(text).map_err(|error| {
         ValueError::new(match error {
@@ -67,7 +68,7 @@ pub(crate) fn compile(text: &str) -> Result<Regex, ValueError> {
                 PATTERN_SIZE_MAX / 1024
             ),
             error => format!(
-                "{text:?} is not a regular expression: {}; correct it (RE2's syntax)",
+                "{text:?} is not a regular expression: {}; fix it (RE2 syntax)",
                 last_line(&error.to_string())
             ),
         })
@@ -82,7 +83,7 @@ fn build_regex(text: &str) -> Result<Regex, regex::Error> {
         .build()
 }
 
-/// The fault of a syntax error, which comes with a drawing of its place.
+/// The message of a regex syntax error, without the diagram that precedes it.
 fn last_line(text: &str) -> &str {
     let line = text.lines().last().unwrap_or(text);
     line.strip_prefix("error: ").unwrap_or(line)
@@ -92,12 +93,12 @@ impl FromStr for Pattern {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        // By itself first: `a)|(b` is none, whatever is put around it.
-        compile(text)?;
+        // Compile it unanchored first: `a)|(b` is invalid, but would compile inside the group.
+        compile_regex(text)?;
         let whole = build_regex(&format!(r"\A(?:{text})\z")).map_err(|_| {
             ValueError::new(format!(
-                "{text:?} cannot stand for a whole value; remove a comment at its end, or make it \
-                 smaller"
+                "{text:?} cannot be anchored to match a whole value; remove a trailing comment, \
+                 or make it smaller"
             ))
         })?;
         Ok(Self {
@@ -148,7 +149,7 @@ fn head(text: &str) -> Option<Box<str>> {
     literal.starts_with('/').then(|| literal[..end].into())
 }
 
-/// Collects the bytes that everything which matches begins with; whether that is all of it.
+/// Collects the bytes that every match starts with, and returns whether `hir` is entirely literal.
 fn literal_start(hir: &Hir, out: &mut Vec<u8>) -> bool {
     match hir.kind() {
         HirKind::Empty | HirKind::Look(_) => true,
@@ -162,7 +163,7 @@ fn literal_start(hir: &Hir, out: &mut Vec<u8>) -> bool {
     }
 }
 
-/// Pieces that everything has in it which this expression matches, in whatever case of ASCII; in lower case.
+/// The substrings that every match contains, ignoring ASCII case. Returned in lower case.
 pub(crate) fn literals(text: &str) -> Vec<Vec<u8>> {
     let mut pieces = vec![Vec::new()];
     if let Some(hir) = parse_hir(text) {
@@ -172,9 +173,9 @@ pub(crate) fn literals(text: &str) -> Vec<Vec<u8>> {
     pieces.map(|piece| piece.to_ascii_lowercase()).collect()
 }
 
-/// Goes on with the last piece, and begins another behind all that is not sure.
+/// Extends the last substring, and starts a new one after anything that is not a literal.
 fn collect_literals(hir: &Hir, pieces: &mut Vec<Vec<u8>>) {
-    let last = pieces.last_mut().expect("none is ever taken");
+    let last = pieces.last_mut().expect("pieces is never empty");
     match hir.kind() {
         HirKind::Empty | HirKind::Look(_) => {}
         HirKind::Literal(literal) => last.extend_from_slice(&literal.0),
@@ -191,7 +192,7 @@ fn collect_literals(hir: &Hir, pieces: &mut Vec<Vec<u8>>) {
     }
 }
 
-/// The letter of which a class has both cases and nothing else, as `(?i)` makes them.
+/// The letter, if the class holds only its upper and lower case, as `(?i)` produces.
 fn letter(class: &ClassBytes) -> Option<u8> {
     let mut bytes = class.iter().flat_map(|range| range.start()..=range.end());
     let first = bytes.next()?;
@@ -209,16 +210,16 @@ pub struct PathTemplate {
 /// One segment of a [`PathTemplate`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Segment {
-    /// This one.
+    /// Exactly this segment.
     Literal(Box<str>),
-    /// `{id}`: any that is not empty.
+    /// `{id}`: any non-empty segment.
     Variable,
-    /// `{*rest}`: all that is left, if anything is.
+    /// `{*rest}`: the non-empty remainder of the path.
     Rest,
 }
 
 impl PathTemplate {
-    /// Whether `path` has this form.
+    /// Whether `path` matches.
     pub fn matches(&self, path: &str) -> bool {
         let mut left = path.strip_prefix('/');
         for wanted in &self.segments {
@@ -241,7 +242,7 @@ impl PathTemplate {
         &self.segments
     }
 
-    /// The names of its variables, each with the number of its segment.
+    /// The variables, as segment index and name.
     pub(crate) fn variables(&self) -> impl Iterator<Item = (usize, &str)> {
         let parts = self.text.split('/').skip(1).enumerate();
         parts.filter_map(|(index, part)| {
@@ -250,17 +251,17 @@ impl PathTemplate {
         })
     }
 
-    /// Whether both take the same paths: the names of variables do not matter.
+    /// Whether both match the same paths, whatever their variables are named.
     pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
         self.segments == other.segments
     }
 
-    /// The literal segments before the first variable, and a slash: all paths begin with it.
+    /// The literal prefix before the first variable, including its trailing slash.
     pub(crate) fn head(&self) -> &str {
         &self.text[..self.text.find('{').unwrap_or(self.text.len())]
     }
 
-    /// A path of this form.
+    /// A path that matches.
     pub(crate) fn example(&self) -> String {
         let segment = |segment: &Segment| match segment {
             Segment::Literal(literal) => format!("/{literal}"),
@@ -270,7 +271,7 @@ impl PathTemplate {
     }
 }
 
-/// The first segment of what follows a slash, and what follows the next one.
+/// Splits off the first segment of the text after a slash.
 pub(crate) fn split_segment(rest: &str) -> (&str, Option<&str>) {
     match rest.split_once('/') {
         Some((segment, after)) => (segment, Some(after)),
@@ -288,7 +289,7 @@ impl FromStr for PathTemplate {
         let mut segments = Vec::new();
         let parts = text.strip_prefix('/').map(|rest| rest.split('/'));
         let parts = parts.ok_or_else(|| {
-            error("it does not begin with `/`; write it as /users/{id} or /files/{*rest}")
+            error("it does not start with `/`; write it as /users/{id} or /files/{*rest}")
         })?;
         for part in parts {
             if segments.last() == Some(&Segment::Rest) {
@@ -313,7 +314,7 @@ impl FromStr for PathTemplate {
                 return Err(error("a variable has no name; use letters, digits and `_`"));
             }
             if names.contains(&name) {
-                return Err(error("two variables have one name; give each its own"));
+                return Err(error("two variables have the same name; rename one"));
             }
             names.push(name);
             segments.push(segment);
@@ -343,7 +344,8 @@ impl fmt::Display for PathTemplate {
 
 text_form!(
     PathTemplate,
-    "A path with variables: `{name}` is one segment, `{*name}` at the end is all that follows.",
+    "A path with variables: `{name}` matches one segment, and a final `{*name}` matches the \
+     rest.",
     "^/.*\\{.+\\}"
 );
 
@@ -369,16 +371,16 @@ mod tests {
         ] {
             assert_eq!(pattern.matches(value), matches, "{value}");
         }
-        // Not before a line break at the end either.
+        // `\z` does not match before a trailing newline.
         assert!(!pattern.matches("/a\n"));
     }
 
     #[test]
-    fn expressions_that_are_none_or_too_large_are_refused() {
+    fn rejects_invalid_and_oversized_expressions() {
         for (bad, part) in [
             (
                 "a)|(b",
-                "is not a regular expression: unopened group; correct it",
+                "is not a regular expression: unopened group; fix it",
             ),
             ("(a", "unclosed group"),
             (r"(a)\1", "backreferences are not supported"),
@@ -386,7 +388,7 @@ mod tests {
             (r"\p{Greek}", "Unicode not allowed here"),
             (
                 "(?x)a # b",
-                "cannot stand for a whole value; remove a comment",
+                "cannot be anchored to match a whole value; remove a trailing comment",
             ),
             (
                 "((a{1000}){1000}){1000}",
@@ -401,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sure_start_of_an_expression_is_known() {
+    fn extracts_the_literal_prefix() {
         for (text, head) in [
             ("/users/[0-9]+", Some("/users")),
             ("/users/a.*", Some("/users")),
@@ -420,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_take_whole_segments() {
+    fn template_variables_match_whole_segments() {
         let template: PathTemplate = "/users/{id}/files/{*rest}".parse().unwrap();
         for (path, matches) in [
             ("/users/7/files/a", true),
@@ -439,14 +441,14 @@ mod tests {
     }
 
     #[test]
-    fn templates_that_could_mean_something_else_are_refused() {
+    fn rejects_ambiguous_templates() {
         for (bad, part) in [
-            ("users/{id}", "does not begin with `/`"),
+            ("users/{id}", "does not start with `/`"),
             ("/users", "it has no variable; use `path`"),
             ("/{*rest}/x", "something follows"),
             ("/{id}.json", "a variable is a whole segment"),
             ("/{}", "has no name"),
-            ("/{a}/{a}", "two variables have one name"),
+            ("/{a}/{a}", "two variables have the same name"),
             ("/a//{b}", "never matches"),
             ("/a/../{b}", "never matches"),
             (

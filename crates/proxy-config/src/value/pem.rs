@@ -1,7 +1,7 @@
-//! Texts in PEM: certificates for everybody to read, and private keys, which nobody is shown.
+//! PEM values: public certificates and secret private keys.
 //!
-//! Owns what may be in which, so that no private key is kept where one can read it. Never knows whether
-//! a certificate is any good: the node checks that. No fault quotes a text, for it may be a key.
+//! Ensures that no private key is stored in a readable field. Whether a certificate is usable is
+//! checked by the node. No error quotes the input, which may be a key.
 
 mod blocks;
 
@@ -12,9 +12,9 @@ use std::sync::Arc;
 use super::{ValueError, text_form};
 use blocks::{Block, blocks};
 
-/// How a private key begins that the mesh has sealed.
+/// The prefix of a sealed private key.
 const SEALED: &str = "sealed:";
-/// What the id of a data key is made of: so many hexadecimal digits.
+/// The number of hexadecimal digits in a data key id.
 const KEY_ID_DIGITS: usize = 16;
 
 const CERTIFICATE: &str = "CERTIFICATE";
@@ -28,7 +28,7 @@ const CERTIFICATES: [&str; 4] = [
     TRUSTED,
 ];
 
-/// Certificates in PEM, without whatever stood between them.
+/// PEM certificates, without any text between the blocks.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct CertificatePem(Arc<str>);
 
@@ -51,8 +51,8 @@ impl FromStr for CertificatePem {
     fn from_str(text: &str) -> Result<Self, ValueError> {
         let blocks = blocks(text)?;
         if blocks.iter().any(is_private_key) {
-            let text = "a private key is in it, and everybody may read this field; move the key to \
-                        `private_key`";
+            let text = "it contains a private key, and this field is not secret; move the key to \
+                 `private_key`";
             return Err(ValueError(text.into()));
         }
         blocks.iter().try_for_each(check_label)?;
@@ -61,8 +61,8 @@ impl FromStr for CertificatePem {
             .map(plain_certificate)
             .collect::<Result<_, _>>()?;
         if kept.is_empty() {
-            let text = "there is no PEM certificate in it; give one that begins with \
-                        -----BEGIN CERTIFICATE-----";
+            let text = "it contains no PEM certificate; provide one that starts with -----BEGIN \
+                 CERTIFICATE-----";
             return Err(ValueError(text.into()));
         }
         Ok(Self(kept.into()))
@@ -75,8 +75,8 @@ text_form!(
     "-----BEGIN CERTIFICATE-----"
 );
 
-/// A private key: in PEM as people give it, or sealed as the mesh keeps it. What shows it for people
-/// shows neither.
+/// A private key: in PEM as the user provides it, or sealed as the store holds it. `Debug` prints
+/// neither.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct PrivateKey(Form);
 
@@ -84,12 +84,12 @@ pub struct PrivateKey(Form);
 enum Form {
     Pem(Arc<str>),
     Sealed(Arc<str>),
-    /// There is one, and it is not told.
+    /// A key exists, but is not shown.
     Redacted,
 }
 
 impl PrivateKey {
-    /// The key in PEM, where it is not sealed.
+    /// The key in PEM, unless it is sealed.
     pub fn pem(&self) -> Option<&Arc<str>> {
         match &self.0 {
             Form::Pem(text) => Some(text),
@@ -97,7 +97,7 @@ impl PrivateKey {
         }
     }
 
-    /// The id of the data key that it is sealed under, and what is sealed, in base64.
+    /// The id of the data key and the base64 ciphertext, if the key is sealed.
     pub fn sealed(&self) -> Option<(&str, &str)> {
         match &self.0 {
             Form::Sealed(text) => text.strip_prefix(SEALED)?.split_once(':'),
@@ -105,15 +105,15 @@ impl PrivateKey {
         }
     }
 
-    /// One that the mesh has sealed: under which data key, and the outcome in base64.
+    /// Builds a sealed key from the data key's id and the base64 ciphertext.
     ///
     /// # Errors
-    /// These are none.
+    /// Either is malformed.
     pub fn from_sealed(key_id: &str, base64: &str) -> Result<Self, ValueError> {
         format!("{SEALED}{key_id}:{base64}").parse()
     }
 
-    /// As people may see it.
+    /// The key for display: an unsealed key is redacted.
     pub(crate) fn redacted(&self) -> Self {
         match &self.0 {
             Form::Pem(_) => Self(Form::Redacted),
@@ -146,7 +146,7 @@ impl FromStr for PrivateKey {
             return match is_sealed {
                 true => Ok(Self(Form::Sealed(text.trim().into()))),
                 false => {
-                    error("this is not as the mesh seals it; give all of it, or the key in PEM")
+                    error("the sealed key is malformed; copy all of it, or provide the key in PEM")
                 }
             };
         }
@@ -155,13 +155,14 @@ impl FromStr for PrivateKey {
         let mut keys = blocks.iter().filter(|block| is_private_key(block));
         match (keys.next(), keys.next()) {
             (Some(key), _) if key.is_encrypted => error(
-                "the key is encrypted with a password, which nobody can give at a start; give it \
-                 without one (`openssl pkey -in FILE` removes it)",
+                "the key is encrypted with a passphrase, which is not supported; remove the \
+                 passphrase with `openssl pkey -in FILE`",
             ),
             (Some(key), None) => Ok(Self(Form::Pem(key.to_string().into()))),
-            (Some(_), Some(_)) => error("there are several private keys in it; keep one"),
+            (Some(_), Some(_)) => error("it contains several private keys; keep one"),
             (None, _) => error(
-                "there is no PEM private key in it; give one that begins with -----BEGIN PRIVATE KEY-----",
+                "it contains no PEM private key; provide one that starts with -----BEGIN PRIVATE \
+                 KEY-----",
             ),
         }
     }
@@ -191,7 +192,7 @@ impl schemars::JsonSchema for PrivateKey {
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
             "type": "string",
-            "description": "A private key in PEM, or as the mesh sealed it.",
+            "description": "A private key in PEM, or in its sealed form.",
             "pattern": "PRIVATE KEY-----|^sealed:",
         })
     }
@@ -253,20 +254,20 @@ mod tests {
     const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n";
 
     #[test]
-    fn only_certificates_stay_where_everybody_reads() {
+    fn a_certificate_field_keeps_only_certificates() {
         let noisy = format!("Bag Attributes\n  {CERTIFICATE}\nsubject=x\n\r\n{CERTIFICATE}");
         let kept: CertificatePem = noisy.parse().unwrap();
         assert_eq!(&**kept.text(), format!("{CERTIFICATE}{CERTIFICATE}"));
         let both = format!("{CERTIFICATE}{KEY}").parse::<CertificatePem>();
         let error = both.unwrap_err().to_string();
         assert!(error.contains("move the key to `private_key`"), "{error}");
-        // The other way round it is safe, and usual.
+        // A certificate beside the key in `private_key` is safe and common.
         let key: PrivateKey = format!("{CERTIFICATE}{KEY}").parse().unwrap();
         assert_eq!(key.pem().map(|text| &**text), Some(KEY));
     }
 
     #[test]
-    fn no_fault_and_no_debug_text_quotes_a_key() {
+    fn errors_and_debug_output_never_quote_a_key() {
         let encrypted = KEY.replace("\nc2", "\nProc-Type: 4,ENCRYPTED\nc2");
         for bad in [
             KEY.replace('\n', "\\n"),
@@ -405,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_mesh_sealed_is_taken_back() {
+    fn a_sealed_key_survives_a_round_trip() {
         let sealed = PrivateKey::from_sealed("0123456789abcdef", "AbC+/w==").unwrap();
         assert_eq!(sealed.sealed(), Some(("0123456789abcdef", "AbC+/w==")));
         assert_eq!((sealed.pem(), sealed.redacted()), (None, sealed.clone()));

@@ -1,10 +1,11 @@
-//! On which nodes a resource applies.
+//! Node selectors: the nodes on which a resource applies.
 //!
-//! Owns the logic of node sets without knowing the nodes: what surely covers, what surely never
-//! meets. Where it cannot be sure it says so on the safe side.
+//! Selectors are compared without knowing which nodes exist, so coverage and overlap are decided
+//! conservatively.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
 
 use model::NodeName;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -12,14 +13,22 @@ use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::compiled::TargetNode;
-
-/// The nodes where a resource applies: `[n1, n2]` by name, or `{ zone: b }` by labels, of which a
-/// node must have all.
+/// The node that a config is compiled for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TargetNode {
+    /// The node's name.
+    pub node: NodeName,
+    /// The node's labels, including `zone`.
+    pub labels: BTreeMap<String, String>,
+    /// The address that `bind: ":port"` uses.
+    pub proxy_ip: IpAddr,
+}
+/// The nodes on which a resource applies: `[n1, n2]` by name, or `{ zone: b }` by labels, all of
+/// which a node must have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum NodeSelector {
-    /// The nodes of these names.
+    /// The nodes with these names.
     Names(BTreeSet<NodeName>),
     /// The nodes with all these labels.
     Labels(BTreeMap<String, String>),
@@ -37,7 +46,7 @@ impl NodeSelector {
     }
 }
 
-/// Whether every node of `inner` is surely one of `outer`.
+/// Whether `outer` is certain to select every node that `inner` selects.
 pub(crate) fn covers(outer: Option<&NodeSelector>, inner: Option<&NodeSelector>) -> bool {
     use NodeSelector::{Labels, Names};
     match (outer, inner) {
@@ -51,7 +60,7 @@ pub(crate) fn covers(outer: Option<&NodeSelector>, inner: Option<&NodeSelector>)
     }
 }
 
-/// Whether some node could be in both.
+/// Whether some node could be selected by both.
 pub(crate) fn may_overlap(a: Option<&NodeSelector>, b: Option<&NodeSelector>) -> bool {
     use NodeSelector::{Labels, Names};
     match (a, b) {
@@ -90,7 +99,7 @@ impl<'de> Deserialize<'de> for NodeSelector {
         };
         if is_empty {
             return Err(D::Error::custom(
-                "it selects nothing; leave it out for all nodes",
+                "the selector is empty; remove it to select all nodes",
             ));
         }
         Ok(selector)
@@ -104,7 +113,7 @@ impl JsonSchema for NodeSelector {
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
-            "description": "Node names, or labels of which a node must have all.",
+            "description": "A list of node names, or a map of labels that a node must all have.",
             "oneOf": [
                 { "type": "array", "items": { "type": "string" }, "minItems": 1 },
                 { "type": "object", "additionalProperties": { "type": "string" }, "minProperties": 1 },
@@ -131,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_cover_only_where_that_is_sure() {
+    fn coverage_is_conservative() {
         let covers = |outer: &Option<_>, inner: &Option<_>| covers(outer.as_ref(), inner.as_ref());
         assert!(covers(&None, &names(&["a"])) && !covers(&names(&["a"]), &None));
         assert!(covers(&names(&["a", "b"]), &names(&["a"])));
@@ -148,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_are_apart_only_where_that_is_sure() {
+    fn overlap_is_conservative() {
         let overlap = |a: &Option<_>, b: &Option<_>| may_overlap(a.as_ref(), b.as_ref());
         assert!(overlap(&None, &names(&["a"])) && overlap(&names(&["a", "b"]), &names(&["b"])));
         assert!(!overlap(&names(&["a"]), &names(&["b"])));

@@ -1,18 +1,18 @@
-//! The word for names that clients of TLS ask for.
+//! SNI patterns.
 
 use std::fmt;
 use std::str::FromStr;
 
-use super::tls::is_host_name;
 use super::{ValueError, text_form};
 use crate::value::host::Domain;
+use crate::value::tls::is_host_name;
 
-/// A host name that a client of TLS can ask for, or `*.` and one for all below it.
+/// A TLS server name, or `*.name` for its subdomains.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerName(Domain);
 
 impl ServerName {
-    /// The names that are meant.
+    /// The host pattern.
     pub fn domain(&self) -> &Domain {
         &self.0
     }
@@ -28,8 +28,8 @@ impl FromStr for ServerName {
                 Ok(Self(domain))
             }
             _ => Err(ValueError::new(format!(
-                "{text:?} is not a name that clients can ask for; write shop.example.com or \
-                 *.example.com, and leave `server_names` out for all others"
+                "{text:?} is not a valid server name; write shop.example.com or *.example.com, \
+                 or omit `server_names` to match all names"
             ))),
         }
     }
@@ -43,6 +43,6 @@ impl fmt::Display for ServerName {
 
 text_form!(
     ServerName,
-    "A host name, or `*.` and a host name for all below it.",
+    "A host name, or `*.name` for its subdomains.",
     "^(\\*\\.)?[^*:/\\[\\]]+$"
 );

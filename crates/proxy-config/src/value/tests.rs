@@ -1,9 +1,14 @@
-//! Each word is read, written again, and refused with its remedy.
+//! Tests of parsing and displaying scalar values.
 
-use super::*;
+use std::sync::Arc;
+
+use crate::value::address::Address;
+use crate::value::bind::Bind;
+use crate::value::http::{HeaderName, Method, PathText};
+use crate::value::name::Reference;
 
 #[test]
-fn addresses_to_bind() {
+fn parses_bind_addresses_and_detects_conflicts() {
     let bind = |text: &str| text.parse::<Bind>();
     assert_eq!(bind(":80").unwrap(), Bind { ip: None, port: 80 });
     assert_eq!(bind("80"), bind(":80"));
@@ -26,12 +31,15 @@ fn addresses_to_bind() {
     assert!(conflicts(":80", "10.0.0.1:80") && conflicts("0.0.0.0:80", "10.0.0.1:80"));
     assert!(conflicts("[::]:80", "[::1]:80") && conflicts("10.0.0.1:80", "10.0.0.1:80"));
     assert!(!conflicts("[::]:80", "0.0.0.0:80") && !conflicts("[::1]:80", "0.0.0.0:80"));
-    assert!(conflicts(":80", "[::]:80"), "the node's own may be of IPv6");
+    assert!(
+        conflicts(":80", "[::]:80"),
+        "the node's address may be IPv6"
+    );
     assert!(!conflicts("10.0.0.1:80", "10.0.0.2:80") && !conflicts(":80", ":81"));
 }
 
 #[test]
-fn a_path_that_no_normalised_request_has_is_refused() {
+fn rejects_a_path_that_is_not_normalized() {
     for good in ["/", "/api", "/api/", "/a%2Fb", "/caf%C3%A9"] {
         assert!(good.parse::<PathText>().is_ok(), "{good}");
     }
@@ -50,7 +58,7 @@ fn a_path_that_no_normalised_request_has_is_refused() {
 }
 
 #[test]
-fn references_resolve_in_the_namespace_of_who_refers() {
+fn references_resolve_in_the_referrers_namespace() {
     let team: Arc<str> = "team".into();
     let resolve = |text: &str| {
         text.parse::<Reference>()
@@ -66,7 +74,7 @@ fn references_resolve_in_the_namespace_of_who_refers() {
 }
 
 #[test]
-fn addresses_methods_and_headers() {
+fn parses_addresses_methods_and_header_names() {
     for bad in ["localhost", "10.0.0.1", "10.0.0.1:0", "0.0.0.0:80", ":80"] {
         assert!(bad.parse::<Address>().is_err(), "{bad}");
     }

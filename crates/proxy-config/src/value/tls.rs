@@ -1,11 +1,12 @@
-//! Words of TLS: files, names in certificates, protocols above it.
+//! Values in TLS settings: file paths, subject alternative names and ALPN protocols.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use super::{Name, ValueError, text_form};
+use super::{ValueError, text_form};
 use crate::value::host::normalize_host;
+use crate::value::name::Name;
 
 /// The longest path of a file, and the longest name in a certificate.
 const TEXT_BYTES_MAX: usize = 4096;
@@ -29,7 +30,7 @@ macro_rules! text {
     };
 }
 
-/// A file of the node, by its path from the root.
+/// The absolute path of a file on the node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FilePath(Box<str>);
 
@@ -44,19 +45,23 @@ impl FromStr for FilePath {
             return Ok(Self(text.into()));
         }
         Err(ValueError(format!(
-            "{text:?} is not the path of a file; write it from the root, such as /etc/skein/edge.pem"
+            "{text:?} is not an absolute file path; write a path such as /etc/skein/edge.pem"
         )))
     }
 }
 
-text_form!(FilePath, "A file, by its path from the root.", "^/.*[^/]$");
+text_form!(
+    FilePath,
+    "The absolute path of a file on the node.",
+    "^/.*[^/]$"
+);
 
-/// Where the CAs of others are: a file of the node, or a Secret.
+/// The source of trusted CAs: a file on the node, or a Secret.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum TrustedCa {
-    /// A file, which begins with `/`.
+    /// A file. Its path starts with `/`.
     File(FilePath),
-    /// A Secret of the same namespace, which never does.
+    /// A Secret in the same namespace. Its name never starts with `/`.
     Secret(Name),
 }
 
@@ -78,8 +83,8 @@ impl FromStr for TrustedCa {
         }
         text.parse().map(Self::Secret).map_err(|_| {
             ValueError(format!(
-                "{text:?} is neither a file nor a Secret; write its path from the root, such as \
-                 /etc/skein/ca.pem, or the name of a Secret of this namespace"
+                "{text:?} is neither a file nor a Secret; write an absolute path such as \
+                 /etc/skein/ca.pem, or the name of a Secret in this namespace"
             ))
         })
     }
@@ -87,11 +92,11 @@ impl FromStr for TrustedCa {
 
 text_form!(
     TrustedCa,
-    "A file with CAs, by its path from the root, or the name of a Secret.",
+    "The absolute path of a PEM file with CAs, or the name of a Secret.",
     "^(/.*[^/]|[A-Za-z0-9][A-Za-z0-9_.-]{0,62})$"
 );
 
-/// A name in a certificate: a host, an IP address, or a URI, which may end with `*`.
+/// A subject alternative name: a host, an IP address, or a URI that may end with `*`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubjectName(Box<str>);
 
@@ -111,8 +116,8 @@ impl FromStr for SubjectName {
             return Ok(Self(text.into()));
         }
         Err(ValueError(format!(
-            "{text:?} is not a name in a certificate; write a host, an IP address, or a URI such as \
-             spiffe://mesh/shop or spiffe://mesh/*"
+            "{text:?} is not a subject alternative name; write a host, an IP address, or a URI \
+             such as spiffe://mesh/shop or spiffe://mesh/*"
         )))
     }
 }
@@ -123,14 +128,14 @@ text_form!(
     "^[!-~]+$"
 );
 
-/// Whether this is the name of a host, and no address.
+/// Whether `text` is a host name rather than an IP address.
 pub(crate) fn is_host_name(text: &str) -> bool {
     text.parse::<IpAddr>().is_err()
         && !text.contains(['*', ':', '['])
         && normalize_host(text).is_ok_and(|host| !host.is_empty())
 }
 
-/// The name of a protocol above TLS, such as `http/1.1`.
+/// An ALPN protocol name, such as `http/1.1`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AlpnName(Box<str>);
 
@@ -145,13 +150,40 @@ impl FromStr for AlpnName {
             return Ok(Self(text.into()));
         }
         Err(ValueError(format!(
-            "{text:?} is not the name of a protocol; write one such as h2 or http/1.1"
+            "{text:?} is not a protocol name; write one such as h2 or http/1.1"
         )))
     }
 }
 
+text_form!(AlpnName, "An ALPN protocol name.", "^[!-~]+$");
+/// The SHA-256 fingerprint of a certificate, in lower-case hexadecimal.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Fingerprint(Box<str>);
+
+impl fmt::Display for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl FromStr for Fingerprint {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let text = text.trim().to_ascii_lowercase();
+        let digits = text.strip_prefix("sha256 fingerprint=").unwrap_or(&text);
+        let digits = digits.replace(':', "");
+        if digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Ok(Self(digits.into()));
+        }
+        let error = "not a SHA-256 fingerprint, which has 64 hexadecimal digits; print it with \
+                     `openssl x509 -noout -fingerprint -sha256 -in FILE`";
+        Err(ValueError(error.into()))
+    }
+}
+
 text_form!(
-    AlpnName,
-    "The name of a protocol, as ALPN has it.",
-    "^[!-~]+$"
+    Fingerprint,
+    "The SHA-256 fingerprint of a certificate: 64 hexadecimal digits, with or without colons.",
+    "^((sha|SHA)256 Fingerprint=)?([0-9A-Fa-f]{2}:?){32}$"
 );

@@ -7,8 +7,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use super::text_form;
 use crate::value::decimal::{Decimal, has_comma, has_thousands_point};
-use crate::value::text_form;
 
 /// The longest duration; more is surely a mistake and is refused.
 const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -59,7 +59,7 @@ pub enum UnitError {
     #[error("`{0}` is finer than a millisecond; round it to whole milliseconds")]
     TimeTooFine(String),
     /// More than `TIME_MAX`.
-    #[error("`{0}` is more than 365 days; give a shorter time")]
+    #[error("`{0}` is more than 365 days; use a shorter duration")]
     TimeTooLong(String),
     /// Not of the form number and unit.
     #[error("`{0}` is not a size; write a number and a unit, such as 512B, 64KiB or 1.5MiB")]
@@ -78,7 +78,7 @@ pub enum UnitError {
         decimal: u128,
     },
     /// More than `SIZE_MAX`.
-    #[error("`{0}` is more than 1024 GiB; give a smaller size")]
+    #[error("`{0}` is more than 1024 GiB; use a smaller size")]
     SizeTooLarge(String),
     /// A separator that depends on the locale.
     #[error(
@@ -160,6 +160,20 @@ fn nanos_per(unit: &str) -> Option<u64> {
         _ => return None,
     };
     Some(millis * NANOS_PER_MILLI)
+}
+
+impl Time {
+    /// The duration as a timeout, where `0s` means none.
+    pub(crate) fn as_limit(self) -> Option<Duration> {
+        Some(self.0).filter(|time| !time.is_zero())
+    }
+}
+
+impl Size {
+    /// The size as a limit, where `0B` means none.
+    pub(crate) fn as_limit(self) -> Option<u64> {
+        Some(self.0).filter(|bytes| *bytes > 0)
+    }
 }
 
 impl FromStr for Time {

@@ -1,4 +1,4 @@
-//! Balancers, hash policies, slow start, priorities and zones: as written, compiled and explained.
+//! Load balancing: policies, hashing, slow start, priorities and zones.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents};
 use crate::{BASE, compiled, named, node, set, with};
 
 #[test]
-fn every_balancer_has_its_word() {
+fn every_balancer_has_a_keyword() {
     for balance in [
         Balance::RoundRobin,
         Balance::Random,
@@ -26,7 +26,7 @@ fn every_balancer_has_its_word() {
 }
 
 #[test]
-fn what_is_left_out_is_envoys_default() {
+fn omitted_fields_have_envoys_defaults() {
     let compiled = compiled(&with(
         &set(BASE),
         "{kind: Cluster, name: a, endpoints: [10.0.0.1:80], slow_start: {window: 30s}}",
@@ -111,16 +111,15 @@ fn explained(text: &str) -> String {
 }
 
 #[test]
-fn explain_tells_how_an_endpoint_is_chosen() {
+fn explain_shows_the_load_balancing_settings() {
     let text = explained(HASHED);
     for part in [
-        "hash on header x-user, terminal; cookie Sid (made if missing, ttl 1h); cookie other; \
+        "hash on header x-user, terminal; cookie Sid (generated if missing, ttl 1h); cookie other; \
          query_parameter user; source_ip\n",
         "cluster a: 100.0 % of the requests, by ring_hash; connect timeout 5s, panic threshold \
-         50 %, own zone first, a ring of 4096 points or more\n",
-        "  at most 1024 connections, 1024 requests waiting, and 20 % or 3 retries; idle connections \
-         for 1h\n",
-        "  each priority bears 140 % of its healthy share\n",
+         50 %, local zone preferred, minimum ring size 4096\n",
+        "  limits: 1024 connections, 1024 pending requests, retry budget 20 % or 3 retries; pool idle timeout 1h\n",
+        "  overprovisioning factor 140 % for each priority\n",
         "10.0.0.2:80 weight 1, zone west, priority 1: unknown\n",
     ] {
         assert!(text.contains(part), "{text}\nshould have {part}");
@@ -138,62 +137,62 @@ fn explain_tells_how_an_endpoint_is_chosen() {
 {kind: Cluster, name: a, endpoints: [10.0.0.1:80], balance: maglev}",
     );
     assert!(
-        unhashed.contains("nothing is hashed here: endpoints are drawn at random"),
+        unhashed.contains("the route has no hash policy: endpoints are picked at random"),
         "{unhashed}"
     );
 }
 
-/// The faults of one document.
+/// The diagnostics of one document.
 fn errors(text: &str) -> Vec<String> {
-    let errors = parse_documents("in.yaml", text).expect_err("the text is faulty");
+    let errors = parse_documents("in.yaml", text).expect_err("the input is invalid");
     errors.iter().map(ToString::to_string).collect()
 }
 
 #[test]
-fn faults_of_a_cluster_are_told_at_their_place() {
+fn validates_load_balancing_settings() {
     for (fields, part) in [
         (
             "minimum_ring_size: 9",
-            "minimum_ring_size: only `balance: ring_hash` has a ring",
+            "minimum_ring_size: applies only to `balance: ring_hash`",
         ),
         (
             "balance: ring_hash, minimum_ring_size: 1048577",
-            "minimum_ring_size: out of bounds; give 1 to 1048576",
+            "minimum_ring_size: out of range; set 1 to 1048576",
         ),
         (
             "balance: ring_hash, minimum_ring_size: 0",
-            "minimum_ring_size: out of bounds",
+            "minimum_ring_size: out of range",
         ),
         (
             "hash_balance_factor: 150",
-            "hash_balance_factor: only ring_hash, maglev and ip_hash have it",
+            "hash_balance_factor: applies only to ring_hash, maglev and ip_hash",
         ),
         (
             "balance: maglev, hash_balance_factor: 99",
-            "hash_balance_factor: out of bounds; give 100",
+            "hash_balance_factor: out of range; set 100",
         ),
         (
             "balance: maglev, slow_start: {window: 1s}",
-            "slow_start: only round_robin and least_request have it",
+            "slow_start: applies only to round_robin and least_request",
         ),
         (
             "slow_start: {window: 0s}",
-            "slow_start.window: no time at all",
+            "slow_start.window: duration is zero",
         ),
         ("slow_start: {}", "`window` is missing"),
         (
             "slow_start: {window: 1s, aggression: 0}",
-            "slow_start.aggression: out of bounds",
+            "slow_start.aggression: out of range",
         ),
         (
             "slow_start: {window: 1s, min_weight_percent: 101}",
-            "slow_start.min_weight_percent: out of bounds",
+            "slow_start.min_weight_percent: out of range",
         ),
         (
             "overprovisioning_factor: 99",
-            "overprovisioning_factor: out of bounds",
+            "overprovisioning_factor: out of range",
         ),
-        ("balance: ring", "balance: unknown word `ring`"),
+        ("balance: ring", "balance: unknown value `ring`"),
     ] {
         let text = format!("{{kind: Cluster, name: a, endpoints: ['10.0.0.1:80'], {fields}}}");
         let found = errors(&text);
@@ -205,13 +204,13 @@ fn faults_of_a_cluster_are_told_at_their_place() {
     let found =
         errors("{kind: Cluster, name: a, endpoints: [{address: '10.0.0.1:80', priority: 128}]}");
     assert!(
-        found[0].contains("endpoints[0].priority: out of bounds"),
+        found[0].contains("endpoints[0].priority: out of range"),
         "{found:?}"
     );
 }
 
 #[test]
-fn too_many_endpoints_for_a_table_are_refused() {
+fn rejects_too_many_endpoints_for_maglev() {
     let cluster = |balance: &str, count: u32| {
         let endpoints: Vec<String> = (0..count)
             .map(|n| format!("'10.0.{}.{}:80'", n / 256, n % 256))
@@ -221,7 +220,7 @@ fn too_many_endpoints_for_a_table_are_refused() {
     };
     let found = errors(&cluster("maglev", 10_001));
     assert!(
-        found[0].contains("balance: `maglev` takes at most 10000 endpoints"),
+        found[0].contains("balance: `maglev` supports at most 10000 endpoints"),
         "{found:?}"
     );
     assert!(parse_documents("in.yaml", &cluster("maglev", 10_000)).is_ok());
@@ -229,17 +228,23 @@ fn too_many_endpoints_for_a_table_are_refused() {
 }
 
 #[test]
-fn faults_of_hash_policies_are_told_at_their_place() {
+fn validates_hash_policies() {
     for (policy, part) in [
-        ("{}", "routes[0].hash[0]: it hashes one thing"),
-        ("{terminal: true}", "routes[0].hash[0]: it hashes one thing"),
+        (
+            "{}",
+            "routes[0].hash[0]: a hash policy needs exactly one input",
+        ),
+        (
+            "{terminal: true}",
+            "routes[0].hash[0]: a hash policy needs exactly one input",
+        ),
         (
             "{source_ip: false}",
-            "routes[0].hash[0]: it hashes one thing",
+            "routes[0].hash[0]: a hash policy needs exactly one input",
         ),
         (
             "{header: a, source_ip: true}",
-            "routes[0].hash[0]: it hashes one thing",
+            "routes[0].hash[0]: a hash policy needs exactly one input",
         ),
         (
             "{header: 'a b'}",
@@ -247,29 +252,30 @@ fn faults_of_hash_policies_are_told_at_their_place() {
         ),
         (
             "{cookie: {name: 'a;b'}}",
-            "hash[0].cookie.name: \"a;b\" is not the name of a cookie",
+            "hash[0].cookie.name: \"a;b\" is not a cookie name",
         ),
         ("{cookie: {ttl: 1h}}", "hash[0].cookie: `name` is missing"),
         (
             "{cookie: {name: a, path: /b}}",
-            "hash[0].cookie.path: only a cookie that is made",
+            "hash[0].cookie.path: applies only to a generated cookie",
         ),
         (
             "{cookie: {name: a, ttl: 1h, path: '/b;c'}}",
-            "hash[0].cookie.path: a cookie's path",
+            "hash[0].cookie.path: a cookie path",
         ),
         (
             "{query_parameter: ''}",
-            "hash[0].query_parameter: no query has it",
+            "hash[0].query_parameter: invalid parameter name",
         ),
         (
             "{query_parameter: 'a=b'}",
-            "hash[0].query_parameter: no query has it",
+            "hash[0].query_parameter: invalid parameter name",
         ),
         ("{query: a}", "hash[0].query"),
     ] {
         let text = format!(
-            "{{kind: VirtualHost, name: h, domains: [a.com], routes: [{{to: a, hash: [{policy}]}}]}}"
+            "{{kind: VirtualHost, name: h, domains: [a.com], routes: [{{to: a, hash: \
+             [{policy}]}}]}}"
         );
         let found = errors(&text);
         assert!(
@@ -279,16 +285,16 @@ fn faults_of_hash_policies_are_told_at_their_place() {
     }
     let text = "{kind: VirtualHost, name: h, domains: [a.com], \
                 routes: [{redirect: {host: b.com}, hash: [{source_ip: true}]}]}";
-    assert!(errors(text)[0].contains("routes[0].hash: nothing is sent upstream"));
+    assert!(errors(text)[0].contains("routes[0].hash: applies only to routes that forward"));
     let many = vec!["{source_ip: true}"; 17].join(", ");
     let text = format!(
         "{{kind: VirtualHost, name: h, domains: [a.com], routes: [{{to: a, hash: [{many}]}}]}}"
     );
-    assert!(errors(&text)[0].contains("routes[0].hash: there are more than 16"));
+    assert!(errors(&text)[0].contains("routes[0].hash: more than 16 entries"));
 }
 
 #[test]
-fn a_cluster_says_which_http_it_is_spoken_to() {
+fn a_cluster_sets_its_upstream_http_version() {
     use proxy_config::compiled::UpstreamHttp;
     let compiled = compiled(&with(
         &set(BASE),

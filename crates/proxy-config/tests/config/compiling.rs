@@ -1,4 +1,4 @@
-//! What a node runs, and what stays the same when something changes.
+//! Compilation for one node, and what is reused after a change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +77,7 @@ fn defaults_are_envoys_or_safer() {
 }
 
 #[test]
-fn defaults_reach_routes_and_clusters_that_say_nothing() {
+fn defaults_apply_to_routes_and_clusters_without_their_own_values() {
     let base = with(
         &set(BASE),
         "{kind: Cluster, name: b, endpoints: [10.0.0.2:80], connect_timeout: 7s}",
@@ -118,7 +118,7 @@ fn defaults_reach_routes_and_clusters_that_say_nothing() {
             .timeout,
         None
     );
-    // And back: what is deleted no longer counts.
+    // Deleting the Defaults restores the built-in values.
     let third = next(&base, &second);
     assert_eq!(
         third.config.clusters[&named("a")].connect_timeout.as_secs(),
@@ -127,7 +127,7 @@ fn defaults_reach_routes_and_clusters_that_say_nothing() {
 }
 
 #[test]
-fn retries_are_the_routes_or_the_defaults_or_built_in_and_can_be_off() {
+fn retry_policy_comes_from_the_route_then_defaults_then_built_in() {
     let routes = "{kind: VirtualHost, name: shop, domains: [shop.test], routes: [
       {match: {path: /own}, to: a, retry: {when: [5xx], times: 4}},
       {match: {path: /off}, to: a, retry: {times: 0}},
@@ -148,7 +148,7 @@ fn retries_are_the_routes_or_the_defaults_or_built_in_and_can_be_off() {
     let off = (PolicySource::Route, 0, String::new());
     let built_in = (PolicySource::BuiltIn, 2, "connect-failure reset".to_owned());
     assert_eq!(policies(&first), [own.clone(), off.clone(), built_in]);
-    // Defaults are for the route that says nothing, and off again is off for it alone.
+    // Defaults apply only to the route without a policy of its own.
     let changed = with(
         &base,
         "{kind: Defaults, retry: {when: [gateway-error], times: 1}}",
@@ -166,7 +166,8 @@ fn retries_are_the_routes_or_the_defaults_or_built_in_and_can_be_off() {
 fn weights_become_cumulative_shares() {
     let compiled = compiled(&with(
         &set(BASE),
-        "{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{to: {a: 90, b: 10}}, {to: {a: 0, b: 3}}]}",
+        "{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{to: {a: 90, b: 10}}, \
+         {to: {a: 0, b: 3}}]}",
     ));
     let router = compiled.config.listeners[&named("web")]
         .router()
@@ -183,7 +184,7 @@ fn weights_become_cumulative_shares() {
     assert_eq!(split.to_string(), "a 90, b 10");
     let rest = hosts[0].routes().nth(1).unwrap().1.action.split().unwrap();
     assert_eq!((rest.targets.len(), rest.to_string().as_str()), (1, "b"));
-    // What is there already may stay.
+    // A cluster with weight 0 is still referenced, so its connections are not drained.
     assert!(
         split
             .targets
@@ -226,14 +227,14 @@ fn a_node_gets_what_its_name_or_labels_select() {
         shape("n2", &["tier=edge", "zone=a"]),
         ("edge:0 web:0".into(), 2)
     );
-    // Another node's result is no base to go on from.
+    // A result for another node is not reused.
     let other = compile(&set, &node("n2", &[]), None, ConfigRevision(1));
     let ours = compile(&set, &node("n1", &[]), Some(&other), ConfigRevision(1));
     assert_eq!(routed(&ours, "h", "/").as_deref(), Some("c"));
 }
 
 #[test]
-fn what_does_not_change_keeps_its_arc() {
+fn unchanged_resources_keep_their_arc() {
     let base = with(
         &set(BASE),
         "{kind: VirtualHost, name: blog, domains: [blog.test], routes: [{to: b}]}
@@ -266,7 +267,7 @@ fn what_does_not_change_keeps_its_arc() {
             "{name}"
         );
     }
-    // An endpoint of cluster a: what refers to it is new, and nothing else.
+    // Changing an endpoint of cluster a rebuilds only what refers to it.
     let moved = with(&base, "{kind: Cluster, name: a, endpoints: [10.0.0.7:80]}");
     let two = next(&moved, &again);
     assert!(!same(&cluster(&one, "a"), &cluster(&two, "a")));
@@ -290,7 +291,7 @@ fn what_does_not_change_keeps_its_arc() {
         same(&targets[0].cluster, &cluster(&two, "a")),
         "routes use the new cluster"
     );
-    // The same value written again is no change.
+    // Writing the same value again is not a change.
     let rewritten = with(
         &moved,
         "{kind: Cluster, name: a, endpoints: ['10.0.0.7:80']}",
@@ -302,7 +303,7 @@ fn what_does_not_change_keeps_its_arc() {
 }
 
 #[test]
-fn a_virtual_host_that_comes_goes_or_moves_is_swapped_in_the_router() {
+fn the_router_follows_added_removed_and_moved_virtual_hosts() {
     let one = compiled(&set(BASE));
     let blog = "{kind: VirtualHost, name: blog, domains: [blog.test], routes: [{to: a}]}";
     let two = next(&with(&set(BASE), blog), &one);
@@ -310,7 +311,7 @@ fn a_virtual_host_that_comes_goes_or_moves_is_swapped_in_the_router() {
     assert_eq!(
         routed(&one, "blog.test", "/"),
         None,
-        "what ran before is untouched"
+        "the previous config is untouched"
     );
     // Domains swap in one step.
     let swapped = with(
@@ -387,7 +388,7 @@ fn large(count: usize) -> ConfigSet {
 }
 
 #[test]
-fn a_change_leaves_all_else_as_it_was() {
+fn a_change_rebuilds_only_what_depends_on_it() {
     let base = large(2000);
     let first = compiled(&base);
     let changed = with(&base, "{kind: Cluster, name: c7, endpoints: [10.0.0.9:80]}");
@@ -403,7 +404,7 @@ fn a_change_leaves_all_else_as_it_was() {
         .map(|change| [change.before, change.after])
         .collect();
     let both = [&first, &second].map(|compiled| &compiled.config.clusters[&named("c7")]);
-    assert_eq!(text.len(), 1, "what differs is told, and nothing else");
+    assert_eq!(text.len(), 1, "only the changed cluster is reported");
     assert!(std::iter::zip(text[0], both).all(|(text, expected)| same(text.unwrap(), expected)));
     let hosts = |compiled: &Compiled| {
         let router = compiled.config.listeners[&named("web")].router().cloned();
@@ -418,19 +419,21 @@ fn a_change_leaves_all_else_as_it_was() {
     assert!(validate_config(&base).unwrap().next(&changed).is_ok());
 }
 
-/// A change of some config, by small numbers.
+/// A config change, encoded as three small numbers.
 type Step = (u8, u8, u8);
 
-fn apply_step(set: &mut ConfigSet, (what, which, how): Step) {
-    let name = which % 3;
-    let target = how % 4;
-    let text = match what % 6 {
-        0 => format!("{{kind: Cluster, name: c{name}, endpoints: [10.0.0.{how}:80]}}"),
+fn apply_step(set: &mut ConfigSet, step: Step) {
+    let (action, index, variant) = step;
+    let name = index % 3;
+    let target = variant % 4;
+    let text = match action % 6 {
+        0 => format!("{{kind: Cluster, name: c{name}, endpoints: [10.0.0.{variant}:80]}}"),
         1 => format!(
             "{{kind: VirtualHost, name: h{name}, domains: [d{target}], routes: [{{to: c{name}}}]}}"
         ),
         2 => format!(
-            "{{kind: VirtualHost, name: h{name}, domains: [d{name}, e{target}], listeners: [l{target}], routes: [{{to: c{target}}}]}}"
+            "{{kind: VirtualHost, name: h{name}, domains: [d{name}, e{target}], listeners: \
+             [l{target}], routes: [{{to: c{target}}}]}}"
         ),
         3 => format!(
             "{{kind: Listener, name: l{name}, bind: ':{}', protocol: http}}",
@@ -453,7 +456,7 @@ fn apply_step(set: &mut ConfigSet, (what, which, how): Step) {
     *set = with(set, &text);
 }
 
-/// What a config does, without regard to what it shares.
+/// A description of a config's behavior that ignores `Arc` sharing.
 fn behaviour(compiled: &Compiled) -> String {
     let mut out = String::new();
     for (name, listener) in &compiled.config.listeners {
@@ -479,10 +482,10 @@ fn behaviour(compiled: &Compiled) -> String {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
-    /// Whatever happens to a config: what is in force is consistent, what is accepted step by step
-    /// is what is accepted at once, and an incremental result does what a full one does.
+    /// For any sequence of changes, the applied config is consistent, and incremental validation
+    /// and compilation agree with a full run.
     #[test]
-    fn step_by_step_is_as_all_at_once(
+    fn incremental_compilation_equals_a_full_one(
         steps in prop::collection::vec(prop::collection::vec(any::<Step>(), 1..4), 1..10),
     ) {
         let mut set = ConfigSet::default();
@@ -492,7 +495,7 @@ proptest! {
             step.into_iter().for_each(|change| apply_step(&mut set, change));
             state = next(&set, &state);
             let admitted = validate_config(state.applied());
-            prop_assert!(admitted.is_ok(), "in force but inconsistent: {:?}", admitted.err());
+            prop_assert!(admitted.is_ok(), "applied but inconsistent: {:?}", admitted.err());
             let fresh = compiled(state.applied());
             prop_assert!(fresh.rejected.is_empty());
             prop_assert_eq!(behaviour(&state), behaviour(&fresh));

@@ -1,4 +1,4 @@
-//! What connections to endpoints are like: as written, compiled and explained.
+//! Upstream connection settings and the PROXY protocol.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn cluster(fields: &str) -> String {
 }
 
 #[test]
-fn connections_have_no_limits_unless_they_are_given_and_explain_tells_them() {
+fn connection_limits_are_compiled_and_explained() {
     let bare = compiled(&with(&set(BASE), &cluster("")));
     let expected = Connections::default();
     assert_eq!(bare.config.clusters[&named("b")].connections, expected);
@@ -36,12 +36,12 @@ fn connections_have_no_limits_unless_they_are_given_and_explain_tells_them() {
     assert_eq!(given.config.clusters[&named("b")].connections, expected);
     let request = ExplainRequest::get("http://shop.test/").unwrap();
     let text = explain(&given.config, &request, &|_, _| EndpointHealth::default()).to_string();
-    let part = ", at most 1000 requests per connection, connections for at most 10m\n";
+    let part = ", at most 1000 requests per connection, max connection duration 10m\n";
     assert!(text.contains(part), "{text}\nshould have {part}");
 }
 
 #[test]
-fn an_endpoint_of_http2_may_be_asked_whether_it_is_there() {
+fn http2_keepalive_is_compiled_and_explained() {
     let pings = "http: h2, connections: {connection_keepalive: {interval: 30s, timeout: 5s}}";
     let given = compiled(&with(&set(BASE), &cluster(pings)));
     let expected = ConnectionKeepalive {
@@ -53,49 +53,50 @@ fn an_endpoint_of_http2_may_be_asked_whether_it_is_there() {
     let request = ExplainRequest::get("http://shop.test/").unwrap();
     let text = explain(&given.config, &request, &|_, _| EndpointHealth::default()).to_string();
     assert!(
-        text.contains(", a PING every 30s that is answered within 5s"),
+        text.contains(", HTTP/2 PING every 30s with timeout 5s"),
         "{text}"
     );
 }
 
 #[test]
-fn faults_are_told_at_their_place() {
+fn validates_connection_settings() {
     for (fields, part) in [
         (
             "max_requests_per_connection: 0",
-            "connections.max_requests_per_connection: it is 0; give at least 1",
+            "connections.max_requests_per_connection: value is 0; set at least 1",
         ),
         (
             "max_connection_duration: 0s",
-            "connections.max_connection_duration: no time at all",
+            "connections.max_connection_duration: duration is zero",
         ),
         (
             "connection_keepalive: {interval: 30s, timeout: 5s}",
-            "connections.connection_keepalive: HTTP/1.1 has no PING; use `tcp_keepalive`, or `http: h2`",
+            "connections.connection_keepalive: HTTP/1.1 has no PING; use `tcp_keepalive`, or \
+             `http: h2`",
         ),
         (
             "connection_keepalive: {interval: 0s, timeout: 5s}}, http: h2, limits: {",
-            "connections.connection_keepalive.interval: no time at all",
+            "connections.connection_keepalive.interval: duration is zero",
         ),
         (
             "connection_keepalive: {interval: 1s, timeout: 0s}}, http: h2, limits: {",
-            "connections.connection_keepalive.timeout: no time at all",
+            "connections.connection_keepalive.timeout: duration is zero",
         ),
         (
             "tcp_keepalive: {keepalive_time: 1500ms}",
-            "connections.tcp_keepalive.keepalive_time: not what the kernel takes; give whole",
+            "connections.tcp_keepalive.keepalive_time: not supported by the kernel; set whole",
         ),
         (
             "tcp_keepalive: {keepalive_interval: 10h}",
-            "connections.tcp_keepalive.keepalive_interval: not what the kernel takes",
+            "connections.tcp_keepalive.keepalive_interval: not supported by the kernel",
         ),
         (
             "tcp_keepalive: {keepalive_probes: 128}",
-            "connections.tcp_keepalive.keepalive_probes: out of bounds",
+            "connections.tcp_keepalive.keepalive_probes: out of range",
         ),
     ] {
         let text = cluster(&format!("connections: {{{fields}}}"));
-        let errors = parse_documents("in.yaml", &text).expect_err("the text is faulty");
+        let errors = parse_documents("in.yaml", &text).expect_err("the input is invalid");
         let found = texts(&errors);
         assert!(
             found.len() == 1 && found[0].contains(part),
@@ -105,7 +106,7 @@ fn faults_are_told_at_their_place() {
 }
 
 #[test]
-fn who_tells_of_clients_and_who_is_told_is_written_in_few_words() {
+fn proxy_protocol_is_validated_compiled_and_explained() {
     let listener = |word: &str| {
         format!("{{kind: Listener, name: l, bind: ':1', protocol: http, proxy_protocol: {word}}}")
     };
@@ -116,11 +117,11 @@ fn who_tells_of_clients_and_who_is_told_is_written_in_few_words() {
         (listener("{}"), "proxy_protocol: `mode` is missing"),
         (
             listener("{mode: required, trusted_sources: []}"),
-            "proxy_protocol.trusted_sources: nobody is trusted",
+            "proxy_protocol.trusted_sources: the list is empty",
         ),
         (
             listener("{mode: required, trusted_sources: [10.0.0.1/8]}"),
-            "it begins at 10.0.0.0: write 10.0.0.0/8",
+            "the range starts at 10.0.0.0: write 10.0.0.0/8",
         ),
         (
             listener("{mode: required, trusted_sources: ['::1', '::1']}"),
@@ -135,7 +136,7 @@ fn who_tells_of_clients_and_who_is_told_is_written_in_few_words() {
         let errors = texts(&parse_documents("in", &text).unwrap_err());
         assert!(errors[0].contains(expected), "{expected}: {errors:?}");
     }
-    // The short form stays short, and the long one is kept.
+    // The short form is canonical where it suffices.
     for (written, kept) in [
         ("required", "proxy_protocol: required"),
         ("{mode: optional}", "proxy_protocol: optional"),
@@ -160,10 +161,7 @@ fn who_tells_of_clients_and_who_is_told_is_written_in_few_words() {
     let health = |_: &_, _: &_| EndpointHealth::default();
     let request = ExplainRequest::get("tcp://x:1").unwrap();
     let text = explain(&config, &request, &health).to_string();
-    assert!(
-        text.contains("told the client by the PROXY protocol v2"),
-        "{text}"
-    );
+    assert!(text.contains(", PROXY protocol v2"), "{text}");
     let over = with(
         &set,
         "{kind: Listener, name: u, bind: ':1', protocol: udp, to: c}",

@@ -1,4 +1,4 @@
-//! Endpoints by name: as written, compiled and explained.
+//! Endpoints discovered through DNS.
 
 use std::sync::Arc;
 
@@ -24,13 +24,17 @@ fn found(name: &DnsName, address: &str, priority: u32) -> Endpoint {
 }
 
 #[test]
-fn what_a_name_leads_to_is_as_the_cluster_says() {
+fn resolved_endpoints_inherit_the_clusters_settings() {
     let compiled = compiled(&with(&set(BASE), NAMES));
     let cluster = &compiled.config.clusters[&named("a")];
-    assert_eq!(cluster.endpoints.len(), 1, "a name is no endpoint");
+    assert_eq!(
+        cluster.endpoints.len(),
+        1,
+        "a DNS name is not a static endpoint"
+    );
     let service: DnsName = "srv:_http._tcp.shop.internal".parse().unwrap();
     let addresses = [
-        // Written out, so that counts.
+        // The static endpoint with this address wins.
         found(&service, "10.0.0.1:80", 0),
         found(&service, "10.0.0.2:81", 0),
         found(&service, "10.0.0.3:82", 127),
@@ -48,18 +52,21 @@ fn what_a_name_leads_to_is_as_the_cluster_says() {
     let request = ExplainRequest::get("http://shop.test/a").unwrap();
     let health = |_: &_, _: &_| EndpointHealth::default();
     let text = explain(&compiled.config, &request, &health).to_string();
-    assert!(text.contains("  endpoints of api.internal:80\n"), "{text}");
+    assert!(
+        text.contains("  endpoints from api.internal:80\n"),
+        "{text}"
+    );
 }
 
 #[test]
-fn a_name_that_dns_cannot_be_asked_for_is_refused() {
+fn rejects_invalid_dns_names() {
     for (endpoint, expected) in [
         ("api", "host:port"),
         ("'api/x:80'", "host:port"),
         ("'srv:shop.internal'", "srv:_http._tcp.shop.internal"),
         (
             "{address: 'srv:_http._tcp.shop.internal', weight: 2}",
-            "endpoints[0].weight: the records of a service have weights of their own",
+            "endpoints[0].weight: SRV records have their own weights",
         ),
     ] {
         let text = format!("{{kind: Cluster, name: a, endpoints: [{endpoint}]}}");

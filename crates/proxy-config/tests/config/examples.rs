@@ -1,4 +1,4 @@
-//! Every example is accepted as it is, and the schema beside them is the current one.
+//! Every example is valid, and the shipped JSON Schema is up to date.
 
 use std::fs;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ fn every_example_is_accepted_without_a_warning() {
         let text = fs::read_to_string(&path).unwrap();
         let resources = parse_documents(&name, &text)
             .unwrap_or_else(|errors| panic!("{name}: {:#?}", texts(&errors)));
-        // What is exported reads as the same.
+        // The exported YAML parses to the same resource.
         for resource in &resources {
             let again = parse_documents(&name, &resource.to_yaml()).unwrap();
             assert_eq!(&again[0], resource, "{name}");
@@ -86,7 +86,7 @@ fn the_shipped_schema_is_current() {
 }
 
 #[test]
-fn what_is_said_to_who_comes_from_elsewhere_is_accepted() {
+fn the_examples_of_the_migration_guide_are_valid() {
     let page = fs::read_to_string(examples_directory().join("../docs/coming-from.md")).unwrap();
     let blocks: Vec<&str> = page
         .split("\n**Skein**\n\n```yaml\n")
@@ -94,7 +94,7 @@ fn what_is_said_to_who_comes_from_elsewhere_is_accepted() {
         .map(|rest| rest.split("\n```").next().unwrap())
         .collect();
     assert_eq!(blocks.len(), page.matches("\n## ").count());
-    // The listener and the clusters of the first are there for all others.
+    // The other blocks rely on the listener and clusters of the first.
     let base: proxy_config::ConfigSet = parse_documents("1", blocks[0])
         .unwrap()
         .into_iter()

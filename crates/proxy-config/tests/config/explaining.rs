@@ -45,7 +45,7 @@ fn explained(url: &str) -> Explanation {
 }
 
 #[test]
-fn every_step_to_the_route_is_told() {
+fn explains_every_routing_step() {
     let explanation = explained("http://www.SHOP.test/x/../api//cart?q=1");
     assert_eq!(
         (&*explanation.host, &*explanation.path),
@@ -64,7 +64,7 @@ fn every_step_to_the_route_is_told() {
     assert_eq!(
         why,
         [
-            Some("the path is not path /only"),
+            Some("the path does not match path /only"),
             Some("the method is not POST"),
             Some("header x is not y"),
             None
@@ -80,15 +80,15 @@ fn every_step_to_the_route_is_told() {
     for part in [
         "GET /api/cart for host www.shop.test",
         "listener web (http 127.0.0.11:80)",
-        "  clients have 10s for a request's head, 1h between requests, and 5m without progress of a body",
+        "  head timeout 10s, idle timeout 1h, stream idle timeout 5m",
         "routes[1] path_prefix /api, method POST: no, the method is not POST",
         "routes[3] path_prefix /api: matches",
         "timeout 2s",
-        "retry up to 2 times on reset, 5xx, 500ms for each try (the route says so)",
+        "retry up to 2 times on reset, 5xx, per-try timeout 500ms (from the route)",
         "cluster a: 75.0 % of the requests",
-        "10.0.0.2:80 weight 1: unhealthy (unhealthy says n2, n3)",
-        "10.0.0.1:80 weight 1: healthy, starting slowly (40 % of its weight)",
-        "=> routes[3] takes it, to a 3, b 1 (config revision 1)",
+        "10.0.0.2:80 weight 1: unhealthy (reported unhealthy by n2, n3)",
+        "10.0.0.1:80 weight 1: healthy, in slow start (40 % of its weight)",
+        "=> routes[3] matches: forward to a 3, b 1 (config revision 1)",
     ] {
         assert!(text.contains(part), "{text}\nshould have {part}");
     }
@@ -101,7 +101,7 @@ fn every_step_to_the_route_is_told() {
 }
 
 #[test]
-fn the_retries_in_force_are_told_with_who_says_so() {
+fn explains_the_retry_policy_and_its_source() {
     let route = |retry: &str| {
         format!(
             "{{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{{to: a{retry}}}]}}"
@@ -113,25 +113,25 @@ fn the_retries_in_force_are_told_with_who_says_so() {
             "",
             "",
             "retry up to 2 times on connect-failure, reset (built in)\n",
-            r#"{"when":["connect-failure","reset"],"times":2,"per_try_timeout":null,"given_by":"built_in"}"#,
+            r#"{"when":["connect-failure","reset"],"times":2,"per_try_timeout":null,"given_by":"built_in","source":"built_in"}"#,
         ),
         (
             ", retry: {times: 0}",
             "",
-            "no retry (the route says so)\n",
-            r#"{"when":[],"times":0,"per_try_timeout":null,"given_by":"route"}"#,
+            "no retry (from the route)\n",
+            r#"{"when":[],"times":0,"per_try_timeout":null,"given_by":"route","source":"route"}"#,
         ),
         (
             "",
             defaults,
-            "no retry, 1s for each try (Defaults say so)\n",
-            r#"{"when":[],"times":0,"per_try_timeout":"1s","given_by":"defaults"}"#,
+            "no retry, per-try timeout 1s (from Defaults)\n",
+            r#"{"when":[],"times":0,"per_try_timeout":"1s","given_by":"defaults","source":"defaults"}"#,
         ),
         (
             ", retry: {when: [5xx]}",
             defaults,
-            "retry once on 5xx (the route says so)\n",
-            r#"{"when":["5xx"],"times":1,"per_try_timeout":null,"given_by":"route"}"#,
+            "retry once on 5xx (from the route)\n",
+            r#"{"when":["5xx"],"times":1,"per_try_timeout":null,"given_by":"route","source":"route"}"#,
         ),
     ] {
         let config = compiled(&with(&set(BASE), &(route(retry) + defaults)));
@@ -144,24 +144,24 @@ fn the_retries_in_force_are_told_with_who_says_so() {
 }
 
 #[test]
-fn requests_that_go_nowhere_are_explained_too() {
+fn explains_requests_that_match_nothing() {
     for (url, outcome) in [
-        ("http://shop.test/other", "404: none of the routes takes it"),
+        ("http://shop.test/other", "404: no route matches"),
         (
             "http://other.test/",
             "404: no virtual host of this listener serves other.test",
         ),
         (
             "http://shop.test/a%2Fb",
-            "400: the path: it has an escaped slash",
+            "400: invalid path: it has an escaped slash",
         ),
         (
             "http://shop.test/../x",
-            "400: the path: its `..` lead out of the root",
+            "400: invalid path: a `..` segment leads above the root",
         ),
         (
             "http://a@shop.test/",
-            "400: the host: it has a character that no host name has",
+            "400: invalid host: it contains an invalid character",
         ),
         (
             "http://shop.test:81/",
@@ -188,17 +188,18 @@ fn requests_that_go_nowhere_are_explained_too() {
     named.headers = vec![("X".into(), "y".into())];
     let explanation = explain(&config().config, &named, &health);
     assert_eq!(explanation.chosen.unwrap().route, Some(2));
-    // A second value is seen, here as by the proxy.
+    // A repeated header is joined, as in the proxy.
     named.headers.push(("x".into(), "z".into()));
     let explanation = explain(&config().config, &named, &health);
     assert_eq!(explanation.chosen.unwrap().route, Some(3));
 }
 
 #[test]
-fn whatever_a_request_lacks_is_named() {
+fn explains_each_kind_of_mismatch() {
     let assert_mismatch = |condition: &str, why: &str| {
         let host = format!(
-            "{{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{{match: {{{condition}}}, to: a}}]}}"
+            "{{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{{match: \
+             {{{condition}}}, to: a}}]}}"
         );
         let mut request = ExplainRequest::get("http://shop.test/a.B/C?q=1").unwrap();
         request.headers = vec![("x".into(), "blue".into())];
@@ -215,22 +216,22 @@ fn whatever_a_request_lacks_is_named() {
     };
     assert_mismatch(
         "path_template: '/users/{id}'",
-        "the path is not path_template /users/{id}",
+        "the path does not match path_template /users/{id}",
     );
     assert_mismatch(
         "path_regex: '/[0-9]+'",
-        "the path is not path_regex /[0-9]+",
+        "the path does not match path_regex /[0-9]+",
     );
     assert_mismatch("methods: [PUT, POST]", "the method is not PUT or POST");
     assert_mismatch("grpc: a.B", "the content type is not application/grpc");
     assert_mismatch("headers: [{name: y, present: true}]", "header y is missing");
     assert_mismatch(
         "headers: [{name: x, present: true, invert: true}]",
-        "header x is there",
+        "header x is present",
     );
     assert_mismatch(
         "headers: [{name: x, prefix: re}]",
-        "header x does not begin with re",
+        "header x does not start with re",
     );
     assert_mismatch(
         "headers: [{name: x, suffix: ed}]",
@@ -255,7 +256,7 @@ fn whatever_a_request_lacks_is_named() {
 }
 
 #[test]
-fn every_limit_of_time_and_size_is_told() {
+fn explains_every_timeout_and_limit() {
     let more = "{kind: VirtualHost, name: shop, domains: [shop.test], routes: [
         {to: slow, grpc_timeout_max: 9s, max_request_body: 1MiB, max_stream_duration: 7m, idle_timeout: 6m,
          rewrite: {host_from_endpoint: true}}]}
@@ -292,25 +293,27 @@ fn every_limit_of_time_and_size_is_told() {
     )
     .to_string();
     for part in [
-        "what is under way when it closes has 11s",
-        "a call of gRPC chooses its timeout, up to 9s",
-        "at most 7m from head to end",
-        "bodies of at most 1MiB",
+        "drain timeout 11s",
+        "grpc-timeout replaces the timeout, up to 9s",
+        "max stream duration 7m",
+        "max request body 1MiB",
         "idle timeout 6m",
-        "a PING every 8s that is answered within 4s",
-        "probed by GET /up every 3s, 2s for each: 4 failures in a row make it unhealthy, 2 successes healthy",
-        "a request is here whole within 12m; x-forwarded-for is believed over 2 hops",
-        "the own zone bears 140 % of its healthy share",
-        "ejected after 5 answers of 5xx in a row, 3 of 502, 503 or 504 in a row, 80 % of bad answers: for 30s, longer each time, and at most 10 % at a time",
+        "HTTP/2 PING every 8s with timeout 4s",
+        "health check: GET /up every 3s, timeout 2s, unhealthy after 4 failures, healthy after 2 \
+         successes",
+        "request timeout 12m; 2 trusted x-forwarded-for hops",
+        "overprovisioning factor 140 % for the local zone",
+        "outlier ejection after 5 consecutive 5xx responses, 3 consecutive gateway failures, 80 \
+         % failures; base ejection time 30s, at most 10 % ejected",
         "PANIC: too few endpoints are healthy, so all are used",
-        "or as its endpoint is called",
+        "or the endpoint's hostname",
     ] {
         assert!(text.contains(part), "{text}\nshould have {part}");
     }
 }
 
 #[test]
-fn connections_are_known_by_where_they_come_from() {
+fn connections_are_hashed_by_source_address() {
     let more = "{kind: Listener, name: sticky, bind: ':9001', protocol: tcp, to: sticky}
 ---
 {kind: Cluster, name: sticky, endpoints: ['10.0.0.2:80'], balance: maglev}";
@@ -326,7 +329,7 @@ fn connections_are_known_by_where_they_come_from() {
 }
 
 #[test]
-fn the_scheme_is_what_a_proxy_in_front_says_where_that_is_believed() {
+fn the_scheme_comes_from_a_trusted_proxy() {
     for (hops, scheme) in [(0, "http"), (1, "https")] {
         let more = format!(
             "{{kind: Listener, name: web, bind: ':80', protocol: http, trusted_hops: {hops}}}\n---\n\
@@ -343,34 +346,34 @@ fn the_scheme_is_what_a_proxy_in_front_says_where_that_is_believed() {
     }
 }
 
-/// A virtual host that answers by itself.
+/// A virtual host with local replies.
 const LOCAL_REPLIES: &str = "{kind: VirtualHost, name: shop, domains: [shop.test], routes: [
   {match: {path_prefix: /old}, redirect: {scheme: https, path_prefix: /new}},
   {match: {path: /health}, respond: {status: 200, body: fine}},
   {match: {path_prefix: /in}, to: a, rewrite: {path_prefix: /, host: inner}}]";
 
 #[test]
-fn what_a_route_does_itself_is_explained_and_drawn() {
+fn local_replies_are_explained_and_graphed() {
     let config = compiled(&with(&set(BASE), &format!("{LOCAL_REPLIES}}}"))).config;
     for (path, end) in [
         (
             "/old/x?y",
-            "routes[0] path_prefix /old: matches\n=> routes[0] takes it, redirect 301 to \
+            "routes[0] path_prefix /old: matches\n=> routes[0] matches: redirect 301 to \
              https://shop.test/new/x?y (config revision 1)\n",
         ),
         (
             "/in/x?y",
-            "=> routes[2] takes it, to a, as /x for host inner (config revision 1)\n",
+            "=> routes[2] matches: forward to a, as /x for host inner (config revision 1)\n",
         ),
         (
             "/health",
-            "=> routes[1] takes it, respond 200 (config revision 1)\n",
+            "=> routes[1] matches: respond 200 (config revision 1)\n",
         ),
     ] {
         let request = ExplainRequest::get(&format!("http://shop.test{path}")).unwrap();
         let explanation = explain(&config, &request, &health);
         assert!(explanation.to_string().ends_with(end), "{explanation}");
-        let sent = explanation.outcome.contains(", to a");
+        let sent = explanation.outcome.contains("forward to a");
         assert_eq!(explanation.chosen.unwrap().targets.is_empty(), !sent);
     }
     let graph = graph(&config);
@@ -380,7 +383,7 @@ fn what_a_route_does_itself_is_explained_and_drawn() {
 }
 
 #[test]
-fn expectations_see_what_a_route_does_itself() {
+fn expectations_cover_local_replies() {
     let errors = |expect: &str| {
         let set = with(
             &set(BASE),
@@ -400,16 +403,16 @@ fn expectations_see_what_a_route_does_itself() {
     for (bad, part) in [
         (
             "{get: /health, status: 404}",
-            "should go to status 404, but routes[1] takes it, respond 200",
+            "should go to status 404, but routes[1] matches: respond 200",
         ),
         (
             "{get: /old, redirect: 'http://shop.test/new'}",
-            "should go to http://shop.test/new, but routes[0] takes it, redirect 301 to \
+            "should go to http://shop.test/new, but routes[0] matches: redirect 301 to \
              https://shop.test/new;",
         ),
         (
             "{get: /old, to: a}",
-            "should go to a, but routes[0] takes it, redirect 301",
+            "should go to a, but routes[0] matches: redirect 301",
         ),
     ] {
         assert!(errors(bad)[0].contains(part), "{:?}", errors(bad));
@@ -516,7 +519,7 @@ fn the_schema_knows_every_field_of_every_kind() {
 }
 
 #[test]
-fn changes_of_headers_are_told_in_the_order_in_which_they_are_made() {
+fn header_mutations_are_listed_in_order() {
     let set = with(
         &set(BASE),
         "{kind: Listener, name: web, bind: ':80', protocol: http,
@@ -555,7 +558,7 @@ fn changes_of_headers_are_told_in_the_order_in_which_they_are_made() {
 }
 
 #[test]
-fn https_is_asked_of_a_listener_with_tls() {
+fn https_selects_the_tls_listener() {
     let tls = "{kind: Listener, name: safe, bind: ':443', protocol: http, tls: {certificates: [
         {certificate_chain: /a, private_key: /b}]}}
 ---
@@ -572,23 +575,23 @@ fn https_is_asked_of_a_listener_with_tls() {
 }
 
 #[test]
-fn a_request_that_its_listener_cannot_read_is_not_followed() {
+fn a_scheme_mismatch_closes_the_connection() {
     let tls = "{kind: Listener, name: safe, bind: ':8443', protocol: http,
         tls: {certificates: [{certificate_chain: /c.pem, private_key: /k.pem}], strict_sni: true}}";
     let config = compiled(&with(&set(BASE), tls)).config;
     let explain_url = |url| explain(&config, &ExplainRequest::get(url).unwrap(), &health);
     let outcome = explain_url("https://a.test:80/").outcome;
-    assert!(outcome.contains("speaks no TLS"), "{outcome}");
+    assert!(outcome.contains("does not use TLS"), "{outcome}");
     let outcome = explain_url("http://a.test:8443/").outcome;
-    assert!(outcome.contains("TLS only"), "{outcome}");
+    assert!(outcome.contains("requires TLS"), "{outcome}");
     let text = explain_url("https://a.test:8443/").to_string();
-    assert!(text.contains("a name that none of them has is turned away"));
+    assert!(text.contains("server names without a certificate are rejected"));
     assert!(!text.contains("=> closed"), "{text}");
     assert!(!explain_url("a.test:8443/").outcome.starts_with("closed"));
 }
 
 #[test]
-fn the_outcome_says_so_where_no_endpoint_can_be_used() {
+fn the_outcome_reports_clusters_without_usable_endpoints() {
     let unhealthy = |_: &Cluster, _: &Endpoint| EndpointHealth {
         verdict: Verdict::Unhealthy,
         ..EndpointHealth::default()
@@ -602,15 +605,18 @@ fn the_outcome_says_so_where_no_endpoint_can_be_used() {
     let outcome_of = |url| explain(&config, &ExplainRequest::get(url).unwrap(), &unhealthy).outcome;
     let outcome = outcome_of("http://shop.test/only");
     assert!(
-        outcome.ends_with("; 503: no endpoint of a can be used"),
+        outcome.ends_with("; 503: cluster a has no usable endpoint"),
         "{outcome}"
     );
     let outcome = outcome_of("tcp://a:9000");
     assert!(
-        outcome.ends_with("; closed: no endpoint of a can be used"),
+        outcome.ends_with("; closed: cluster a has no usable endpoint"),
         "{outcome}"
     );
-    assert_eq!(outcome_of("http://shop.test/"), "routes[1] takes it, to b");
+    assert_eq!(
+        outcome_of("http://shop.test/"),
+        "routes[1] matches: forward to b"
+    );
     let healthy = explain(
         &config,
         &ExplainRequest::get("tcp://a:9000").unwrap(),
@@ -620,8 +626,53 @@ fn the_outcome_says_so_where_no_endpoint_can_be_used() {
 }
 
 #[test]
-fn the_time_of_a_connection_is_told_as_one_of_silence() {
+fn a_tcp_timeout_is_shown_as_an_idle_timeout() {
     let text = explained("tcp://a:9000").to_string();
     assert!(text.contains("\nidle timeout 1h\n"), "{text}");
     assert!(!text.contains("\ntimeout"), "{text}");
+}
+
+#[test]
+fn renamed_json_fields_are_written_under_both_names_and_read_from_the_old_one() {
+    let ejected = |_: &Cluster, _: &Endpoint| EndpointHealth {
+        ejected: Some(proxy_config::ExplainedEjection {
+            reason: "consecutive_5xx".to_owned(),
+            remaining: "25s".parse().unwrap(),
+        }),
+        slow_start_percent: Some(40),
+        connect_backoff: "1s".parse().ok(),
+        ..EndpointHealth::default()
+    };
+    let request = ExplainRequest::get("http://shop.test/api").unwrap();
+    let mut explanation = explain(&config().config, &request, &ejected);
+    explanation.omitted_routes = 7;
+    let target = &mut explanation.chosen.as_mut().unwrap().targets[0];
+    target.panic_mode = true;
+    target.endpoints[0].outside_subset = true;
+    let mut json = serde_json::to_value(&explanation).unwrap();
+    let endpoint = "/chosen/targets/0/endpoints/0";
+    let (health, ejected) = (
+        format!("{endpoint}/health"),
+        format!("{endpoint}/health/ejected"),
+    );
+    for (parent, name, old_name) in [
+        ("", "omitted_routes", "untold"),
+        ("/chosen/retry", "source", "given_by"),
+        ("/chosen/targets/0", "total_weight", "of"),
+        ("/chosen/targets/0", "panic_mode", "panics"),
+        (endpoint, "outside_subset", "left_out"),
+        (&health, "slow_start_percent", "starting"),
+        (&health, "connect_backoff", "passed_by"),
+        (&ejected, "reason", "why"),
+        (&ejected, "remaining", "left"),
+    ] {
+        let fields = json.pointer_mut(parent).unwrap().as_object_mut().unwrap();
+        let value = fields.remove(name).expect(name);
+        assert_eq!(value, fields[old_name], "{name}");
+    }
+    // What remains is what a 0.1 node sends.
+    assert_eq!(
+        serde_json::from_value::<Explanation>(json).unwrap(),
+        explanation
+    );
 }

@@ -1,10 +1,10 @@
-//! Changes of headers as config writes them.
+//! Header mutations.
 
 use proxy_config::parse_documents;
 
 use crate::texts;
 
-/// The faults of a route with these fields.
+/// The diagnostics of a route with these fields.
 fn errors(fields: &str) -> Vec<String> {
     let text =
         format!("{{kind: VirtualHost, name: h, domains: [a], routes: [{{to: a, {fields}}}]}}");
@@ -15,23 +15,23 @@ fn errors(fields: &str) -> Vec<String> {
 }
 
 #[test]
-fn headers_that_are_not_the_config_s_to_change_are_refused() {
+fn validates_header_mutations() {
     for (edits, part) in [
         (
             "request: {set: {Host: a}}",
-            "headers.request.set.host: the host is no header to change here; use `rewrite: { host",
+            "headers.request.set.host: the host cannot be changed here; use `rewrite: { host",
         ),
         (
             "request: {remove: [X-Forwarded-For]}",
-            "headers.request.remove[0]: `x-forwarded-for` is written by Skein itself; leave it out",
+            "headers.request.remove[0]: `x-forwarded-for` is managed by Skein; remove it",
         ),
         (
             "response: {add: {transfer-encoding: chunked}}",
-            "headers.response.add.transfer-encoding: `transfer-encoding` is written by Skein itself",
+            "headers.response.add.transfer-encoding: `transfer-encoding` is managed by Skein",
         ),
         (
             "response: {add_if_absent: {Connection: close}}",
-            "headers.response.add_if_absent.connection: `connection` is written by Skein",
+            "headers.response.add_if_absent.connection: `connection` is managed by Skein",
         ),
         (
             "request: {set: {':path': /a}}",
@@ -39,7 +39,7 @@ fn headers_that_are_not_the_config_s_to_change_are_refused() {
         ),
         (
             "request: {set: {x: \"a\\r\\nb: c\"}}",
-            "headers.request.set.x: \"a\\r\\nb: c\" is not the value of a header",
+            "headers.request.set.x: \"a\\r\\nb: c\" is not a valid header value",
         ),
         (
             "request: {set: {x: '%PROTOCOLS%'}}",
@@ -47,15 +47,15 @@ fn headers_that_are_not_the_config_s_to_change_are_refused() {
         ),
         (
             "request: {add: {x: 'at %UPSTREAM_HOST%'}}",
-            "headers.request.add.x: `%UPSTREAM_HOST%` is known with the answer only; use it in",
+            "headers.request.add.x: `%UPSTREAM_HOST%` is only available in responses; use it in",
         ),
         (
             "request: {add: {x: '%DOWNSTREAM_PEER_SUBJECT%'}}",
-            "headers.request.add.x: `add` keeps what the client says there",
+            "headers.request.add.x: `add` keeps the client's own value",
         ),
         (
             "request: {add_if_absent: {x: 'a %DOWNSTREAM_PEER_URI_SAN%'}}",
-            "headers.request.add_if_absent.x: `add_if_absent` keeps what the client says there",
+            "headers.request.add_if_absent.x: `add_if_absent` keeps the client's own value",
         ),
         (
             "request: {remove: [x, X]}",
@@ -76,20 +76,20 @@ fn headers_that_are_not_the_config_s_to_change_are_refused() {
     let many: String = (0..65).map(|at| format!("x-{at}, ")).collect();
     let found = errors(&format!("headers: {{response: {{remove: [{many}]}}}}"));
     assert!(
-        found[0].contains("there are 65 changes, more than 64"),
+        found[0].contains("65 mutations, more than the limit of 64"),
         "{found:?}"
     );
     let tcp = "{kind: Listener, name: l, bind: ':1', protocol: tcp, to: a, \
                headers: {request: {remove: [x]}}}";
     let found = texts(&parse_documents("in.yaml", tcp).unwrap_err());
     assert!(
-        found[0].contains("headers: a tcp listener sees no headers"),
+        found[0].contains("headers: applies only to http listeners"),
         "{found:?}"
     );
 }
 
 #[test]
-fn changes_are_kept_as_they_are_written() {
+fn header_mutations_survive_a_round_trip() {
     let text = "{kind: Cluster, name: a, endpoints: ['10.0.0.1:80'], headers: {request: {}, \
                 response: {set: {X-B: '50%%', X-A: '%START_TIME%'}, remove: [Server]}}}";
     let resource = parse_documents("in.yaml", text).unwrap().remove(0);

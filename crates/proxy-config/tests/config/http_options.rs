@@ -1,4 +1,4 @@
-//! Settings for how HTTP messages pass, and fields that only stored config may still have.
+//! Upstream HTTP options, and fields that only stored config may still have.
 
 use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_value, validate_config};
 
@@ -23,7 +23,7 @@ fn an_ignored_field_is_reported_but_stored_config_with_it_still_applies() {
             {"redirect":{"path":"/a"},"headers":{"request":{"remove":["x"]},"response":{"remove":["y"]}}}]"#,
     );
     let old = stored.resources().next().unwrap();
-    let remedy = "nothing is sent upstream; leave it out, or give `to`";
+    let remedy = "applies only to routes that forward; remove it, or set `to`";
     assert_eq!(
         texts(&old.ignored_fields()),
         [
@@ -59,7 +59,7 @@ fn an_expected_redirect_holds_in_either_spelling_of_its_path() {
 }
 
 #[test]
-fn options_that_cannot_work_are_refused() {
+fn rejects_invalid_http_options() {
     for (fields, path) in [
         ("max_response_head_size: 2MiB", "max_response_head_size"),
         ("max_response_headers: 0", "max_response_headers"),

@@ -1,4 +1,4 @@
-//! What admission refuses, and in which words.
+//! Validation across resources, and its diagnostics.
 
 use proxy_config::{Change, ConfigSet, Kind, RESOURCES_MAX, ResourceId, validate_config};
 
@@ -8,8 +8,8 @@ fn rejections(set: &ConfigSet) -> Vec<String> {
     texts(&validate_config(set).expect_err("the set is inconsistent"))
 }
 
-/// Whether `change`, made to the base, is refused with each of `parts`, also by an incremental
-/// check.
+/// Asserts that applying `change` to the base is rejected with each of `parts`, by both the full
+/// and the incremental check.
 fn assert_rejected(change: &str, parts: &[&str]) {
     let base = set(BASE);
     let next = with(&base, change);
@@ -29,7 +29,7 @@ fn assert_rejected(change: &str, parts: &[&str]) {
 }
 
 #[test]
-fn dangling_references_are_refused_with_the_nearest_name() {
+fn dangling_references_are_rejected_with_a_suggestion() {
     assert_rejected(
         "{kind: VirtualHost, name: h, domains: [h], listeners: [wbe, raw], routes: [{to: shopp}, {to: {b: 1, c/d: 1}}]}
 ---
@@ -37,8 +37,9 @@ fn dangling_references_are_refused_with_the_nearest_name() {
 ---
 {kind: Listener, name: raw, bind: ':1', protocol: tcp, to: nobody}",
         &[
-            "VirtualHost/h: routes[0].to: there is no Cluster `shopp`; did you mean `shop`? (in.yaml:1:1)",
-            "VirtualHost/h: routes[1].to: there is no Cluster `c/d`; add a Cluster of this name",
+            "VirtualHost/h: routes[0].to: there is no Cluster `shopp`; did you mean `shop`? \
+             (in.yaml:1:1)",
+            "VirtualHost/h: routes[1].to: there is no Cluster `c/d`; add a Cluster with this name",
             "VirtualHost/h: listeners[0]: there is no Listener `wbe`; did you mean `web`?",
             "VirtualHost/h: listeners[1]: Listener/raw is not an http listener",
             "Listener/raw: to: there is no Cluster `nobody`",
@@ -47,7 +48,7 @@ fn dangling_references_are_refused_with_the_nearest_name() {
 }
 
 #[test]
-fn what_is_in_use_cannot_be_deleted() {
+fn a_referenced_resource_cannot_be_deleted() {
     let base = set(BASE);
     let checked = validate_config(&base).unwrap();
     let found = checked
@@ -68,7 +69,7 @@ fn what_is_in_use_cannot_be_deleted() {
     assert!(
         texts(&found)[0].starts_with("VirtualHost/h: listeners[0]: there is no Listener `web`")
     );
-    // With its last user it goes.
+    // It can be deleted together with its last referrer.
     let both = without(
         &without(&base, Kind::Cluster, "b"),
         Kind::VirtualHost,
@@ -81,9 +82,9 @@ fn what_is_in_use_cannot_be_deleted() {
 fn a_domain_is_served_once_per_listener() {
     assert_rejected(
         "{kind: VirtualHost, name: other, domains: [x.test, SHOP.test], routes: [{to: a}]}",
-        &["serves `shop.test` on the same listener already; remove it from one of them"],
+        &["already serves `shop.test` on the same listener; remove it from one of them"],
     );
-    // On listeners or nodes that never meet, it may be.
+    // A domain may repeat on disjoint listeners or nodes.
     let base = set(BASE);
     let apart = with(
         &base,
@@ -106,7 +107,7 @@ fn a_domain_is_served_once_per_listener() {
 }
 
 #[test]
-fn ports_conflict_where_nodes_may_meet() {
+fn ports_conflict_where_node_selectors_may_overlap() {
     for (bind, nodes, conflicts) in [
         (":80", "", true),
         ("0.0.0.0:80", "", true),
@@ -139,7 +140,7 @@ fn ports_conflict_where_nodes_may_meet() {
     for text in apart {
         assert!(validate_config(&with(&set(BASE), &text)).is_ok(), "{text}");
     }
-    // A label and a name: nobody can say whether they meet.
+    // A label selector and a name selector may overlap.
     let found = rejections(&with(
         &set(BASE),
         &(listener("one", ":90", "{zone: a}") + &listener("two", ":90", "[n2]")),
@@ -151,7 +152,7 @@ fn ports_conflict_where_nodes_may_meet() {
 }
 
 #[test]
-fn what_is_used_must_be_on_the_same_nodes() {
+fn a_referenced_resource_must_be_on_the_same_nodes() {
     assert_rejected(
         "{kind: Cluster, name: c, nodes: [n1], endpoints: [10.0.0.1:80]}
 ---
@@ -165,15 +166,16 @@ fn what_is_used_must_be_on_the_same_nodes() {
 ---
 {kind: VirtualHost, name: j, nodes: [n1], listeners: [far], domains: [j], routes: [{to: a}]}",
         &[
-            "VirtualHost/h: routes[0].to: Cluster/c is not on every node where this is",
-            "Listener/raw: to: Cluster/c is not on every node where this is",
-            "VirtualHost/j: listeners[0]: Listener/far is on none of the nodes where this is",
+            "VirtualHost/h: routes[0].to: Cluster/c is not on every node that this resource is on",
+            "Listener/raw: to: Cluster/c is not on every node that this resource is on",
+            "VirtualHost/j: listeners[0]: Listener/far is on none of the nodes that this \
+             resource is on",
         ],
     );
 }
 
 #[test]
-fn failing_expectations_are_refused_with_what_happens_instead() {
+fn failing_expectations_report_the_actual_route() {
     assert_rejected(
         "kind: VirtualHost
 name: h
@@ -191,9 +193,10 @@ expect:
 - {get: /api, status: 404}
 - {get: /, headers: {x: y}, to: a}",
         &[
-            "VirtualHost/h: expect[5]: GET /apis should go to a, but no route takes it; correct",
-            "VirtualHost/h: expect[6]: GET /api should go to status 404, but routes[0] takes it, to a 1, b 1",
-            "VirtualHost/h: expect[7]: GET / should go to a, but routes[1] takes it, to b",
+            "VirtualHost/h: expect[5]: GET /apis should go to a, but no route matches; fix",
+            "VirtualHost/h: expect[6]: GET /api should go to status 404, but routes[0] matches: \
+             forward to a 1, b 1",
+            "VirtualHost/h: expect[7]: GET / should go to a, but routes[1] matches: forward to b",
         ],
     );
 }
@@ -202,12 +205,14 @@ expect:
 fn expectations_guard_later_changes() {
     let base = with(
         &set(BASE),
-        "{kind: VirtualHost, name: shop, domains: [shop.test], expect: [{get: /a, to: a}], routes: [{match: {path_prefix: /a}, to: a}, {to: b}]}",
+        "{kind: VirtualHost, name: shop, domains: [shop.test], expect: [{get: /a, to: a}], \
+         routes: [{match: {path_prefix: /a}, to: a}, {to: b}]}",
     );
     let checked = validate_config(&base).unwrap();
     let broken = with(
         &base,
-        "{kind: VirtualHost, name: shop, domains: [shop.test], expect: [{get: /a, to: a}], routes: [{to: b}]}",
+        "{kind: VirtualHost, name: shop, domains: [shop.test], expect: [{get: /a, to: a}], \
+         routes: [{to: b}]}",
     );
     assert!(checked.next(&broken).is_err());
 }
@@ -216,27 +221,29 @@ fn expectations_guard_later_changes() {
 fn a_route_that_can_never_match_is_reported_but_accepted() {
     let invalid = with(
         &set(BASE),
-        "{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{to: b}, {match: {path: /a}, to: a}]}",
+        "{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{to: b}, {match: {path: \
+         /a}, to: a}]}",
     );
     let checked = validate_config(&invalid).unwrap();
     let warnings = texts(&checked.warnings());
     assert_eq!(warnings.len(), 1);
     assert!(
-        warnings[0]
-            .starts_with("VirtualHost/shop: routes[1]: this route can never match, for routes[0]")
+        warnings[0].starts_with(
+            "VirtualHost/shop: routes[1]: this route can never match, because routes[0]"
+        )
     );
     let fixed = checked.next(&set(BASE)).unwrap();
     assert!(fixed.warnings().is_empty());
 }
 
 #[test]
-fn several_changes_in_one_step_are_judged_by_their_end() {
+fn the_changes_of_one_step_are_validated_together() {
     let base = with(
         &set(BASE),
         "{kind: VirtualHost, name: blog, domains: [blog.test], routes: [{to: a}]}",
     );
     let checked = validate_config(&base).unwrap();
-    // Two virtual hosts swap domains, and a cluster goes along with its last use.
+    // Two virtual hosts swap domains, and a cluster is deleted with its last reference.
     let swapped = with(
         &base,
         "{kind: VirtualHost, name: blog, domains: [shop.test], routes: [{to: b}]}
@@ -248,7 +255,7 @@ fn several_changes_in_one_step_are_judged_by_their_end() {
 }
 
 #[test]
-fn unreadable_values_and_keys_are_faults() {
+fn invalid_keys_and_values_are_reported() {
     let mut base = set(BASE);
     let change = |key, value| Change {
         key,
@@ -268,8 +275,8 @@ fn unreadable_values_and_keys_are_faults() {
     assert_eq!(found.len(), 4, "{found:?}");
     for part in [
         "Cluster/c: this is not valid JSON",
-        "says that it is Cluster/e",
-        "/Teapot/t: this is not the key",
+        "defines Cluster/e",
+        "/Teapot/t: not a valid resource key",
     ] {
         assert!(
             found.iter().any(|error| error.contains(part)),
@@ -291,7 +298,7 @@ fn unreadable_values_and_keys_are_faults() {
 }
 
 #[test]
-fn too_many_resources_are_refused() {
+fn rejects_too_many_resources() {
     let mut many = set(BASE);
     let key = |index: usize| format!("/skein/config/default/X/{index}");
     for index in 0..=RESOURCES_MAX {
@@ -310,7 +317,7 @@ fn too_many_resources_are_refused() {
 }
 
 #[test]
-fn a_node_keeps_the_previous_version_of_what_is_refused_and_applies_the_rest() {
+fn a_node_keeps_the_previous_version_of_rejected_resources() {
     let first = compiled(&set(BASE));
     assert!(first.rejected.is_empty());
     let bad = with(
@@ -337,9 +344,9 @@ fn a_node_keeps_the_previous_version_of_what_is_refused_and_applies_the_rest() {
     assert_eq!(routed(&next, "new.test", "/"), None);
     let a = &next.config.clusters[&named("a")];
     assert_eq!(a.endpoints[0].address.to_string(), "10.0.0.9:80");
-    // What is kept as last-known-good starts a node again without a fault.
+    // The last known good config compiles without errors.
     assert!(compiled(next.applied()).rejected.is_empty());
-    // Once the fault is mended, all of it applies.
+    // Once the error is fixed, everything applies.
     let fixed = with(
         &bad,
         "{kind: Cluster, name: nobody, endpoints: [10.0.0.3:80]}",
@@ -356,7 +363,7 @@ fn a_node_keeps_the_previous_version_of_what_is_refused_and_applies_the_rest() {
 }
 
 #[test]
-fn a_node_that_starts_with_something_unreadable_serves_the_rest() {
+fn a_node_that_starts_with_an_invalid_resource_serves_the_rest() {
     let mut bad = set(BASE);
     bad.apply([Change {
         key: b"/skein/config/default/Cluster/a",
@@ -382,7 +389,7 @@ fn a_node_that_starts_with_something_unreadable_serves_the_rest() {
 }
 
 #[test]
-fn a_set_of_stored_pairs_knows_who_wrote_what() {
+fn a_stored_set_keeps_mod_revisions() {
     let base = set(BASE);
     let pairs: Vec<_> = base
         .resources()
@@ -411,7 +418,7 @@ fn a_set_of_stored_pairs_knows_who_wrote_what() {
 }
 
 #[test]
-fn domains_with_different_ports_are_not_in_each_other_s_way() {
+fn domains_with_different_ports_do_not_conflict() {
     let other = |domain: &str| {
         let host = format!(
             "{{kind: VirtualHost, name: other, domains: ['{domain}'], routes: [{{to: a}}],
@@ -427,7 +434,7 @@ fn domains_with_different_ports_are_not_in_each_other_s_way() {
                   expect: [{get: /, host: 'o:82', to: a}]}";
     let errors = texts(&proxy_config::parse_documents("in", wrong).unwrap_err());
     assert!(
-        errors[0].contains("`o:82` is none of the domains"),
+        errors[0].contains("`o:82` matches none of the domains"),
         "{errors:?}"
     );
     let explained = |url: &str| {

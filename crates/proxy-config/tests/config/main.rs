@@ -1,6 +1,6 @@
 //! The pipeline from text to what a node runs, through the public interface.
 
-// All of this crate is tests; clippy knows that of functions marked so only.
+// Clippy exempts only `#[test]` functions, not their helpers.
 #![allow(clippy::unwrap_used)]
 
 mod balancing;
@@ -22,6 +22,7 @@ mod subsets;
 mod tls;
 mod udp;
 mod upgrades;
+mod versions;
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ fn set(text: &str) -> ConfigSet {
         .collect()
 }
 
-/// `set` with the documents of `text` written over it.
+/// `set` with the documents of `text` applied.
 fn with(set: &ConfigSet, text: &str) -> ConfigSet {
     let mut set = set.clone();
     for resource in parse_documents("in.yaml", text).unwrap() {
@@ -82,7 +83,7 @@ fn compiled(set: &ConfigSet) -> Compiled {
     compile(set, &node("n1", &[]), None, model::ConfigRevision(1))
 }
 
-/// The cluster that gets all of a request.
+/// The first target cluster of a request's route.
 fn routed(compiled: &Compiled, host: &str, path: &str) -> Option<String> {
     let listener = compiled
         .config

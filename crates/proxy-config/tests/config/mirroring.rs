@@ -1,4 +1,4 @@
-//! Mirrors as config writes them, and as `explain` and `graph` tell them.
+//! Request mirroring.
 
 use proxy_config::{
     EndpointHealth, ExplainRequest, explain, graph, parse_documents, validate_config,
@@ -11,11 +11,11 @@ fn host(fields: &str) -> String {
 }
 
 #[test]
-fn faults_of_a_mirror_are_told_at_their_place() {
+fn validates_mirrors() {
     for (fields, part) in [
         (
             "redirect: {path: /x}, mirror: [{to: a}]",
-            "mirror: nothing is sent upstream; leave it out, or give `to`",
+            "mirror: applies only to routes that forward; remove it, or set `to`",
         ),
         (
             "to: a, mirror: [{to: b}, {to: b, percent: 1}]",
@@ -23,11 +23,11 @@ fn faults_of_a_mirror_are_told_at_their_place() {
         ),
         (
             "to: a, mirror: [{to: b, percent: 100.5}]",
-            "mirror[0].percent: `100.5` is not a share in percent; give 0 to 100",
+            "mirror[0].percent: `100.5` is not a percentage; set 0 to 100",
         ),
         (
             "to: a, mirror: [{to: b, percent: nan}]",
-            "mirror[0].percent: `NaN` is not a share in percent",
+            "mirror[0].percent: `NaN` is not a percentage",
         ),
         (
             "to: a, mirror: [{to: b, percent: a}]",
@@ -35,7 +35,7 @@ fn faults_of_a_mirror_are_told_at_their_place() {
         ),
         (
             "to: a, mirror: [{to: b}, {to: c}, {to: d}, {to: e}, {to: f}]",
-            "mirror: there are more than 4; leave some out",
+            "mirror: more than 4 entries; remove some",
         ),
     ] {
         let errors = texts(&parse_documents("in", &host(fields)).unwrap_err());
@@ -50,7 +50,7 @@ fn faults_of_a_mirror_are_told_at_their_place() {
     let expected =
         "VirtualHost/shop: routes[0].mirror[0].to: there is no Cluster `aa`; did you mean";
     assert!(errors[0].contains(expected), "{errors:?}");
-    // A cluster that only copies go to is in use.
+    // A mirror counts as a reference to its cluster.
     let used = validate_config(&with(&set(BASE), &host("to: a, mirror: [{to: b}]"))).unwrap();
     let without = without(used.resources(), proxy_config::Kind::Cluster, "b");
     let errors = texts(&used.next(&without).unwrap_err());
@@ -61,7 +61,7 @@ fn faults_of_a_mirror_are_told_at_their_place() {
 }
 
 #[test]
-fn mirrors_are_told_with_their_shares() {
+fn mirrors_are_explained_and_graphed() {
     let text = host("to: a, mirror: [{to: b, percent: 0.5, keep_host: true}, {to: c}]")
         + "\n---\n{kind: Cluster, name: c, endpoints: [10.0.0.3:80]}";
     let config = compiled(&with(&set(BASE), &text)).config;

@@ -1,4 +1,4 @@
-//! Outlier detection: as written, compiled and explained.
+//! Outlier detection.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn outlier(text: &str) -> Option<OutlierDetection> {
 }
 
 #[test]
-fn it_is_off_unless_the_block_is_there_and_then_it_is_envoys() {
+fn outlier_detection_is_opt_in_with_envoys_defaults() {
     assert_eq!(outlier(""), None);
     let envoys = OutlierDetection {
         consecutive_5xx: 5,
@@ -53,7 +53,7 @@ fn it_is_off_unless_the_block_is_there_and_then_it_is_envoys() {
             request_volume: 50,
         }),
         base_ejection_time: Duration::from_secs(600),
-        // The longest is not shorter than the first.
+        // The default maximum is raised to the base time.
         max_ejection_time: Duration::from_secs(600),
         max_ejection_percent: 50,
         ..envoys
@@ -62,43 +62,44 @@ fn it_is_off_unless_the_block_is_there_and_then_it_is_envoys() {
 }
 
 #[test]
-fn faults_are_told_at_their_place() {
+fn validates_outlier_detection() {
     for (fields, part) in [
         (
             "consecutive_local_origin_failure: 3",
-            "outlier.consecutive_local_origin_failure: local failures are not told apart; add",
+            "outlier.consecutive_local_origin_failure: local failures are not counted \
+             separately; add",
         ),
         (
             "success_rate: false, success_rate_stdev_factor: 1000",
-            "outlier.success_rate: it is off, but its numbers are given",
+            "outlier.success_rate: disabled, but its parameters are set",
         ),
         (
             "failure_percentage_request_volume: 9",
-            "outlier.failure_percentage_threshold: it is left out",
+            "outlier.failure_percentage_threshold: required by the other",
         ),
         (
             "failure_percentage_threshold: 101",
-            "outlier.failure_percentage_threshold: out of bounds",
+            "outlier.failure_percentage_threshold: out of range",
         ),
         (
             "success_rate_minimum_hosts: 0",
-            "outlier.success_rate_minimum_hosts: it is 0",
+            "outlier.success_rate_minimum_hosts: value is 0",
         ),
         (
             "interval: 1ms",
-            "outlier.interval: too often; give at least 10ms",
+            "outlier.interval: interval is too short; set at least 10ms",
         ),
         (
             "base_ejection_time: 0s",
-            "outlier.base_ejection_time: no time at all",
+            "outlier.base_ejection_time: duration is zero",
         ),
         (
             "base_ejection_time: 2s, max_ejection_time: 1s",
-            "outlier.max_ejection_time: it is shorter than `base_ejection_time`",
+            "outlier.max_ejection_time: shorter than `base_ejection_time`",
         ),
         (
             "max_ejection_percent: 101",
-            "outlier.max_ejection_percent: it is more than 100 percent",
+            "outlier.max_ejection_percent: out of range; set 0 to 100",
         ),
         (
             "enforcing_success_rate: 5",
@@ -108,7 +109,7 @@ fn faults_are_told_at_their_place() {
         let text = format!(
             "{{kind: Cluster, name: a, endpoints: ['10.0.0.1:80'], outlier: {{{fields}}}}}"
         );
-        let errors = parse_documents("in.yaml", &text).expect_err("the text is faulty");
+        let errors = parse_documents("in.yaml", &text).expect_err("the input is invalid");
         let found = texts(&errors);
         assert!(
             found.len() == 1 && found[0].contains(part),
@@ -118,7 +119,7 @@ fn faults_are_told_at_their_place() {
 }
 
 #[test]
-fn explain_tells_who_is_ejected_and_for_how_long() {
+fn explain_shows_ejections() {
     let compiled = compiled(&set(BASE));
     let request = ExplainRequest::get("http://shop.test/").unwrap();
     let health = EndpointHealth {

@@ -1,4 +1,4 @@
-//! Listeners that pass TLS on: what is refused, and where connections are said to go.
+//! TLS passthrough listeners.
 
 use proxy_config::compiled::{ClientHelloInfo, Protocol};
 use proxy_config::{
@@ -18,34 +18,40 @@ fn listener(rest: &str) -> String {
 }
 
 #[test]
-fn what_cannot_be_meant_is_refused_where_it_stands() {
+fn validates_passthrough_listeners() {
     let pair = "certificates: [{certificate_chain: /a, private_key: /b}]";
     for (text, expected) in [
-        (listener(""), "routes: nothing goes anywhere; give `routes`"),
+        (
+            listener(""),
+            "routes: the listener has no target; add `routes`",
+        ),
         (
             listener(&format!("to: a, tls: {{{pair}}}")),
-            "tls: TLS that is passed on is not ended here",
+            "tls: a tls_passthrough listener does not terminate TLS",
         ),
         (
             listener("to: a, headers: {request: {remove: [x]}}"),
-            "headers: a tls_passthrough listener sees no headers",
+            "headers: applies only to http listeners",
         ),
         (
             listener("routes: [{match: {}, to: a}]"),
-            "routes[0].match: it matches everything",
+            "routes[0].match: matches every connection",
         ),
-        (listener("routes: [{to: a}]"), "routes[0]: `match` is missing"),
+        (
+            listener("routes: [{to: a}]"),
+            "routes[0]: `match` is missing",
+        ),
         (
             listener("routes: [{match: {server_names: ['*']}, to: a}]"),
-            "routes[0].match.server_names[0]: \"*\" is not a name that clients can ask for",
+            "routes[0].match.server_names[0]: \"*\" is not a valid server name",
         ),
         (
             listener("routes: [{match: {server_names: ['10.0.0.1']}, to: a}]"),
-            "routes[0].match.server_names[0]: \"10.0.0.1\" is not a name",
+            "routes[0].match.server_names[0]: \"10.0.0.1\" is not a valid server name",
         ),
         (
             listener("routes: [{match: {server_names: ['a.*']}, to: a}]"),
-            "routes[0].match.server_names[0]: \"a.*\" is not a name",
+            "routes[0].match.server_names[0]: \"a.*\" is not a valid server name",
         ),
         (
             listener("routes: [{match: {server_names: [x.test, X.test.]}, to: a}]"),
@@ -56,31 +62,49 @@ fn what_cannot_be_meant_is_refused_where_it_stands() {
                 "routes: [{match: {server_names: [x.test]}, to: a}, {match: {server_names: \
                  [y.test, x.test], alpn: [h2]}, to: b}]",
             ),
-            "routes[1].match.server_names[1]: routes[0] takes all connections for `x.test` before",
+            "routes[1].match.server_names[1]: routes[0] already matches all connections for \
+             `x.test`",
         ),
         (
             listener("routes: [{match: {alpn: [h2, h2]}, to: a}]"),
             "routes[0].match.alpn[1]: `h2` is given twice",
         ),
+    ] {
+        assert_reports(&text, expected);
+    }
+}
+
+#[test]
+fn other_listeners_reject_passthrough_routes_and_unknown_tls_modes() {
+    let routes = "routes: [{match: {alpn: [x]}, to: a}]";
+    let pair = "certificates: [{certificate_chain: /a, private_key: /b}]";
+    for (fields, expected) in [
         (
-            "{kind: Listener, name: t, bind: ':1', protocol: tcp, to: a, routes: [{match: {alpn: [x]}, to: a}]}"
-                .into(),
+            format!("protocol: tcp, to: a, {routes}"),
             "routes: only a tls_passthrough listener has routes; use `to`",
         ),
         (
-            "{kind: Listener, name: t, bind: ':1', protocol: http, routes: [{match: {alpn: [x]}, to: a}]}"
-                .into(),
+            format!("protocol: http, {routes}"),
             "routes: an http listener has no routes; attach a VirtualHost to it",
         ),
         (
-            format!("{{kind: Listener, name: t, bind: ':1', protocol: http, tls: {{mode: maybe, {pair}}}}}"),
+            format!("protocol: http, tls: {{mode: maybe, {pair}}}"),
             "tls.mode: ",
         ),
     ] {
-        let errors = parse_documents("in", &text).unwrap_err();
-        let told = texts(&errors);
-        assert!(told.iter().any(|it| it.contains(expected)), "{expected}: {told:#?}");
+        assert_reports(
+            &format!("{{kind: Listener, name: t, bind: ':1', {fields}}}"),
+            expected,
+        );
     }
+}
+
+fn assert_reports(text: &str, expected: &str) {
+    let lines = texts(&parse_documents("in", text).unwrap_err());
+    assert!(
+        lines.iter().any(|line| line.contains(expected)),
+        "{expected}: {lines:#?}"
+    );
 }
 
 #[test]
@@ -104,7 +128,7 @@ fn routes() -> String {
 }
 
 #[test]
-fn a_name_leads_to_a_cluster_and_explain_says_so() {
+fn routes_by_sni_and_explains_it() {
     let config = compiled(&with(&set(CLUSTERS), &routes())).config;
     let Protocol::TlsPassthrough(tls) = &config.listeners[&named("t")].protocol else {
         panic!()
@@ -121,20 +145,23 @@ fn a_name_leads_to_a_cluster_and_explain_says_so() {
         |url: &str| explain(&config, &ExplainRequest::get(url).unwrap(), &health).to_string();
     let text = explain_url("tls://W.x.test");
     for part in [
-        "listener t (TLS, passed on 127.0.0.11:443)",
-        "routes[1] w.x.test, alpn h2 or h3: no, unless it offers that protocol",
+        "listener t (TLS passthrough 127.0.0.11:443)",
+        "routes[1] w.x.test, alpn h2 or h3: no, unless the client offers that protocol",
         "routes[0] *.x.test: matches",
         "cluster a: 100.0 %",
-        "=> routes[0] takes it, the connection goes to a",
+        "=> routes[0] matches: the connection goes to a",
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }
     let text = explain_url("tls://other.test:443");
-    assert!(text.contains("=> closed: no route has its name"), "{text}");
+    assert!(
+        text.contains("=> closed: no route matches the server name"),
+        "{text}"
+    );
 
     let drawn = graph(&config).to_text();
     assert!(
-        drawn.contains("listener t TLS, passed on 127.0.0.11:443"),
+        drawn.contains("listener t TLS passthrough 127.0.0.11:443"),
         "{drawn}"
     );
     assert!(
@@ -143,7 +170,7 @@ fn a_name_leads_to_a_cluster_and_explain_says_so() {
     );
     assert!(drawn.contains("cluster b (3/4)"), "{drawn}");
 
-    // What no route takes has a place of its own.
+    // `to` catches the connections that match no route.
     let set = with(
         &set(CLUSTERS),
         &routes().replace("routes:", "to: b, routes:"),
@@ -156,13 +183,13 @@ fn a_name_leads_to_a_cluster_and_explain_says_so() {
     )
     .to_string();
     assert!(
-        text.contains("no route has its name, the connection goes to b"),
+        text.contains("no route matches the server name: the connection goes to b"),
         "{text}"
     );
 }
 
 #[test]
-fn a_cluster_that_changes_reaches_the_routes() {
+fn a_cluster_change_updates_the_routes() {
     let before = with(&set(CLUSTERS), &routes());
     let after = with(
         &before,

@@ -1,5 +1,5 @@
-//! The pages of `docs/resources/`: made of the types' own schema, with the values that the examples
-//! give, and always the current ones.
+//! Generates `docs/resources/` from the JSON Schema and `config-examples/`, and checks that the
+//! committed pages are up to date.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -9,20 +9,25 @@ use std::path::PathBuf;
 use proxy_config::{json_schema, parse_documents};
 use serde_json::{Map, Value};
 
-/// More of a value does not fit a table.
+/// Longer example strings are truncated to fit the table.
 const EXAMPLE_BYTES_MAX: usize = 72;
+/// Starts the last paragraph of an optional field's doc comment.
+const DEFAULT_MARKER: &str = " Default: ";
+const LINE_WIDTH: usize = 120;
+const GENERATED: &str = "<!-- Generated from the doc comments in crates/proxy-config. To update it, run\n\
+                         SKEIN_WRITE_SCHEMA=1 cargo test -p proxy-config --test config -->";
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// The schema, and what the examples say to each field of each type.
+/// The schema, and an example value for each field of each type.
 struct Reference {
     schema: Value,
     examples: BTreeMap<(String, String), String>,
 }
 
-/// The examples by name, with what they begin with.
+/// The file name and the text of every example, sorted by name.
 fn examples() -> Vec<(String, String)> {
     let directory = fs::read_dir(root().join("config-examples")).unwrap();
     let mut all: Vec<_> = directory
@@ -46,52 +51,42 @@ impl Reference {
         for (name, text) in examples() {
             for resource in parse_documents(&name, &text).unwrap() {
                 let value: Value = serde_json::from_slice(&resource.canonical_json()).unwrap();
-                let kind = resource.kind().to_string();
-                reference.learn(&kind, &value);
+                reference.collect_examples(resource.kind().as_str(), &value);
             }
         }
         reference
     }
 
-    /// Takes over the values of all fields of an object of this type.
-    fn learn(&mut self, of: &str, value: &Value) {
-        let (Some(fields), Some(known)) = (value.as_object(), self.fields(of)) else {
+    /// Records the fields of `value` as examples for its type. The shortest example wins.
+    fn collect_examples(&mut self, type_name: &str, value: &Value) {
+        let (Some(fields), Some(known)) = (value.as_object(), self.fields(type_name)) else {
             return;
         };
         for (field, value) in fields {
             let text = value.to_string();
-            let key = (of.to_owned(), field.clone());
-            let shown = self.examples.entry(key).or_insert_with(|| text.clone());
-            if text.len() < shown.len() {
-                *shown = text;
+            let key = (type_name.to_owned(), field.clone());
+            let shortest = self.examples.entry(key).or_insert_with(|| text.clone());
+            if text.len() < shortest.len() {
+                *shortest = text;
             }
-            let Some(schema) = known.get(field) else {
-                continue;
+            let items = match value {
+                Value::Array(items) => items.iter().collect(),
+                other => vec![other],
             };
-            let mut inner = BTreeSet::new();
-            named(schema, &mut inner);
-            for name in inner {
-                let items = match value {
-                    Value::Array(items) => items.iter().collect(),
-                    other => vec![other],
-                };
-                for item in items {
-                    self.learn(&name, item);
-                    for other in self.tail(&name) {
-                        self.learn(&other, item);
-                    }
+            for name in known.get(field).map(referenced_types).unwrap_or_default() {
+                let forms = self.definition(&name).map(referenced_types);
+                for name in forms.into_iter().flatten().chain([name]) {
+                    items
+                        .iter()
+                        .for_each(|item| self.collect_examples(&name, item));
                 }
             }
         }
     }
 
-    /// A type that is one of several.
-    fn tail(&self, name: &str) -> BTreeSet<String> {
-        let mut found = BTreeSet::new();
-        if let Some(definition) = self.definition(name) {
-            named(definition, &mut found);
-        }
-        found
+    fn kinds(&self) -> impl Iterator<Item = &str> {
+        let kinds = self.schema["oneOf"].as_array().unwrap().iter();
+        kinds.map(|kind| kind["title"].as_str().unwrap())
     }
 
     fn definition(&self, name: &str) -> Option<&Value> {
@@ -105,149 +100,166 @@ impl Reference {
         properties.as_object().cloned()
     }
 
-    /// What the examples say to a field; to one that all kinds have, perhaps what they say elsewhere.
-    fn example(&self, of: &str, field: &str) -> Option<&String> {
-        let forwarded = |of: &str| self.examples.get(&(of.to_owned(), field.to_owned()));
+    /// The example for a field. A metadata field may borrow the example of another kind.
+    fn example(&self, type_name: &str, field: &str) -> Option<&String> {
+        let find = |name: &str| self.examples.get(&(name.to_owned(), field.to_owned()));
         let is_common = ["namespace", "labels", "annotations", "nodes"].contains(&field);
-        forwarded(of).or_else(|| forwarded("VirtualHost").filter(|_| is_common))
+        find(type_name).or_else(|| find("VirtualHost").filter(|_| is_common))
     }
 
-    /// The page of a kind.
+    /// The `default` column: `required`, or the default that the field's description ends with.
+    fn default_of(&self, type_name: &str, field: &str) -> Option<String> {
+        let definition = self.definition(type_name)?;
+        let required = definition["required"].as_array();
+        if required.is_some_and(|names| names.contains(&field.into())) {
+            return Some("required".to_owned());
+        }
+        let schema = &definition["properties"][field];
+        if let Some(constant) = schema.get("const") {
+            return Some(format!("`{constant}`"));
+        }
+        if (type_name, field) == ("Defaults", "name") {
+            return Some("`default`".to_owned());
+        }
+        let description = one_line(&schema["description"]);
+        let (_, default) = description.rsplit_once(DEFAULT_MARKER)?;
+        Some(default.trim_end_matches('.').to_owned())
+    }
+
+    /// The page of a kind, with a section for every type that it uses.
     fn page(&self, kind: &str) -> String {
-        let mut page = format!(
-            "# {kind}\n\n<!-- Made of the types: change their comments, then run the tests of \
-             proxy-config once with SKEIN_WRITE_SCHEMA=1. -->\n"
-        );
-        let mut text = BTreeSet::new();
-        let mut open = VecDeque::from([kind.to_owned()]);
-        while let Some(name) = open.pop_front() {
-            if !text.insert(name.clone()) {
+        let mut page = format!("# {kind}\n\n{GENERATED}\n");
+        let mut seen = BTreeSet::new();
+        let mut queue = VecDeque::from([kind.to_owned()]);
+        while let Some(name) = queue.pop_front() {
+            if !seen.insert(name.clone()) {
                 continue;
             }
             if name != kind {
                 writeln!(page, "\n## {name}").unwrap();
             }
             let definition = self.definition(&name).unwrap();
-            writeln!(page, "\n{}", line(&definition["description"])).unwrap();
-            if definition["anyOf"].is_array() {
-                writeln!(page, "\nIt is {}.", type_of(definition)).unwrap();
+            let description = definition["description"].as_str().unwrap_or_default();
+            for paragraph in description.split("\n\n") {
+                writeln!(page, "\n{}", wrap(paragraph)).unwrap();
             }
-            self.words(definition, &mut page);
-            let mut next = BTreeSet::new();
+            if definition["anyOf"].is_array() {
+                writeln!(page, "\nType: {}.", type_of(definition)).unwrap();
+            }
+            write_keywords(definition, &mut page);
+            let mut next = referenced_types(definition);
             if let Some(fields) = self.fields(&name) {
-                page +=
-                    "\n| field | type | left out | meaning | example |\n|---|---|---|---|---|\n";
+                page += "\n| field | type | default | description |\n|---|---|---|---|\n";
                 for (field, schema) in &fields {
-                    self.row((&name, field), schema, &definition["required"], &mut page);
-                    named(schema, &mut next);
+                    page += &self.row(&name, field, schema);
+                    next.extend(referenced_types(schema));
                 }
             }
-            named(definition, &mut next);
-            open.extend(next);
+            queue.extend(next);
         }
         page
     }
 
-    /// The words of a type that has some.
-    fn words(&self, definition: &Value, page: &mut String) {
-        let all = definition["oneOf"].as_array().into_iter().flatten();
-        let words: Vec<_> = all
-            .filter_map(|word| Some((word.get("const")?, word)))
-            .collect();
-        for (index, (word, about)) in words.iter().enumerate() {
-            let start = if index == 0 { "\n" } else { "" };
-            let word = word.as_str().unwrap_or_default();
-            writeln!(page, "{start}- `{word}`: {}", line(&about["description"])).unwrap();
+    fn row(&self, type_name: &str, field: &str, schema: &Value) -> String {
+        let mut description = one_line(&schema["description"]);
+        description.truncate(
+            description
+                .rfind(DEFAULT_MARKER)
+                .unwrap_or(description.len()),
+        );
+        if let Some(version) = schema["x-since"].as_str() {
+            write!(description, " Requires version {version} on all nodes.").unwrap();
         }
-        let plain = definition["enum"].as_array().into_iter().flatten();
-        for word in plain.filter_map(Value::as_str) {
-            writeln!(page, "\n- `{word}`").unwrap();
-        }
-    }
-
-    fn row(&self, (of, field): (&str, &str), schema: &Value, required: &Value, page: &mut String) {
-        let meaning = line(&schema["description"]);
-        let needed = required
-            .as_array()
-            .is_some_and(|all| all.contains(&field.into()));
-        let left_out = if needed {
-            "needed".to_owned()
-        } else {
-            default(&meaning)
-        };
-        let example = match self.example(of, field) {
-            // Of a text the begin tells what it is; settings are there to be taken over.
+        match self.example(type_name, field) {
+            _ if schema.get("const").is_some() => {}
+            // A long string is only illustrative, but a structured example may be copied.
             Some(value) if value.starts_with('"') && value.len() > EXAMPLE_BYTES_MAX => {
                 let end = value.floor_char_boundary(EXAMPLE_BYTES_MAX);
-                format!("`{field}: {}…`", &value[..end])
+                write!(description, "<br>Example: `{}…`", &value[..end]).unwrap();
             }
-            Some(value) => format!("`{field}: {value}`"),
-            None => String::new(),
-        };
-        let cells = [
-            format!("`{field}`"),
-            type_of(schema),
-            left_out,
-            meaning,
-            example,
-        ];
+            Some(value) => write!(description, "<br>Example: `{value}`").unwrap(),
+            None => {}
+        }
+        let default = self.default_of(type_name, field).unwrap_or_default();
+        let cells = [format!("`{field}`"), type_of(schema), default, description];
         let cells = cells.map(|cell| cell.replace('|', "\\|"));
-        writeln!(page, "| {} |", cells.join(" | ")).unwrap();
+        format!("| {} |\n", cells.join(" | "))
     }
 
     fn index(&self) -> String {
-        let mut page = "# Resources\n\nEvery kind of resource, with all its fields.\n\n".to_owned();
-        for kind in self.schema["oneOf"].as_array().unwrap() {
-            let name = kind["title"].as_str().unwrap();
-            let about = line(&kind["description"]);
-            writeln!(page, "- [{name}]({}): {about}", file(name)).unwrap();
+        let mut page = format!("# Resources\n\n{GENERATED}\n\n");
+        page += "The reference for every resource kind and field. Editors can complete and check \
+                 config files with\n[skein.schema.json](../../config-examples/skein.schema.json).\n\n\
+                 | kind | description |\n|---|---|\n";
+        for name in self.kinds() {
+            let description = one_line(&self.definition(name).unwrap()["description"]);
+            writeln!(page, "| [{name}]({}) | {description} |", file_name(name)).unwrap();
         }
-        page += "\n## By example\n\n";
+        page += "\n## Examples\n\n| file | description |\n|---|---|\n";
         for (name, text) in examples() {
-            let comment = text.lines().take_while(|line| line.starts_with('#'));
-            let about: Vec<_> = comment
-                .map(|line| line.trim_start_matches(['#', ' ']))
-                .collect();
-            let about = about.join(" ");
-            writeln!(page, "- [{name}](../../config-examples/{name}): {about}").unwrap();
+            let first_paragraph = text.lines().map_while(|line| line.strip_prefix("# "));
+            let description = first_paragraph.collect::<Vec<_>>().join(" ");
+            writeln!(
+                page,
+                "| [{name}](../../config-examples/{name}) | {description} |"
+            )
+            .unwrap();
         }
         page
     }
 }
 
-fn file(kind: &str) -> String {
+/// Writes the table of keywords, if the type is an enum.
+fn write_keywords(definition: &Value, page: &mut String) {
+    let mut rows = String::new();
+    for variant in definition["oneOf"].as_array().into_iter().flatten() {
+        if let Some(keyword) = variant["const"].as_str() {
+            let description = one_line(&variant["description"]);
+            writeln!(rows, "| `{keyword}` | {description} |").unwrap();
+        }
+    }
+    let undocumented = definition["enum"].as_array().into_iter().flatten();
+    for keyword in undocumented.filter_map(Value::as_str) {
+        writeln!(rows, "| `{keyword}` | |").unwrap();
+    }
+    if !rows.is_empty() {
+        write!(page, "\n| value | description |\n|---|---|\n{rows}").unwrap();
+    }
+}
+
+fn file_name(kind: &str) -> String {
     format!("{}.md", kind.to_lowercase())
 }
 
-/// A description in one line.
-fn line(description: &Value) -> String {
+fn one_line(description: &Value) -> String {
     let text = description.as_str().unwrap_or_default();
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// What holds where a field is left out, as its description says.
-fn default(meaning: &str) -> String {
-    let forwarded = meaning.split_once("eft out: ").map(|(_, rest)| rest);
-    let end = |rest: &str| rest.find(['.', ';']).unwrap_or(rest.len());
-    forwarded.map_or_else(String::new, |rest| rest[..end(rest)].to_owned())
+fn wrap(paragraph: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in paragraph.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < LINE_WIDTH => line.extend([" ", word]),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines.join("\n")
 }
 
-/// The definitions that a schema refers to.
-fn named(schema: &Value, found: &mut BTreeSet<String>) {
+/// The named types that a schema refers to, excluding those of its fields.
+fn referenced_types(schema: &Value) -> BTreeSet<String> {
     match schema {
         Value::Object(fields) => {
-            for (key, value) in fields {
-                match (key.as_str(), value.as_str()) {
-                    ("$ref", Some(reference)) => {
-                        found.extend(reference.strip_prefix("#/$defs/").map(str::to_owned));
-                    }
-                    ("properties", _) => {}
-                    _ => named(value, found),
-                }
-            }
+            let inner = fields.iter().filter(|(key, _)| *key != "properties");
+            let inner = inner.flat_map(|(_, value)| referenced_types(value));
+            let own = schema["$ref"]
+                .as_str()
+                .and_then(|to| to.strip_prefix("#/$defs/"));
+            inner.chain(own.map(str::to_owned)).collect()
         }
-        Value::Array(items) => items.iter().for_each(|item| named(item, found)),
-        _ => {}
+        Value::Array(items) => items.iter().flat_map(referenced_types).collect(),
+        _ => BTreeSet::new(),
     }
 }
 
@@ -256,39 +268,38 @@ fn type_of(schema: &Value) -> String {
         let name = reference.trim_start_matches("#/$defs/");
         return format!("[{name}](#{})", name.to_lowercase());
     }
-    if let Some(all) = schema["anyOf"].as_array() {
-        let all = all.iter().filter(|one| one["type"] != "null");
-        return all.map(type_of).collect::<Vec<_>>().join(" or ");
+    if let Some(forms) = schema["anyOf"].as_array() {
+        let forms = forms.iter().filter(|form| form["type"] != "null");
+        return forms.map(type_of).collect::<Vec<_>>().join(" or ");
     }
     if let Some(constant) = schema.get("const") {
         return format!("`{}`", constant.to_string().trim_matches('"'));
     }
-    let kind = match &schema["type"] {
-        Value::Array(several) => several[0].as_str().unwrap_or_default(),
-        one => one.as_str().unwrap_or_default(),
+    let name = match &schema["type"] {
+        Value::Array(names) => names[0].as_str().unwrap_or_default(),
+        name => name.as_str().unwrap_or_default(),
     };
-    match kind {
+    match name {
         "array" => format!("list of {}", type_of(&schema["items"])),
         "object" => {
             let values = schema["patternProperties"].as_object();
             let value = values.and_then(|values| values.values().next());
             let value = value.unwrap_or_else(|| &schema["additionalProperties"]);
-            format!("map to {}", type_of(value))
+            format!("map of {}", type_of(value))
         }
-        "integer" => "whole number".to_owned(),
-        "boolean" => "`true` or `false`".to_owned(),
-        "string" => "text".to_owned(),
         other => other.to_owned(),
     }
 }
 
 #[test]
-fn the_pages_of_all_kinds_are_current() {
+fn the_reference_pages_are_up_to_date() {
     let reference = Reference::new();
-    let kinds = reference.schema["oneOf"].as_array().unwrap().iter();
-    let kinds: Vec<_> = kinds.map(|kind| kind["title"].as_str().unwrap()).collect();
     let mut pages = vec![("README.md".to_owned(), reference.index())];
-    pages.extend(kinds.iter().map(|kind| (file(kind), reference.page(kind))));
+    pages.extend(
+        reference
+            .kinds()
+            .map(|kind| (file_name(kind), reference.page(kind))),
+    );
     let directory = root().join("docs/resources");
     if std::env::var_os("SKEIN_WRITE_SCHEMA").is_some() {
         fs::create_dir_all(&directory).unwrap();
@@ -307,16 +318,23 @@ fn the_pages_of_all_kinds_are_current() {
 }
 
 #[test]
-fn every_field_has_a_meaning_and_an_example() {
+fn every_field_has_a_description_a_default_and_an_example() {
     let reference = Reference::new();
     let mut missing = Vec::new();
     let definitions = reference.schema["$defs"].as_object().unwrap();
-    let kinds = reference.schema["oneOf"].as_array().unwrap().iter();
-    let kinds = kinds.map(|kind| kind["title"].as_str().unwrap());
-    for name in kinds.chain(definitions.keys().map(String::as_str)) {
+    for name in reference
+        .kinds()
+        .chain(definitions.keys().map(String::as_str))
+    {
         for (field, schema) in reference.fields(name).into_iter().flatten() {
-            let text = schema["description"].is_string() || schema.get("const").is_some();
-            assert!(text, "{name}.{field} has no comment");
+            assert!(
+                schema["description"].is_string(),
+                "{name}.{field} has no doc comment"
+            );
+            assert!(
+                reference.default_of(name, &field).is_some(),
+                "the doc comment of {name}.{field} must end with a `Default:` paragraph"
+            );
             if reference.example(name, &field).is_none() {
                 missing.push(format!("{name}.{field}"));
             }

@@ -1,4 +1,4 @@
-//! Retries and time limits of routes, as config writes them and `explain` tells them.
+//! Retries and route timeouts.
 
 use std::time::Duration;
 
@@ -18,51 +18,51 @@ fn explained(fields: &str) -> Explanation {
 }
 
 #[test]
-fn faults_of_retries_and_limits_are_told_at_their_place() {
+fn validates_retries_and_timeouts() {
     for (fields, part) in [
         (
             "to: a, retry: {when: [retriable-status-codes]}",
-            "retry.status_codes: `retriable-status-codes` does not say which; give them here",
+            "retry.status_codes: required by `retriable-status-codes`; list at least one",
         ),
         (
             "to: a, retry: {when: [5xx], status_codes: [429]}",
-            "retry.status_codes: nothing asks for it; add `retriable-status-codes` to `when`",
+            "retry.status_codes: has no effect; add `retriable-status-codes` to `when`",
         ),
         (
             "to: a, retry: {when: [retriable-headers]}",
-            "retry.headers: `retriable-headers` does not say which",
+            "retry.headers: required by `retriable-headers`",
         ),
         (
             "to: a, retry: {when: [retriable-status-codes], status_codes: [100]}",
-            "retry.status_codes[0]: not the status of an answer; give 200 to 599",
+            "retry.status_codes[0]: invalid response status; set 200 to 599",
         ),
         (
             "to: a, retry: {when: [retriable-headers], headers: [{name: x}]}",
-            "retry.headers[0]: a header condition says one thing",
+            "retry.headers[0]: a header condition needs exactly one matcher",
         ),
         (
             "to: a, retry: {when: [5xx], back_off: {base: 1s, max: 500ms}}",
-            "retry.back_off.max: it is less than the first pause",
+            "retry.back_off.max: shorter than `base`",
         ),
         (
             "to: a, retry: {when: [5xx], back_off: {max: 20ms}}",
-            "retry.back_off.max: it is less than the first pause",
+            "retry.back_off.max: shorter than `base`",
         ),
         (
             "to: a, retry: {when: [5xx], back_off: {base: 0s}}",
-            "retry.back_off.base: no time at all",
+            "retry.back_off.base: duration is zero",
         ),
         (
             "to: a, retry: {when: [unavailible]}",
-            "retry.when[0]: unknown word `unavailible`; did you mean `unavailable`?",
+            "retry.when[0]: unknown value `unavailible`; did you mean `unavailable`?",
         ),
         (
             "to: a, max_stream_duration: 0s",
-            "max_stream_duration: no time at all; give more than 0s",
+            "max_stream_duration: duration is zero; set more than 0s",
         ),
         (
             "respond: {status: 200}, idle_timeout: 1s",
-            "idle_timeout: nothing is sent upstream",
+            "idle_timeout: applies only to routes that forward",
         ),
     ] {
         let errors = texts(&parse_documents("in", &host(fields)).unwrap_err());
@@ -75,7 +75,7 @@ fn faults_of_retries_and_limits_are_told_at_their_place() {
 }
 
 #[test]
-fn every_condition_of_a_retry_is_told() {
+fn explains_every_retry_condition() {
     let words = "connect-failure, refused-stream, reset, 5xx, gateway-error, retriable-4xx, \
                  envoy-ratelimited, cancelled, deadline-exceeded, resource-exhausted, internal, \
                  unavailable";
@@ -85,8 +85,7 @@ fn every_condition_of_a_retry_is_told() {
          back_off: {{base: 10ms}}, retry_after: 5s, non_idempotent: true}}"
     ));
     let line = format!(
-        "\nretry up to 3 times on {words}, status 429, header x-again present, pauses from 10ms to \
-         100ms, retry-after up to 5s, whatever the method (the route says so)\n"
+        "\nretry up to 3 times on {words}, status 429, header x-again present, backoff 10ms to 100ms, retry-after up to 5s, including non-idempotent methods (from the route)\n"
     );
     assert!(explanation.to_string().contains(&line), "{explanation}");
     let json = serde_json::to_string(&explanation).unwrap();
@@ -102,11 +101,11 @@ fn every_condition_of_a_retry_is_told() {
 }
 
 #[test]
-fn limits_of_time_are_told_and_left_to_defaults() {
+fn route_timeouts_are_explained_and_default_to_none() {
     let text = explained("to: a, idle_timeout: 1m, max_stream_duration: 10m").to_string();
     assert!(
         text.contains(
-            "\ntimeout 15s for the response head\nidle timeout 1m\nat most 10m from head to end\n"
+            "\ntimeout 15s for the response head\nidle timeout 1m\nmax stream duration 10m\n"
         ),
         "{text}"
     );

@@ -1,4 +1,4 @@
-//! Rewrites by expression, template and header, as config writes them and `explain` tells them.
+//! Rewrites by regular expression, template and header.
 
 use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents};
 
@@ -9,16 +9,17 @@ fn host(routes: &str) -> String {
 }
 
 #[test]
-fn faults_of_a_rewrite_are_told_at_their_place() {
+fn validates_rewrites() {
     let template = "match: {path_template: '/u/{id}/{*rest}'}, to: a";
     for (route, part) in [
         (
             "to: a, rewrite: {path: /a, path_regex: {pattern: a, substitution: b}}".to_owned(),
-            "rewrite: both `path` and `path_regex`; give one of them",
+            "rewrite: `path` and `path_regex` are mutually exclusive; set only one",
         ),
         (
             "to: a, rewrite: {path: /a, path_prefix: /b, path_template: /c}".to_owned(),
-            "rewrite: `path` and `path_prefix` and `path_template`; give one of them",
+            "rewrite: `path` and `path_prefix` and `path_template` are mutually exclusive; set \
+             only one",
         ),
         (
             "to: a, rewrite: {path_regex: {pattern: '(', substitution: b}}".to_owned(),
@@ -26,7 +27,7 @@ fn faults_of_a_rewrite_are_told_at_their_place() {
         ),
         (
             "to: a, rewrite: {path_regex: {pattern: a, substitution: '\\1'}}".to_owned(),
-            "rewrite.path_regex.substitution: there is no group 1 in the expression; it has 0",
+            "rewrite.path_regex.substitution: the expression has no group 1; it has 0",
         ),
         (
             "to: a, rewrite: {path_regex: {pattern: a}}".to_owned(),
@@ -42,19 +43,20 @@ fn faults_of_a_rewrite_are_told_at_their_place() {
         ),
         (
             format!("{template}, rewrite: {{path_template: '/../{{id}}'}}"),
-            "rewrite.path_template: \"/../{id}\" is not a path to make: its `..` lead out of the root",
+            "rewrite.path_template: \"/../{id}\" is not a valid rewrite template: a `..` segment \
+             leads above the root",
         ),
         (
             format!("{template}, rewrite: {{path_template: '/100%/{{id}}'}}"),
-            "rewrite.path_template: \"/100%/{id}\" is not a path to make: it has a `%`",
+            "rewrite.path_template: \"/100%/{id}\" is not a valid rewrite template: it has a `%`",
         ),
         (
             "to: a, rewrite: {host: a, host_from_header: b}".to_owned(),
-            "rewrite: both `host` and `host_from_header`; give one of them",
+            "rewrite: `host` and `host_from_header` are mutually exclusive; set only one",
         ),
         (
             "redirect: {path_regex: {pattern: a, substitution: '\\2'}}".to_owned(),
-            "redirect.path_regex.substitution: there is no group 2",
+            "redirect.path_regex.substitution: the expression has no group 2",
         ),
     ] {
         let errors = texts(&parse_documents("in", &host(&format!("{{{route}}}"))).unwrap_err());
@@ -67,7 +69,7 @@ fn faults_of_a_rewrite_are_told_at_their_place() {
 }
 
 #[test]
-fn what_a_rewrite_makes_is_explained() {
+fn explains_the_rewritten_request() {
     let routes = r"
       {match: {path_prefix: /s}, to: a, rewrite: {path_regex: {pattern: '^/s/([^/]+)(.*)$', substitution: '\2/i/\1'}}},
       {match: {path_template: '/u/{id}/{*rest}'}, to: a, rewrite: {path_template: '/{rest}/of/{id}', host_from_header: x-host}},
@@ -78,23 +80,23 @@ fn what_a_rewrite_makes_is_explained() {
     for (path, outcome) in [
         (
             "/s/x/y?q",
-            "routes[0] takes it, to a, as /y/i/x for host shop.test",
+            "routes[0] matches: forward to a, as /y/i/x for host shop.test",
         ),
         (
             "/u/7/a/b",
-            "routes[1] takes it, to a, as /a/b/of/7 for host in.test:81",
+            "routes[1] matches: forward to a, as /a/b/of/7 for host in.test:81",
         ),
         (
             "/bad/x",
-            "routes[2] takes it, but answers 500: what comes out is no path",
+            "routes[2] matches: respond 500: the rewritten path is invalid",
         ),
         (
             "/old/x?q",
-            "routes[3] takes it, redirect 301 to http://shop.test/new/x?q",
+            "routes[3] matches: redirect 301 to http://shop.test/new/x?q",
         ),
         (
             "/",
-            "routes[4] takes it, to a, as / for host x-host as its changes leave it",
+            "routes[4] matches: forward to a, as / for host x-host after header mutations",
         ),
     ] {
         let mut request = ExplainRequest::get(&format!("http://shop.test{path}")).unwrap();

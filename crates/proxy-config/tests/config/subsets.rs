@@ -1,4 +1,4 @@
-//! Subsets by label: as written, linked and explained.
+//! Subset load balancing.
 
 use proxy_config::compiled::{Labels, SubsetFallback};
 use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents, validate_config};
@@ -45,10 +45,10 @@ fn labels_and_subsets_are_compiled_in_order() {
 }
 
 #[test]
-fn explain_tells_who_is_in_the_subset() {
+fn explain_shows_the_subset_members() {
     let text = explained("subset: {version: v2}", "{keys: [[version]]}");
     for part in [
-        "  subset: those with version=v2 are used\n",
+        "  subset: using endpoints with version=v2\n",
         "10.0.0.1:80 weight 1, version=v1: not in the subset\n",
         "10.0.0.2:80 weight 1, version=v2: unknown\n",
     ] {
@@ -58,11 +58,11 @@ fn explain_tells_who_is_in_the_subset() {
         ("", "no endpoint has version=v3, and there is no fallback\n"),
         (
             ", fallback: any",
-            "no endpoint has version=v3: any is used\n",
+            "no endpoint has version=v3: falling back to all endpoints\n",
         ),
         (
             ", fallback: default, default: {version: v1}",
-            "no endpoint has version=v3: those with version=v1 are used\n",
+            "no endpoint has version=v3: falling back to endpoints with version=v1\n",
         ),
     ] {
         let subsets = format!("{{keys: [[version]]{fallback}}}");
@@ -72,11 +72,11 @@ fn explain_tells_who_is_in_the_subset() {
 }
 
 #[test]
-fn a_subset_that_the_cluster_does_not_know_is_refused() {
+fn rejects_a_subset_that_the_cluster_does_not_define() {
     let text = shop("subset: {stage: prod}", "subsets: {keys: [[version]]}");
     let errors = validate_config(&set(&text)).expect_err("there is no such list");
     let found = texts(&errors);
-    let part = "routes[0].subset: Cluster/a is not divided by [stage]; add this list";
+    let part = "routes[0].subset: Cluster/a has no subset key [stage]; add this list";
     assert!(found.len() == 1 && found[0].contains(part), "{found:?}");
 }
 
@@ -90,7 +90,8 @@ fn targets_of_a_split_have_subsets_of_their_own() {
         shop.replace("to: a", &format!("to: {to}"))
     };
     let resources = set(&shop(
-        "[{cluster: a, subset: {version: v2}}, {cluster: a, weight: 8, subset: {version: v1}}, {cluster: a}]",
+        "[{cluster: a, subset: {version: v2}}, {cluster: a, weight: 8, subset: {version: v1}}, \
+         {cluster: a}]",
     ));
     let compiled = compiled(&resources);
     let request = ExplainRequest::get("http://shop.test/").unwrap();
@@ -102,7 +103,7 @@ fn targets_of_a_split_have_subsets_of_their_own() {
         .iter()
         .map(|target| (target.weight, target.subset.as_deref().unwrap()))
         .collect();
-    // The route's labels are everybody's.
+    // The route's labels apply to every target.
     assert_eq!(
         shares,
         [
@@ -117,7 +118,7 @@ fn targets_of_a_split_have_subsets_of_their_own() {
             ),
         ]
     );
-    // What a map can say is kept as one; the rest comes back as it is.
+    // The map form is canonical where it suffices; the list form survives a round trip.
     for (written, kept) in [
         (
             "[{cluster: b, weight: 3}, {cluster: a}]",
@@ -137,29 +138,29 @@ fn targets_of_a_split_have_subsets_of_their_own() {
     }
     let errors = parse_documents("in.yaml", &shop("[{cluster: a}, {cluster: a, weight: 2}]"));
     let found = texts(&errors.unwrap_err());
-    let part = "routes[0].to: a cluster is given twice with the same subset; add up the weights";
+    let part = "routes[0].to: a cluster is listed twice with the same subset; add up the weights";
     assert!(found[0].contains(part), "{found:?}");
     let errors = validate_config(&set(&shop("[{cluster: a, subset: {zone: x}}]")))
         .expect_err("no such list");
-    let part = "routes[0].to: Cluster/a is not divided by [stage, zone]";
+    let part = "routes[0].to: Cluster/a has no subset key [stage, zone]";
     let found = texts(&errors);
     assert!(found[0].contains(part), "{found:?}");
 }
 
 #[test]
-fn faults_are_told_at_their_place() {
+fn validates_subsets() {
     for (cluster, part) in [
         (
             "subsets: {keys: []}",
-            "subsets.keys: out of bounds; give 1 to 8",
+            "subsets.keys: out of range; set 1 to 8",
         ),
         (
             "subsets: {keys: [[]]}",
-            "subsets.keys[0]: not a list of different labels",
+            "subsets.keys[0]: not a list of distinct label names",
         ),
         (
             "subsets: {keys: [[a, a]]}",
-            "subsets.keys[0]: not a list of different labels",
+            "subsets.keys[0]: not a list of distinct label names",
         ),
         (
             "subsets: {keys: [[a, b], [b, a]]}",
@@ -174,7 +175,8 @@ fn faults_are_told_at_their_place() {
             "subsets.default: `fallback: default` and the labels",
         ),
     ] {
-        let errors = parse_documents("in.yaml", &shop("", cluster)).expect_err("it is faulty");
+        let errors =
+            parse_documents("in.yaml", &shop("", cluster)).expect_err("the input is invalid");
         let found = texts(&errors);
         assert!(
             found.len() == 1 && found[0].contains(part),
@@ -193,7 +195,7 @@ fn faults_are_told_at_their_place() {
         parse_documents("in.yaml", &text)
     };
     let found = texts(&many("maglev").expect_err("too many tables"));
-    let part = "the endpoints have 65 combinations of these labels, and `maglev` bears 64";
+    let part = "the endpoints have 65 combinations of these labels, and `maglev` supports 64";
     assert!(found[0].contains(part), "{found:?}");
     assert!(many("random").is_ok());
 }

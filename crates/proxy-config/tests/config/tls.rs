@@ -1,4 +1,4 @@
-//! The fields `tls`: what is refused, and what comes of what is not.
+//! TLS settings and Secrets.
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ fn cluster(tls: &str) -> String {
 const PAIR: &str = "{ certificate_chain: /a.pem, private_key: /a.key }";
 
 #[test]
-fn what_cannot_be_meant_is_refused_where_it_stands() {
+fn validates_tls_settings() {
     let pairs = |rest: &str| format!("{{ certificates: [{PAIR}], {rest} }}");
     for (text, expected) in [
         (listener("http", "{}"), "tls: `certificates` is missing"),
         (
             listener("http", "{ certificates: [] }"),
-            "tls.certificates: there is no certificate",
+            "tls.certificates: the list is empty",
         ),
         (
             listener("http", &format!("{{ certificates: [{PAIR}, {PAIR}] }}")),
@@ -37,11 +37,11 @@ fn what_cannot_be_meant_is_refused_where_it_stands() {
                 "http",
                 "{ certificates: [{ certificate_chain: a.pem, private_key: /b }] }",
             ),
-            "tls.certificates[0].certificate_chain: \"a.pem\" is not the path of a file",
+            "tls.certificates[0].certificate_chain: \"a.pem\" is not an absolute file path",
         ),
         (
             listener("http", &pairs("alpn: [spdy]")),
-            "tls.alpn[0]: an http listener does not speak `spdy`",
+            "tls.alpn[0]: an http listener does not support `spdy`",
         ),
         (
             listener("http", &pairs("minimum_version: '1.1'")),
@@ -49,7 +49,7 @@ fn what_cannot_be_meant_is_refused_where_it_stands() {
         ),
         (
             listener("http", &pairs("handshake_timeout: 0s")),
-            "tls.handshake_timeout: no time at all",
+            "tls.handshake_timeout: duration is zero",
         ),
         (
             listener("http", &pairs("client_certificate: { mode: required }")),
@@ -60,53 +60,53 @@ fn what_cannot_be_meant_is_refused_where_it_stands() {
                 "http",
                 &pairs("client_certificate: { trusted_ca: /ca, subject_alt_names: ['*'] }"),
             ),
-            "subject_alt_names[0]: \"*\" is not a name in a certificate",
+            "subject_alt_names[0]: \"*\" is not a subject alternative name",
         ),
         (
             "{kind: Cluster, name: a, http: auto, endpoints: ['10.0.0.1:80']}".into(),
-            "http: which HTTP is spoken is agreed on in the TLS handshake; add `tls`, or give h1",
+            "http: `auto` negotiates the version in the TLS handshake; add `tls`, or use h1",
         ),
         (
-            "{kind: Cluster, name: a, http: h2, tls: {alpn: [http/1.1]}, endpoints: ['10.0.0.1:80']}".into(),
-            "tls.alpn: HTTP/2 has to be agreed on",
+            "{kind: Cluster, name: a, http: h2, tls: {alpn: [http/1.1]}, endpoints: \
+             ['10.0.0.1:80']}"
+                .into(),
+            "tls.alpn: `http: h2` requires h2 in ALPN",
         ),
-        (
-            cluster("{ sni: 10.0.0.1 }"),
-            "tls.sni: not the name of a host",
-        ),
+        (cluster("{ sni: 10.0.0.1 }"), "tls.sni: not a host name"),
         (
             cluster("{ sni: '*.a.example' }"),
-            "tls.sni: not the name of a host",
+            "tls.sni: not a host name",
         ),
         (
             cluster("{ subject_alt_names: ['spiffe://'] }"),
-            "is not a name in a certificate",
+            "is not a subject alternative name",
         ),
     ] {
         let errors = parse_documents("test", &text).unwrap_err();
-        let told = texts(&errors);
+        let lines = texts(&errors);
         assert!(
-            told.iter().any(|told| told.contains(expected)),
-            "{told:#?} should have {expected}"
+            lines.iter().any(|line| line.contains(expected)),
+            "{lines:#?} should have {expected}"
         );
     }
 }
 
 #[test]
-fn nobody_gets_past_a_required_certificate_without_tls() {
+fn optional_tls_cannot_bypass_a_required_client_certificate() {
     let tls = |client: &str| {
         let client = format!("client_certificate: {{ trusted_ca: /ca{client} }}");
         let text = format!("{{ certificates: [{PAIR}], mode: optional, {client} }}");
         parse_documents("test", &listener("http", &text))
     };
     let errors = texts(&tls("").unwrap_err());
-    let expected = "tls.client_certificate: who comes without TLS shows no certificate";
+    let expected =
+        "tls.client_certificate: plaintext clients would bypass the required certificate";
     assert!(errors[0].contains(expected), "{errors:#?}");
     tls(", mode: optional").unwrap();
 }
 
 #[test]
-fn what_is_agreed_on_follows_from_what_is_spoken() {
+fn alpn_follows_the_upstream_http_version() {
     let offered = |http: &str, probe: &str| {
         let text = format!("{}http: {http}\nprobe: {{ {probe} }}\n", cluster("{}"));
         let set = parse_documents("test", &text).unwrap();
@@ -122,7 +122,7 @@ fn what_is_agreed_on_follows_from_what_is_spoken() {
         ("auto", "tcp: true", ["h2 http/1.1", "h2 http/1.1"]),
         ("auto", "http: /", ["h2 http/1.1", "h2 http/1.1"]),
         ("h2", "http: /", ["h2", "h2"]),
-        // A call of gRPC has no choice.
+        // A gRPC health check always uses HTTP/2.
         ("h1", "grpc: ''", ["", "h2"]),
         ("auto", "grpc: ''", ["h2 http/1.1", "h2"]),
     ] {
@@ -131,7 +131,7 @@ fn what_is_agreed_on_follows_from_what_is_spoken() {
 }
 
 #[test]
-fn what_is_left_out_is_safe() {
+fn tls_defaults_are_safe() {
     let text = listener("http", &format!("{{ certificates: [{PAIR}] }}"))
         + "---\n"
         + &cluster("{}")
@@ -169,7 +169,7 @@ fn secrets(pem: &str) -> String {
 }
 
 #[test]
-fn secrets_are_named_where_files_could_be() {
+fn secrets_can_replace_files() {
     let uses = "{ certificates: [own], client_certificate: { trusted_ca: ca } }";
     let text = secrets(PEM)
         + &listener("http", uses)
@@ -195,7 +195,7 @@ fn secrets_are_named_where_files_could_be() {
     );
     assert!(!format!("{:?}", before.config).contains("c2VjcmV0"));
 
-    // A Secret that changes comes into all that name it, and into nothing else.
+    // A changed Secret reaches every resource that refers to it.
     let renewed = "\"-----BEGIN CERTIFICATE-----\\nTUlJQw==\\n-----END CERTIFICATE-----\\n\"";
     let after = with(before.applied(), &secrets(renewed));
     let after = compile(
@@ -211,7 +211,7 @@ fn secrets_are_named_where_files_could_be() {
     );
     let tls = |config: &CompiledConfig| config.clusters.values().next().unwrap().tls.clone();
     assert_ne!(tls(old), tls(new));
-    // One that is in use stays.
+    // A referenced Secret cannot be deleted.
     let errors = validate_config(&without(before.applied(), Kind::Secret, "own")).unwrap_err();
     assert!(
         texts(&errors)[0].contains("there is no Secret `own`"),
@@ -222,9 +222,15 @@ fn secrets_are_named_where_files_could_be() {
 #[test]
 fn a_secret_has_one_use_and_one_namespace() {
     for (fields, expected) in [
-        ("", "there is nothing in it"),
-        ("private_key: KEY", "certificate_chain: a private key alone"),
-        ("certificate_chain: PEM", "private_key: a certificate alone"),
+        ("", "the Secret is empty"),
+        (
+            "private_key: KEY",
+            "certificate_chain: required with `private_key`",
+        ),
+        (
+            "certificate_chain: PEM",
+            "private_key: required with `certificate_chain`",
+        ),
         (
             "certificate_chain: PEM, private_key: KEY, trusted_ca: PEM",
             "trusted_ca: a Secret has one use",
@@ -235,11 +241,11 @@ fn a_secret_has_one_use_and_one_namespace() {
         ),
         (
             "trusted_ca: PEM, nodes: [n1]",
-            "nodes: a Secret is where it is used",
+            "nodes: a Secret is available wherever it is used",
         ),
         (
             "trusted_ca: PEM, labels: { a: KEY }",
-            "a private key stands where one can read it",
+            "this field contains a private key and is not secret",
         ),
     ] {
         let fields = fields.replace("KEY", KEY).replace("PEM", PEM);
@@ -277,7 +283,7 @@ fn a_secret_has_one_use_and_one_namespace() {
 }
 
 #[test]
-fn explain_tells_how_endpoints_are_called_and_nothing_of_a_key() {
+fn explain_shows_upstream_tls_without_the_key() {
     let explained = |tls: &str| {
         let to_it = "{kind: VirtualHost, name: b, domains: [b.test], routes: [{to: safe}]}";
         let cluster = cluster(tls).replace("name: a", "name: safe");
@@ -288,17 +294,17 @@ fn explain_tells_how_endpoints_are_called_and_nothing_of_a_key() {
         (explained_tls.unwrap(), explanation.to_string())
     };
     let (tls, text) = explained(
-        "{ sni: api.internal, trusted_ca: /ca.pem, subject_alt_names: [api.internal, b.internal], \
-         certificate: { certificate_chain: /own.pem, private_key: /own.key }, minimum_version: TLSv1_3 }",
+        "{ sni: api.internal, trusted_ca: /ca.pem, subject_alt_names: [api.internal, \
+         b.internal], certificate: { certificate_chain: /own.pem, private_key: /own.key }, \
+         minimum_version: TLSv1_3 }",
     );
     assert_eq!(tls.sni.as_deref(), Some("api.internal"));
     assert_eq!(tls.certificate.as_deref(), Some("/own.pem"));
-    let line = "  TLS: called by api.internal, with a certificate by a CA of /ca.pem for \
-                api.internal or b.internal, shown that of /own.pem; TLSv1_3 or newer\n";
+    let line = "  TLS: server name api.internal, requiring a certificate issued by a CA from /ca.pem for api.internal or b.internal, client certificate /own.pem; TLSv1_3 or newer\n";
     assert!(text.contains(line), "{text}");
     assert!(!text.contains("/own.key"), "{text}");
     let (_, text) = explained("{}");
-    let line = "  TLS: called by their addresses, with a certificate by a CA of the system, shown none; TLSv1_2 or newer\n";
+    let line = "  TLS: server name the endpoint address, requiring a certificate issued by a CA from the system, no client certificate; TLSv1_2 or newer\n";
     assert!(text.contains(line), "{text}");
 }
 

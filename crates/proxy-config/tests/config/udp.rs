@@ -1,4 +1,4 @@
-//! UDP listeners and Unix sockets: what is refused, and what is told of them.
+//! UDP listeners and Unix sockets.
 
 use proxy_config::compiled::Protocol;
 use proxy_config::{
@@ -18,21 +18,21 @@ const BASE: &str = "
 ";
 
 #[test]
-fn what_datagrams_cannot_have_is_refused() {
+fn rejects_settings_that_udp_cannot_support() {
     let pair = "certificates: [{certificate_chain: /a, private_key: /b}]";
     for (rest, expected) in [
-        ("", "to: a udp listener needs to know where datagrams go"),
+        ("", "to: a udp listener needs a target"),
         (
             &*format!("to: a, tls: {{{pair}}}"),
-            "tls: TLS needs connections",
+            "tls: not supported over UDP",
         ),
         (
             "to: a, proxy_protocol: required",
-            "proxy_protocol: datagrams have no PROXY header",
+            "proxy_protocol: not supported over UDP",
         ),
         (
             "to: a, headers: {request: {remove: [x]}}",
-            "headers: a udp listener sees no headers",
+            "headers: applies only to http listeners",
         ),
         (
             "to: a, routes: [{match: {alpn: [x]}, to: a}]",
@@ -49,11 +49,11 @@ fn what_datagrams_cannot_have_is_refused() {
     for (change, expected) in [
         (
             "{kind: Listener, name: u, bind: ':53', protocol: udp, to: b}",
-            "Listener/u: to: Cluster/b has Unix sockets, and a udp listener sends datagrams",
+            "Listener/u: to: Cluster/b has Unix sockets, which a udp listener cannot use",
         ),
         (
             "{kind: Cluster, name: a, endpoints: [10.0.0.1:53], tls: {sni: x.test}}",
-            "Listener/u: to: Cluster/a has `tls`, and a udp listener sends datagrams",
+            "Listener/u: to: Cluster/a has `tls`, which a udp listener cannot use",
         ),
         (
             "{kind: Listener, name: v, bind: '0.0.0.0:53', protocol: udp, to: a}",
@@ -82,7 +82,7 @@ fn what_datagrams_cannot_have_is_refused() {
 }
 
 #[test]
-fn the_transport_tells_two_listeners_of_a_port_apart() {
+fn tcp_and_udp_listeners_can_share_a_port() {
     let config = compiled(&set(BASE)).config;
     let Protocol::Udp(udp) = &config.listeners[&named("u")].protocol else {
         panic!()
@@ -99,14 +99,14 @@ fn the_transport_tells_two_listeners_of_a_port_apart() {
     assert!(text.contains("  unix:/run/b.sock weight 1"), "{text}");
     let text = explain_url("udp://x:54");
     assert!(
-        text.contains("no listener of this node has port 54 of UDP"),
+        text.contains("no listener of this node has UDP port 54"),
         "{text}"
     );
     let drawn = graph(&config).to_text();
     assert!(drawn.contains("listener u udp 127.0.0.11:53"), "{drawn}");
     assert!(drawn.contains("endpoint unix:/run/b.sock"), "{drawn}");
     let cluster = &config.clusters[&named("b")];
-    // Nothing is ever sent to what stands for it.
+    // The synthetic address is in the discard-only prefix.
     assert!(
         cluster.endpoints[0]
             .address

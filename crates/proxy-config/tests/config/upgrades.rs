@@ -1,4 +1,4 @@
-//! What clients of a route may go over to: as written, compiled and explained.
+//! Protocol upgrades.
 
 use proxy_config::compiled::Upgrades;
 use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents};
@@ -9,7 +9,7 @@ fn host(fields: &str) -> String {
     format!("{{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{{{fields}}}]}}")
 }
 
-/// What a route of these fields takes, and what is told of it.
+/// The compiled upgrades of a route with these fields, and its explanation.
 fn upgrades(fields: &str) -> (Upgrades, String) {
     let config = compiled(&with(&set(BASE), &host(fields))).config;
     let request = ExplainRequest::get("http://shop.test/").unwrap();
@@ -20,28 +20,28 @@ fn upgrades(fields: &str) -> (Upgrades, String) {
 }
 
 #[test]
-fn nothing_is_gone_over_to_unless_it_is_named() {
+fn upgrades_are_disabled_unless_listed() {
     let (none, text) = upgrades("to: a");
     assert!(none.is_empty() && !none.connect() && none.protocol("websocket").is_none());
-    assert!(!text.contains("go over"), "{text}");
+    assert!(!text.contains("upgrades:"), "{text}");
     let (some, text) = upgrades("to: a, upgrades: [WebSocket, spdy/3.1, CONNECT]");
     assert!(!some.is_empty() && some.connect());
     assert_eq!(some.protocol("WEBSOCKET"), Some("websocket"));
     assert_eq!(some.protocol("SPDY/3.1"), Some("spdy/3.1"));
-    // The method is no protocol.
+    // CONNECT is a method, not a protocol.
     assert_eq!(some.protocol("connect"), None);
-    let part = "\nclients may go over to websocket, spdy/3.1, connect\n";
+    let part = "\nupgrades: websocket, spdy/3.1, connect\n";
     assert!(text.contains(part), "{text}");
 }
 
 #[test]
-fn what_is_not_taken_is_told_as_the_client_will_hear_it() {
+fn explain_shows_the_response_to_a_rejected_upgrade() {
     for (fields, connect, websocket) in [
-        ("to: a", "but answers 405", "but answers 403"),
+        ("to: a", "respond 405", "respond 403"),
         (
             "to: a, upgrades: [connect, websocket]",
-            "takes it, to",
-            "takes it, to",
+            "matches: forward to",
+            "matches: forward to",
         ),
     ] {
         let config = compiled(&with(&set(BASE), &host(fields))).config;
@@ -69,7 +69,7 @@ fn what_is_not_taken_is_told_as_the_client_will_hear_it() {
 }
 
 #[test]
-fn faults_are_told_at_their_place() {
+fn validates_upgrades() {
     for (fields, part) in [
         (
             "to: a, upgrades: [websocket, WEBSOCKET]",
@@ -77,18 +77,19 @@ fn faults_are_told_at_their_place() {
         ),
         (
             "to: a, upgrades: [h2c]",
-            "routes[0].upgrades[0]: `h2c` is agreed on between neighbours, and cannot be passed on; leave it out",
+            "routes[0].upgrades[0]: `h2c` is negotiated per connection and cannot be proxied; \
+             remove it",
         ),
         (
             "to: a, upgrades: ['web socket']",
-            "routes[0].upgrades[0]: \"web socket\" is not the name of a protocol; write websocket",
+            "routes[0].upgrades[0]: \"web socket\" is not a protocol name; write websocket",
         ),
         (
             "respond: {status: 200}, upgrades: [websocket]",
-            "routes[0].upgrades: nothing is sent upstream; leave it out, or give `to`",
+            "routes[0].upgrades: applies only to routes that forward; remove it, or set `to`",
         ),
     ] {
-        let errors = parse_documents("in.yaml", &host(fields)).expect_err("the text is faulty");
+        let errors = parse_documents("in.yaml", &host(fields)).expect_err("the input is invalid");
         let found = texts(&errors);
         assert!(
             found.len() == 1 && found[0].contains(part),

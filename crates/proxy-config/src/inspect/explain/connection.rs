@@ -1,30 +1,32 @@
-//! What becomes of a connection that is passed on as it is.
+//! Explains TCP, UDP and TLS passthrough listeners.
 //!
-//! Owns the account of it. Whether it offers a protocol cannot be asked: routes that want one are told.
+//! A request to explain has no ALPN protocols, so routes that require one are listed as
+//! conditional.
 
 use std::time::Duration;
 
-use super::{
-    ExplainRequest, ExplainedHeaders, ExplainedRoute, ExplainedTarget, Explanation, LiveState,
-    TriedRoute, targets,
-};
-use crate::compiled::{ClientHelloInfo, HashOn, Split, TlsPassthrough};
+use super::{Explanation, TriedRoute};
+use crate::inspect::explain::live::LiveState;
+use crate::inspect::explain::request::ExplainRequest;
+use crate::inspect::explain::route::ExplainedRoute;
+use crate::kind::cluster::split::Split;
+use crate::kind::listener::TlsPassthrough;
+use crate::kind::listener::passthrough::ClientHelloInfo;
 use crate::value::host::{Domain, normalize_host};
-use crate::value::units::Time;
 
 impl Explanation {
-    /// Follows a connection, or a session, that all go the same way; the outcome.
+    /// Records the target of a TCP or UDP listener, and returns the outcome.
     pub(crate) fn proxy_connection(
         &mut self,
         to: &Split,
         idle_timeout: Option<Duration>,
         live: &dyn LiveState,
     ) -> String {
-        self.chosen = Some(chosen(None, to, idle_timeout, live));
+        self.chosen = Some(ExplainedRoute::for_connection(None, to, idle_timeout, live));
         format!("the connection goes to {to}")
     }
 
-    /// Follows a TLS connection by the name that it asks for; the outcome.
+    /// Routes a TLS connection by its SNI, and returns the outcome.
     pub(crate) fn proxy_tls_connection(
         &mut self,
         tls: &TlsPassthrough,
@@ -33,7 +35,7 @@ impl Explanation {
     ) -> String {
         let name = match normalize_host(&request.host) {
             Ok(name) => name.into_owned(),
-            Err(error) => return format!("closed: the name that it asks for: {error}"),
+            Err(error) => return format!("closed: invalid server name: {error}"),
         };
         let has_name =
             |names: &[Domain]| names.is_empty() || names.iter().any(|n| n.matches(&name));
@@ -42,7 +44,7 @@ impl Explanation {
                 self.tried.push(TriedRoute {
                     index,
                     conditions: route.to_string(),
-                    mismatch: Some("unless it offers that protocol".to_owned()),
+                    mismatch: Some("unless the client offers that protocol".to_owned()),
                 });
             }
         }
@@ -60,43 +62,24 @@ impl Explanation {
                     mismatch: None,
                 });
                 let (to, idle_timeout) = (&route.to, tls.idle_timeout);
-                self.chosen = Some(chosen(Some(index), to, idle_timeout, live));
-                format!("routes[{index}] takes it, the connection goes to {to}")
+                self.chosen = Some(ExplainedRoute::for_connection(
+                    Some(index),
+                    to,
+                    idle_timeout,
+                    live,
+                ));
+                format!("routes[{index}] matches: the connection goes to {to}")
             }
             (None, Some(to)) => {
-                self.chosen = Some(chosen(None, to, tls.idle_timeout, live));
-                format!("no route has its name, the connection goes to {to}")
+                self.chosen = Some(ExplainedRoute::for_connection(
+                    None,
+                    to,
+                    tls.idle_timeout,
+                    live,
+                ));
+                format!("no route matches the server name: the connection goes to {to}")
             }
-            (None, None) => "closed: no route has its name".to_owned(),
+            (None, None) => "closed: no route matches the server name".to_owned(),
         }
-    }
-}
-
-fn chosen(
-    route: Option<usize>,
-    to: &Split,
-    idle_timeout: Option<Duration>,
-    live: &dyn LiveState,
-) -> ExplainedRoute {
-    let targets = targets(to, None, live);
-    // There is nothing else to tell one client from another by.
-    let hash = match targets.iter().any(ExplainedTarget::hashes) {
-        true => vec![HashOn::SourceIp.to_string()],
-        false => Vec::new(),
-    };
-    ExplainedRoute {
-        route,
-        timeout: idle_timeout.map(Time),
-        timeout_ends_at_head: false,
-        idle_timeout: None,
-        grpc_timeout_max: None,
-        max_request_body: None,
-        max_stream_duration: None,
-        retry: None,
-        upgrades: String::new(),
-        hash,
-        headers: ExplainedHeaders::default(),
-        mirror: Vec::new(),
-        targets,
     }
 }

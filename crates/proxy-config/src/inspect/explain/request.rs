@@ -1,29 +1,30 @@
-//! The request that is asked about, from a URL and what goes with it.
+//! The request to explain, and how it is parsed from a URL.
 
 use serde::{Deserialize, Serialize};
 
 /// A request to explain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainRequest {
-    /// The listener by name; else the port decides.
+    /// The listener's name; if `None`, the port selects the listener.
     pub listener: Option<String>,
-    /// The port; without it the first http listener is meant.
+    /// The port; if `None`, the first HTTP listener is used.
     pub port: Option<u16>,
     /// The host, as in the `Host` header.
     pub host: String,
     /// The path, with or without a query.
     pub path: String,
-    /// The method, in capitals.
+    /// The method, in upper case.
     pub method: String,
-    /// The headers by name.
+    /// The headers, as names and values.
     pub headers: Vec<(String, String)>,
-    /// Whether the port is one of UDP.
+    /// Whether the port is a UDP port.
     #[serde(default)]
     pub udp: bool,
-    /// Whether it comes over TLS.
+    /// Whether the client uses TLS.
     #[serde(default)]
     pub https: bool,
-    /// Whether it is said to come without; a URL without a scheme says neither.
+    /// Whether the client explicitly uses plaintext. A URL without a scheme sets neither this nor
+    /// `https`.
     #[serde(default)]
     pub plain: bool,
 }
@@ -31,18 +32,19 @@ pub struct ExplainRequest {
 /// The text is not a URL that can be explained.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExplainRequestError {
-    /// Another scheme than http, https, tcp, udp or tls.
+    /// The scheme is not http, https, tcp, udp or tls, or the host is missing.
     #[error(
-        "`{0}` is not a URL; write http[s]://host:port/path, tcp://host:port, udp://host:port, tls://host or /path"
+        "`{0}` is not a URL; write http[s]://host:port/path, tcp://host:port, udp://host:port, \
+         tls://host or /path"
     )]
     Url(String),
-    /// The port is no number from 1 to 65535.
-    #[error("`{0}` has no valid port; write a number from 1 to 65535 behind the host")]
+    /// The port is not a number from 1 to 65535.
+    #[error("invalid port in `{0}`; use a number from 1 to 65535")]
     Port(String),
 }
 
 impl ExplainRequest {
-    /// The value of a header that is given once.
+    /// The value of a header that occurs exactly once.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let mut named = self.headers.iter();
         let (_, value) = named.find(|(known, _)| known.eq_ignore_ascii_case(name))?;

@@ -1,10 +1,12 @@
-//! An explanation for people to read.
+//! The text output of `skein explain`.
 
 use std::fmt;
 
-use super::{ExplainedEndpoint, ExplainedRoute, ExplainedTarget, Explanation, HashedEndpoint};
-use crate::compiled::{Balance, UpstreamHttp};
-use crate::value::units::Size;
+use super::Explanation;
+use crate::inspect::explain::live::HashedEndpoint;
+use crate::inspect::explain::target::{ExplainedEndpoint, ExplainedTarget};
+use crate::policy::balance::Balance;
+use crate::policy::upstream_http::UpstreamHttp;
 
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -49,58 +51,6 @@ impl fmt::Display for Explanation {
     }
 }
 
-impl fmt::Display for ExplainedRoute {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.headers.fmt(f)?;
-        if self.targets.is_empty() {
-            return Ok(());
-        }
-        let idle = if self.is_connection() { "idle " } else { "" };
-        match self.timeout {
-            Some(timeout) if self.timeout_ends_at_head => {
-                writeln!(f, "timeout {timeout} for the response head")?;
-            }
-            Some(timeout) => writeln!(f, "{idle}timeout {timeout}")?,
-            None => writeln!(f, "no {idle}timeout")?,
-        }
-        match self.idle_timeout {
-            Some(time) if time.0.is_zero() => writeln!(f, "no idle timeout")?,
-            Some(time) => writeln!(f, "idle timeout {time}")?,
-            None => {}
-        }
-        match self.grpc_timeout_max {
-            Some(time) if time.0.is_zero() => writeln!(f, "a call of gRPC chooses its timeout")?,
-            Some(time) => writeln!(f, "a call of gRPC chooses its timeout, up to {time}")?,
-            None => {}
-        }
-        if let Some(time) = self.max_stream_duration {
-            writeln!(f, "at most {time} from head to end")?;
-        }
-        if let Some(most) = self.max_request_body {
-            writeln!(f, "bodies of at most {}", Size(most))?;
-        }
-        if let Some(retry) = &self.retry {
-            retry.fmt(f)?;
-        }
-        if !self.upgrades.is_empty() {
-            writeln!(f, "clients may go over to {}", self.upgrades)?;
-        }
-        if !self.hash.is_empty() {
-            writeln!(f, "hash on {}", self.hash.join("; "))?;
-        }
-        self.mirror
-            .iter()
-            .try_for_each(|mirror| writeln!(f, "mirror {mirror}"))?;
-        self.targets.iter().try_for_each(|target| {
-            target.fmt(f)?;
-            if target.hashes() && self.hash.is_empty() {
-                return writeln!(f, "  nothing is hashed here: endpoints are drawn at random");
-            }
-            target.tell_hashed_to(f)
-        })
-    }
-}
-
 impl fmt::Display for ExplainedTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let share = f64::from(self.weight) * 100.0 / f64::from(self.total_weight);
@@ -116,31 +66,27 @@ impl fmt::Display for ExplainedTarget {
              {connect_timeout}, panic threshold {panic_threshold} %",
             self.balance.as_str()
         )?;
-        self.tell_connections(f)?;
+        self.fmt_connections(f)?;
         if let Some(window) = self.slow_start {
             write!(f, ", slow start {window}")?;
         }
         if self.prefer_zone {
-            write!(f, ", own zone first")?;
+            write!(f, ", local zone preferred")?;
         }
         if self.balance == Balance::RingHash && self.minimum_ring_size > 0 {
-            write!(f, ", a ring of {} points or more", self.minimum_ring_size)?;
+            write!(f, ", minimum ring size {}", self.minimum_ring_size)?;
         }
-        if let Some(most) = self.hash_balance_factor {
-            write!(f, ", none takes more than {most} % of its fair share")?;
+        if let Some(max) = self.hash_balance_factor {
+            write!(f, ", hash balance factor {max} %")?;
         }
         if self.http != UpstreamHttp::H1 {
-            write!(f, ", spoken to by {}", self.http.as_str())?;
+            write!(f, ", upstream protocol {}", self.http.as_str())?;
         }
         if let Some(version) = self.proxy_protocol {
-            write!(
-                f,
-                ", told the client by the PROXY protocol {}",
-                version.as_str()
-            )?;
+            write!(f, ", PROXY protocol {}", version.as_str())?;
         }
         writeln!(f)?;
-        self.tell_limits(f)?;
+        self.fmt_limits(f)?;
         if let Some(tls) = &self.tls {
             writeln!(f, "  {tls}")?;
         }
@@ -149,16 +95,16 @@ impl fmt::Display for ExplainedTarget {
             writeln!(f, "  subset: {subset}")?;
         }
         if let Some(probe) = &self.probe {
-            writeln!(f, "  probed by {probe}")?;
+            writeln!(f, "  health check: {probe}")?;
         }
         if let Some(outlier) = &self.outlier {
-            writeln!(f, "  ejected after {outlier}")?;
+            writeln!(f, "  outlier ejection after {outlier}")?;
         }
         for origin in &self.origins {
-            writeln!(f, "  endpoints of {origin}")?;
+            writeln!(f, "  endpoints from {origin}")?;
         }
         if self.endpoints.is_empty() {
-            writeln!(f, "  no endpoint: requests are answered 503")?;
+            writeln!(f, "  no endpoints: requests get a 503")?;
         }
         let mut endpoints = self.endpoints.iter();
         endpoints.try_for_each(|endpoint| endpoint.fmt(f))?;
@@ -168,57 +114,56 @@ impl fmt::Display for ExplainedTarget {
 }
 
 impl ExplainedTarget {
-    /// Whether what a client is known by decides on its endpoint.
+    /// Whether the route's hash policies select the endpoint.
     pub(crate) fn hashes(&self) -> bool {
         matches!(self.balance, Balance::RingHash | Balance::Maglev)
     }
 
-    fn tell_hashed_to(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    pub(super) fn fmt_hashed_endpoint(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.hashed_to {
             Some(HashedEndpoint::Endpoint(to)) => {
-                let busy = self.hash_balance_factor.map_or("", |_| "is too busy or ");
+                let busy = self.hash_balance_factor.map_or("", |_| "is overloaded or ");
                 writeln!(
                     f,
-                    "  the hash leads to {to}, unless that {busy}cannot be reached"
+                    "  the hash selects {to}, unless it {busy}cannot be reached"
                 )
             }
-            Some(HashedEndpoint::WhyNot(why)) => writeln!(f, "  no endpoint can be named: {why}"),
+            Some(HashedEndpoint::WhyNot(why)) => {
+                writeln!(f, "  the hashed endpoint is unknown: {why}")
+            }
             None => Ok(()),
         }
     }
 
-    fn tell_connections(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(most) = self.max_requests_per_connection {
-            write!(f, ", at most {most} requests per connection")?;
+    fn fmt_connections(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(max) = self.max_requests_per_connection {
+            write!(f, ", at most {max} requests per connection")?;
         }
-        if let Some(most) = self.max_connection_duration {
-            write!(f, ", connections for at most {most}")?;
+        if let Some(max) = self.max_connection_duration {
+            write!(f, ", max connection duration {max}")?;
         }
         if let Some((interval, timeout)) = self.connection_keepalive {
-            write!(
-                f,
-                ", a PING every {interval} that is answered within {timeout}"
-            )?;
+            write!(f, ", HTTP/2 PING every {interval} with timeout {timeout}")?;
         }
         Ok(())
     }
 
-    /// What may be in flight, and who is left out of the balance.
-    fn tell_limits(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A node of an older version says neither.
+    /// Writes the limits, the overprovisioning factor and the panic state.
+    fn fmt_limits(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // An older node sends neither field.
         if let (Some(limits), Some(idle)) = (&self.limits, self.idle_timeout) {
             let (connections, waiting) = (limits.connections, limits.pending);
             write!(
                 f,
-                "  at most {connections} connections, {waiting} requests waiting"
+                "  limits: {connections} connections, {waiting} pending requests"
             )?;
             if self.http != UpstreamHttp::H1 {
-                write!(f, ", {} under way", limits.requests)?;
+                write!(f, ", {} requests in flight", limits.requests)?;
             }
             let (share, retries) = (limits.retry_budget, limits.retries);
             writeln!(
                 f,
-                ", and {share} % or {retries} retries; idle connections for {idle}"
+                ", retry budget {share} % or {retries} retries; pool idle timeout {idle}"
             )?;
         }
         if let (Some(options), Some(tunnels)) = (self.http_options, self.tunnels) {
@@ -230,9 +175,9 @@ impl ExplainedTarget {
             let level = if has_levels {
                 "each priority"
             } else {
-                "the own zone"
+                "the local zone"
             };
-            writeln!(f, "  {level} bears {factor} % of its healthy share")?;
+            writeln!(f, "  overprovisioning factor {factor} % for {level}")?;
         }
         if self.panic_mode {
             writeln!(f, "  PANIC: too few endpoints are healthy, so all are used")?;
@@ -263,15 +208,15 @@ impl fmt::Display for ExplainedEndpoint {
         if !self.health.unhealthy_by.is_empty() {
             write!(
                 f,
-                " (unhealthy says {})",
+                " (reported unhealthy by {})",
                 self.health.unhealthy_by.join(", ")
             )?;
         }
         if self.held {
-            f.write_str(", held back until a probe passes")?;
+            f.write_str(", held back until a health check passes")?;
         }
         if let Some(share) = self.health.slow_start_percent {
-            write!(f, ", starting slowly ({share} % of its weight)")?;
+            write!(f, ", in slow start ({share} % of its weight)")?;
         }
         if let Some(ejected) = &self.health.ejected {
             write!(
@@ -281,7 +226,7 @@ impl fmt::Display for ExplainedEndpoint {
             )?;
         }
         if let Some(left) = self.health.connect_backoff {
-            write!(f, ", passed by as it could not be reached ({left} left)")?;
+            write!(f, ", in backoff after a failed connect ({left} left)")?;
         }
         writeln!(f)
     }

@@ -1,6 +1,4 @@
-//! Graphs as text, DOT and Mermaid.
-//!
-//! Owns the quoting of labels, which hold what users wrote.
+//! Renders a graph as text, DOT or Mermaid. Labels hold user input, so they are escaped.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -8,7 +6,7 @@ use std::fmt::Write;
 use super::{Graph, GraphEdge, GraphNode, GraphNodeKind};
 
 impl Graph {
-    /// An indented tree, listeners at the margin. A cluster is written out where it first occurs.
+    /// An indented tree with listeners as roots. A cluster is expanded only where it first occurs.
     pub fn to_text(&self) -> String {
         let nodes: BTreeMap<_, _> = self.nodes.iter().map(|n| (n.id.as_str(), n)).collect();
         let mut edges: BTreeMap<&str, Vec<&GraphEdge>> = BTreeMap::new();
@@ -23,7 +21,7 @@ impl Graph {
             .nodes
             .iter()
             .filter(|node| !targets.contains(node.id.as_str()));
-        // A stack of its own: depth is five, and the order is that of the edges.
+        // Depth-first, in the order of the edges.
         for root in roots {
             let mut open = vec![(root.id.as_str(), "", 0)];
             while let Some((id, label, depth)) = open.pop() {
@@ -50,7 +48,7 @@ impl Graph {
         out
     }
 
-    /// Graphviz's language.
+    /// The graph in Graphviz's DOT language.
     pub fn to_dot(&self) -> String {
         let mut out = "digraph skein {\n  rankdir=LR;\n  node [shape=box];\n".to_owned();
         for node in &self.nodes {
@@ -69,7 +67,7 @@ impl Graph {
         out + "}\n"
     }
 
-    /// Mermaid's language. Its ids are numbers, for it knows no quoting of ids.
+    /// The graph as a Mermaid flowchart. Node ids are numbers, because Mermaid cannot quote ids.
     pub fn to_mermaid(&self) -> String {
         let mut out = "flowchart LR\n".to_owned();
         let mut ids = BTreeMap::new();
@@ -121,8 +119,8 @@ fn dot(text: &str) -> String {
     out + "\""
 }
 
-/// The inside of a quoted Mermaid label. Within the quotes Mermaid still reads HTML, its own entities
-/// (`#35;`), Markdown, directives (`%%`), formulas (`$$`) and `\n`.
+/// The inside of a quoted Mermaid label. Within the quotes Mermaid still reads HTML, its own
+/// entities (`#35;`), Markdown, directives (`%%`), formulas (`$$`) and `\n`.
 fn mermaid(text: &str) -> String {
     let mut out = String::new();
     let mut characters = text.chars().peekable();
@@ -150,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mermaid_reads_nothing_in_a_label_as_syntax() {
+    fn mermaid_labels_are_escaped() {
         assert_eq!(mermaid("a#b #quot;"), "a#35;b #35;quot;");
         assert_eq!(mermaid("`*_`"), "#96;#42;#95;#96;");
         assert_eq!(mermaid("%%{init}%% $$x$$"), "#37;%{init}#37;% #36;$x#36;$");
@@ -159,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn graphviz_reads_nothing_in_a_label_as_syntax() {
+    fn dot_labels_are_escaped() {
         assert_eq!(dot("a&lt;&#35; & b"), r#""a&amp;lt;&amp;#35; & b""#);
         assert_eq!(dot("\\N\"\n# 1\x1b"), r#""\\N\"\\n# 1\\u{1b}""#);
     }

@@ -1,112 +1,17 @@
-//! Endpoints that are found while the proxy runs: where they are looked for, and how they join those
-//! that are written out.
-//!
-//! Owns the rule which of two that are the same is used, and how many there may be. Never looks for
-//! any: whoever does hands them over.
+//! Merges discovered endpoints into a cluster. The caller performs the lookups.
 
 use std::collections::HashSet;
-use std::fmt;
 use std::sync::Arc;
 
-use crate::compiled::{Cluster, Endpoint, Labels, ResourceName};
-use crate::value::DnsName;
+use super::Cluster;
+use crate::kind::cluster::endpoint::{DiscoveryTarget, Endpoint, EndpointLookup, EndpointSource};
 
-/// A cluster uses at most so many endpoints; the last ones are left out.
+/// The maximum number of endpoints in a cluster; further ones are ignored.
 pub const ENDPOINTS_MAX: usize = 10_000;
-/// Envoy's.
-pub(crate) const PRIORITY_MAX: u32 = 127;
-
-/// Where endpoints are found.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum DiscoveryTarget {
-    /// What registered itself as this service.
-    Service(ResourceName),
-    /// What DNS says to this name.
-    Name(DnsName),
-}
-
-impl fmt::Display for DiscoveryTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Service(name) => write!(f, "service {name}"),
-            Self::Name(name) => name.fmt(f),
-        }
-    }
-}
-
-/// Where a cluster looks for endpoints, and what it says of all that are found there.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EndpointLookup {
-    /// Where.
-    pub origin: DiscoveryTarget,
-    /// The share of each, times what is told of it.
-    pub weight: u32,
-    /// Added to what is told of each.
-    pub priority: u32,
-    /// The zone that they are in; `None`: as it is told of each.
-    pub zone: Option<Arc<str>>,
-    /// Their labels; empty: as it is told of each.
-    pub labels: Labels,
-}
-
-impl EndpointLookup {
-    /// Takes them as they are told.
-    pub fn unmodified(origin: DiscoveryTarget) -> Self {
-        Self {
-            origin,
-            weight: 1,
-            priority: 0,
-            zone: None,
-            labels: Labels::default(),
-        }
-    }
-
-    fn endpoint(&self, found: &Endpoint) -> Endpoint {
-        let mut endpoint = found.clone();
-        endpoint.weight = endpoint.weight.saturating_mul(self.weight);
-        endpoint.priority = (endpoint.priority + self.priority).min(PRIORITY_MAX);
-        if self.zone.is_some() {
-            endpoint.zone.clone_from(&self.zone);
-        }
-        if !self.labels.is_empty() {
-            endpoint.labels = self.labels.clone();
-        }
-        endpoint
-    }
-}
-
-/// Who told of an endpoint.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum EndpointSource {
-    /// The config.
-    #[default]
-    Config,
-    /// A registration of this id.
-    Registered(Arc<str>),
-    /// DNS, asked for this name.
-    Resolved(DnsName),
-    /// DNS, as one of several addresses of an SRV target, which share the weight of its record.
-    SrvTarget {
-        /// The name of the service.
-        name: DnsName,
-        /// The number of addresses that share the weight.
-        addresses: u32,
-    },
-}
-
-impl fmt::Display for EndpointSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Config => f.write_str("written"),
-            Self::Registered(id) => write!(f, "registered as {id}"),
-            Self::Resolved(name) | Self::SrvTarget { name, .. } => write!(f, "found as {name}"),
-        }
-    }
-}
 
 impl Cluster {
-    /// This cluster with the endpoints that `found` tells of its origins. One that is written out
-    /// stands against a found one with its address, and of two origins the first one's.
+    /// This cluster with the endpoints that `found` returns for its discovery targets. For
+    /// duplicate addresses, a static endpoint wins, then the earlier target.
     pub fn with_discovered<'a>(
         self: &Arc<Self>,
         found: impl Fn(&DiscoveryTarget) -> Option<&'a [Endpoint]>,
@@ -118,7 +23,11 @@ impl Cluster {
         if all.iter().all(|(_, endpoints)| endpoints.is_empty()) {
             return self.clone();
         }
-        let mut seen: HashSet<_> = self.endpoints.iter().map(|one| one.address).collect();
+        let mut seen: HashSet<_> = self
+            .endpoints
+            .iter()
+            .map(|endpoint| endpoint.address)
+            .collect();
         let found = all.into_iter().flat_map(|(lookup, endpoints)| {
             let endpoints = endpoints.iter();
             endpoints.map(move |endpoint| (lookup, endpoint))

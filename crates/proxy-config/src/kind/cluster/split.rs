@@ -1,59 +1,33 @@
-//! Where requests go: one cluster, or several with weights.
+//! Weighted target clusters: the `to` field of routes and listeners.
 //!
-//! Owns the forms: `to: web`, `to: { v1: 90, v2: 10 }`, and the list for those that want a subset.
+//! It has three forms: `to: web`, `to: { v1: 90, v2: 10 }`, and a list for targets with subsets.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::resource::is_default;
-use crate::value::Reference;
+use super::{Cluster, ClusterSpec};
+use crate::kind::context::CompileContext;
+use crate::kind::dependency::Dependency;
+use crate::kind::resource::Resource;
+use crate::kind::{Kind, Spec};
+use crate::validation::Validator;
+use crate::value::labels::Labels;
+use crate::value::name::Reference;
+use crate::value::selector::covers;
+use crate::value::{default_one, is_default};
 
-/// Clusters with their weights, ascending and each once for each subset; the sum of the weights is above 0
-/// and fits a `u32`. No map: that takes room for eleven, and nearly all routes have one.
+/// Weighted clusters, sorted, with each cluster and subset at most once. The weights sum to a
+/// non-zero `u32`. A slice, because a `BTreeMap` allocates for eleven entries and most routes have
+/// one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Targets(Box<[Target]>);
-
-/// One of several targets.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Target {
-    /// The cluster.
-    pub cluster: Reference,
-    /// The endpoints that have these labels, such as `{ version: v2 }`, and those of the route's `subset`: one
-    /// of the cluster's `subsets`. Left out: those of the route's.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub subset: BTreeMap<String, String>,
-    /// Its share, as a part of the sum of all weights. Left out: 1.
-    #[serde(default = "one")]
-    pub weight: u32,
-}
-
-fn one() -> u32 {
-    1
-}
-
-impl Target {
-    /// The labels that it wants, with those that its route wants: its own count.
-    pub(crate) fn effective_subset<'a>(
-        &'a self,
-        route: &'a BTreeMap<String, String>,
-    ) -> Cow<'a, BTreeMap<String, String>> {
-        if self.subset.is_empty() {
-            return Cow::Borrowed(route);
-        }
-        let both = route.iter().chain(&self.subset);
-        Cow::Owned(
-            both.map(|(label, value)| (label.clone(), value.clone()))
-                .collect(),
-        )
-    }
-}
 
 impl Targets {
     /// The targets in order.
@@ -61,7 +35,7 @@ impl Targets {
         self.0.iter()
     }
 
-    /// Whether a map can say it.
+    /// Whether the map form can express the targets.
     fn is_plain(&self) -> bool {
         self.iter().all(|target| target.subset.is_empty())
     }
@@ -79,9 +53,9 @@ impl Serialize for Targets {
 
 impl<'de> Deserialize<'de> for Targets {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        struct Any;
+        struct AnyForm;
 
-        fn plain((cluster, weight): (Reference, u32)) -> Target {
+        fn plain(cluster: Reference, weight: u32) -> Target {
             let subset = BTreeMap::new();
             Target {
                 cluster,
@@ -90,7 +64,7 @@ impl<'de> Deserialize<'de> for Targets {
             }
         }
 
-        impl<'de> Visitor<'de> for Any {
+        impl<'de> Visitor<'de> for AnyForm {
             type Value = Vec<Target>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -98,12 +72,16 @@ impl<'de> Deserialize<'de> for Targets {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
-                Ok(vec![plain((text.parse().map_err(E::custom)?, 1))])
+                Ok(vec![plain(text.parse().map_err(E::custom)?, 1)])
             }
 
             fn visit_map<A: MapAccess<'de>>(self, input: A) -> Result<Self::Value, A::Error> {
-                let all = BTreeMap::deserialize(MapAccessDeserializer::new(input))?;
-                Ok(all.into_iter().map(plain).collect())
+                let all =
+                    BTreeMap::<Reference, u32>::deserialize(MapAccessDeserializer::new(input))?;
+                Ok(all
+                    .into_iter()
+                    .map(|(name, weight)| plain(name, weight))
+                    .collect())
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, input: A) -> Result<Self::Value, A::Error> {
@@ -111,21 +89,21 @@ impl<'de> Deserialize<'de> for Targets {
             }
         }
 
-        let mut targets = input.deserialize_any(Any)?;
+        let mut targets = input.deserialize_any(AnyForm)?;
         targets.sort_unstable();
         let keys = targets
             .iter()
             .map(|target| (&target.cluster, &target.subset));
         if keys.collect::<BTreeSet<_>>().len() < targets.len() {
             return Err(D::Error::custom(
-                "a cluster is given twice with the same subset; add up the weights",
+                "a cluster is listed twice with the same subset; add up the weights",
             ));
         }
         let weights = targets.iter().map(|target| u64::from(target.weight));
         let total: u64 = weights.sum();
         if total == 0 {
             return Err(D::Error::custom(
-                "no cluster has a weight above 0; give at least one a share",
+                "no cluster has a weight above 0; set at least one",
             ));
         }
         if u32::try_from(total).is_err() {
@@ -133,7 +111,7 @@ impl<'de> Deserialize<'de> for Targets {
                 "the weights sum to more than 4294967295; use smaller ones",
             ));
         }
-        // A single target takes everything, whatever its weight: one way to say it.
+        // Canonicalize the weight of a single target, which has no effect.
         if let [only] = &mut *targets {
             only.weight = 1;
         }
@@ -161,4 +139,220 @@ impl JsonSchema for Targets {
             ],
         })
     }
+}
+
+/// One weighted target.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Target {
+    /// The cluster.
+    pub cluster: Reference,
+    /// Uses only the endpoints with these labels, such as `{ version: v2 }`. They are merged with
+    /// the route's `subset`, and the result must match one of the cluster's `subsets`.
+    ///
+    /// Default: the route's `subset`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub subset: BTreeMap<String, String>,
+    /// The relative weight.
+    ///
+    /// Default: `1`.
+    #[serde(default = "default_one")]
+    pub weight: u32,
+}
+
+impl Target {
+    /// The route's subset labels, overridden by this target's.
+    pub(crate) fn effective_subset<'a>(
+        &'a self,
+        route: &'a BTreeMap<String, String>,
+    ) -> Cow<'a, BTreeMap<String, String>> {
+        if self.subset.is_empty() {
+            return Cow::Borrowed(route);
+        }
+        let both = route.iter().chain(&self.subset);
+        Cow::Owned(
+            both.map(|(label, value)| (label.clone(), value.clone()))
+                .collect(),
+        )
+    }
+}
+
+/// The `subset` of a route, which applies to all its targets.
+pub(crate) struct RouteSubset<'a> {
+    pub(crate) labels: &'a BTreeMap<String, String>,
+    /// The path of the field.
+    pub(crate) path: String,
+}
+
+impl Targets {
+    pub(crate) fn validate(&self, at: Validator<'_>) {
+        for Target {
+            cluster: _,
+            subset,
+            weight: _,
+        } in self.iter()
+        {
+            at.label_names(subset);
+        }
+    }
+
+    /// One dependency per target. `path` is the path of the `to` field.
+    pub(crate) fn references<'a>(
+        &'a self,
+        namespace: &Arc<str>,
+        path: &str,
+        route_subset: Option<&RouteSubset<'a>>,
+    ) -> Vec<Dependency<'a>> {
+        let dependency = |target: &'a Target| {
+            let dependency = cluster_dependency(&target.cluster, namespace, path.to_owned());
+            let labels = match route_subset {
+                Some(subset) => target.effective_subset(subset.labels),
+                None => Cow::Borrowed(&target.subset),
+            };
+            if labels.is_empty() {
+                return dependency;
+            }
+            let inherited = route_subset.filter(|_| target.subset.is_empty());
+            let path = inherited.map(|subset| subset.path.clone());
+            dependency.require_at(path, move |_, cluster| check_subset(cluster, &labels))
+        };
+        self.iter().map(dependency).collect()
+    }
+
+    /// `None` if a cluster with a weight above 0 is missing.
+    pub(crate) fn compile(
+        &self,
+        route_subset: &BTreeMap<String, String>,
+        context: &CompileContext<'_>,
+    ) -> Option<Split> {
+        let mut total = 0;
+        let (mut targets, mut zero_weight) = (Vec::new(), Vec::new());
+        for target in self.iter() {
+            let Target {
+                cluster,
+                subset: _,
+                weight,
+            } = target;
+            let cluster = context.resolve::<ClusterSpec>(cluster);
+            if *weight == 0 {
+                zero_weight.extend(cluster.map(|cluster| cluster.key.clone()));
+                continue;
+            }
+            total += weight;
+            let labels = target.effective_subset(route_subset);
+            targets.push(SplitTarget {
+                cumulative_weight: total,
+                cluster: cluster?,
+                subset: (!labels.is_empty()).then(|| Labels::from(&*labels)),
+            });
+        }
+        Some(Split {
+            targets: targets.into(),
+            total,
+            zero_weight: zero_weight.into(),
+        })
+    }
+}
+
+/// The dependency on a cluster, which must be on every node that the referrer is on.
+pub(crate) fn cluster_dependency<'a>(
+    reference: &'a Reference,
+    namespace: &Arc<str>,
+    path: String,
+) -> Dependency<'a> {
+    Dependency::new(Kind::Cluster, reference, namespace, path).require(|referrer, cluster| {
+        (!covers(cluster.nodes(), referrer.nodes())).then(|| {
+            format!(
+                "{} is not on every node that this resource is on; widen its `nodes`, or narrow \
+                 this resource's",
+                cluster.id()
+            )
+        })
+    })
+}
+
+/// A subset that the cluster does not define would always use the fallback.
+fn check_subset(cluster: &Resource, labels: &BTreeMap<String, String>) -> Option<String> {
+    let Spec::Cluster(spec) = &cluster.spec else {
+        return None;
+    };
+    if spec
+        .subsets
+        .as_ref()
+        .is_some_and(|subsets| subsets.has_key(labels))
+    {
+        return None;
+    }
+    let names: Vec<&str> = labels.keys().map(String::as_str).collect();
+    Some(format!(
+        "{} has no subset key [{}]; add this list to its `subsets.keys`, or use other labels",
+        cluster.id(),
+        names.join(", ")
+    ))
+}
+
+/// A weighted choice among clusters; at least one has a weight above 0.
+#[derive(Debug, Clone)]
+pub struct Split {
+    /// The targets with a weight above 0, in ascending order of cumulative weight. The last one's
+    /// is `total`.
+    pub targets: Box<[SplitTarget]>,
+    /// The sum of the weights.
+    pub total: u32,
+    /// The keys of clusters with weight 0. They get no new traffic, but open connections are not
+    /// drained.
+    pub zero_weight: Box<[Arc<str>]>,
+}
+
+impl Split {
+    /// The target for `draw`, which must be uniform in `0..total`.
+    pub fn choose(&self, draw: u32) -> &SplitTarget {
+        let at = self
+            .targets
+            .partition_point(|target| target.cumulative_weight <= draw);
+        &self.targets[at.min(self.targets.len() - 1)]
+    }
+
+    /// Whether the split names the cluster with this key, even with weight 0.
+    pub fn references_cluster(&self, cluster: &str) -> bool {
+        let mut chosen = self.targets.iter().map(|target| &target.cluster.key);
+        chosen.any(|key| **key == *cluster) || self.zero_weight.iter().any(|key| **key == *cluster)
+    }
+
+    /// The targets with their individual weights.
+    pub fn shares(&self) -> impl Iterator<Item = (&SplitTarget, u32)> {
+        self.targets.iter().scan(0, |before, target| {
+            let weight = target.cumulative_weight - *before;
+            *before = target.cumulative_weight;
+            Some((target, weight))
+        })
+    }
+}
+
+impl fmt::Display for Split {
+    /// The clusters, with their subsets and weights where there are several.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, (target, weight)) in self.shares().enumerate() {
+            let comma = if index > 0 { ", " } else { "" };
+            write!(f, "{comma}{}", target.cluster.name)?;
+            if self.targets.len() > 1 {
+                if let Some(subset) = &target.subset {
+                    write!(f, " ({subset})")?;
+                }
+                write!(f, " {weight}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// One target of a [`Split`].
+#[derive(Debug, Clone)]
+pub struct SplitTarget {
+    /// The sum of the weights up to and including this target.
+    pub cumulative_weight: u32,
+    /// The cluster.
+    pub cluster: Arc<Cluster>,
+    /// The labels that select a subset of the endpoints; `None` uses all.
+    pub subset: Option<Labels>,
 }

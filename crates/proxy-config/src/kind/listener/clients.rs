@@ -1,48 +1,48 @@
-//! How long the clients of an http listener may take, and what they are believed, as compiled.
-//!
-//! Owns which setting counts: the listener's, else the mesh-wide one. Never measures a time.
+//! An HTTP listener's settings for downstream clients, and their fallback to `Defaults`.
 
 use std::time::Duration;
 
-use crate::compiled::{ConnectionKeepalive, Defaults};
+use crate::kind::defaults::Defaults;
+use crate::policy::connections::ConnectionKeepalive;
 use crate::value::path::{EscapedSlashes, UrlRules};
 
-/// What a listener says of its clients.
+/// An HTTP listener's settings for downstream clients. Unless noted, `None` falls back to
+/// [`Defaults`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClientSettings {
-    /// The time for a request head to arrive whole; `None`: as Defaults say.
+    /// The timeout for receiving a complete request head.
     pub head_timeout: Option<Duration>,
-    /// The time without a request; `None`: as Defaults say.
+    /// The timeout for a connection without requests.
     pub idle_timeout: Option<Duration>,
-    /// The time without progress of a body; `None`: as Defaults say.
+    /// The timeout for a body that makes no progress.
     pub stream_idle_timeout: Option<Duration>,
-    /// The time for a request to arrive whole; `None`: as Defaults say.
+    /// The timeout for receiving a complete request.
     pub request_timeout: Option<Duration>,
-    /// Hops of proxies in front whose `x-forwarded-for` is believed; `None`: as Defaults say.
+    /// The number of proxies in front whose `x-forwarded-for` is trusted.
     pub trusted_hops: Option<u32>,
-    /// What to do with `%2F` and `%5C` in paths; `None`: as Defaults say.
+    /// How `%2F` and `%5C` in paths are handled.
     pub escaped_slashes: Option<EscapedSlashes>,
-    /// Whether raw UTF-8 and a bare `%` are accepted in URLs; `None`: as Defaults say.
+    /// Whether raw UTF-8 and a bare `%` are accepted in URLs.
     pub lenient_urls: Option<bool>,
-    /// Who speaks HTTP/2 is asked by PING; `None`: never.
+    /// HTTP/2 PING keepalive; `None` disables it.
     pub keepalive: Option<ConnectionKeepalive>,
 }
 
-/// How long a client may take.
+/// The effective downstream timeouts of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientTimeouts {
-    /// For a request head to arrive whole.
+    /// For receiving a complete request head.
     pub head: Duration,
-    /// Without a request.
+    /// For a connection without requests.
     pub idle: Duration,
-    /// Without progress of a body.
+    /// For a body that makes no progress.
     pub stream_idle: Duration,
-    /// For a request to arrive whole; zero: as long as it likes.
+    /// For receiving a complete request; zero disables it.
     pub request: Duration,
 }
 
 impl ClientSettings {
-    /// What holds at this listener.
+    /// The effective timeouts.
     pub fn timeouts(&self, defaults: &Defaults) -> ClientTimeouts {
         ClientTimeouts {
             head: self.head_timeout.unwrap_or(defaults.head_timeout),
@@ -52,12 +52,12 @@ impl ClientSettings {
         }
     }
 
-    /// How many proxies in front of this listener are believed.
+    /// The effective number of trusted proxy hops.
     pub fn trusted_hops(&self, defaults: &Defaults) -> u32 {
         self.trusted_hops.unwrap_or(defaults.trusted_hops)
     }
 
-    /// What becomes of escaped slashes at this listener.
+    /// The effective handling of escaped slashes.
     pub fn escaped_slashes(&self, defaults: &Defaults) -> EscapedSlashes {
         self.escaped_slashes.unwrap_or(defaults.escaped_slashes)
     }

@@ -1,173 +1,161 @@
-//! The rules for listeners: what goes with which protocol.
+//! Validation of a listener: which fields each protocol allows, and the rules towards other
+//! resources.
 
-use std::collections::HashMap;
+use super::{ListenerProtocol, ListenerSpec};
+use crate::kind::Spec;
+use crate::kind::listener::passthrough::TlsRouteSpec;
+use crate::kind::resource::Resource;
+use crate::policy::headers::HeadersSpec;
+use crate::validation::Validator;
 
-use crate::policy::connections::validate;
-use crate::policy::headers::validate as headers;
-use crate::policy::subset::validate as subset;
-use crate::policy::tls::validate as tls;
-use crate::resource::{HeadersSpec, ListenerProtocol, ListenerSpec, TlsRouteSpec};
-use crate::validation::Findings;
-use crate::value::ServerName;
-
-/// So many routes can be at one listener, and so many names in one of them.
-const ROUTES_MAX: usize = 10_000;
-const NAMES_MAX: usize = 1024;
-/// So many are looked through for each connection.
-const SOURCES_MAX: usize = 256;
-
-pub(crate) fn check(spec: &ListenerSpec, findings: &mut Findings) {
-    headers::check(&spec.headers, "headers", findings);
-    if let Some(tls) = &spec.tls {
-        tls::check_listener(tls, spec.protocol, findings);
+pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
+    // The fields bound to `_` are unconstrained, or checked by `validate_client_settings`.
+    let ListenerSpec {
+        bind: _,
+        protocol,
+        tls,
+        proxy_protocol,
+        routes,
+        to,
+        idle_timeout: _,
+        head_timeout: _,
+        stream_idle_timeout: _,
+        request_timeout: _,
+        trusted_hops: _,
+        escaped_slashes: _,
+        lenient_urls: _,
+        connection_keepalive: _,
+        headers,
+    } = spec;
+    headers.validate(at.field("headers"));
+    if let Some(tls) = tls {
+        tls.validate(spec.is_http(), at.field("tls"));
     }
-    let is_http = spec.protocol == ListenerProtocol::Http;
-    let is_passthrough = spec.protocol == ListenerProtocol::TlsPassthrough;
-    let edits = spec.headers != HeadersSpec::default();
-    let word = match spec.protocol {
-        ListenerProtocol::Http => "http",
-        ListenerProtocol::Tcp => "tcp",
-        ListenerProtocol::Udp => "udp",
-        ListenerProtocol::TlsPassthrough => "tls_passthrough",
-    };
-    findings.refuse_if(edits && !is_http, "headers", || {
-        format!("a {word} listener sees no headers; leave it out")
-    });
-    findings.refuse_if(
-        !spec.routes.is_empty() && !is_passthrough,
-        "routes",
-        || match is_http {
-            true => "an http listener has no routes; attach a VirtualHost to it".into(),
-            false => "only a tls_passthrough listener has routes; use `to`".into(),
-        },
+    at.field("headers").reject_if(
+        !spec.is_http() && *headers != HeadersSpec::default(),
+        "applies only to http listeners; remove it",
     );
-    if let Some(to) = &spec.to {
-        subset::check_targets(to, "to", findings);
+    if !routes.is_empty() && *protocol != ListenerProtocol::TlsPassthrough {
+        at.field("routes").reject(match spec.is_http() {
+            true => "an http listener has no routes; attach a VirtualHost to it",
+            false => "only a tls_passthrough listener has routes; use `to`",
+        });
     }
-    check_clients(spec, word, findings);
-    check_sources(spec, findings);
+    if let Some(to) = to {
+        to.validate(at.field("to"));
+    }
+    validate_client_settings(spec, at);
+    if let Some(proxy_protocol) = proxy_protocol {
+        proxy_protocol.validate(at.field("proxy_protocol"));
+    }
+    validate_protocol(spec, at);
+}
+
+fn validate_protocol(spec: &ListenerSpec, at: Validator<'_>) {
+    let (at_to, at_tls) = (at.field("to"), at.field("tls"));
     match spec.protocol {
-        ListenerProtocol::Tcp => {
-            findings.refuse_if(spec.to.is_none(), "to", || {
-                "a tcp listener needs to know where connections go; add `to: <cluster>`".into()
-            });
-        }
+        ListenerProtocol::Http => at_to.reject_if(
+            spec.to.is_some(),
+            "an http listener has no `to`; attach a VirtualHost to it",
+        ),
+        ListenerProtocol::Tcp => at_to.reject_if(
+            spec.to.is_none(),
+            "a tcp listener needs a target; add `to: <cluster>`",
+        ),
         ListenerProtocol::Udp => {
-            findings.refuse_if(spec.to.is_none(), "to", || {
-                "a udp listener needs to know where datagrams go; add `to: <cluster>`".into()
-            });
-            findings.refuse_if(spec.tls.is_some(), "tls", || {
-                "TLS needs connections; leave it out, or use another protocol".into()
-            });
-            findings.refuse_if(spec.proxy_protocol.is_some(), "proxy_protocol", || {
-                "datagrams have no PROXY header; leave it out".into()
-            });
+            at_to.reject_if(
+                spec.to.is_none(),
+                "a udp listener needs a target; add `to: <cluster>`",
+            );
+            at_tls.reject_if(
+                spec.tls.is_some(),
+                "not supported over UDP; remove it, or use another protocol",
+            );
+            at.field("proxy_protocol").reject_if(
+                spec.proxy_protocol.is_some(),
+                "not supported over UDP; remove it",
+            );
         }
         ListenerProtocol::TlsPassthrough => {
-            findings.refuse_if(spec.tls.is_some(), "tls", || {
-                "TLS that is passed on is not ended here; leave `tls` out, or use `protocol: tcp`"
-                    .into()
-            });
-            findings.refuse_if(
-                spec.to.is_none() && spec.routes.is_empty(),
-                "routes",
-                || {
-                    "nothing goes anywhere; give `routes`, or `to: <cluster>` for all connections"
-                        .into()
-                },
+            at_tls.reject_if(
+                spec.tls.is_some(),
+                "a tls_passthrough listener does not terminate TLS; remove `tls`, or use \
+                 `protocol: tcp`",
             );
-            check_routes(&spec.routes, findings);
-        }
-        ListenerProtocol::Http => {
-            findings.refuse_if(spec.to.is_some(), "to", || {
-                "an http listener has no `to`; attach a VirtualHost to it".into()
-            });
+            at.field("routes").reject_if(
+                spec.to.is_none() && spec.routes.is_empty(),
+                "the listener has no target; add `routes`, or `to: <cluster>` for all connections",
+            );
+            TlsRouteSpec::validate_all(&spec.routes, at.field("routes"));
         }
     }
 }
 
-/// What is said of the clients of an http listener, and of no other.
-fn check_clients(spec: &ListenerSpec, word: &str, findings: &mut Findings) {
-    if spec.protocol == ListenerProtocol::Http {
-        findings.refuse_zero_time("idle_timeout", spec.idle_timeout);
-        findings.refuse_zero_time("head_timeout", spec.head_timeout);
-        findings.refuse_zero_time("stream_idle_timeout", spec.stream_idle_timeout);
+/// Checks the fields that only an http listener may have.
+fn validate_client_settings(spec: &ListenerSpec, at: Validator<'_>) {
+    if spec.is_http() {
+        at.field("idle_timeout").nonzero_time(spec.idle_timeout);
+        at.field("head_timeout").nonzero_time(spec.head_timeout);
+        at.field("stream_idle_timeout")
+            .nonzero_time(spec.stream_idle_timeout);
         if let Some(keepalive) = &spec.connection_keepalive {
-            validate::check_keepalive(keepalive, "connection_keepalive", findings);
+            keepalive.validate(at.field("connection_keepalive"));
         }
         return;
     }
-    for (field, is_given) in [
+    for (field, is_set) in [
         ("head_timeout", spec.head_timeout.is_some()),
         ("stream_idle_timeout", spec.stream_idle_timeout.is_some()),
         ("request_timeout", spec.request_timeout.is_some()),
         ("connection_keepalive", spec.connection_keepalive.is_some()),
     ] {
-        findings.refuse_if(is_given, field, || {
-            format!("a {word} listener sees no requests; leave it out, or use `idle_timeout`")
-        });
+        at.field(field).reject_if(
+            is_set,
+            "applies only to http listeners; remove it, or use `idle_timeout`",
+        );
     }
-    for (field, is_given) in [
+    for (field, is_set) in [
         ("trusted_hops", spec.trusted_hops.is_some()),
         ("escaped_slashes", spec.escaped_slashes.is_some()),
         ("lenient_urls", spec.lenient_urls.is_some()),
     ] {
-        findings.refuse_if(is_given, field, || {
-            format!("a {word} listener sees no requests; leave it out")
-        });
+        at.field(field)
+            .reject_if(is_set, "applies only to http listeners; remove it");
     }
 }
 
-fn check_sources(spec: &ListenerSpec, findings: &mut Findings) {
-    if let Some(trusted) = spec
-        .proxy_protocol
-        .as_ref()
-        .and_then(|it| it.trusted_sources())
-    {
-        let path = "proxy_protocol.trusted_sources";
-        findings.refuse_if(trusted.is_empty(), path, || {
-            "nobody is trusted; give at least one, or leave it out for everybody".into()
-        });
-        findings.refuse_if(trusted.len() > SOURCES_MAX, path, || {
-            format!("there are more than {SOURCES_MAX}; use larger ranges")
-        });
-        findings.refuse_repeats(path, trusted);
-    }
+/// Checks that a udp listener can send to `cluster`.
+pub(super) fn check_udp_cluster(cluster: &Resource) -> Option<String> {
+    let Spec::Cluster(spec) = &cluster.spec else {
+        return None;
+    };
+    let feature = if spec.tls.is_some() {
+        "`tls`"
+    } else if spec.proxy_protocol.is_some() {
+        "`proxy_protocol`"
+    } else if spec.has_unix_socket() {
+        "Unix sockets"
+    } else {
+        return None;
+    };
+    let id = cluster.id();
+    Some(format!(
+        "{id} has {feature}, which a udp listener cannot use; use another cluster"
+    ))
 }
 
-fn check_routes(routes: &[TlsRouteSpec], findings: &mut Findings) {
-    findings.refuse_if(routes.len() > ROUTES_MAX, "routes", || {
-        format!("there are more than {ROUTES_MAX}; use wildcards, or several listeners")
-    });
-    // Of a name: the route that takes all its connections.
-    let mut taken: HashMap<&ServerName, usize> = HashMap::new();
-    for (index, route) in routes.iter().enumerate() {
-        let path = format!("routes[{index}].match");
-        let (names, alpn) = (&route.matches.server_names, &route.matches.alpn);
-        findings.refuse_if(names.is_empty() && alpn.is_empty(), path.clone(), || {
-            "it matches everything; give `server_names`, or use the listener's `to`".into()
-        });
-        findings.refuse_if(
-            names.len() > NAMES_MAX,
-            format!("{path}.server_names"),
-            || format!("there are more than {NAMES_MAX} names; use several routes, or wildcards"),
-        );
-        findings.refuse_repeats(&format!("{path}.server_names"), names);
-        findings.refuse_repeats(&format!("{path}.alpn"), alpn);
-        for (at, name) in names.iter().enumerate() {
-            if let Some(by) = taken.get(name) {
-                findings.refuse_if(true, format!("{path}.server_names[{at}]"), || {
-                    format!(
-                        "routes[{by}] takes all connections for `{name}` before; remove it from one \
-                         of them, or put this one first"
-                    )
-                });
-            }
-        }
-        if alpn.is_empty() {
-            for name in names {
-                taken.entry(name).or_insert(index);
-            }
-        }
-    }
+/// Checks a listener against another one on the same port.
+pub(super) fn check_bind_conflict(spec: &ListenerSpec, other: &Resource) -> Option<String> {
+    let Spec::Listener(theirs) = &other.spec else {
+        return None;
+    };
+    let is_udp = |spec: &ListenerSpec| spec.protocol == ListenerProtocol::Udp;
+    (is_udp(spec) == is_udp(theirs) && spec.bind.conflicts(&theirs.bind)).then(|| {
+        format!(
+            "`{}` is taken by {} (`{}`); use another port, or give them disjoint `nodes`",
+            spec.bind,
+            other.id(),
+            theirs.bind
+        )
+    })
 }

@@ -1,105 +1,178 @@
-//! Runs the tests that a virtual host carries.
+//! Runs the `expect` tests of a virtual host.
 //!
-//! Owns the verdict. Never sends anything, and never looks at another virtual host: whether a test
-//! holds depends on this one alone.
+//! No request is sent. A test's result depends only on its own virtual host.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::compiled::{Action, RequestUrl, Split};
-use crate::kind::virtual_host::router::{HeaderList, RequestView, VirtualHost};
-use crate::resource::{Expectation, VirtualHostSpec};
-use crate::value::host::{Authority, Domain};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::diagnostic::suggest;
+use crate::kind::cluster::split::Split;
+use crate::kind::virtual_host::route::Action;
+use crate::kind::virtual_host::router::VirtualHost;
+use crate::matching::RequestView;
+use crate::matching::headers::HeaderList;
+use crate::policy::redirect::RequestUrl;
+use crate::validation::{Validator, exactly_one};
+use crate::value::host::{Authority, Domain, split_host};
+use crate::value::http::{HeaderName, Method};
+use crate::value::name::Reference;
 use crate::value::path::{EscapedSlashes, RequestPath, normalize_path};
 
-/// What a request is answered that no route takes.
+/// The status of a request that matches no route.
 const NO_ROUTE: u16 = 404;
 
-/// The path and text of each test that does not hold.
-pub(crate) fn run(
-    spec: &VirtualHostSpec,
-    namespace: &Arc<str>,
-    host: &VirtualHost,
-) -> Vec<(String, String)> {
-    let check = |(index, expectation): (usize, &Expectation)| {
-        let text = check(expectation, namespace, host)?;
-        Some((format!("expect[{index}]"), text))
-    };
-    spec.expect.iter().enumerate().filter_map(check).collect()
+/// A routing test: a request and its expected result, which is exactly one of `to`, `status` and
+/// `redirect`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Expectation {
+    /// The path, with an optional query.
+    pub get: String,
+    /// The method.
+    ///
+    /// Default: `GET`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub method: Option<Method>,
+    /// The host.
+    ///
+    /// Default: one of the virtual host's domains.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// The request headers.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<HeaderName, String>,
+    /// The expected cluster: the route's only target, or one of its weighted targets.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<Reference>,
+    /// The expected status of a local reply: that of `respond` or `redirect`, or 404 if no route
+    /// matches.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<u16>,
+    /// The expected redirect URL, for a request over http.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirect: Option<String>,
 }
 
-fn check(expectation: &Expectation, namespace: &Arc<str>, host: &VirtualHost) -> Option<String> {
-    let written = &*expectation.get;
-    let (path, query) = written.split_once('?').unwrap_or((written, ""));
-    // `%2F` may be tested: what a node does with it, its Defaults say.
-    let path = RequestPath::new(path, EscapedSlashes::Keep).ok()?;
-    let method = expectation
-        .method
-        .as_ref()
-        .map_or("GET", |method| method.as_str());
-    let headers = expectation.headers.iter();
-    let headers: HeaderList = headers
-        .map(|(name, value)| (name.as_str(), value))
-        .collect();
-    let any_host = any_host(host.domains());
-    let requested = RequestUrl {
-        scheme: "http",
-        host: expectation.host.as_deref().unwrap_or(&any_host),
-        path: &path,
-        query,
-    };
-    let headers = headers.with_implicit_headers(requested.host, requested.scheme, true);
-    let request = RequestView {
-        host: requested.host,
-        path: &path.normalized,
-        query,
-        method,
-        headers: &headers,
-    };
-    let chosen = host.route(&request);
-    let found = match chosen {
-        None => "no route takes it".to_owned(),
-        Some(route) => format!(
-            "routes[{}] takes it, {}",
-            route.index,
-            route.action.describe(&requested)
-        ),
-    };
-    let (matches, wanted) = match (&expectation.to, &expectation.redirect) {
-        (None, None) => {
-            let status = expectation.status.unwrap_or(NO_ROUTE);
-            let found = chosen.map_or(Some(NO_ROUTE), |route| route.action.status());
-            (found == Some(status), format!("status {status}"))
+impl Expectation {
+    pub(super) fn validate(&self, domains: &[Authority], at: Validator<'_>) {
+        let Self {
+            get,
+            method: _,
+            host,
+            headers: _,
+            to,
+            status,
+            redirect,
+        } = self;
+        at.reject_if(
+            !exactly_one(&[to.is_some(), status.is_some(), redirect.is_some()]),
+            "an expectation needs exactly one result; set `to: <cluster>`, `status: 404` or \
+             `redirect: <url>`",
+        );
+        at.field("status").response_status(*status);
+        let path = get.split('?').next().unwrap_or_default();
+        if let Err(error) = normalize_path(path, EscapedSlashes::Keep) {
+            at.field("get").reject(format_args!(
+                "{path:?} is not a path: {error}; write it as /like/this"
+            ));
         }
-        (None, Some(url)) => {
-            let matches = chosen.is_some_and(|route| match &route.action {
-                Action::Redirect(redirect) => redirect
-                    .location(&requested)
-                    .is_ok_and(|location| is_same_url(&location, url)),
-                Action::Forward(_) | Action::Respond(_) => false,
-            });
-            (matches, url.clone())
+        let Some(host) = host else { return };
+        let is_served = split_host(host)
+            .is_ok_and(|(host, port)| domains.iter().any(|domain| domain.matches(&host, port)));
+        if !is_served {
+            let domains: Vec<_> = domains.iter().map(ToString::to_string).collect();
+            let known: Vec<_> = domains.iter().map(String::as_str).collect();
+            let remedy = suggest(host, &known);
+            at.field("host").reject(format_args!(
+                "`{host}` matches none of the domains; {remedy}"
+            ));
         }
-        (Some(reference), _) => {
-            let name = reference.resolve(namespace);
-            let matches = chosen.is_some_and(|route| {
-                let is_wanted = |to: &Split| {
-                    let mut targets = to.targets.iter();
-                    targets.any(|target| target.cluster.name == name)
-                };
-                route.action.split().is_some_and(is_wanted)
-            });
-            (matches, reference.to_string())
-        }
-    };
-    let text = format!(
-        "{method} {written} should go to {wanted}, but {found}; correct the routes or the expectation"
-    );
-    (!matches).then_some(text)
+    }
+
+    /// Runs the test against the compiled virtual host, and returns the error if it fails.
+    pub(super) fn run(&self, namespace: &Arc<str>, host: &VirtualHost) -> Option<String> {
+        let uri = &*self.get;
+        let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
+        // A test may contain `%2F`; whether a node accepts it depends on `escaped_slashes`.
+        let path = RequestPath::new(path, EscapedSlashes::Keep).ok()?;
+        let method = self.method.as_ref().map_or("GET", |method| method.as_str());
+        let headers = self.headers.iter();
+        let headers: HeaderList = headers
+            .map(|(name, value)| (name.as_str(), value))
+            .collect();
+        let any_host = any_host(host.domains());
+        let request_url = RequestUrl {
+            scheme: "http",
+            host: self.host.as_deref().unwrap_or(&any_host),
+            path: &path,
+            query,
+        };
+        let headers = headers.with_implicit_headers(request_url.host, request_url.scheme, true);
+        let request = RequestView {
+            host: request_url.host,
+            path: &path.normalized,
+            query,
+            method,
+            headers: &headers,
+        };
+        let chosen = host.route(&request);
+        let found = match chosen {
+            None => "no route matches".to_owned(),
+            Some(route) => format!(
+                "routes[{}] matches: {}",
+                route.index,
+                route.action.describe(&request_url)
+            ),
+        };
+        let (matches, wanted) = match (&self.to, &self.redirect) {
+            (None, None) => {
+                let status = self.status.unwrap_or(NO_ROUTE);
+                let found = chosen.map_or(Some(NO_ROUTE), |route| route.action.status());
+                (found == Some(status), format!("status {status}"))
+            }
+            (None, Some(url)) => {
+                let matches = chosen.is_some_and(|route| match &route.action {
+                    Action::Redirect(redirect) => redirect
+                        .location(&request_url)
+                        .is_ok_and(|location| is_same_url(&location, url)),
+                    Action::Forward(_) | Action::Respond(_) => false,
+                });
+                (matches, url.clone())
+            }
+            (Some(reference), _) => {
+                let name = reference.resolve(namespace);
+                let matches = chosen.is_some_and(|route| {
+                    let is_wanted = |to: &Split| {
+                        let mut targets = to.targets.iter();
+                        targets.any(|target| target.cluster.name == name)
+                    };
+                    route.action.split().is_some_and(is_wanted)
+                });
+                (matches, reference.to_string())
+            }
+        };
+        let text = format!(
+            "{method} {uri} should go to {wanted}, but {found}; fix the routes or the \
+         expectation"
+        );
+        (!matches).then_some(text)
+    }
 }
 
 /// Whether two URLs differ at most in the spelling of their paths. Stored expectations may name the
-/// normalised path where a redirect keeps the client's spelling.
+/// normalized path where a redirect keeps the client's spelling.
 fn is_same_url(a: &str, b: &str) -> bool {
     fn parts(url: &str) -> Option<(&str, Cow<'_, str>, &str)> {
         let authority = url.find("://")? + "://".len();
@@ -111,10 +184,10 @@ fn is_same_url(a: &str, b: &str) -> bool {
             query,
         ))
     }
-    a == b || parts(a).is_some_and(|one| Some(one) == parts(b))
+    a == b || parts(a).is_some_and(|a| Some(a) == parts(b))
 }
 
-/// A host of the virtual host; routes do not look at it.
+/// A host for tests that specify none.
 fn any_host(domains: &[Authority]) -> String {
     let exact = |authority: &&Authority| matches!(authority.domain, Domain::Exact(_));
     match domains.iter().find(exact) {

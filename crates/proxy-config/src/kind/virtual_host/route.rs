@@ -1,4 +1,438 @@
-//! One route of a virtual host.
+//! One route of a virtual host: its spec, validation, references and compilation.
+//!
+//! A new route field is added here and in `inspect::explain::route`. The compiler points out every
+//! place, because each function destructures the spec or the compiled route without `..`.
 
-pub(crate) mod action;
-pub(crate) mod mirror;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::kind::cluster::split::{RouteSubset, Split, Targets, cluster_dependency};
+use crate::kind::context::CompileContext;
+use crate::kind::defaults::CompiledDefaults;
+use crate::kind::dependency::Dependency;
+use crate::kind::virtual_host::mirror::{Mirror, MirrorSpec};
+use crate::matching::spec::MatchSpec;
+use crate::policy::direct_response::{DirectResponse, RespondSpec};
+use crate::policy::hash::{HashPolicy, HashSpec};
+use crate::policy::headers::{HeaderChanges, HeadersSpec};
+use crate::policy::redirect::{Redirect, RedirectSpec, RequestUrl};
+use crate::policy::retry::RetrySpec;
+use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
+use crate::policy::rewrite::{Rewrite, RewriteSpec};
+use crate::policy::upgrade::Upgrades;
+use crate::validation::{Validator, exactly_one};
+use crate::value::http::UpgradeName;
+use crate::value::is_default;
+use crate::value::name::ResourceName;
+use crate::value::units::{Size, Time};
+
+const FORWARD_ONLY: &str = "applies only to routes that forward; remove it, or set `to`";
+
+/// One route. It must have exactly one of `to`, `redirect` and `respond`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RouteSpec {
+    /// The conditions that a request must meet.
+    ///
+    /// Default: all requests.
+    #[serde(default, rename = "match", skip_serializing_if = "is_default")]
+    pub matches: MatchSpec,
+    /// Forwards requests to these clusters.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<Targets>,
+    /// Rewrites the path or host before forwarding.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewrite: Option<Box<RewriteSpec>>,
+    /// Responds with a redirect.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirect: Option<Box<RedirectSpec>>,
+    /// Responds directly, without an upstream.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub respond: Option<Box<RespondSpec>>,
+    /// The timeout from the last byte of the request to the end of the response, including retries.
+    /// The request body is read only when there is a connection and the upstream accepts data, and
+    /// each such wait has the same limit. `0s` disables it. The built-in default ends at the
+    /// response head, after which `idle_timeout` applies.
+    ///
+    /// Default: `route_timeout` of Defaults, or else `15s` for the response head.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<Time>,
+    /// Aborts a request that has had no traffic in either direction for this long. `0s` disables
+    /// it.
+    ///
+    /// Default: the listener's `stream_idle_timeout` (`5m`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle_timeout: Option<Time>,
+    /// The timeout from the request head to the end of the response, including the time to receive
+    /// the request.
+    ///
+    /// Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_stream_duration: Option<Time>,
+    /// For gRPC: a call's `grpc-timeout`, counted from the start of the call, replaces `timeout` up
+    /// to this limit. `0s` means no limit.
+    ///
+    /// Default: `timeout` or `route_timeout`, if one is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grpc_timeout_max: Option<Time>,
+    /// A larger request body is rejected with 413 as soon as its size is known. A gRPC stream
+    /// counts as one body; data after an upgrade does not count. `0B` means no limit.
+    ///
+    /// Default: `max_request_body` of Defaults (no limit).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_request_body: Option<Size>,
+    /// The retry policy. `{ times: 0 }` disables retries.
+    ///
+    /// Default: `retry` of Defaults (2 retries on `connect-failure` and `reset`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry: Option<Box<RetrySpec>>,
+    /// The allowed upgrades: `websocket` or another protocol name, over HTTP/1.1 and HTTP/2 (RFC
+    /// 8441) on either side; and `connect` for the CONNECT method, which is tunneled to an endpoint
+    /// of `to` regardless of the address that the client names. `timeout` applies until the
+    /// upgrade, and `idle_timeout` after it. If not listed, WebSocket gets a 403, CONNECT gets a
+    /// 405, and other upgrades are not forwarded.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub upgrades: Box<[UpgradeName]>,
+    /// The hash key for clusters that use `ring_hash` or `maglev`. Requests with the same key go to
+    /// the same endpoint from every node and worker.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub hash: Box<[HashSpec]>,
+    /// Clusters that receive copies of the requests; at most 4.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    pub mirror: Box<[MirrorSpec]>,
+    /// Uses only the endpoints with these labels, such as `{ version: v2 }`. The names must match
+    /// one of the cluster's `subsets`.
+    ///
+    /// Default: all endpoints.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub subset: BTreeMap<String, String>,
+    /// Header mutations, applied after the virtual host's and before the cluster's.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub headers: HeadersSpec,
+}
+
+impl RouteSpec {
+    pub(super) fn validate(&self, at: Validator<'_>) {
+        let Self {
+            matches,
+            to,
+            rewrite,
+            redirect,
+            respond,
+            timeout: _,
+            idle_timeout: _,
+            max_stream_duration,
+            grpc_timeout_max: _,
+            max_request_body: _,
+            retry,
+            upgrades,
+            hash,
+            mirror,
+            subset,
+            headers,
+        } = self;
+        at.reject_if(
+            !exactly_one(&[to.is_some(), redirect.is_some(), respond.is_some()]),
+            "a route needs exactly one action; set `to: <cluster>`, `redirect` or `respond`",
+        );
+        match to {
+            Some(to) => to.validate(at.field("to")),
+            None => self.reject_forwarding_fields(at),
+        }
+        MirrorSpec::validate_all(mirror, at.field("mirror"));
+        at.field("upgrades").unique(upgrades);
+        if let Some(rewrite) = rewrite {
+            rewrite.validate(matches, at.field("rewrite"));
+        }
+        if let Some(redirect) = redirect {
+            redirect.validate(matches, at.field("redirect"));
+        }
+        if let Some(respond) = respond {
+            respond.validate(at.field("respond"));
+        }
+        matches.validate(at.field("match"));
+        if let Some(retry) = retry {
+            retry.validate(at.field("retry"));
+        }
+        at.field("max_stream_duration")
+            .nonzero_time(*max_stream_duration);
+        headers.validate(at.field("headers"));
+        HashSpec::validate_all(hash, at.field("hash"));
+        at.field("subset").label_names(subset);
+    }
+
+    /// Rejects the fields that have no effect on a route without `to`.
+    fn reject_forwarding_fields(&self, at: Validator<'_>) {
+        let Self {
+            matches: _,
+            to: _,
+            rewrite,
+            redirect: _,
+            respond: _,
+            timeout,
+            idle_timeout,
+            max_stream_duration,
+            grpc_timeout_max,
+            max_request_body,
+            retry,
+            upgrades,
+            hash,
+            mirror,
+            subset,
+            headers,
+        } = self;
+        for (field, is_set) in [
+            ("timeout", timeout.is_some()),
+            ("max_request_body", max_request_body.is_some()),
+            ("idle_timeout", idle_timeout.is_some()),
+            ("max_stream_duration", max_stream_duration.is_some()),
+            ("retry", retry.is_some()),
+            ("upgrades", !upgrades.is_empty()),
+            ("hash", !hash.is_empty()),
+            ("rewrite", rewrite.is_some()),
+            ("mirror", !mirror.is_empty()),
+            ("subset", !subset.is_empty()),
+        ] {
+            at.field(field).reject_if(is_set, FORWARD_ONLY);
+        }
+        // Version 0.1 accepted these two.
+        for (field, is_set) in [
+            ("grpc_timeout_max", grpc_timeout_max.is_some()),
+            ("headers.request", headers.request.is_some()),
+        ] {
+            at.field(field).reject_new_if(is_set, FORWARD_ONLY);
+        }
+    }
+
+    /// Adds the clusters that the route at `index` refers to.
+    pub(super) fn add_references<'a>(
+        &'a self,
+        index: usize,
+        namespace: &Arc<str>,
+        all: &mut Vec<Dependency<'a>>,
+    ) {
+        if let Some(to) = &self.to {
+            let subset = RouteSubset {
+                labels: &self.subset,
+                path: format!("routes[{index}].subset"),
+            };
+            all.extend(to.references(namespace, &format!("routes[{index}].to"), Some(&subset)));
+        }
+        for (position, mirror) in self.mirror.iter().enumerate() {
+            let path = format!("routes[{index}].mirror[{position}].to");
+            all.push(cluster_dependency(&mirror.to, namespace, path));
+        }
+    }
+}
+
+/// Compiles the routes of one virtual host. Routes share equal settings, so that thousands of
+/// similar routes stay small.
+pub(super) struct RouteCompiler<'a> {
+    context: &'a CompileContext<'a>,
+    defaults: Arc<CompiledDefaults>,
+    host_headers: Arc<HeaderChanges>,
+    no_headers: Arc<HeaderChanges>,
+    no_rewrite: Arc<Rewrite>,
+    previous_limits: Arc<RouteLimits>,
+}
+
+impl<'a> RouteCompiler<'a> {
+    pub(super) fn new(host_headers: &HeadersSpec, context: &'a CompileContext<'a>) -> Self {
+        Self {
+            context,
+            defaults: CompiledDefaults::from_outputs(context.outputs),
+            host_headers: Arc::new(host_headers.compile()),
+            no_headers: Arc::default(),
+            no_rewrite: Arc::default(),
+            previous_limits: Arc::default(),
+        }
+    }
+
+    /// `None` if a cluster is missing.
+    pub(super) fn compile(&mut self, index: usize, spec: &RouteSpec) -> Option<Route> {
+        let RouteSpec {
+            matches,
+            to,
+            rewrite,
+            redirect,
+            respond,
+            timeout,
+            idle_timeout,
+            max_stream_duration,
+            grpc_timeout_max,
+            max_request_body,
+            retry,
+            upgrades,
+            hash,
+            mirror,
+            subset,
+            headers,
+        } = spec;
+        let inherited = &self.defaults.inherited;
+        let limits = RouteLimits {
+            timeout: timeout.map_or(inherited.route_timeout, Time::as_limit),
+            timeout_ends_at_head: timeout.is_none() && !inherited.is_route_timeout_set,
+            idle_timeout: idle_timeout.map(|time| time.0),
+            max_stream_duration: max_stream_duration.map(|time| time.0),
+            grpc_timeout_max: grpc_timeout_max.map(|time| time.0),
+            body: max_request_body.map_or(inherited.max_request_body, Size::as_limit),
+        };
+        if *self.previous_limits != limits {
+            self.previous_limits = Arc::new(limits);
+        }
+        let action = match (redirect, respond) {
+            (Some(redirect), _) => Action::Redirect(Box::new(redirect.compile(matches))),
+            (None, Some(respond)) => Action::Respond(respond.compile()),
+            (None, None) => Action::Forward(to.as_ref()?.compile(subset, self.context)?),
+        };
+        let mirrors = mirror.iter().map(|spec| spec.compile(self.context));
+        let route_headers = match *headers == HeadersSpec::default() {
+            true => self.no_headers.clone(),
+            false => Arc::new(headers.compile()),
+        };
+        Some(Route {
+            virtual_host: self.context.resource.name(),
+            index,
+            action,
+            rewrite: match rewrite {
+                Some(spec) => Arc::new(spec.compile(matches)),
+                None => self.no_rewrite.clone(),
+            },
+            limits: self.previous_limits.clone(),
+            retry: match retry {
+                Some(spec) => Arc::new(spec.compile(PolicySource::Route)),
+                None => inherited.retry.clone(),
+            },
+            upgrades: Upgrades::new(upgrades),
+            hash: hash.iter().filter_map(HashSpec::compile).collect(),
+            mirror: mirrors.collect::<Option<_>>()?,
+            headers: [self.host_headers.clone(), route_headers],
+        })
+    }
+}
+
+/// A compiled route.
+#[derive(Debug)]
+pub struct Route {
+    /// The virtual host that it belongs to.
+    pub virtual_host: ResourceName,
+    /// The position in the virtual host's `routes`, from 0.
+    pub index: usize,
+    /// What the route does with a request.
+    pub action: Action,
+    /// The path and host rewrite. Shared by all routes that have none.
+    pub rewrite: Arc<Rewrite>,
+    /// Timeouts and size limits. Shared by adjacent routes with the same values.
+    pub limits: Arc<RouteLimits>,
+    /// The retry policy. Shared by all routes that use the default.
+    pub retry: Arc<RetryPolicy>,
+    /// The allowed protocol upgrades.
+    pub upgrades: Upgrades,
+    /// The hash policies, for clusters that use consistent hashing.
+    pub hash: Box<[HashPolicy]>,
+    /// The clusters that receive copies of requests.
+    pub mirror: Box<[Mirror]>,
+    /// The header mutations of the virtual host, then those of the route.
+    pub headers: [Arc<HeaderChanges>; 2],
+}
+
+/// A route's timeouts and size limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RouteLimits {
+    /// The timeout from the last byte of the request to the end of the response, including retries;
+    /// `None` disables it.
+    pub timeout: Option<Duration>,
+    /// `timeout` is the built-in one, which ends with the response head so that streams are not
+    /// cut.
+    pub timeout_ends_at_head: bool,
+    /// The stream idle timeout; zero disables it, and `None` falls back to the listener's.
+    pub idle_timeout: Option<Duration>,
+    /// The timeout from the request head to the end of the response; `None` disables it.
+    pub max_stream_duration: Option<Duration>,
+    /// The cap on a call's `grpc-timeout`, which replaces `timeout`. Zero means no cap, and `None`
+    /// caps it at `timeout`.
+    pub grpc_timeout_max: Option<Duration>,
+    /// The maximum size of a request body in bytes; `None` means no limit.
+    pub body: Option<u64>,
+}
+/// What a route does with a request.
+#[derive(Debug)]
+pub enum Action {
+    /// Forwards the request to one of several clusters.
+    Forward(Split),
+    /// Responds with a redirect.
+    Redirect(Box<Redirect>),
+    /// Responds directly, without an upstream.
+    Respond(DirectResponse),
+}
+
+impl Action {
+    /// The target clusters, if the action forwards.
+    pub fn split(&self) -> Option<&Split> {
+        match self {
+            Self::Forward(split) => Some(split),
+            Self::Redirect(_) | Self::Respond(_) => None,
+        }
+    }
+
+    /// `redirect` or `respond`, for the access log; `None` if the action forwards.
+    pub fn local_reply_kind(&self) -> Option<&'static str> {
+        match self {
+            Self::Forward(_) => None,
+            Self::Redirect(_) => Some("redirect"),
+            Self::Respond(_) => Some("respond"),
+        }
+    }
+
+    /// The status of the local reply; `None` if the action forwards.
+    pub fn status(&self) -> Option<u16> {
+        match self {
+            Self::Forward(_) => None,
+            Self::Redirect(redirect) => Some(redirect.status),
+            Self::Respond(respond) => Some(respond.status),
+        }
+    }
+
+    /// A short description of what happens to a request for `url`.
+    pub fn describe(&self, url: &RequestUrl<'_>) -> String {
+        match self {
+            Self::Redirect(redirect) => match redirect.location(url) {
+                Ok(location) => format!("{self} to {location}"),
+                Err(error) => format!("respond 500: {error}"),
+            },
+            Self::Forward(_) => format!("forward to {self}"),
+            Self::Respond(_) => self.to_string(),
+        }
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Forward(split) => split.fmt(f),
+            Self::Redirect(redirect) => write!(f, "redirect {}", redirect.status),
+            Self::Respond(respond) => write!(f, "respond {}", respond.status),
+        }
+    }
+}

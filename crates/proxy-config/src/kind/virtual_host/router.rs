@@ -1,10 +1,7 @@
-//! Finds the route of a request: first the virtual host by host, then its first matching route.
+//! The HTTP router: selects the virtual host by the request's host, then its first matching route.
 //!
-//! Owns the order of precedence. Look-up cost depends on the request, not on how many hosts and
-//! routes there are, but for what no index tells apart: routes that a request fails only by what it
-//! must *not* have or that share eight demands (`bucket`), and expressions without a literal of their
-//! own (`patterns`). Never normalises a path: the caller gives
-//! the result of `normalize_path`.
+//! The cost of a lookup depends on the request, not on the number of hosts and routes; `matching`
+//! lists the exceptions. The caller normalizes the path.
 
 #[cfg(test)]
 mod tests;
@@ -13,18 +10,14 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::compiled::{ResourceName, Route};
-use crate::value::host::{Authority, Domain, split_host};
-
-pub use crate::matching::conditions::{Conditions, Mismatch, PathCondition};
-pub use crate::matching::headers::{HeaderList, Headers, first_scheme};
+use crate::kind::virtual_host::route::Route;
+use crate::matching::RequestView;
+use crate::matching::conditions::Conditions;
 use crate::matching::table::RouteTable;
-pub use crate::matching::value::{HeaderCondition, QueryCondition, ValueCondition};
+use crate::value::host::{Authority, Domain, split_host};
+use crate::value::name::ResourceName;
 
-/// Fixed keys: what is looked up never enters a map, so an attacker cannot make collisions, and
-/// this crate draws no randomness.
-pub(crate) type HashMap<K, V> =
-    std::collections::HashMap<K, V, std::hash::BuildHasherDefault<std::hash::DefaultHasher>>;
+/// A persistent map with fixed hash keys, for the same reason as `matching::HashMap`.
 type HostMap = imbl::GenericHashMap<
     Arc<str>,
     Arc<VirtualHost>,
@@ -32,22 +25,7 @@ type HostMap = imbl::GenericHashMap<
     imbl::shared_ptr::DefaultSharedPtr,
 >;
 
-/// What routing looks at.
-#[derive(Clone, Copy)]
-pub struct RequestView<'a> {
-    /// The host as the client sent it, with its port if it has one.
-    pub host: &'a str,
-    /// The path as `normalize_path` returns it, without the query.
-    pub path: &'a str,
-    /// The query as the client sent it, without its question mark; empty if there is none.
-    pub query: &'a str,
-    /// The method, in capitals.
-    pub method: &'a str,
-    /// The headers that routes may see.
-    pub headers: &'a dyn Headers,
-}
-
-/// The route that a request takes.
+/// The result of routing a request.
 #[derive(Debug, Clone, Copy)]
 pub struct RouteMatch<'a> {
     /// The route.
@@ -56,7 +34,7 @@ pub struct RouteMatch<'a> {
     pub virtual_host: &'a Arc<VirtualHost>,
 }
 
-/// The routes of some domains.
+/// A compiled virtual host.
 #[derive(Debug)]
 pub struct VirtualHost {
     name: ResourceName,
@@ -81,9 +59,14 @@ impl VirtualHost {
         }
     }
 
-    /// The same with routes that match what these do, in the same order, and lead elsewhere.
+    /// This virtual host with new routes that have the same conditions in the same order. Shares
+    /// the index.
     pub(crate) fn with_routes(&self, routes: Vec<Arc<Route>>) -> Self {
-        debug_assert_eq!(routes.len(), self.routes.len(), "one for each");
+        debug_assert_eq!(
+            routes.len(),
+            self.routes.len(),
+            "the number of routes must not change"
+        );
         Self {
             name: self.name.clone(),
             domains: self.domains.clone(),
@@ -92,13 +75,12 @@ impl VirtualHost {
         }
     }
 
-    /// Whether the two share what they match by.
     #[cfg(test)]
     pub(crate) fn shares_index_with(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.table, &other.table)
     }
 
-    /// Its name.
+    /// The virtual host's name.
     pub fn name(&self) -> &ResourceName {
         &self.name
     }
@@ -108,19 +90,19 @@ impl VirtualHost {
         &self.domains
     }
 
-    /// Its routes with their conditions, in the written order.
+    /// The routes with their conditions, in config order.
     pub fn routes(&self) -> impl ExactSizeIterator<Item = (&Conditions, &Arc<Route>)> {
         self.table.conditions().iter().zip(&self.routes)
     }
 
-    /// The first route whose conditions hold.
+    /// The first route that matches.
     pub fn route(&self, request: &RequestView<'_>) -> Option<&Arc<Route>> {
         let index = self.table.find(request)?;
         Some(&self.routes[index])
     }
 
-    /// For each route that can never be chosen: its index and that of the earlier route which takes
-    /// all its requests.
+    /// The routes that can never match, each as its index and the index of the earlier route that
+    /// shadows it.
     pub(crate) fn unreachable(&self) -> Vec<(usize, usize)> {
         self.table.unreachable()
     }
@@ -129,9 +111,9 @@ impl VirtualHost {
 /// The virtual hosts of one listener. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Router {
-    /// Those of domains without a port.
+    /// Domains without a port.
     hosts: Hosts,
-    /// Those of domains with this port.
+    /// Domains with a port.
     by_port: OrdMap<u16, Hosts>,
 }
 
@@ -184,8 +166,8 @@ impl Hosts {
 }
 
 impl Router {
-    /// A router of these virtual hosts. Of two with the same domain the later one has it; the
-    /// linker does not let that happen.
+    /// Builds a router. If two virtual hosts share a domain the later one wins, but linking rejects
+    /// such configs.
     pub fn new(virtual_hosts: impl IntoIterator<Item = Arc<VirtualHost>>) -> Self {
         let mut router = Self::default();
         for virtual_host in virtual_hosts {
@@ -205,7 +187,7 @@ impl Router {
         }
     }
 
-    /// Takes away the domains that this very virtual host has.
+    /// Removes the domains that point to exactly this virtual host.
     pub(crate) fn remove(&mut self, virtual_host: &Arc<VirtualHost>) {
         for authority in virtual_host.domains() {
             let hosts = match authority.port {
@@ -223,7 +205,7 @@ impl Router {
         }
     }
 
-    /// The route of a request, or `None` where nothing matches (a 404).
+    /// The route of a request; `None` means a 404.
     pub fn route(&self, request: &RequestView<'_>) -> Option<RouteMatch<'_>> {
         let virtual_host = self.virtual_host(request.host)?;
         virtual_host.route(request).map(|route| RouteMatch {
@@ -232,13 +214,13 @@ impl Router {
         })
     }
 
-    /// The virtual host of a host: an exact domain before `*.x`, a longer `*.x` before a shorter
-    /// one, then `x.*` likewise, `*` last (Envoy's order); of the same hosts, those with the port
-    /// that was asked first. A host that is none has no virtual host, not even `*`.
+    /// The virtual host for `host`, in Envoy's order: an exact domain, the longest `*.x`, the
+    /// longest `x.*`, then `*`. For the same pattern, a domain with the request's port wins. An
+    /// invalid host matches nothing, not even `*`.
     pub fn virtual_host(&self, host: &str) -> Option<&Arc<VirtualHost>> {
         let (host, port) = split_host(host).ok()?;
         let host = &*host;
-        // Where no domain has that port, as nearly always, there is one place to look.
+        // Usually no domain has a port, so there is only one table to search.
         let with_port = port.and_then(|port| self.by_port.get(&port));
         let tables = [with_port, Some(&self.hosts)];
         if let Some(found) = first(tables, |hosts| hosts.exact.get(host)) {
@@ -267,15 +249,15 @@ impl Router {
 
     /// Every virtual host once, ordered by name.
     pub fn virtual_hosts(&self) -> Vec<&Arc<VirtualHost>> {
-        let ported = self.by_port.values().flat_map(Hosts::all);
-        let mut all: Vec<_> = self.hosts.all().chain(ported).collect();
+        let with_port = self.by_port.values().flat_map(Hosts::all);
+        let mut all: Vec<_> = self.hosts.all().chain(with_port).collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all.dedup_by(|a, b| a.name == b.name);
         all
     }
 }
 
-/// What is found in the first of some places that has it.
+/// The first result of `find` in `tables`.
 fn first<'a>(
     tables: [Option<&'a Hosts>; 2],
     find: impl Fn(&'a Hosts) -> Option<&'a Arc<VirtualHost>>,

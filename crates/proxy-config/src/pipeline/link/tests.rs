@@ -1,7 +1,9 @@
-//! What a change makes the linker look at.
+//! Tests that linking is incremental.
 
 use super::*;
+use crate::kind::virtual_host::VirtualHostSpec;
 use crate::pipeline::set::Change;
+use crate::value::name::Name;
 
 /// `count` clusters, and a virtual host for each that routes there.
 fn large(count: usize) -> ConfigSet {
@@ -22,7 +24,7 @@ fn large(count: usize) -> ConfigSet {
 }
 
 #[test]
-fn the_cost_of_a_change_follows_the_change() {
+fn relinks_only_what_changed() {
     let base = large(2000);
     let linked = Linked::default().advance(&base);
     let touched = linked.changed_since(&Linked::default());
@@ -39,12 +41,12 @@ fn the_cost_of_a_change_follows_the_change() {
     let touched = next.changed_since(&linked);
     let touched: Vec<String> = touched.iter().map(ToString::to_string).collect();
     assert_eq!(touched, ["Cluster/c7", "VirtualHost/h7"]);
-    // The same once more.
+    // Linking the same set again changes nothing.
     assert_eq!(next.advance(&changed).changed_since(&next).len(), 0);
 }
 
 #[test]
-fn what_a_virtual_host_matches_is_indexed_anew_only_when_it_changes_itself() {
+fn a_route_index_is_rebuilt_only_when_its_virtual_host_changes() {
     let put = |set: &mut ConfigSet, kind: &str, fields: &str| {
         let common = format!(r#""schema":1,"kind":"{kind}","namespace":"default","name":"a""#);
         set.apply([Change {
@@ -64,7 +66,10 @@ fn what_a_virtual_host_matches_is_indexed_anew_only_when_it_changes_itself() {
     let routes = r#""domains":["*"],"routes":[{"to":"a"}]"#;
     put(&mut set, "VirtualHost", routes);
     let changed = moved.advance(&set);
-    let host = |linked: &Linked| linked.hosts.values().next().unwrap().0.clone();
+    let host = |linked: &Linked| {
+        let name = "a".parse::<Name>().unwrap().within(&"default".into());
+        linked.outputs.get::<VirtualHostSpec>(&name).unwrap()
+    };
     assert!(host(&moved).shares_index_with(&host(&first)));
     assert!(!host(&changed).shares_index_with(&host(&moved)));
     let endpoint = |linked: &Linked| {

@@ -7,10 +7,12 @@ use serde::de::DeserializeOwned;
 
 use super::{Reader, check_id, id_of_key};
 use crate::diagnostic::Diagnostic;
-use crate::resource::{Resource, ResourceId};
+use crate::kind::resource::{Resource, ResourceId};
 use crate::syntax::decode::{FieldError, Input, decode};
 use crate::syntax::root_cause::with_root_cause;
-use crate::syntax::tree::{Entry, Node, Position, Style, Value, decode_bytes, parse_yaml};
+use crate::syntax::tree::encoding::decode_bytes;
+use crate::syntax::tree::yaml::parse_yaml;
+use crate::syntax::tree::{Entry, Node, Position, Style, Value};
 
 /// The name of a put's value in the locations of errors.
 const VALUE: &str = "value";
@@ -66,9 +68,8 @@ pub fn parse_settings<T: DeserializeOwned>(source: &str, text: &str) -> Result<T
         if let Value::Map(entries) = &mut tree.value {
             entries.retain(|entry| !entry.node.is_null());
         }
-        let error = |finding: FieldError| {
-            Diagnostic::new(source, finding.path, &finding.text)
-                .at(reader.location(finding.position))
+        let error = |error: FieldError| {
+            Diagnostic::new(source, error.path, &error.text).at(reader.location(error.position))
         };
         let settings = decode(&tree, &[], Input::Settings);
         settings.map_err(|findings| findings.into_iter().map(error).collect())

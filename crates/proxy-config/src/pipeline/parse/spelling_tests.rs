@@ -1,6 +1,7 @@
-//! Files and values as people write them: other spellings, other proxies' words, pasted text.
+//! Tests of real-world input: alternative spellings, other proxies' field names, pasted text.
 
 use super::*;
+use crate::pipeline::parse::lenient::{decode_text, parse_put, parse_settings};
 
 const CLUSTER: &str = "kind: Cluster\nname: a\nendpoints: [10.0.0.1:80]\n";
 const LISTENER: &str = "kind: Listener\nname: a\nbind: ':80'\n";
@@ -132,7 +133,7 @@ fn spellings_that_older_nodes_cannot_read_are_not_valid_in_the_store() {
 }
 
 #[test]
-fn an_ambiguous_value_is_refused_with_the_cause() {
+fn an_ambiguous_value_is_rejected_with_the_cause() {
     for (field, cause) in [
         ("limits: {pending: '1,000'}", "decimals or thousands"),
         ("limits: {pending: 1.000}", "decimals or thousands"),
@@ -147,7 +148,7 @@ fn an_ambiguous_value_is_refused_with_the_cause() {
 }
 
 #[test]
-fn words_of_other_proxies_lead_to_skeins_field() {
+fn suggests_skeins_field_for_those_of_other_proxies() {
     for (base, field, remedy) in [
         (CLUSTER, "lb_policy: ROUND_ROBIN", "here it is `balance`"),
         (CLUSTER, "lbPolicy: ROUND_ROBIN", "here it is `balance`"),
@@ -211,7 +212,7 @@ fn words_of_other_proxies_lead_to_skeins_field() {
 }
 
 #[test]
-fn damage_from_copying_is_named_at_its_place() {
+fn reports_copy_and_paste_damage_at_its_position() {
     for (text, cause, position) in [
         (
             CLUSTER.replace("name: ", "name:\u{a0}"),
@@ -292,7 +293,7 @@ fn typography_in_content_and_comments_is_kept_and_never_blamed() {
     let found = errors(&format!("{text}colour: red"));
     assert!(found.starts_with("Cluster/a: colour: unknown field") && !found.contains("U+"));
     let found = errors(r#"{"kind": "Cluster", "name": "a", "labels": {"a": "${b}"}}"#);
-    assert!(found.contains("there is no endpoint"), "{found}");
+    assert!(found.contains("the cluster has no endpoints"), "{found}");
     let found = errors(&format!("{text}balance:\u{a0}random\nhttp: h2"));
     assert!(found.ends_with("(in:6:9)"), "{found}");
 }
@@ -338,7 +339,7 @@ fn a_put_takes_yaml_and_its_identity_from_the_key() {
     );
     for (value, cause) in [
         (String::new(), "the value is empty"),
-        (CLUSTER.replace(" a", " b"), "says that it is Cluster/b"),
+        (CLUSTER.replace(" a", " b"), "defines Cluster/b"),
         (format!("{CLUSTER}---\n{CLUSTER}"), "a second document"),
         (
             format!("{CLUSTER}lb_policy: x"),
@@ -381,11 +382,11 @@ fn settings_have_the_same_spellings() {
 }
 
 #[test]
-fn a_field_without_effect_is_refused_in_a_file() {
+fn a_field_without_effect_is_rejected_in_a_file() {
     let route = "respond: {status: 200}\n  grpc_timeout_max: 1s";
     let found = errors(&HOST.replace("to: a", route));
     assert!(
-        found.contains("routes[0].grpc_timeout_max: nothing is sent upstream"),
+        found.contains("routes[0].grpc_timeout_max: applies only to routes that forward"),
         "{found}"
     );
 }

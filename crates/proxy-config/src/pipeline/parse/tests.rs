@@ -1,10 +1,10 @@
-//! What a person who errs is told.
+//! Tests of parsing and of its diagnostics.
 
 use super::*;
 
 fn errors(text: &str) -> Vec<String> {
     parse_documents("in.yaml", text)
-        .expect_err("the text is faulty")
+        .expect_err("the input is invalid")
         .iter()
         .map(ToString::to_string)
         .collect()
@@ -23,7 +23,7 @@ fn canonical(text: &str) -> String {
 const CLUSTER: &str = "kind: Cluster\nname: a\nendpoints: [10.0.0.1:80]\n";
 
 #[test]
-fn every_unknown_field_is_told_with_place_and_nearest_name() {
+fn reports_every_unknown_field_with_position_and_suggestion() {
     let found = errors(
         "kind: VirtualHost\n\
          name: shop\n\
@@ -39,20 +39,22 @@ fn every_unknown_field_is_told_with_place_and_nearest_name() {
     assert_eq!(
         found,
         [
-            "VirtualHost/shop: domans: unknown field `domans`; did you mean `domains`? (in.yaml:3:1)",
+            "VirtualHost/shop: domans: unknown field `domans`; did you mean `domains`? \
+             (in.yaml:3:1)",
             "VirtualHost/shop: routes[0].match.path_prefx: unknown field `path_prefx`; \
              did you mean `path_prefix`? (in.yaml:6:12)",
             "VirtualHost/shop: routes[0].time_out: unknown field `time_out`; \
              did you mean `timeout`? (in.yaml:8:3)",
-            "VirtualHost/shop: routes[1].colour: unknown field `colour`; \
-             use one of: match, to, \
-             rewrite, redirect, respond, timeout, idle_timeout, max_stream_duration, grpc_timeout_max, max_request_body, retry, upgrades, hash, mirror, subset, headers (in.yaml:10:3)",
+            "VirtualHost/shop: routes[1].colour: unknown field `colour`; use one of: match, to, \
+             rewrite, redirect, respond, timeout, idle_timeout, max_stream_duration, \
+             grpc_timeout_max, max_request_body, retry, upgrades, hash, mirror, subset, headers \
+             (in.yaml:10:3)",
         ]
     );
 }
 
 #[test]
-fn a_wrong_type_does_not_hide_the_next_fault() {
+fn a_type_error_does_not_hide_later_errors() {
     let found = errors(
         "kind: Cluster\n\
          name: [a]\n\
@@ -65,13 +67,13 @@ fn a_wrong_type_does_not_hide_the_next_fault() {
            every: fast\n",
     );
     let expected = [
-        "Cluster/?: name: expected text, found a list; give text (in.yaml:2:7)",
+        "Cluster/?: name: expected text, found a list; use text (in.yaml:2:7)",
         "endpoints[0]: \"nowhere\" is not an address to connect to; write ip:port",
         "endpoints[2].wieght: unknown field `wieght`; did you mean `weight`?",
-        "balance: unknown word `round_robbin`; did you mean `round_robin`? (in.yaml:4:10)",
+        "balance: unknown value `round_robbin`; did you mean `round_robin`? (in.yaml:4:10)",
         "connect_timeout: `5` has no unit; write 5s for seconds or 5ms for milliseconds",
         "panic_threshold: expected a whole number from 0 to 255, found the text \"half\"",
-        "limits: expected a map of fields, found `7`; give a map of fields",
+        "limits: expected a map of fields, found `7`; use a map of fields",
         "probe.every: `fast` is not a duration",
     ];
     assert_eq!(found.len(), expected.len(), "{found:#?}");
@@ -81,7 +83,7 @@ fn a_wrong_type_does_not_hide_the_next_fault() {
 }
 
 #[test]
-fn what_is_missing_or_blank_is_told() {
+fn reports_missing_and_empty_fields() {
     for (text, part) in [
         ("name: a\n", "in.yaml: document 1: `kind` is missing"),
         (
@@ -94,7 +96,8 @@ fn what_is_missing_or_blank_is_told() {
         ),
         (
             "kind: Cluster\nname: a\n",
-            "Cluster/a: endpoints: there is no endpoint; give at least one ip:port or host:port, or a `service`",
+            "Cluster/a: endpoints: the cluster has no endpoints; add an ip:port or host:port, or \
+             set `service`",
         ),
         (
             "kind: Cluster\nname: a\nendpoints:\n",
@@ -102,7 +105,7 @@ fn what_is_missing_or_blank_is_told() {
         ),
         (
             "kind: Cluster\nname: a\nendpoints: []\n",
-            "endpoints: there is no endpoint",
+            "endpoints: the cluster has no endpoints",
         ),
         ("- kind: Cluster\n", "expected a map of fields"),
         ("just words\n", "expected a map of fields"),
@@ -127,7 +130,7 @@ fn what_is_missing_or_blank_is_told() {
         ),
         (
             "kind: Cluster\nname: a\nendpoints: [10.0.0.1:80]\nproxy_protocol: v3\n",
-            "unknown word `v3`; did you mean `v1`?",
+            "unknown value `v3`; did you mean `v1`?",
         ),
     ] {
         let found = errors(text);
@@ -151,7 +154,7 @@ fn assert_reports(text: &str, part: &str) {
 }
 
 #[test]
-fn rules_of_a_virtual_host_are_told_at_their_place() {
+fn validates_virtual_hosts() {
     for (routes, part) in [
         (
             "{ to: { a: 0, b: 0 } }",
@@ -164,7 +167,7 @@ fn rules_of_a_virtual_host_are_told_at_their_place() {
         ("{ to: {} }", "routes[0].to: no cluster"),
         (
             "{ match: { path: /a, path_prefix: /a }, to: a }",
-            "routes[0].match: both",
+            "routes[0].match: `path` and `path_prefix` are mutually exclusive",
         ),
         (
             "{ match: { headers: [{ name: x }] }, to: a }",
@@ -172,16 +175,16 @@ fn rules_of_a_virtual_host_are_told_at_their_place() {
         ),
         (
             "{ to: a, retry: { when: [] } }",
-            "routes[0].retry.when: there is no condition",
+            "routes[0].retry.when: no retry condition",
         ),
         (
             "{ to: a, retry: { when: [5xx], times: 11 } }",
-            "routes[0].retry.times: out of bounds; give 0 (never) to 10",
+            "routes[0].retry.times: out of range; set 0 to 10",
         ),
         (
             "{ to: a, retry: { times: 1 } }",
-            "routes[0].retry.when: there is no condition; give at least one, such as \
-             connect-failure, or `times: 0`",
+            "routes[0].retry.when: no retry condition; add one such as connect-failure, or set \
+             `times: 0`",
         ),
         ("{ to: a, retry: { times: -1 } }", "routes[0].retry.times: "),
         (
@@ -207,21 +210,22 @@ fn assert_route_reports(route: &str, part: &str) {
 }
 
 #[test]
-fn rules_of_a_match_are_told_at_their_place() {
+fn validates_match_conditions() {
     for (route, part) in [
         (
             "{ match: { path_regex: '/a(', path_template: '/{b}', grpc: p.S }, to: a }",
-            "routes[0].match.path_regex: \"/a(\" is not a regular expression: unclosed group; correct \
-             it (RE2's syntax) (in.yaml:5:26)",
+            "routes[0].match.path_regex: \"/a(\" is not a regular expression: unclosed group; \
+             fix it (RE2 syntax) (in.yaml:5:26)",
         ),
         (
             "{ match: { path_regex: '/((a{1000}){1000}){1000}' }, to: a }",
-            "routes[0].match.path_regex: \"/((a{1000}){1000}){1000}\" needs more than 256 KiB once it \
-             is compiled; use smaller repetitions (in.yaml:5:26)",
+            "routes[0].match.path_regex: \"/((a{1000}){1000}){1000}\" needs more than 256 KiB \
+             once it is compiled; use smaller repetitions (in.yaml:5:26)",
         ),
         (
             "{ match: { path_regex: /a, path_template: '/{b}', grpc: p.S }, to: a }",
-            "routes[0].match: `path_template` and `path_regex` and `grpc`; give one of them",
+            "routes[0].match: `path_template` and `path_regex` and `grpc` are mutually \
+             exclusive; set only one",
         ),
         (
             "{ match: { path_template: '/{a}.json' }, to: a }",
@@ -230,19 +234,20 @@ fn rules_of_a_match_are_told_at_their_place() {
         ),
         (
             "{ match: { grpc: /p.S/M }, to: a }",
-            "routes[0].match.grpc: \"/p.S/M\" is not a gRPC method; write it as package.Service/Method",
+            "routes[0].match.grpc: \"/p.S/M\" is not a gRPC method; write it as \
+             package.Service/Method",
         ),
         (
             "{ match: { headers: [{ name: x, prefix: a, exact: b }] }, to: a }",
-            "headers[0]: a header condition says one thing",
+            "headers[0]: a header condition needs exactly one matcher",
         ),
         (
             "{ match: { headers: [{ name: x, exact: \"a\\r\\nb\" }] }, to: a }",
-            "headers[0].exact: no header has such a value",
+            "headers[0].exact: no header value can match this",
         ),
         (
             "{ match: { headers: [{ name: x, prefix: '' }] }, to: a }",
-            "headers[0].prefix: every value has that",
+            "headers[0].prefix: an empty string matches every value",
         ),
         (
             "{ match: { headers: [{ name: x, exact: a }, { name: X, exact: a }] }, to: a }",
@@ -250,11 +255,11 @@ fn rules_of_a_match_are_told_at_their_place() {
         ),
         (
             "{ match: { query: [{ name: x }] }, to: a }",
-            "query[0]: a query condition says one thing",
+            "query[0]: a query condition needs exactly one matcher",
         ),
         (
             "{ match: { query: [{ name: '', present: true }] }, to: a }",
-            "query[0].name: there is no name",
+            "query[0].name: the name is empty",
         ),
     ] {
         assert_route_reports(route, part);
@@ -262,39 +267,40 @@ fn rules_of_a_match_are_told_at_their_place() {
 }
 
 #[test]
-fn rules_of_what_a_route_does_are_told_at_their_place() {
+fn validates_route_actions() {
     for (route, part) in [
         (
             "{ match: { path: /a } }",
-            "routes[0]: a route does one thing; give `to: <cluster>`, `redirect` or `respond`",
+            "routes[0]: a route needs exactly one action; set `to: <cluster>`, `redirect` or \
+             `respond`",
         ),
         (
             "{ to: a, respond: { status: 200 } }",
-            "routes[0]: a route does one thing",
+            "routes[0]: a route needs exactly one action",
         ),
         (
             "{ respond: { status: 200 }, timeout: 1s, retry: { times: 0 } }",
-            "routes[0].retry: nothing is sent upstream",
+            "routes[0].retry: applies only to routes that forward",
         ),
         (
             "{ redirect: {} }",
-            "routes[0].redirect: it leads back to where it comes from",
+            "routes[0].redirect: redirects to the same URL",
         ),
         (
             "{ redirect: { path: /a, path_prefix: /b } }",
-            "routes[0].redirect: both `path` and `path_prefix`",
+            "routes[0].redirect: `path` and `path_prefix` are mutually exclusive",
         ),
         (
             "{ redirect: { host: 'a:1', port: 2 } }",
-            "routes[0].redirect.port: give one port",
+            "routes[0].redirect.port: invalid or duplicate port",
         ),
         (
             "{ redirect: { path: /a, code: 304 } }",
-            "routes[0].redirect.code: not the code of a redirect; give 301, 302, 303, 307 or 308",
+            "routes[0].redirect.code: invalid redirect status; set 301, 302, 303, 307 or 308",
         ),
         (
             "{ redirect: { host: \"a\\r\\nset-cookie: b\" } }",
-            "routes[0].redirect.host: \"a\\r\\nset-cookie: b\" is not a host: what follows",
+            "routes[0].redirect.host: \"a\\r\\nset-cookie: b\" is not a host: its port is invalid",
         ),
         (
             "{ match: { path_regex: /a.* }, redirect: { path_prefix: /b } }",
@@ -302,38 +308,39 @@ fn rules_of_what_a_route_does_are_told_at_their_place() {
         ),
         (
             "{ respond: { status: 101 } }",
-            "routes[0].respond.status: not the status of an answer; give 200 to 599",
+            "routes[0].respond.status: invalid response status; set 200 to 599",
         ),
         (
             "{ respond: { status: 204, body: a } }",
-            "routes[0].respond.body: an answer of status 204 has no body",
+            "routes[0].respond.body: a 204 response cannot have a body",
         ),
         (
             "{ respond: { status: 200, headers: { x: \"a\\r\\nb: c\" } } }",
-            "routes[0].respond.headers.x: \"a\\r\\nb: c\" is not the value of a header",
+            "routes[0].respond.headers.x: \"a\\r\\nb: c\" is not a valid header value",
         ),
         (
             "{ respond: { status: 200, headers: { Content-Length: 1 } } }",
-            "routes[0].respond.headers: `content-length` is written by Skein itself",
+            "routes[0].respond.headers: `content-length` is managed by Skein",
         ),
         (
             "{ to: a }\nexpect:\n- { get: /, status: 100 }",
-            "expect[0].status: not the status of an answer",
+            "expect[0].status: invalid response status",
         ),
     ] {
         assert_route_reports(route, part);
     }
     let body = "a".repeat(16 * 1024 + 1);
     let route = format!("{{ respond: {{ status: 200, body: {body} }} }}");
-    assert_route_reports(&route, "routes[0].respond.body: it is longer than 16 KiB");
+    assert_route_reports(&route, "routes[0].respond.body: larger than 16 KiB");
 }
 
 #[test]
-fn rules_of_a_rewrite_are_told_at_their_place() {
+fn validates_rewrites() {
     for (route, part) in [
         (
             "{ to: a, rewrite: {} }",
-            "routes[0].rewrite: it changes nothing; give `path`, `path_prefix`, `path_regex`,",
+            "routes[0].rewrite: the rewrite changes nothing; set `path`, `path_prefix`, \
+             `path_regex`,",
         ),
         (
             "{ to: a, rewrite: { path_prefix: \"/a\\r\\nb\" } }",
@@ -345,7 +352,7 @@ fn rules_of_a_rewrite_are_told_at_their_place() {
         ),
         (
             "{ redirect: { path: /b }, rewrite: { path: /a } }",
-            "routes[0].rewrite: nothing is sent upstream",
+            "routes[0].rewrite: applies only to routes that forward",
         ),
     ] {
         assert_route_reports(route, part);
@@ -353,26 +360,26 @@ fn rules_of_a_rewrite_are_told_at_their_place() {
 }
 
 #[test]
-fn rules_of_other_kinds_are_told_at_their_place() {
+fn validates_clusters_defaults_and_listeners() {
     assert_reports(
         &format!("{CLUSTER}probe: {{ every: 1s }}"),
-        "probe: a probe asks one thing",
+        "probe: a health check needs exactly one type",
     );
     assert_reports(
         &format!("{CLUSTER}probe: {{ tcp: true, grpc: a.B }}"),
-        "probe: a probe asks one thing",
+        "probe: a health check needs exactly one type",
     );
     assert_reports(
         &format!("{CLUSTER}probe: {{ grpc: 'a B' }}"),
-        "probe.grpc: not the name of a service",
+        "probe.grpc: invalid service name",
     );
     assert_reports(
         &format!("{CLUSTER}probe: {{ tcp: true, every: 1ms }}"),
-        "probe.every: too often",
+        "probe.every: interval is too short",
     );
     assert_reports(
         &format!("{CLUSTER}connect_timeout: 0s"),
-        "connect_timeout: no time at all",
+        "connect_timeout: duration is zero",
     );
     assert_reports(
         &CLUSTER.replace("80]", "80, 10.0.0.1:80]"),
@@ -381,7 +388,7 @@ fn rules_of_other_kinds_are_told_at_their_place() {
     for (text, part) in [
         (
             "kind: Defaults\nname: other\n",
-            "name: there is one Defaults only",
+            "name: there is only one Defaults",
         ),
         (
             "kind: Defaults\nnodes: [a]\n",
@@ -389,7 +396,7 @@ fn rules_of_other_kinds_are_told_at_their_place() {
         ),
         (
             "kind: Defaults\nmax_head_size: 1B\n",
-            "max_head_size: out of bounds",
+            "max_head_size: out of range",
         ),
         (
             "kind: Listener\nname: l\nbind: ':1'\nprotocol: tcp\n",
@@ -405,7 +412,7 @@ fn rules_of_other_kinds_are_told_at_their_place() {
 }
 
 #[test]
-fn words_that_older_yaml_takes_for_truth_values_stay_words() {
+fn yaml_1_1_booleans_stay_strings_in_text_fields() {
     let resource = parse_one(
         "kind: Cluster\nname: no\nlabels: { country: no, old: on, ver: 1.10, yes: off, n: ~x }\n\
          endpoints: [{ address: 10.0.0.1:80, zone: no }]\n",
@@ -420,7 +427,7 @@ fn words_that_older_yaml_takes_for_truth_values_stay_words() {
         (labels["old"].as_str(), labels["yes"].as_str()),
         ("on", "off")
     );
-    // And back: what is exported reads as the same.
+    // The exported YAML parses to the same resource.
     assert_eq!(
         parse_one(&resource.to_yaml()),
         resource,
@@ -438,7 +445,7 @@ fn words_that_older_yaml_takes_for_truth_values_stay_words() {
 }
 
 #[test]
-fn canonical_json_is_the_same_for_all_ways_to_say_it() {
+fn equivalent_documents_have_the_same_canonical_json() {
     let short = "kind: Cluster\nname: a\nendpoints: [10.0.0.1:80]\nconnect_timeout: 1000ms\n";
     let long = "{\"schema\": 1, \"name\": \"a\", \"namespace\": \"default\", \"labels\": {},\n\
                 \"connect_timeout\": \"1s\", \"balance\": \"least_request\", \"kind\": \"Cluster\",\n\
@@ -470,27 +477,27 @@ fn stored_values_agree_with_their_keys() {
         (
             "/skein/config/default/Cluster/b",
             &resource.canonical_json()[..],
-            "says that it is Cluster/a",
+            "defines Cluster/a",
         ),
         (
             "/skein/config/team/Cluster/a",
             &resource.canonical_json()[..],
-            "says that it is Cluster/a",
+            "defines Cluster/a",
         ),
         (
             "/skein/config/default/Cluster/a/b",
             b"{}",
-            "not the key of a resource",
+            "not a valid resource key",
         ),
         (
             "/skein/config/default/Thing/a",
             b"{}",
-            "not the key of a resource",
+            "not a valid resource key",
         ),
         (
             "/skein/config/default/cluster/a",
             b"{}",
-            "not the key of a resource",
+            "not a valid resource key",
         ),
         (
             "/skein/config/default/Cluster/a",
@@ -519,11 +526,11 @@ fn stored_values_agree_with_their_keys() {
 }
 
 #[test]
-fn one_input_has_a_resource_once() {
+fn rejects_a_resource_defined_twice() {
     let found = errors(&format!("{CLUSTER}---\n{CLUSTER}"));
     assert_eq!(
         found,
-        ["Cluster/a: it is written twice, first at in.yaml:1:1; keep one of them (in.yaml:5:1)"]
+        ["Cluster/a: defined twice, first at in.yaml:1:1; remove one (in.yaml:5:1)"]
     );
     assert!(parse_sources([("a.yaml", CLUSTER), ("b.yaml", CLUSTER)]).is_err());
     let other = CLUSTER.replace("name: a", "name: a\nnamespace: team");
@@ -536,7 +543,7 @@ fn one_input_has_a_resource_once() {
 }
 
 #[test]
-fn documents_without_content_and_anchors_are_fine() {
+fn accepts_empty_documents_and_anchors() {
     let text = "---\n# nothing\n---\nkind: Cluster\nname: a\nendpoints: &e [10.0.0.1:80]\n\
                 ---\nkind: Cluster\nname: b\nendpoints: [&x 10.0.0.2:80]\nlabels: { at: *x }\n";
     let resources = parse_documents("in.yaml", text).unwrap();
@@ -547,7 +554,7 @@ fn documents_without_content_and_anchors_are_fine() {
 }
 
 #[test]
-fn bombs_are_refused_before_they_cost_anything() {
+fn rejects_yaml_bombs_early() {
     let big = format!("# {}", "x".repeat(10 << 20));
     assert!(errors(&big)[0].contains("larger than the limit of 8 MiB; split it"));
     for deep in [
@@ -567,7 +574,7 @@ fn bombs_are_refused_before_they_cost_anything() {
         laughs += &format!("a{level}: &a{level} [{}]\n", item.repeat(10));
     }
     assert!(errors(&laughs)[0].contains("aliases counted"));
-    // Each anchor would keep all that is within it.
+    // Each anchor keeps a copy of everything inside it.
     let (begin, end) = ("[&a".repeat(50), "]".repeat(50));
     let kept = format!("{begin} [{}]{end}\n", "0,".repeat(100_000));
     assert!(errors(&kept)[0].contains("aliases counted"));
@@ -583,7 +590,7 @@ fn bombs_are_refused_before_they_cost_anything() {
 }
 
 #[test]
-fn faults_of_a_document_are_limited() {
+fn limits_the_errors_per_document() {
     let routes: String = (0..1000).map(|_| "- { to: 'bad name' }\n").collect();
     let found = errors(&format!(
         "kind: VirtualHost\nname: h\ndomains: [a]\nroutes:\n{routes}"

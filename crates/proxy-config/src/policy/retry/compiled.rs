@@ -1,64 +1,63 @@
-//! When a request is tried again, as the proxy reads it.
-//!
-//! Owns the conditions and what an answer's head says about them. Whether another try is safe, and
-//! how many there were, the caller knows.
+//! The compiled retry policy, and how it classifies responses.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::compiled::PolicySource;
-use crate::kind::virtual_host::router::HeaderCondition;
+use serde::{Deserialize, Serialize};
 
-/// When a request is tried again, and how.
+use crate::matching::value::HeaderCondition;
+
+/// A compiled retry policy. The caller decides whether a retry is safe, and counts the attempts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetryPolicy {
     /// The conditions.
     pub when: RetryOn,
-    /// Retries after the first try (so `times + 1` tries at most). 0: never.
+    /// The number of retries after the first attempt; 0 disables retries.
     pub times: u32,
-    /// The time for each try's response head. `None`: only the route's timeout.
+    /// The timeout for each attempt's response head; with `None`, only the route's timeout applies.
     pub per_try_timeout: Option<Duration>,
-    /// Which statuses and headers the conditions mean that ask for some. `None`: they are not there.
+    /// The statuses and headers for `retriable-status-codes` and `retriable-headers`, if either is
+    /// set.
     pub responses: Option<Arc<RetriableResponses>>,
-    /// The pause before a retry.
+    /// The delay before a retry.
     pub back_off: BackOff,
-    /// An answer's `retry-after` is honoured up to this. `None`: it is not looked at.
+    /// The longest `retry-after` that is honored; `None` ignores the header.
     pub retry_after: Option<Duration>,
-    /// Requests whose method is not idempotent are sent again too.
+    /// Whether non-idempotent requests are retried.
     pub non_idempotent: bool,
-    /// When a try's time is over, the next one goes out while it goes on.
+    /// Whether an attempt that times out keeps running beside the next one.
     pub hedge: bool,
-    /// Who says so.
+    /// Where the policy was configured.
     pub source: PolicySource,
 }
 
-/// The answers that conditions name one by one.
+/// The explicitly listed responses that are retried.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RetriableResponses {
     /// For `retriable-status-codes`.
     pub status_codes: Box<[u16]>,
-    /// For `retriable-headers`: one of them is enough.
+    /// For `retriable-headers`; any one of them must match.
     pub headers: Box<[HeaderCondition]>,
 }
 
-/// The pauses before retries.
+/// The bounds of the delay before a retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackOff {
-    /// The first one is shorter than this.
+    /// The upper bound of the first delay.
     pub base: Duration,
-    /// None is longer.
+    /// The upper bound of every delay.
     pub max: Duration,
 }
 
 impl BackOff {
-    /// Envoy's.
+    /// Envoy's defaults.
     pub const BUILT_IN: Self = Self {
         base: Duration::from_millis(25),
         max: Duration::from_millis(250),
     };
 
-    /// Pauses below this, however many there were.
+    /// A backoff whose upper bound does not grow.
     pub const fn constant(bound: Duration) -> Self {
         Self {
             base: bound,
@@ -68,8 +67,8 @@ impl BackOff {
 }
 
 impl RetryPolicy {
-    /// Where nobody gives one: what is always safe. Requests that were surely not sent, and
-    /// idempotent ones whose connection broke before an answer.
+    /// The default policy, which retries only what is always safe: requests that were never sent,
+    /// and idempotent requests whose connection broke before a response.
     pub const BUILT_IN: Self = Self {
         when: RetryOn {
             connect_failure: true,
@@ -86,7 +85,7 @@ impl RetryPolicy {
         source: PolicySource::BuiltIn,
     };
 
-    /// Whether an answer of this status, with what `header` tells of its head, fulfils a condition.
+    /// Decides whether a response meets a retry condition. `header` looks up a response header.
     pub fn classify_response<'a>(
         &self,
         status: u16,
@@ -103,8 +102,8 @@ impl RetryPolicy {
         } else {
             RetryDecision::NoRetry
         };
-        // As in Envoy: who is over a limit does not mend that by asking again, so only the condition that
-        // means it counts. Most answers are good anyway, and are not looked at for it.
+        // As in Envoy, a rate-limited response is retried only under `envoy-ratelimited`, since a
+        // retry adds to the load. The header lookup is skipped when it cannot change the result.
         let matters = when.rate_limited || decision != RetryDecision::NoRetry;
         match matters && header("x-envoy-ratelimited").is_some() {
             true if when.rate_limited => RetryDecision::Retry,
@@ -118,54 +117,54 @@ impl RetryPolicy {
         status: u16,
         header: &dyn Fn(&str) -> Option<Cow<'a, str>>,
     ) -> bool {
-        self.responses.as_ref().is_some_and(|answers| {
+        self.responses.as_ref().is_some_and(|listed| {
             let matches =
                 |wanted: &HeaderCondition| wanted.matches(header(&wanted.name).as_deref());
-            answers.status_codes.contains(&status) || answers.headers.iter().any(matches)
+            listed.status_codes.contains(&status) || listed.headers.iter().any(matches)
         })
     }
 }
 
-/// What an answer means for trying again.
+/// Whether a response meets a retry condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetryDecision {
-    /// It is relayed.
+    /// The response is forwarded.
     NoRetry,
-    /// It fulfils a condition.
+    /// The response meets a condition.
     Retry,
     /// It is that of a gRPC call, and its status fulfils a condition.
     RetryGrpc,
 }
 
-/// The conditions for a retry (Envoy's words).
+/// The retry conditions, with Envoy's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RetryOn {
-    /// `connect-failure`: no connection could be made.
+    /// `connect-failure`: the connection could not be established.
     pub connect_failure: bool,
-    /// `refused-stream`: the upstream refused it before it looked at it.
+    /// `refused-stream`: the upstream refused the stream without processing it.
     pub refused_stream: bool,
-    /// `reset`: the try ended without a response head, by whatever.
+    /// `reset`: the attempt ended without a response head, for any reason.
     pub reset: bool,
     /// `reset-before-request`: nothing of the request was sent.
     pub reset_before_request: bool,
-    /// `5xx`: any 5xx answer, or none at all.
+    /// `5xx`: any 5xx response, or no response.
     pub server_error: bool,
     /// `gateway-error`: 502, 503 or 504.
     pub gateway_error: bool,
     /// `retriable-4xx`: 409.
     pub retriable_4xx: bool,
-    /// `envoy-ratelimited`: the answer has that header.
+    /// `envoy-ratelimited`: the response has `x-envoy-ratelimited`.
     pub rate_limited: bool,
     /// gRPC statuses.
     pub grpc: GrpcStatuses,
 }
 
-/// Some of the gRPC statuses that may be retried.
+/// A set of retriable gRPC statuses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GrpcStatuses(u16);
 
 impl GrpcStatuses {
-    /// The words of the statuses that may be asked for.
+    /// The statuses that can be retry conditions, with their keywords.
     const NAMES: [(u8, &'static str); 5] = [
         (1, "cancelled"),
         (4, "deadline-exceeded"),
@@ -174,7 +173,7 @@ impl GrpcStatuses {
         (14, "unavailable"),
     ];
 
-    /// With this one too.
+    /// Adds `status` to the set if `is_enabled`.
     #[must_use]
     pub fn with(self, status: u8, is_enabled: bool) -> Self {
         Self(self.0 | (u16::from(is_enabled) << status))
@@ -204,7 +203,7 @@ impl RetryOn {
         grpc: GrpcStatuses(0),
     };
 
-    /// The conditions in the words of the config.
+    /// The config keywords of the enabled conditions.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         let words = [
             (self.connect_failure, "connect-failure"),
@@ -222,7 +221,18 @@ impl RetryOn {
         all.filter(|(matches, _)| *matches).map(|(_, word)| word)
     }
 }
-
+/// Where an optional policy was configured.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PolicySource {
+    /// On the route.
+    Route,
+    /// In the mesh-wide `Defaults`.
+    Defaults,
+    /// Nowhere: the built-in default applies.
+    #[default]
+    BuiltIn,
+}
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -247,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_fulfil_the_conditions_that_mean_them() {
+    fn statuses_meet_their_conditions() {
         let any = on(RetryOn {
             server_error: true,
             ..RetryOn::NONE
@@ -283,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_fulfil_the_conditions_that_look_at_them() {
+    fn headers_meet_their_conditions() {
         let grpc = GrpcStatuses::default().with(14, true).with(4, false);
         let grpc = on(RetryOn {
             grpc,
@@ -319,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn no_head_is_looked_at_where_nobody_asks_for_it() {
+    fn headers_are_not_read_unless_a_condition_needs_them() {
         let unasked = |name: &str| -> Option<Cow<'_, str>> { panic!("{name} was looked up") };
         let verdict = RetryPolicy::BUILT_IN.classify_response(503, &unasked);
         assert_eq!(verdict, RetryDecision::NoRetry);

@@ -1,10 +1,10 @@
-//! Walks lists and maps for serde.
-//!
-//! Owns what is passed over: nodes that were set aside, and fields that a struct does not have.
+//! Serde's sequence and map access. Skipped nodes and unknown fields are not passed to the visitor.
 
-use serde::de::{DeserializeSeed, MapAccess, SeqAccess, value::StrDeserializer};
+use serde::de::value::StrDeserializer;
+use serde::de::{DeserializeSeed, MapAccess, SeqAccess};
 
-use super::{DecodeError, Decoder, FieldError, Step, StepName, unknown_field};
+use super::{Decoder, FieldError, Step, StepName, unknown_field};
+use crate::syntax::decode::error::DecodeError;
 use crate::syntax::tree::{Entry, Node};
 
 /// The items of a list.
@@ -43,13 +43,13 @@ impl<'de> SeqAccess<'de> for Items<'_> {
         Ok(None)
     }
 
-    /// Without it a list of one would take the room of four, for good.
+    /// Without a hint, a one-item list would keep a capacity of four.
     fn size_hint(&self) -> Option<usize> {
         Some(self.items.len() - self.next)
     }
 }
 
-/// The fields of a map, or of a struct where `known` says which it has.
+/// The entries of a map. For a struct, `known` lists its fields.
 pub(super) struct Fields<'a> {
     pub(super) owner: Decoder<'a>,
     pub(super) entries: &'a [Entry],
@@ -58,7 +58,7 @@ pub(super) struct Fields<'a> {
 }
 
 impl Fields<'_> {
-    /// Whether the struct has this field; else it is told.
+    /// Whether the struct has this field. Reports it if not.
     fn accepts(&self, entry: &Entry) -> bool {
         let Some(known) = self.known else { return true };
         if known.contains(&&*entry.key) {
@@ -121,7 +121,7 @@ impl<'de> MapAccess<'de> for Fields<'_> {
         let entry = self
             .value
             .take()
-            .expect("serde asks for a value after its key");
+            .expect("serde requests a value only after its key");
         let step = Step {
             parent: self.owner.step,
             name: StepName::Field(&entry.key),

@@ -1,7 +1,6 @@
-//! The error that serde's visitors make and the decoder locates.
+//! The serde error type of the decoder, and the wording of serde's own errors.
 //!
-//! Owns the wording of what serde finds by itself. Never locates anything twice: the innermost
-//! place holds.
+//! An error gets its position once, at the innermost node.
 
 use std::fmt;
 
@@ -15,11 +14,11 @@ use crate::syntax::tree::Node;
 #[derive(Debug)]
 pub(crate) struct DecodeError {
     text: String,
-    /// The field whose absence is the fault.
+    /// The missing field, if that is the error.
     missing: Option<&'static str>,
-    /// The node to set aside, compared by address and never read.
+    /// The node to skip. Compared by address and never dereferenced.
     pub(super) origin: Option<*const Node>,
-    /// What to tell; nothing where the fault follows from one that is told already.
+    /// The error to report; `None` if it only follows from one already reported.
     pub(super) field_error: Option<FieldError>,
 }
 
@@ -33,7 +32,7 @@ impl DecodeError {
         }
     }
 
-    /// Says that it happened here, unless a place further in is known.
+    /// Attaches the position of `here`, unless the error already has one.
     pub(super) fn locate(mut self, here: &Decoder<'_>) -> Self {
         if self.origin.is_some() {
             return self;
@@ -72,7 +71,7 @@ impl Error for DecodeError {
             other => other.to_string(),
         };
         Self::from_text(format!(
-            "expected {expected}, found {found}; give {expected}"
+            "expected {expected}, found {found}; use {expected}"
         ))
     }
 
@@ -83,7 +82,7 @@ impl Error for DecodeError {
     fn unknown_variant(word: &str, known: &'static [&'static str]) -> Self {
         let remedy = foreign::keyword_remedy(word, known);
         let remedy = remedy.map_or_else(|| suggest(word, known), str::to_owned);
-        Self::from_text(format!("unknown word `{word}`; {remedy}"))
+        Self::from_text(format!("unknown value `{word}`; {remedy}"))
     }
 
     fn unknown_field(name: &str, known: &'static [&'static str]) -> Self {

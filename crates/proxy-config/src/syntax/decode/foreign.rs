@@ -1,9 +1,10 @@
-//! Remedies for the words of Envoy, nginx, HAProxy and Kubernetes: what Skein calls the same thing.
+//! Suggests Skein's equivalent for field names and keywords of Envoy, nginx, HAProxy and
+//! Kubernetes.
 //!
-//! These words are never accepted, because their values rarely mean exactly the same.
+//! The foreign names are never accepted, because their values rarely mean exactly the same.
 
-use super::keyword::fold;
 use crate::diagnostic::nearest;
+use crate::syntax::decode::keyword::fold;
 
 const FIELDS: &str = include_str!("foreign_fields.txt");
 
@@ -17,8 +18,8 @@ const KEYWORDS: [(&str, &[&str], &str); 12] = [
     (
         "tls_passthrough",
         &["tls", "ssl", "tcps"],
-        "to terminate TLS, write `protocol: http` or `tcp` and add `tls: { certificates: [NAME] }`, \
-         or write `tls_passthrough` to forward it as it is",
+        "to terminate TLS, write `protocol: http` or `tcp` and add `tls: { certificates: [NAME] \
+         }`, or write `tls_passthrough` to forward it as it is",
     ),
     (
         "tls_passthrough",
@@ -33,7 +34,8 @@ const KEYWORDS: [(&str, &[&str], &str); 12] = [
             "ws",
             "websocket",
         ],
-        "write `http`, which serves HTTP/1.1, HTTP/2, gRPC and WebSocket, and add `tls` to encrypt it",
+        "write `http`, which serves HTTP/1.1, HTTP/2, gRPC and WebSocket, and add `tls` to \
+         encrypt it",
     ),
     (
         "tls_passthrough",
@@ -111,7 +113,8 @@ impl Equivalent {
     }
 }
 
-/// The remedy for the unknown field `name` in a map with the fields `known`, if it is a foreign one.
+/// The remedy for the unknown field `name` in a map with the fields `known`, if it is a foreign
+/// one.
 pub(super) fn field_remedy(name: &str, known: &[&str]) -> Option<String> {
     if known.contains(&"kind") && matches!(name, "apiVersion" | "metadata" | "spec") {
         let text = "Skein has no `apiVersion`, `metadata` or `spec`, so write `name` and all other \
@@ -150,16 +153,16 @@ pub(super) fn keyword_remedy(word: &str, known: &[&str]) -> Option<&'static str>
     found.map(|(_, _, remedy)| *remedy)
 }
 
-/// The remedy for something else in place of the map `field`, which has the fields `known`.
+/// The remedy for a value that should be the map `field`, which has the fields `known`.
 pub(super) fn map_remedy(field: &str, known: &[&str]) -> &'static str {
     match field {
         "tls" if known.contains(&"certificates") => {
             "write `tls: { certificates: [NAME] }`, or leave `tls` out for plain text"
         }
         "tls" => "write `tls: {}` to trust the system's CAs, or leave `tls` out for plain text",
-        "retry" => "give a map of fields, such as { when: [connect-failure], times: 2 }",
-        "probe" => "give a map of fields, such as { http: /healthz } or { tcp: true }",
-        _ => "give a map of fields",
+        "retry" => "use a map of fields, such as { when: [connect-failure], times: 2 }",
+        "probe" => "use a map of fields, such as { http: /healthz } or { tcp: true }",
+        _ => "use a map of fields",
     }
 }
 
@@ -186,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_that_is_recommended_exists() {
+    fn every_suggested_field_exists() {
         let schema = crate::json_schema();
         for line in FIELDS.lines().filter(|line| !line.starts_with('#')) {
             let words: Vec<&str> = line.split(' ').collect();

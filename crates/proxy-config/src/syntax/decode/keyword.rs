@@ -48,7 +48,7 @@ impl<'a, E> Keyword<'a, E> {
         }
     }
 
-    /// The keyword that is meant, or the word itself.
+    /// The matching keyword, or the input if none matches.
     fn resolve(&self, known: &[&'static str]) -> &'a str {
         if !self.is_lenient || known.contains(&self.word) {
             return self.word;

@@ -1,7 +1,7 @@
-//! The bytes of an input to text: its size limit and its encoding.
+//! Decodes the bytes of an input to text, and enforces the size limit.
 //!
-//! UTF-8 is read, and so is UTF-16 with a byte order mark, which Windows tools write. Other
-//! encodings cannot be told apart, so they are refused.
+//! Accepts UTF-8, and UTF-16 with a byte order mark, which Windows tools write. Other encodings
+//! cannot be detected reliably, so they are rejected.
 
 use std::borrow::Cow;
 

@@ -1,7 +1,7 @@
-//! JSON bytes, as the store holds them, to a tree.
+//! Parses stored JSON into a tree.
 //!
-//! Owns strictness: one value, no field twice. The tree has no places, for nobody edits stored
-//! bytes by line.
+//! Strict: one value, and no duplicate fields. Nodes have no positions, because stored values are
+//! not edited by line.
 
 use std::collections::HashSet;
 use std::fmt;

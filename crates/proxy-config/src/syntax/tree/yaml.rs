@@ -1,13 +1,14 @@
-//! YAML (and so JSON) text to trees, one per document.
+//! Parses YAML (and therefore JSON) into one tree per document.
 //!
-//! Owns limits against bombs: size, depth, and nodes with anchors and aliases counted. Never resolves a plain
-//! word to a type, so that `no` stays a word (the field's type decides).
+//! Limits size, depth and node count, including anchors and aliases, against YAML bombs. Plain
+//! scalars are not resolved to a type here, so that `no` can stay a string.
 
 use std::collections::{HashMap, HashSet};
 
 use serde_saphyr::granit_parser::{Event, Marker, Options, Parser, ScalarStyle, Tag};
 
-use super::{DEPTH_MAX, Entry, NODES_MAX, Node, Position, Style, SyntaxError, Value, check_size};
+use super::{DEPTH_MAX, Entry, NODES_MAX, Node, Position, Style, SyntaxError, Value};
+use crate::syntax::tree::encoding::check_size;
 
 /// Reads every document of `text`; an empty document gives none.
 pub(crate) fn parse_yaml(text: &str) -> Result<Vec<Node>, SyntaxError> {
@@ -19,7 +20,7 @@ pub(crate) fn parse_yaml(text: &str) -> Result<Vec<Node>, SyntaxError> {
     let mut composer = Composer::default();
     for next in Parser::new_from_str_with_options(text, options) {
         let (event, span) = next.map_err(|error| {
-            let text = format!("this is not valid YAML: {}; correct it", error.info());
+            let text = format!("this is not valid YAML: {}; fix the syntax", error.info());
             SyntaxError::new(text, to_position(error.marker()))
         })?;
         composer.take(event, to_position(&span.start))?;
@@ -42,7 +43,7 @@ struct Composer {
     nodes: usize,
 }
 
-/// Takes in that there are so many more nodes, before they cost anything.
+/// Counts `more` nodes against the limit, before they are allocated.
 fn count(nodes: &mut usize, more: usize, position: Position) -> Result<(), SyntaxError> {
     *nodes += more;
     if *nodes > NODES_MAX {
@@ -53,7 +54,7 @@ fn count(nodes: &mut usize, more: usize, position: Position) -> Result<(), Synta
     Ok(())
 }
 
-/// The same once more, at another place.
+/// Copies a node for an anchor or alias, counting it against the limit.
 fn copy(nodes: &mut usize, node: &Node, position: Position) -> Result<Node, SyntaxError> {
     count(nodes, node.count(), position)?;
     Ok(Node {
@@ -62,7 +63,7 @@ fn copy(nodes: &mut usize, node: &Node, position: Position) -> Result<Node, Synt
     })
 }
 
-/// A list or map whose end is not read yet.
+/// A list or map that is still being parsed.
 struct Open {
     parts: Parts,
     position: Position,
@@ -119,7 +120,7 @@ impl Composer {
             }
             Event::Alias(anchor) => {
                 let Some(node) = self.anchors.get(&anchor) else {
-                    let text = "this alias refers to a value that it is part of; write it out";
+                    let text = "this alias refers to a value that contains it; write the value out";
                     return Err(SyntaxError::new(text, position));
                 };
                 let node = copy(&mut self.nodes, node, position)?;
@@ -148,7 +149,7 @@ impl Composer {
         Ok(())
     }
 
-    /// Puts a whole node where it belongs.
+    /// Adds a complete node to its parent.
     fn close(&mut self, node: Node, anchor: usize) -> Result<(), SyntaxError> {
         count(&mut self.nodes, 1, node.position)?;
         if anchor != 0 {
@@ -167,7 +168,7 @@ impl Composer {
                 }),
                 None => {
                     let Value::Scalar(text, _) = node.value else {
-                        let text = "a list or map cannot name a field; use a word";
+                        let text = "a list or map cannot be a key; use a string";
                         return Err(SyntaxError::new(text, node.position));
                     };
                     if !seen.insert(text.clone()) {

@@ -1,7 +1,7 @@
 //! The client's spelling of a path, carried through forwarding and rewrites.
 //!
-//! Routes and rewrites see only the normalised path. This file maps parts of that back to the bytes
-//! that the client sent. Its invariant: a forwarded path normalises to the path that was routed.
+//! Routes and rewrites see only the normalized path. This file maps parts of that back to the bytes
+//! that the client sent. Its invariant: a forwarded path normalizes to the path that was routed.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use percent_encoding::percent_encode_byte;
 
 use super::{EscapedSlashes, PathError, RequestPath, UrlRules};
 
-/// A rewrite that repeats parts falls back to the normalised spelling beyond this length.
+/// A rewrite that repeats parts falls back to the normalized spelling beyond this length.
 const SPELLED_BYTES_MAX: usize = 48 * 1024;
 
 /// The byte that an escape at the start of `bytes` stands for.
@@ -27,8 +27,8 @@ fn starts_raw(bytes: &[u8]) -> bool {
     !bytes[0].is_ascii() || (bytes[0] == b'%' && leading_escape(bytes).is_none())
 }
 
-/// Whether `bytes` start with a bare `%` that becomes the escape of a dot or a slash in a server that
-/// decodes unreserved characters first, as `%%32e` does.
+/// Whether `bytes` start with a bare `%` that becomes the escape of a dot or a slash in a server
+/// that decodes unreserved characters first, as `%%32e` does.
 fn hides_separator(bytes: &[u8]) -> bool {
     fn next(rest: &[u8]) -> Option<(u8, &[u8])> {
         let escaped = leading_escape(rest).map(|byte| (byte, &rest[3..]));
@@ -41,7 +41,8 @@ fn hides_separator(bytes: &[u8]) -> bool {
     starts_raw(bytes) && matches!(hidden(), Some(b'.' | b'/' | b'\\'))
 }
 
-/// `path` with raw UTF-8 and bare `%` escaped, so that it matches the same routes as its strict form.
+/// `path` with raw UTF-8 and bare `%` escaped, so that it matches the same routes as its strict
+/// form.
 pub(super) fn escape_raw(path: &str) -> Result<Cow<'_, str>, PathError> {
     let bytes = path.as_bytes();
     if !(0..bytes.len()).any(|at| starts_raw(&bytes[at..])) {
@@ -71,7 +72,7 @@ fn dots(segment: &str) -> usize {
     usize::from(is(&[".", "%2e"])) + 2 * usize::from(is(&["..", ".%2e", "%2e.", "%2e%2e"]))
 }
 
-/// What [`RequestPath::full`] is for a path that the normaliser has accepted.
+/// What [`RequestPath::full`] is for a path that the normalizer has accepted.
 pub(super) fn forwarded(path: &str, escaped: EscapedSlashes) -> String {
     let mut path = Cow::Borrowed(path);
     if escaped == EscapedSlashes::Decode {
@@ -97,16 +98,16 @@ pub(super) fn forwarded(path: &str, escaped: EscapedSlashes) -> String {
     format!("/{}", kept.join("/"))
 }
 
-/// Finds the client's spelling of a part of the normalised path.
+/// Finds the client's spelling of a part of the normalized path.
 #[derive(Debug)]
 pub(crate) struct Spelling<'a> {
     full: &'a str,
-    /// For each offset in the normalised path, and for its end, the offset in `full`.
+    /// For each offset in the normalized path, and for its end, the offset in `full`.
     offsets: Vec<usize>,
 }
 
 impl<'a> Spelling<'a> {
-    /// `None` if the client sent the normalised form.
+    /// `None` if the client sent the normalized form.
     pub(crate) fn of(path: &'a RequestPath<'_>) -> Option<Self> {
         let full = path.full.as_deref()?;
         let mut offsets = Vec::with_capacity(path.normalized.len() + 1);
@@ -143,7 +144,7 @@ impl<'a> Spelling<'a> {
 #[derive(Debug)]
 pub(crate) struct Rewritten<'a> {
     source: &'a str,
-    /// `None` if there is no other spelling than the normalised one, or a part had none.
+    /// `None` if there is no other spelling than the normalized one, or a part had none.
     spelling: Option<Spelling<'a>>,
     normal: Vec<u8>,
     spelled: String,
@@ -159,7 +160,7 @@ impl<'a> Rewritten<'a> {
         }
     }
 
-    /// The length so far, in the normalised spelling.
+    /// The length so far, in the normalized spelling.
     pub(crate) fn len(&self) -> usize {
         self.normal.len()
     }
@@ -170,7 +171,7 @@ impl<'a> Rewritten<'a> {
         self.push_spelled(text);
     }
 
-    /// Appends this range of the request's normalised path.
+    /// Appends this range of the request's normalized path.
     pub(crate) fn push_part(&mut self, range: Range<usize>) {
         self.normal
             .extend_from_slice(&self.source.as_bytes()[range.clone()]);
@@ -193,13 +194,13 @@ impl<'a> Rewritten<'a> {
         }
     }
 
-    /// The path to forward. `normalise` validates the result. The client's spelling is used only if it
-    /// means the same, which it may not where an expression cut an escape in two.
+    /// The path to forward. `normalize` validates the result. The client's spelling is used only if
+    /// it means the same, which it may not where an expression cut an escape in two.
     pub(crate) fn finish<E>(
         self,
-        normalise: impl FnOnce(Vec<u8>) -> Result<String, E>,
+        normalize: impl FnOnce(Vec<u8>) -> Result<String, E>,
     ) -> Result<String, E> {
-        let normal = normalise(self.normal)?;
+        let normal = normalize(self.normal)?;
         let rules = UrlRules {
             escaped_slashes: EscapedSlashes::Keep,
             lenient: true,
@@ -220,8 +221,8 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
-    use crate::kind::virtual_host::route::action::compiled::PathChange;
-    use crate::policy::rewrite::{Substitution, TemplateChange};
+    use crate::policy::rewrite::PathChange;
+    use crate::policy::rewrite::substitution::{Substitution, TemplateChange};
 
     const LENIENT: UrlRules = UrlRules {
         escaped_slashes: EscapedSlashes::Keep,
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rewrite_changes_only_the_part_that_it_names() {
+    fn a_rewrite_keeps_the_spelling_of_the_rest() {
         for (change, given, forwarded) in [
             (
                 prefix("/api", "/v2"),
@@ -314,7 +315,7 @@ mod tests {
         })]
 
         #[test]
-        fn what_is_forwarded_is_what_was_routed(given in paths()) {
+        fn the_forwarded_path_normalizes_to_the_routed_one(given in paths()) {
             for escaped_slashes in [EscapedSlashes::Keep, EscapedSlashes::Decode] {
                 let rules = UrlRules { escaped_slashes, ..LENIENT };
                 let Ok(path) = RequestPath::new(&given, rules) else { continue };

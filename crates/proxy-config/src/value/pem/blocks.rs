@@ -1,7 +1,7 @@
 //! Splits the text of a Secret's field into PEM blocks.
 //!
-//! Every BEGIN line yields a block or an error; only lines that start with `#` are comments. No error
-//! quotes the text, which may be a private key.
+//! Every BEGIN line yields a block or an error; only lines that start with `#` are comments. No
+//! error quotes the text, which may be a private key.
 
 use std::fmt;
 
@@ -18,10 +18,11 @@ const BAD_END: &str = "an -----END line is missing or damaged; copy the text aga
 const BAD_BASE64: &str = "the text between BEGIN and END is not base64; copy it again, unchanged";
 const ESCAPED: &str =
     r"its line breaks are written as \n; use real ones, in YAML with `|` after the field's name";
-const ENCODED_PEM: &str = "it is PEM that was encoded in base64 once more, as in a Kubernetes Secret; \
-    decode it with `base64 -d`";
-const ENCODED_DER: &str = "it is DER or PKCS#12 in base64, not PEM; decode it with `base64 -d`, then \
-    convert it with `openssl x509 -inform DER`, `openssl pkey -inform DER` or `openssl pkcs12 -nodes`";
+const ENCODED_PEM: &str = "it is PEM that was encoded in base64 once more, as in a Kubernetes \
+     Secret; decode it with `base64 -d`";
+const ENCODED_DER: &str = "it is DER or PKCS#12 in base64, not PEM; decode it with `base64 -d`, \
+     then convert it with `openssl x509 -inform DER`, `openssl pkey -inform DER` or `openssl \
+     pkcs12 -nodes`";
 const BINARY: &str = "it is binary or UTF-16, not PEM; convert it with `openssl x509 -inform DER`, \
     `openssl pkey -inform DER`, `openssl pkcs12 -nodes` or `iconv -f UTF-16`";
 const PATH: &str = "it is a path; a Secret holds the PEM text itself, so paste the file's contents";
@@ -94,8 +95,8 @@ fn decode(piece: &str) -> Result<Block, &'static str> {
     let lines = body.lines().filter(|line| !is_header(line));
     let lines: Vec<_> = lines.flat_map(str::split_whitespace).collect();
     let lines = lines.join("\n");
-    // Padding is optional, as it is for rustls: complete the last group with zero bits, and drop the
-    // bytes that this adds.
+    // Padding is optional, as it is for rustls: complete the last group with zero bits, and drop
+    // the bytes that this adds.
     let unpadded = lines.trim_end_matches(['=', '\n']);
     let attempt = |fill: &str| {
         let parsed = pem::parse(format!(

@@ -59,7 +59,7 @@ fn durations_are_written_in_their_largest_whole_unit() {
 }
 
 #[test]
-fn an_ambiguous_or_invalid_duration_is_refused_with_the_cause() {
+fn an_ambiguous_or_invalid_duration_is_rejected_with_the_cause() {
     for (cause, texts) in [
         (
             "is not a duration",
@@ -103,7 +103,7 @@ fn sizes_are_written_in_their_largest_whole_unit() {
 }
 
 #[test]
-fn an_ambiguous_or_invalid_size_is_refused_with_the_cause() {
+fn an_ambiguous_or_invalid_size_is_rejected_with_the_cause() {
     for (cause, texts) in [
         (
             "is not a size",

@@ -1,11 +1,17 @@
-//! The index against a linear scan, and the order of precedence.
+//! Tests of routing precedence, and of the index against a linear scan.
 
 mod cost;
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::compiled::{Action, RetryPolicy, Split, Upgrades};
+use crate::kind::cluster::split::Split;
+use crate::kind::virtual_host::route::Action;
+use crate::matching::conditions::PathCondition;
+use crate::matching::headers::HeaderList;
+use crate::matching::value::{HeaderCondition, QueryCondition, ValueCondition};
+use crate::policy::retry::compiled::RetryPolicy;
+use crate::policy::upgrade::Upgrades;
 
 fn name(text: &str) -> ResourceName {
     ResourceName {
@@ -101,7 +107,7 @@ fn regex(path: &str) -> Conditions {
 }
 
 #[test]
-fn prefixes_hold_on_whole_segments() {
+fn prefixes_match_whole_segments() {
     let table = host(
         "h",
         &["*"],
@@ -229,7 +235,7 @@ fn exact_hosts_come_before_wildcards_and_longer_wildcards_before_shorter() {
         router.virtual_host("other").is_some(),
         "the older router is untouched"
     );
-    // A newer one of the same domain is not taken away with the old one.
+    // Removing the old virtual host leaves a newer one with the same domain in place.
     without.insert(&host("new", &["*"], vec![]));
     without.remove(&hosts[3]);
     assert_eq!(without.virtual_host("other").unwrap().name(), &name("new"));
@@ -244,7 +250,7 @@ fn a_long_path_costs_no_more_than_its_known_segments() {
 }
 
 #[test]
-fn templates_and_expressions_take_their_turn() {
+fn templates_and_expressions_match_in_config_order() {
     let table = host(
         "h",
         &["*"],
@@ -343,7 +349,7 @@ fn target() -> impl Strategy<Value = String> {
     (path, query).prop_map(|(path, query)| path + query)
 }
 
-/// Enough of them that a look-up may go by those of the request.
+/// Enough names that a lookup may iterate over the request's instead.
 fn name_of_value() -> impl Strategy<Value = &'static str> {
     prop::sample::select(&["x", "x", "x", "y", "y", "u", "v", "w"][..])
 }
@@ -455,16 +461,17 @@ proptest! {
         ),
     ) {
         if is_one_path {
-            // All routes come into one place then.
-            table.iter_mut().for_each(|one| one.path = PathCondition::Any);
-            // And none of them hides all behind it.
-            table.retain(|one| !one.is_path_only());
+            // Put all routes into one bucket.
+            table.iter_mut().for_each(|it| it.path = PathCondition::Any);
+            // Drop the routes that would shadow all later ones.
+            table.retain(|it| !it.is_path_only());
         }
         let covering = |at: usize| (0..at).find(|by| table[*by].covers(&table[at]));
         let covered = (0..table.len()).filter_map(|at| Some((at, covering(at)?)));
         let covered: Vec<_> = covered.collect();
-        // Several conditions on one value may contradict each other: no request shows those.
-        let is_plain = |one: &Conditions| one.headers.len() < 2 && one.query.len() < 2;
+        // Several conditions on one value may contradict each other, so that no request exposes the
+        // shadowing.
+        let is_plain = |it: &Conditions| it.headers.len() < 2 && it.query.len() < 2;
         let all_plain = table.iter().all(is_plain);
         let table = host("h", &["*"], table);
         let unreachable = table.unreachable();
@@ -478,7 +485,7 @@ proptest! {
                     .position(|(conditions, _)| conditions.check(request).is_ok());
                 let found = table.route(request).map(|route| route.index);
                 prop_assert_eq!(found, linear);
-                // What is called unreachable is never reached.
+                // A route reported as unreachable never matches.
                 prop_assert!(!unreachable.iter().any(|(index, _)| Some(*index) == linear));
                 Ok(())
             })?;
@@ -486,29 +493,29 @@ proptest! {
     }
 
     #[test]
-    fn hosts_are_found_as_by_trying_all_domains(
+    fn host_lookup_agrees_with_a_linear_scan(
         domains in prop::collection::btree_set(
             "((\\*\\.)?[ab](\\.[ab]){0,3}|[ab](\\.[ab]){0,3}\\.\\*|\\*)(:[12])?", 0..16,
         ),
         requested in "[ab](\\.[ab]){0,4}(:[123]?)?",
     ) {
         let domains: Vec<&str> = domains.iter().map(String::as_str).collect();
-        let hosts: Vec<_> = domains.iter().map(|one| host(one, &[one], vec![])).collect();
+        let hosts: Vec<_> = domains.iter().map(|it| host(it, &[it], vec![])).collect();
         let mut router = Router::new(hosts.clone());
         // Longest wins among wildcards; an exact one is longer than every wildcard that matches.
         let rank = |domain: &str| {
             let (name, port) = domain.split_once(':').unwrap_or((domain, ""));
-            let below = name.starts_with("*.");
-            (!name.contains('*'), below, name.len(), !port.is_empty())
+            let is_suffix = name.starts_with("*.");
+            (!name.contains('*'), is_suffix, name.len(), !port.is_empty())
         };
         let (name, port) = split_host(&requested).unwrap();
         let mut matching: Vec<&str> = domains
             .iter()
             .copied()
-            .filter(|one| one.parse::<Authority>().unwrap().matches(&name, port))
+            .filter(|it| it.parse::<Authority>().unwrap().matches(&name, port))
             .collect();
         matching.sort_by_key(|domain| rank(domain));
-        // And the next best one, when the best is gone.
+        // After removing the best match, the next best is found.
         while let Some(best) = matching.pop() {
             let found = router.virtual_host(&requested).map(|host| host.name().to_string());
             prop_assert_eq!(found.as_deref(), Some(best));

@@ -1,8 +1,7 @@
-//! How many routes a look-up takes a look at, among many.
+//! Tests of how many routes a lookup evaluates in a large table.
 
 use super::*;
 
-/// How many routes a look-up takes a look at.
 fn routes_evaluated(host: &VirtualHost, path: &str) -> usize {
     with_view(path, "GET", &Headers::default(), |view| {
         host.table.routes_evaluated(view)
@@ -10,7 +9,7 @@ fn routes_evaluated(host: &VirtualHost, path: &str) -> usize {
 }
 
 #[test]
-fn a_lookup_among_many_routes_looks_at_as_many_as_among_few() {
+fn lookup_cost_is_independent_of_the_number_of_routes() {
     let routes = |count: usize| {
         let conditions = (0..count).map(|at| exact(&format!("/r/{at}")));
         host("shop", &["*"], conditions.collect())
@@ -28,7 +27,7 @@ fn a_lookup_among_many_routes_looks_at_as_many_as_among_few() {
 }
 
 #[test]
-fn many_templates_expressions_and_queries_are_not_tried_one_by_one() {
+fn templates_expressions_and_queries_are_indexed() {
     let conditions = |at: usize| {
         let query = Conditions {
             query: Box::new([QueryCondition {
@@ -57,7 +56,7 @@ fn many_templates_expressions_and_queries_are_not_tried_one_by_one() {
 }
 
 #[test]
-fn routes_of_one_path_are_found_by_what_few_of_them_demand() {
+fn routes_with_one_path_are_indexed_by_their_rarest_requirement() {
     let header = |name: &str, value: String| HeaderCondition {
         name: name.into(),
         value: ValueCondition::Exact(value.into()),
@@ -83,7 +82,7 @@ fn routes_of_one_path_are_found_by_what_few_of_them_demand() {
             );
         });
     }
-    // Also where it is not the whole value that they demand.
+    // The same for conditions on part of the value.
     let part = |name: &str, value: ValueCondition| HeaderCondition {
         name: name.into(),
         value,
@@ -121,7 +120,10 @@ fn routes_of_one_path_are_found_by_what_few_of_them_demand() {
             });
         }
     }
-    // Where methods are all that tells them apart.
+}
+
+#[test]
+fn routes_that_differ_only_in_their_method_are_indexed() {
     let only = |method: &str| Conditions {
         methods: Box::new([method.into()]),
         ..exact("/q")
@@ -149,7 +151,7 @@ fn with_headers(headers: impl Into<Box<[HeaderCondition]>>) -> Conditions {
     }
 }
 
-/// The route that a request takes among a thousand, and how many are looked at for it.
+/// The matching route among a thousand, and the number of routes evaluated.
 fn route_among_thousand(
     conditions: impl Fn(usize) -> Conditions,
     target: &str,
@@ -166,7 +168,7 @@ fn route_among_thousand(
 }
 
 #[test]
-fn routes_that_each_demand_another_name_are_found_by_those_of_the_request() {
+fn routes_with_distinct_names_are_found_by_the_names_in_the_request() {
     let by_header = |at| with_headers([exact_header(&format!("x-{at}"), 1, false)]);
     let requested = [("accept", "1"), ("x-3", "0"), ("x-900", "1")];
     assert_eq!(
@@ -185,11 +187,11 @@ fn routes_that_each_demand_another_name_are_found_by_those_of_the_request() {
 }
 
 #[test]
-fn names_that_a_request_does_not_have_are_not_asked_for() {
+fn absent_headers_are_not_looked_up() {
     struct Nothing;
     impl crate::Headers for Nothing {
         fn value(&self, name: &str) -> Option<std::borrow::Cow<'_, str>> {
-            panic!("asked for {name}")
+            panic!("looked up {name}")
         }
 
         fn names(&self, _: &mut dyn FnMut(&str)) {}
@@ -204,7 +206,7 @@ fn names_that_a_request_does_not_have_are_not_asked_for() {
 }
 
 #[test]
-fn routes_that_share_each_demand_with_many_are_found_by_all_together() {
+fn shared_requirements_are_indexed_in_combination() {
     let cube = |at| {
         let digits = [("x", at / 100), ("y", at / 10 % 10), ("z", at % 10)];
         with_headers(digits.map(|(name, digit)| exact_header(name, digit, false)))
@@ -214,7 +216,7 @@ fn routes_that_share_each_demand_with_many_are_found_by_all_together() {
 }
 
 #[test]
-fn routes_of_one_expression_are_found_by_what_else_they_demand() {
+fn routes_with_one_expression_are_indexed_by_other_requirements() {
     let tenants = |at| Conditions {
         headers: Box::new([exact_header("x-tenant", at, false)]),
         ..regex("/[a-z]+")
@@ -228,7 +230,7 @@ fn routes_of_one_expression_are_found_by_what_else_they_demand() {
 }
 
 #[test]
-fn routes_that_refuse_a_value_are_looked_at_only_where_there_is_one() {
+fn inverted_conditions_are_evaluated_only_if_the_header_is_present() {
     let not = |at| with_headers([exact_header("x-tenant", at, true)]);
     assert_eq!(route_among_thousand(not, "/", &[]), (None, 0));
     assert_eq!(
@@ -238,7 +240,7 @@ fn routes_that_refuse_a_value_are_looked_at_only_where_there_is_one() {
 }
 
 #[test]
-fn a_long_value_is_tried_with_as_few_as_a_short_one() {
+fn a_long_value_evaluates_no_more_routes() {
     let cookie = |at| {
         with_headers([HeaderCondition {
             name: "cookie".into(),
@@ -254,7 +256,7 @@ fn a_long_value_is_tried_with_as_few_as_a_short_one() {
 }
 
 #[test]
-fn routes_that_share_very_many_demands_do_not_make_the_index_as_deep() {
+fn index_depth_is_bounded() {
     let shared = |_| (0..5000).map(|at| exact_header(&format!("x-{at}"), 1, false));
     let conditions = (0..4).map(|at| with_headers(shared(at).collect::<Vec<_>>()));
     let table = host("h", &["*"], conditions.collect());
@@ -265,7 +267,7 @@ fn routes_that_share_very_many_demands_do_not_make_the_index_as_deep() {
 }
 
 #[test]
-fn routes_whose_one_expression_does_not_match_a_value_are_not_looked_at() {
+fn routes_behind_a_failing_expression_are_skipped() {
     let routes = |at| {
         let agent = HeaderCondition {
             name: "agent".into(),
@@ -281,7 +283,7 @@ fn routes_whose_one_expression_does_not_match_a_value_are_not_looked_at() {
 }
 
 #[test]
-fn a_rare_method_does_not_keep_routes_from_being_found_by_their_values() {
+fn a_rare_method_does_not_defeat_the_value_index() {
     let routes = |at: usize| Conditions {
         methods: Box::new([if at % 20 == 19 {
             "GET".into()

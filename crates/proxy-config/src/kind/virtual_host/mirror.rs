@@ -1,0 +1,103 @@
+//! Request mirroring: the `mirror` field of a route.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::sync::Arc;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::kind::cluster::{Cluster, ClusterSpec};
+use crate::kind::context::CompileContext;
+use crate::validation::Validator;
+use crate::value::is_default;
+use crate::value::name::Reference;
+use crate::value::percent::Percent;
+
+const MIRRORS_MAX: usize = 4;
+
+/// Sends copies of requests to another cluster and discards its responses (Envoy's shadowing). The
+/// copy is sent once the request has been received, and never delays it. It is skipped if the body
+/// is larger than 64 KiB or was not read because no endpoint was reachable, if the worker has 128
+/// copies in flight, or if the mirror cluster is at its limits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MirrorSpec {
+    /// The cluster that receives the copies.
+    pub to: Reference,
+    /// The percentage of requests to mirror, 0 to 100, such as 0.5.
+    ///
+    /// Default: `100`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub percent: Percent,
+    /// Keeps the request's host. If `false`, `-shadow` is appended to the name, as in Envoy, so
+    /// that the receiver can recognize copies. With `host_from_endpoint`, the copy always uses its
+    /// own endpoint's hostname.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keep_host: bool,
+}
+
+impl MirrorSpec {
+    pub(super) fn validate_all(mirrors: &[Self], at: Validator<'_>) {
+        at.max_entries(mirrors.len(), MIRRORS_MAX, "remove some");
+        at.unique(mirrors.iter().map(
+            |Self {
+                 to,
+                 percent: _,
+                 keep_host: _,
+             }| to,
+        ));
+    }
+
+    /// `None` if the cluster is missing.
+    pub(super) fn compile(&self, context: &CompileContext<'_>) -> Option<Mirror> {
+        let Self {
+            to,
+            percent,
+            keep_host,
+        } = self;
+        Some(Mirror {
+            cluster: context.resolve::<ClusterSpec>(to)?,
+            percent: *percent,
+            keep_host: *keep_host,
+        })
+    }
+}
+
+/// A compiled request mirror.
+#[derive(Debug)]
+pub struct Mirror {
+    /// The cluster.
+    pub cluster: Arc<Cluster>,
+    /// The percentage of requests that are mirrored.
+    pub percent: Percent,
+    /// Whether the copy keeps the request's host. Otherwise `-shadow` is appended to the name or
+    /// IPv4 address.
+    pub keep_host: bool,
+}
+
+impl Mirror {
+    /// Whether a request is mirrored. `draw` must be uniform in `0..Percent::WHOLE`.
+    pub fn is_sampled(&self, draw: u32) -> bool {
+        draw < self.percent.millionths()
+    }
+
+    /// The host of the copy of a request for `host`.
+    pub fn host<'a>(&self, host: &'a str) -> Cow<'a, str> {
+        // An IPv6 literal cannot take a suffix.
+        if self.keep_host || host.starts_with('[') {
+            return Cow::Borrowed(host);
+        }
+        let (name, port) = host.split_at(host.find(':').unwrap_or(host.len()));
+        Cow::Owned(format!("{name}-shadow{port}"))
+    }
+}
+
+impl fmt::Display for Mirror {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} % to {}", self.percent, self.cluster.name)?;
+        f.write_str(if self.keep_host { ", host kept" } else { "" })
+    }
+}

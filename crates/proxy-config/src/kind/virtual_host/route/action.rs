@@ -1,6 +1,0 @@
-//! Route actions.
-
-pub(crate) mod compile;
-pub(crate) mod compiled;
-pub(crate) mod spec;
-pub(crate) mod validate;

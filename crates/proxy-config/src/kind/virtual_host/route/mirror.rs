@@ -1,4 +1,0 @@
-//! Request mirroring.
-
-pub(crate) mod compiled;
-pub(crate) mod spec;

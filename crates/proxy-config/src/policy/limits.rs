@@ -1,0 +1,149 @@
+//! Circuit breaker limits of a cluster.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::validation::Validator;
+
+// Envoy's defaults.
+const DEFAULT_CONNECTIONS: u32 = 1024;
+const DEFAULT_PENDING: u32 = 1024;
+const DEFAULT_REQUESTS: u32 = 1024;
+const DEFAULT_RETRIES: u32 = 3;
+/// In Envoy the retry budget is opt-in. Here it is always on, to prevent retry storms.
+const DEFAULT_RETRY_BUDGET: u8 = 20;
+
+/// Circuit breaker limits of a cluster, per node.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LimitsSpec {
+    /// The maximum number of connections.
+    ///
+    /// Default: `1024`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connections: Option<u32>,
+    /// The maximum number of requests waiting for a connection.
+    ///
+    /// Default: `1024`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending: Option<u32>,
+    /// With `http: h2` or `auto`: the maximum number of requests in flight, including pending and
+    /// mirrored ones. With `h1` each request needs a connection, so `connections` is the limit.
+    ///
+    /// Default: `1024`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requests: Option<u32>,
+    /// The maximum number of WebSockets, other upgrades and CONNECT tunnels. An established tunnel
+    /// does not count against the default `connections` and `requests`. It does count against
+    /// explicit ones, unless this is set too.
+    ///
+    /// Default: `65536`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub tunnels: Option<u32>,
+    /// The number of concurrent retries that is always allowed.
+    ///
+    /// Default: `3`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retries: Option<u32>,
+    /// Concurrent retries as a percentage of the active requests.
+    ///
+    /// Default: `20`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_budget: Option<u8>,
+}
+
+impl LimitsSpec {
+    pub(crate) fn validate(&self, at: Validator<'_>) {
+        let Self {
+            connections,
+            pending: _,
+            requests: _,
+            tunnels,
+            retries: _,
+            retry_budget,
+        } = *self;
+        at.field("connections").nonzero(connections);
+        at.field("tunnels").nonzero(tunnels);
+        at.field("retry_budget").percent(retry_budget);
+    }
+
+    pub(crate) fn compile(&self) -> (Limits, TunnelLimits) {
+        let Self {
+            connections,
+            pending,
+            requests,
+            tunnels,
+            retries,
+            retry_budget,
+        } = *self;
+        let limits = Limits {
+            connections: connections.unwrap_or(DEFAULT_CONNECTIONS),
+            pending: pending.unwrap_or(DEFAULT_PENDING),
+            requests: requests.unwrap_or(DEFAULT_REQUESTS),
+            retries: retries.unwrap_or(DEFAULT_RETRIES),
+            retry_budget: retry_budget.unwrap_or(DEFAULT_RETRY_BUDGET),
+        };
+        let default = TunnelLimits::default();
+        let tunnels = match tunnels {
+            Some(max) => TunnelLimits { max, ..default },
+            // An explicit limit also covers tunnels, unless they have a limit of their own.
+            None => TunnelLimits {
+                max: default.max.max(connections.max(requests).unwrap_or(0)),
+                count_as_connections: connections.is_some(),
+                count_as_requests: requests.is_some(),
+            },
+        };
+        (limits, tunnels)
+    }
+}
+
+/// A cluster's circuit breaker limits. They apply per node, across all workers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Limits {
+    /// The maximum number of connections.
+    pub connections: u32,
+    /// The maximum number of requests waiting for a connection.
+    pub pending: u32,
+    /// The maximum number of requests in flight.
+    pub requests: u32,
+    /// The number of concurrent retries that is always allowed.
+    pub retries: u32,
+    /// Concurrent retries as a percentage of the active requests. The larger of this and `retries`
+    /// applies.
+    pub retry_budget: u8,
+}
+/// How upgraded connections and CONNECT tunnels count against a cluster's limits, per node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TunnelLimits {
+    /// The most tunnels, including those still being set up.
+    pub max: u32,
+    /// An established tunnel still counts against the connection limit.
+    pub count_as_connections: bool,
+    /// An established tunnel still counts against the request limit.
+    pub count_as_requests: bool,
+}
+
+impl Default for TunnelLimits {
+    fn default() -> Self {
+        Self {
+            max: 65_536,
+            count_as_connections: false,
+            count_as_requests: false,
+        }
+    }
+}
+
+impl fmt::Display for TunnelLimits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at most {} tunnels", self.max)?;
+        f.write_str(match (self.count_as_connections, self.count_as_requests) {
+            (true, true) => ", which count as connections and requests too",
+            (true, false) => ", which count as connections too",
+            (false, true) => ", which count as requests too",
+            (false, false) => "",
+        })
+    }
+}
