@@ -32,8 +32,9 @@ pub struct SavedName {
     pub name: String,
     /// Its endpoints.
     pub found: Vec<ResolvedEndpoint>,
-    /// The fully qualified name that resolved, including any search domain.
-    #[serde(default)]
+    /// The fully qualified name that resolved, including any search domain. It is stored under the
+    /// key that version 0.1 uses.
+    #[serde(default, rename = "whole")]
     pub fqdn: Box<str>,
 }
 
