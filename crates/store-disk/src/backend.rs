@@ -1,12 +1,13 @@
-//! The applied rows in sled: for quick restarts, and never the only copy.
+//! The backend: a copy of the applied state in sled, for fast restarts. It is never the only copy.
 //!
-//! Owns the folder `rows/` and the thread that writes it. Rows and position are opaque.
+//! Key-values and the applied position are opaque, and change together. sled 0.34 syncs rarely and
+//! is known to lose writes on power failure, so everything is verified when it is read. Key-values
+//! are stored in sorted runs whose chunks carry a checksum and their own position, which detects
+//! missing data as well as changed data.
 //!
-//! sled 0.34 syncs rarely and is known to lose writes at a power cut, so nothing here is trusted
-//! because it was written, only because it adds up. Rows change together with the applied position;
-//! they are stored in sorted runs, each piece of which has a checksum and tells its place, so that a
-//! lost row shows as well as a changed one. Whoever gets [`BackendError::Corrupt`] or [`BackendError::Unfinished`] wipes the rows, opens them again and
-//! rebuilds them from snapshot and log. [`BackendError::Newer`] is no damage: they are wiped only if these hold all that is in them.
+//! On [`BackendError::Corrupt`] or [`BackendError::Unfinished`] the caller wipes the backend and
+//! rebuilds it from the snapshot and the log. [`BackendError::Newer`] is not corruption: such a
+//! backend is wiped only if the snapshot and the log cover all of it.
 
 use std::fmt;
 use std::fs;
@@ -36,98 +37,100 @@ pub use queue::BACKEND_PENDING_BYTES_MAX;
 
 const DIR_NAME: &str = "rows";
 
-/// Exists while an opening is under way. sled may take for ever, or end the process, on files that
-/// it does not like; the next start then knows.
+/// Exists while the backend is being opened. sled can hang or abort the process on corrupt files,
+/// and this file lets the next start detect that.
 const OPENING_FILE: &str = "rows.opening";
 
-/// Has a byte for each time that an opening which never finished was tried again.
+/// Holds one byte for each retry of an open that did not complete.
 const RETRIES_FILE: &str = "rows.again";
 
-/// Where rows are put that cannot be opened.
+/// Where a backend that cannot be opened is moved.
 const UNREADABLE_DIR: &str = "rows.unread";
 
-/// So often it is.
 const OPEN_ATTEMPTS_MAX: usize = 3;
 
-/// Exists once something was written: rows that are empty were lost then. sled takes files for new ones
-/// whose beginning is damaged.
+/// Exists once the backend has been written, so that an empty backend is recognized as data loss.
+/// sled treats files with a corrupt header as new.
 const WRITTEN_FILE: &str = "rows.written";
 
-/// How long sled may take to tidy up in a folder that is to be removed.
+/// How long sled's threads may keep writing to a directory that is being removed.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The end of the first bucket of commit times, as in etcd.
+/// The upper bound of the first commit latency bucket, as in etcd.
 const COMMIT_BUCKET: Duration = Duration::from_millis(1);
 
-/// Why the rows cannot be used.
+/// An error from opening the backend.
 #[derive(Debug, thiserror::Error)]
 pub enum BackendError {
-    /// An earlier opening did not get to its end, or an earlier write failed.
+    /// An earlier open did not complete, or an earlier write failed.
     #[error(
-        "the rows at {path} were left unfinished; they have to be wiped and rebuilt from snapshot and log"
+        "the backend at {path} was left incomplete and must be rebuilt from the snapshot and the \
+         log"
     )]
     Unfinished {
-        /// The folder.
+        /// The backend's directory.
         path: PathBuf,
     },
-    /// The rows do not add up.
+    /// The contents failed verification.
     #[error(
-        "the rows at {path} are damaged ({reason}); they have to be wiped and rebuilt from snapshot and log"
+        "the backend at {path} is corrupt ({reason}) and must be rebuilt from the snapshot and \
+         the log"
     )]
     Corrupt {
-        /// The folder.
+        /// The backend's directory.
         path: PathBuf,
         /// What is wrong.
         reason: String,
     },
-    /// A newer binary wrote them.
+    /// The backend was written by a newer binary.
     #[error(
-        "the rows at {path} have format version {found}, and this binary reads up to {known}; run the newer skein that wrote them"
+        "the backend at {path} has format version {found}, but this binary supports up to \
+         {known}; run the newer skein that wrote it"
     )]
     Newer {
-        /// The folder.
+        /// The backend's directory.
         path: PathBuf,
-        /// The version found in them.
+        /// The backend's format version.
         found: u16,
-        /// The newest version that this binary knows.
+        /// The newest version that this binary supports.
         known: u16,
     },
-    /// The system refused something that has nothing to do with the rows' content.
-    #[error("cannot {action} {path} ({source}); check the disk and its mount")]
+    /// An I/O error that is unrelated to the contents.
+    #[error("failed to {action} {path} ({source}); check the disk and its mount")]
     Io {
-        /// What was being done, as an imperative.
+        /// The operation that failed, as a verb.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// What was in the rows when they were opened.
+/// The contents of the backend when it was opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackendContents {
-    /// The position that the rows are of; `None` if there are none yet.
+    /// The applied position, or `None` for an empty backend.
     pub applied: Option<Bytes>,
-    /// Key and value of every row, ordered by key.
+    /// All key-values, ordered by key.
     pub kvs: Vec<(Bytes, Bytes)>,
 }
 
-/// Changes that belong together.
+/// Changes that are written atomically.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackendBatch {
-    /// Rows to set.
+    /// The key-values to set.
     pub puts: Vec<(Bytes, Bytes)>,
-    /// Keys of rows to remove; removed ahead of the puts.
+    /// The keys to delete. Deletes are applied before puts.
     pub deletes: Vec<Bytes>,
-    /// The position that the rows are of afterwards.
+    /// The applied position after this batch.
     pub applied: Bytes,
 }
 
-/// Rows in a stable order, made while they are written.
+/// Key-values in a stable order, produced lazily as they are written.
 pub(crate) type KvIter = Box<dyn Iterator<Item = (Bytes, Bytes)> + Send>;
 
-/// The open rows. Clones share them. When the last one is dropped, what is pending is written.
+/// A handle to the open backend. Dropping the last clone writes any pending changes.
 #[derive(Clone)]
 pub struct Backend {
     shared: Arc<Shared>,
@@ -136,10 +139,10 @@ pub struct Backend {
 }
 
 impl Backend {
-    /// Opens the rows of a data directory and reads and checks all of them.
+    /// Opens the backend of a data directory, and reads and verifies all of it.
     ///
     /// # Errors
-    /// [`BackendError`] says whether to wipe and rebuild them.
+    /// The [`BackendError`] variant determines whether to wipe and rebuild the backend.
     pub fn open(data_dir: &DataDir) -> Result<(Self, BackendContents), BackendError> {
         let path = data_dir.path().join(DIR_NAME);
         let marker = data_dir.path().join(OPENING_FILE);
@@ -163,14 +166,14 @@ impl Backend {
         let watchdog = Watchdog::default();
         let (tree, loaded) = match read(path.clone(), &watchdog) {
             Ok((_, loaded)) if loaded.applied.is_none() && written.exists() => {
-                let reason = "all that was in them is gone".to_owned();
+                let reason = "all of its contents are gone".to_owned();
                 return Err(BackendError::Corrupt { path, reason });
             }
             Ok(opened) => opened,
             Err(TreeError::Corrupt(reason)) => return Err(BackendError::Corrupt { path, reason }),
             Err(TreeError::Io(source)) => return fail("read", &path, source),
             Err(TreeError::Newer { found, known }) => {
-                // This opening did finish: the next one is to say the same.
+                // This open did complete, so the next one must report the same error.
                 if let Err(source) = durable::remove_file(&marker) {
                     return fail("remove", &marker, source);
                 }
@@ -215,17 +218,17 @@ impl Backend {
         Ok((backend, loaded))
     }
 
-    /// How long each write of changes takes. The handle does not keep the rows open.
+    /// The commit latency histogram. It does not keep the backend open.
     pub fn commit_times(&self) -> SharedHistogram {
         self.commit_times.clone()
     }
 
-    /// Has the next opening try again what an earlier one never finished, in place of taking the rows for lost: for
-    /// when there may be little else. All that is read of them is checked. After three tries it is their fault, and
-    /// they are put aside.
+    /// Lets the next open retry after one that did not complete, instead of treating the backend as
+    /// lost. This is for disaster recovery, where it may be the last copy; everything read is still
+    /// verified. After three retries the backend is moved aside.
     ///
     /// # Errors
-    /// What the system reports.
+    /// An I/O error.
     pub fn allow_open_retry(data_dir: &DataDir) -> io::Result<()> {
         let (marker, retries_file) = (
             data_dir.path().join(OPENING_FILE),
@@ -248,10 +251,10 @@ impl Backend {
         durable::remove_file(&marker)
     }
 
-    /// Removes the rows of a data directory, and the mark of an opening that never finished.
+    /// Removes the backend of a data directory, and its marker files.
     ///
     /// # Errors
-    /// What the system reports.
+    /// An I/O error.
     pub fn wipe(data_dir: &DataDir) -> io::Result<()> {
         let dir = data_dir.path().join(DIR_NAME);
         remove_with_retries(|| fs::remove_dir_all(&dir))?;
@@ -260,16 +263,19 @@ impl Backend {
         durable::remove_file(&data_dir.path().join(WRITTEN_FILE))
     }
 
-    /// Queues changes. They are merged with what is pending and written together with it, a
-    /// moment later. Blocks while [`BACKEND_PENDING_BYTES_MAX`] bytes are pending. After a failure,
-    /// changes are dropped: the rows stay behind, and the next opening finds them unfinished.
+    /// Queues a batch, to be merged with other pending changes and written shortly after. Blocks
+    /// while [`BACKEND_PENDING_BYTES_MAX`] bytes are pending.
+    ///
+    /// After a failure, batches are dropped, and the next open reports
+    /// [`BackendError::Unfinished`].
     pub fn write(&self, batch: BackendBatch) {
         self.shared.write(batch);
     }
 
-    /// Replaces all rows, as after the installation of a snapshot. Drops what is pending. The rows
-    /// are made while they are written; should making them fail, the next opening finds them
-    /// unfinished. A crash on the way leaves what was there before.
+    /// Replaces all contents, for example after a snapshot is installed, and drops pending changes.
+    ///
+    /// The iterator is consumed on the writer thread. If it panics, the next open reports
+    /// [`BackendError::Unfinished`]. A crash during the rebuild leaves the previous contents.
     pub fn rebuild(
         &self,
         kvs: impl Iterator<Item = (Bytes, Bytes)> + Send + 'static,
@@ -278,15 +284,15 @@ impl Backend {
         self.shared.rebuild(Box::new(kvs), applied);
     }
 
-    /// Blocks until everything queued so far is in the rows' files.
+    /// Blocks until everything queued so far has been written to sled's files.
     ///
     /// # Errors
-    /// The failure of the rows, if they failed.
+    /// The backend has failed.
     pub fn flush(&self) -> io::Result<()> {
         self.shared.flush()
     }
 
-    /// Why the rows take no more changes, if they failed. The node works on without them.
+    /// The error that stopped the backend, if any. The node keeps running without it.
     pub fn failure(&self) -> Option<String> {
         self.shared.failure()
     }
@@ -295,7 +301,7 @@ impl Backend {
 fn read(path: PathBuf, watchdog: &Watchdog) -> Result<(LsmTree, BackendContents), TreeError> {
     let tree_watchdog = watchdog.clone();
     let work = move || {
-        // sled's threads come from whoever opens it, and are as that one is.
+        // sled's threads inherit the scheduling priority of the thread that opens it.
         let tree = lifecycle::run_low_priority(|| LsmTree::open(&path, tree_watchdog))?;
         let loaded = tree.load()?;
         Ok((tree, loaded))
@@ -303,8 +309,8 @@ fn read(path: PathBuf, watchdog: &Watchdog) -> Result<(LsmTree, BackendContents)
     watchdog.watch(|| STALL_POLLS, work)
 }
 
-/// Removes a folder, if it is there. sled's threads may still tidy up in one that it has just let go of:
-/// then it is tried again for [`CLEANUP_TIMEOUT`].
+/// Removes a directory if it exists. sled's threads may still be writing to it just after it was
+/// closed, so the removal is retried for [`CLEANUP_TIMEOUT`].
 fn remove_with_retries(mut remove: impl FnMut() -> io::Result<()>) -> io::Result<()> {
     let started = Instant::now();
     loop {
@@ -329,7 +335,7 @@ impl fmt::Debug for Backend {
     }
 }
 
-/// Ends the writer, and waits for its last write, when the last handle is gone.
+/// Stops the writer and waits for its last write when the last handle is dropped.
 struct WriterThread {
     shared: Arc<Shared>,
     handle: Option<JoinHandle<()>>,
@@ -343,7 +349,7 @@ impl Drop for WriterThread {
             .take()
             .is_some_and(|handle| handle.join().is_err())
         {
-            tracing::error!("the rows' writer panicked");
+            tracing::error!("the backend writer panicked");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Encodes node-local records: a frame with format version and checksum around bincode.
+//! Encodes node-local records: bincode in a frame with a format version and a checksum.
 //!
-//! Owns the frame. Never encodes what other nodes read (that is protobuf): bincode names no fields,
-//! so a record changes only together with its version.
+//! Anything that other nodes read is protobuf instead. bincode has no field tags, so any change to
+//! a record's fields or their order needs a new format version.
 //!
 //! ```text
 //! magic 4 | version u16 | crc32 u32 | bincode body      integers little endian
@@ -12,8 +12,8 @@ use bincode::{Decode, Encode};
 
 const FRAME_BYTES: usize = 10;
 
-/// The bytes of a body that `decode` is ready to allocate for: damaged lengths must not exhaust
-/// memory. Far above any record of ours.
+/// Allocation limit for `decode`, so that a corrupt length cannot exhaust memory. Far above the
+/// size of any real record.
 const BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 const BINCODE: Configuration<
@@ -22,27 +22,27 @@ const BINCODE: Configuration<
     bincode::config::Limit<BODY_BYTES_MAX>,
 > = bincode::config::standard().with_limit::<BODY_BYTES_MAX>();
 
-/// A kind of record and the newest version of it that this binary reads and writes.
+/// A record type, and the newest version of it that this binary reads and writes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Format {
     pub(crate) magic: [u8; 4],
     pub(crate) version: u16,
 }
 
-/// Why bytes are not a record of the expected format.
+/// An error from decoding a record.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CodecError {
-    /// Not this kind of record at all.
-    #[error("it is not a record of the expected kind")]
+    /// The bytes are not a record of this type.
+    #[error("not a record of the expected type")]
     WrongMagic,
     /// Written by a newer binary.
-    #[error("its format version {found} is newer than {known}, the newest that this binary reads")]
+    #[error("format version {found} is newer than {known}, the newest that this binary supports")]
     Newer { found: u16, known: u16 },
-    /// Changed since it was written.
-    #[error("its checksum does not match its content")]
+    /// The bytes changed after they were written.
+    #[error("checksum mismatch")]
     Checksum,
-    /// Intact, yet not decodable: a fault of the program that wrote it.
-    #[error("its content cannot be decoded: {0}")]
+    /// The checksum matches but the body does not decode: a bug in the writer.
+    #[error("failed to decode the record: {0}")]
     Malformed(String),
 }
 
@@ -52,18 +52,18 @@ pub(crate) fn encode<T: Encode>(format: Format, value: &T) -> Vec<u8> {
     bytes[..4].copy_from_slice(&format.magic);
     bytes[4..6].copy_from_slice(&format.version.to_le_bytes());
     bincode::encode_into_std_write(value, &mut bytes, BINCODE)
-        .expect("plain data encodes into memory");
+        .expect("encoding into a Vec cannot fail");
     let checksum = checksum(&bytes);
     bytes[6..FRAME_BYTES].copy_from_slice(&checksum.to_le_bytes());
     bytes
 }
 
-/// Decodes what [`encode`] wrote.
+/// Decodes a record written by [`encode`].
 pub(crate) fn decode<T: Decode<()>>(format: Format, bytes: &[u8]) -> Result<T, CodecError> {
     if bytes.len() < FRAME_BYTES || bytes[..4] != format.magic {
         return Err(CodecError::WrongMagic);
     }
-    // Ahead of the version: a damaged version must not send its reader to look for a newer binary.
+    // Verify the checksum first, so that a corrupt version is not reported as a newer format.
     if bytes[6..FRAME_BYTES] != checksum(bytes).to_le_bytes() {
         return Err(CodecError::Checksum);
     }
@@ -76,7 +76,7 @@ pub(crate) fn decode<T: Decode<()>>(format: Format, bytes: &[u8]) -> Result<T, C
     }
     match bincode::decode_from_slice(&bytes[FRAME_BYTES..], BINCODE) {
         Ok((value, read)) if read == bytes.len() - FRAME_BYTES => Ok(value),
-        Ok(_) => Err(CodecError::Malformed("bytes are left over".to_owned())),
+        Ok(_) => Err(CodecError::Malformed("trailing bytes".to_owned())),
         Err(error) => Err(CodecError::Malformed(error.to_string())),
     }
 }
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn any_flipped_bit_and_any_cut_is_noticed() {
+    fn detects_every_bit_flip_and_truncation() {
         let good = encode(FORMAT, &sample());
         for at in 0..good.len() {
             for bit in 0..8 {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_told_from_damage() {
+    fn distinguishes_a_newer_version_from_corruption() {
         let newer = encode(
             Format {
                 version: 4,

@@ -1,7 +1,7 @@
-//! The data directory of one node: who may use it, and who the node is.
+//! A node's data directory: its lock, the node id, the mesh id and the bootstrap commitment.
 //!
-//! Owns the lock, the identity, the mesh id and the founding promise. Each is written whole and
-//! durably. Never touches the log, the snapshots or the rows, which have owners of their own.
+//! Each file is replaced atomically and durably. The log, the snapshots and the backend live in the
+//! same directory but have their own modules.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
@@ -29,12 +29,12 @@ const LOCK_FILE: &str = "LOCK";
 const IDENTITY_FILE: &str = "identity";
 const MESH_FILE: &str = "mesh";
 const COMMITMENT_FILE: &str = "promise";
-/// Is there while the directory is being made.
+/// Exists while the directory is being created from a snapshot.
 const UNFINISHED_FILE: &str = "UNFINISHED";
-/// Is there while its content is exchanged.
+/// Exists while the directory's contents are being replaced.
 const REPLACING_FILE: &str = "REPLACING";
 
-/// What only ever appears in a directory that has an identity.
+/// Entries that only exist in a directory that has an identity.
 const STATE_FILES: [&str; 7] = [
     MESH_FILE,
     COMMITMENT_FILE,
@@ -58,17 +58,17 @@ const COMMITMENT_FORMAT: Format = Format {
     version: 1,
 };
 
-/// Who this node is, for as long as the directory lives.
+/// A node's identity. It lasts as long as the data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// Random, never zero, never reused: an emptied directory is a new node.
+    /// Random, nonzero and never reused: a node with an emptied directory is a new node.
     pub node_id: NodeId,
 }
 
-/// The set of founding members that a node is promised to.
+/// The initial members with which a node has committed to bootstrap the store cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BootstrapCommitment {
-    /// Id and peer address (`host:port`) of every founding member.
+    /// The id and peer address (`host:port`) of each initial member.
     pub members: Vec<(NodeId, String)>,
 }
 
@@ -87,8 +87,8 @@ struct CommitmentRecord {
     members: Vec<(u64, String)>,
 }
 
-/// An open data directory. Clones share it; it stays locked until the last one is gone, and the
-/// log, the rows and the snapshot store each hold one.
+/// An open, locked data directory. It stays locked until the last clone is dropped; the log, the
+/// backend and the snapshot store each hold one.
 #[derive(Debug, Clone)]
 pub struct DataDir {
     inner: Arc<Inner>,
@@ -99,7 +99,7 @@ struct Inner {
     path: PathBuf,
     identity: Identity,
     metadata: Mutex<Metadata>,
-    /// Holds the lock; the system releases it with the last handle, also when the process dies.
+    /// The OS releases the lock when this file is closed, including when the process dies.
     _lock: File,
 }
 
@@ -110,10 +110,10 @@ struct Metadata {
 }
 
 impl DataDir {
-    /// Opens the directory, or creates it (mode 0700) and mints an identity.
+    /// Opens the directory, or creates it with mode 0700 and a new identity.
     ///
     /// # Errors
-    /// [`OpenError`] says which and what to do about it.
+    /// The directory is in use, unwritable, unfinished, corrupt or of a newer format.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, OpenError> {
         let path = path.as_ref().to_owned();
         create(&path)?;
@@ -142,7 +142,7 @@ impl DataDir {
                         .collect(),
                 }
             });
-        // What was renamed just before a crash of the process may not be durable by name yet.
+        // A rename just before a process crash may not be durable yet.
         durable::sync_dir(&path).map_err(|source| OpenError::Io {
             action: "sync",
             path: path.clone(),
@@ -159,22 +159,22 @@ impl DataDir {
         })
     }
 
-    /// The directory's path, as given.
+    /// The path that the directory was opened with.
     pub fn path(&self) -> &Path {
         &self.inner.path
     }
 
-    /// Who this node is.
+    /// This node's identity.
     pub fn identity(&self) -> Identity {
         self.inner.identity
     }
 
-    /// The mesh that this node belongs to, once it does.
+    /// The mesh that this node belongs to, if it has joined one.
     pub fn mesh(&self) -> Option<MeshId> {
         self.metadata().mesh
     }
 
-    /// Joins this node to a mesh, durably and for good. Saving the same id again does nothing.
+    /// Durably and permanently records the node's mesh. Saving the same id again does nothing.
     ///
     /// # Errors
     /// [`SaveError::Conflict`] if the node belongs to another mesh, [`SaveError::Io`] otherwise.
@@ -199,17 +199,20 @@ impl DataDir {
         Ok(())
     }
 
-    /// The founding members that this node is promised to, if any.
+    /// The bootstrap commitment that this node has made, if any.
     pub fn commitment(&self) -> Option<BootstrapCommitment> {
         self.metadata().commitment.clone()
     }
 
-    /// Promises this node to one set of founding members, durably. A larger set takes the place of a
-    /// smaller one, and never the other way round: a node that returned to an earlier promise could
-    /// found two meshes. Order does not matter; saving the same set again does nothing.
+    /// Durably commits this node to bootstrapping with one set of members.
+    ///
+    /// A larger set replaces a smaller one, never the reverse: a node that went back to an earlier
+    /// commitment could bootstrap two store clusters. Order does not matter, and saving the same
+    /// set again does nothing.
     ///
     /// # Errors
-    /// [`SaveError::Conflict`] if another set that is no smaller was promised, [`SaveError::Io`] otherwise.
+    /// [`SaveError::Conflict`] if the node is committed to another set that is at least as large,
+    /// [`SaveError::Io`] otherwise.
     pub fn save_commitment(&self, mut commitment: BootstrapCommitment) -> Result<(), SaveError> {
         commitment.members.sort();
         let mut metadata = self.metadata();
@@ -217,7 +220,7 @@ impl DataDir {
             Some(current) if *current == commitment => return Ok(()),
             Some(current) if current.members.len() >= commitment.members.len() => {
                 return Err(SaveError::Conflict {
-                    what: "promise",
+                    what: "bootstrap commitment",
                     current: current.to_string(),
                     requested: commitment.to_string(),
                 });
@@ -243,7 +246,7 @@ impl DataDir {
     }
 
     fn metadata(&self) -> MutexGuard<'_, Metadata> {
-        // The facts change only after their file did, so a panic elsewhere leaves them whole.
+        // The metadata is updated only after its file, so it is consistent even after a panic.
         self.inner
             .metadata
             .lock()
@@ -281,7 +284,8 @@ fn create(path: &Path) -> Result<(), OpenError> {
         .map_err(|error| open_error("create", path, path, error))
 }
 
-/// Takes the lock and leaves this process's id in it; that write also proves the disk writable.
+/// Takes the lock and writes this process's id into it, which also proves that the disk is
+/// writable.
 fn acquire_lock(dir: &Path) -> Result<File, OpenError> {
     let path = dir.join(LOCK_FILE);
     let fail = |error| open_error("write", dir, &path, error);
@@ -316,12 +320,12 @@ fn acquire_lock(dir: &Path) -> Result<File, OpenError> {
 
 fn create_identity(dir: &Path) -> Result<Identity, OpenError> {
     let path = dir.join(IDENTITY_FILE);
-    // A new id over an old log would let this node vote twice: once as each.
+    // A new id with an old log would let this node vote twice, once under each id.
     if let Some(leftover) = STATE_FILES.iter().find(|name| dir.join(name).exists()) {
-        let reason = format!("the file is gone, although `{leftover}` is there");
+        let reason = format!("the file is missing, although `{leftover}` exists");
         return Err(OpenError::Corrupt { path, reason });
     }
-    // Zero reads as "nobody" in too many protocols.
+    // Too many protocols use zero for "no node".
     let node_id = rand::random_range(1..=u64::MAX);
     durable::replace_file(
         &path,

@@ -1,7 +1,7 @@
-//! What must hold for whatever lies on the disk: targets of `fuzz/`.
+//! Fuzz targets for the on-disk formats, run by `fuzz/`. Not part of release builds.
 //!
-//! Owns the list of them and what they share. They are beside the readers that they feed. Their bytes get
-//! valid checksums, or nothing would come past these. Not part of the product.
+//! Each target lives next to the reader that it exercises, and gives its input valid checksums so
+//! that the input gets past them.
 
 use bincode::enc::Encoder;
 use bincode::enc::write::Writer;
@@ -14,14 +14,14 @@ use crate::{snapshot, wal};
 
 type Feed = fn(&[u8]);
 
-/// By name.
+/// The fuzz targets, by name.
 pub const TARGETS: &[(&str, Feed)] = &[
     ("log", wal::fuzz::log),
     ("snapshot_file", snapshot::fuzz::file),
     ("disk_record", record),
 ];
 
-/// A body of a record that is what it is.
+/// A record body that is encoded verbatim.
 pub(crate) struct Raw<'a>(pub(crate) &'a [u8]);
 
 impl Encode for Raw<'_> {
@@ -30,13 +30,13 @@ impl Encode for Raw<'_> {
     }
 }
 
-/// A folder in memory, where there is such a place.
+/// A temporary directory, in memory if possible.
 pub(crate) fn temp_dir() -> TempDir {
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    dir.expect("a folder")
+    dir.expect("failed to create a temporary directory")
 }
 
-/// Takes a piece off the front that stands behind its length of one byte; all, if there is less.
+/// Takes a chunk with a one-byte length prefix from the front, or the rest if that is shorter.
 pub(crate) fn take_chunk<'a>(script: &mut &'a [u8]) -> &'a [u8] {
     let Some((&length, rest)) = script.split_first() else {
         return &[];
@@ -46,13 +46,13 @@ pub(crate) fn take_chunk<'a>(script: &mut &'a [u8]) -> &'a [u8] {
     chunk
 }
 
-/// The list of the runs of the rows: applied position, runs, next id.
+/// The backend's manifest: applied position, runs, next run id.
 type Manifest = (Option<Vec<u8>>, Vec<(u64, u8, u32, u64, u64)>, u64);
-/// A piece of a run: run, place, rows.
+/// A chunk of a run: run id, ordinal, key-values.
 type Chunk = (u64, u32, Vec<(Vec<u8>, Option<Vec<u8>>)>);
 
-/// Records of the shapes that are stored beside log and snapshots, the first byte says which: what is
-/// read is written so that it says the same, and a damaged length takes no memory.
+/// Decodes one of the small record types, chosen by the first byte. Whatever decodes must
+/// round-trip, and a corrupt length must not exhaust memory.
 fn record(bytes: &[u8]) {
     let Some((&shape, body)) = bytes.split_first() else {
         return;
@@ -73,7 +73,7 @@ fn round_trip<T: Decode<()> + Encode>(body: &[u8]) {
     let framed = codec::encode(FORMAT, &Raw(body));
     if let Ok(value) = codec::decode::<T>(FORMAT, &framed) {
         let again = codec::encode(FORMAT, &value);
-        let value = codec::decode::<T>(FORMAT, &again).expect("it was written so");
+        let value = codec::decode::<T>(FORMAT, &again).expect("an encoded record decodes");
         assert_eq!(again, codec::encode(FORMAT, &value));
     }
 }
@@ -83,6 +83,6 @@ fn round_trip<T: Decode<()> + Encode>(body: &[u8]) {
 mod replay;
 
 #[test]
-fn what_was_found_stays_mended() {
+fn replays_the_regression_corpus() {
     replay::replay(TARGETS);
 }

@@ -1,11 +1,9 @@
-//! Durations, counted in buckets whose bounds double.
-//!
-//! Owns the counting. Names no metrics library, and never reads a clock.
+//! A histogram of durations with exponential buckets, independent of any metrics library.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Sixteen bounded buckets, and one for everything longer.
+/// Sixteen bounded buckets and one overflow bucket.
 const BUCKETS: usize = 17;
 
 /// A histogram of durations.
@@ -30,14 +28,14 @@ impl Histogram {
         (0..BUCKETS - 1).map(|n| self.first_bound.saturating_mul(1 << n))
     }
 
-    /// Counts one duration.
+    /// Records one duration.
     pub fn observe(&mut self, duration: Duration) {
         let bucket = self.bounds().take_while(|bound| *bound < duration).count();
         self.counts[bucket] += 1;
         self.sum = self.sum.saturating_add(duration);
     }
 
-    /// How many durations were counted.
+    /// The number of recorded durations.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
@@ -79,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_is_counted_in_the_first_bucket_that_holds_it() {
+    fn counts_a_duration_in_the_first_bucket_that_fits() {
         let mut histogram = Histogram::new(Duration::from_secs(1));
         for millis in [0, 1000, 1001, 4000, 40_000_000] {
             histogram.observe(Duration::from_millis(millis));

@@ -1,23 +1,23 @@
-//! What one node keeps on its disk: identity, write-ahead log, snapshot files, applied rows.
+//! A node's on-disk storage: identity, write-ahead log, snapshot files and backend.
 //!
-//! Owns the data directory, every byte in it and the promise that what is reported as durable
-//! survives a crash. Payloads are opaque: this crate never knows Raft's types, protobuf or MVCC.
+//! Whatever this crate reports as durable survives a crash. Payloads are opaque: it knows nothing
+//! of Raft's types, protobuf or MVCC. See `docs/storage.md`.
 //!
 //! ```text
-//! <data-dir>/LOCK            one process at a time
-//! <data-dir>/UNFINISHED      it is being made from a snapshot, or never was finished
-//! <data-dir>/REPLACING       its content is being exchanged, or never was to the end
-//! <data-dir>/recovered/      the content that is to come
-//! <data-dir>/identity        the node id, minted with the directory
-//! <data-dir>/mesh            the mesh this node belongs to
-//! <data-dir>/promise         the set of founding members this node is promised to
-//! <data-dir>/log-begun       there has been a log: an absent one is a loss, not a beginning
-//! <data-dir>/wal/            the log: segments, written only by its writer thread
-//! <data-dir>/snapshots/      the newest two snapshots
-//! <data-dir>/rows/           the applied rows in sled, for quick restarts; never the only copy
-//! <data-dir>/doubt           the applied state was found to be wrong
-//! <data-dir>/rows.opening    an opening of the rows is under way, or never finished
-//! <data-dir>/rows.written    there have been rows: none are a loss
+//! LOCK            held by the process that uses the directory
+//! UNFINISHED      the directory is being created from a snapshot
+//! REPLACING       the directory's contents are being replaced
+//! recovered/      the staged replacement
+//! identity        the node id, generated with the directory
+//! mesh            the id of the node's mesh
+//! promise         the bootstrap commitment: the initial members
+//! log-begun       a log was created, so a missing log means data loss
+//! wal/            the log's segments
+//! snapshots/      the newest two snapshots
+//! rows/           the backend (sled), for fast restarts; never the only copy
+//! rows.opening    the backend is being opened, or has failed
+//! rows.written    the backend was written, so an empty backend means data loss
+//! doubt           the corruption marker
 //! ```
 
 mod backend;

@@ -1,10 +1,8 @@
-//! The words of a panic that was caught.
-//!
-//! Owns nothing but their extraction. Never decides what follows from a panic.
+//! Extracts the message of a caught panic.
 
 use std::any::Any;
 
-/// What the panic said.
+/// The panic's message, for use in an error.
 pub(crate) fn describe(panic: &(dyn Any + Send)) -> String {
     let text = panic
         .downcast_ref::<&str>()

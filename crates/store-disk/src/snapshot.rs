@@ -1,8 +1,8 @@
-//! Snapshot files: whole images of the applied state, from which the log may be purged.
+//! Snapshot files: complete copies of the applied state, up to which the log can be purged.
 //!
-//! Owns the files below `snapshots/`. What a snapshot says is opaque. A file appears under its
-//! final name only when it is whole, durable and read back; the newest two are kept, so that one
-//! damaged file does not leave the node without any.
+//! Their contents are opaque. A file gets its final name in `snapshots/` only when it is complete,
+//! durable and verified. The newest two are kept, so that one corrupt file does not leave the node
+//! without a snapshot.
 //!
 //! ```text
 //! file:   head block, data blocks, end block
@@ -36,7 +36,7 @@ pub use writer::{SealedSnapshot, SnapshotWriter};
 const DIR_NAME: &str = "snapshots";
 const EXTENSION: &str = "snap";
 
-/// Snapshots that are kept; older ones are removed when a new one is finished.
+/// How many snapshots are kept. Older ones are removed when a new one is published.
 const RETAINED: usize = 2;
 
 const HEAD_FORMAT: Format = Format {
@@ -59,7 +59,7 @@ struct EndRecord {
     data_bytes: u64,
 }
 
-/// The snapshots of one node. Clones share it.
+/// A cloneable handle to a node's snapshots.
 #[derive(Debug, Clone)]
 pub struct SnapshotStore {
     inner: Arc<Inner>,
@@ -69,7 +69,7 @@ pub struct SnapshotStore {
 struct Inner {
     dir: PathBuf,
     catalog: Mutex<Catalog>,
-    /// Sets apart the temporary files of writers that are open at the same time.
+    /// Gives concurrent writers distinct temporary file names.
     writers: AtomicU64,
     _data_dir: DataDir,
 }
@@ -91,23 +91,23 @@ pub struct CorruptSnapshot {
 }
 
 impl SnapshotStore {
-    /// Opens the snapshots of a data directory and reads all of them: damaged ones are logged,
-    /// listed by [`SnapshotStore::corrupt`] and otherwise left alone.
+    /// Opens and verifies the snapshots of a data directory. Corrupt files are logged, listed by
+    /// [`SnapshotStore::corrupt`] and left in place.
     ///
     /// # Errors
-    /// What the system reports; `Unsupported`, if a newer binary wrote one.
+    /// An I/O error, or `Unsupported` if a snapshot was written by a newer binary.
     pub fn open(data_dir: &DataDir) -> io::Result<Self> {
         let dir = data_dir.path().join(DIR_NAME);
         durable::create_dir(&dir)?;
         let mut catalog = Catalog::default();
         let found = list(&dir)?;
-        // What is listed counts from now on: its name may not be durable yet, if the process died
-        // between giving it and the sync.
+        // The listed files are relied on from now on, but their names may not be durable if the
+        // process died between the rename and the sync.
         durable::sync_dir(&dir)?;
         for path in found {
             match Snapshot::open(&path) {
                 Ok(snapshot) => catalog.intact.push(snapshot),
-                // It is no damage, and must not be cleared away as such.
+                // A newer format is not corruption, and the file must not be cleaned up.
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                     let text = format!(
                         "{}: {error}; run the newer skein that wrote it",
@@ -115,11 +115,11 @@ impl SnapshotStore {
                     );
                     return Err(io::Error::new(error.kind(), text));
                 }
-                // Nor is a limit that was reached, or a right that lacks. A disk that cannot read is.
+                // Neither is a resource limit or a missing permission. A read error is.
                 Err(error) if is_transient(&error) => return Err(error),
                 Err(error) => {
                     let reason = error.to_string();
-                    tracing::error!(path = %path.display(), fault = reason, "skipped a damaged snapshot");
+                    tracing::error!(path = %path.display(), fault = reason, "skipped a corrupt snapshot");
                     catalog.corrupt.push(CorruptSnapshot { path, reason });
                 }
             }
@@ -140,22 +140,22 @@ impl SnapshotStore {
         self.catalog().intact.first().cloned()
     }
 
-    /// The intact snapshot before the newest: what a node starts from if the newest is damaged, so
-    /// the log after it is worth keeping.
+    /// The second newest intact snapshot. A node falls back to it if the newest is corrupt, so the
+    /// log after it must be kept.
     pub fn older(&self) -> Option<Snapshot> {
         self.catalog().intact.get(1).cloned()
     }
 
-    /// The files that were damaged when the store was opened.
+    /// The files that were corrupt when the store was opened.
     pub fn corrupt(&self) -> Vec<CorruptSnapshot> {
         self.catalog().corrupt.clone()
     }
 
-    /// Begins a snapshot of the state at log position `index`. Nothing of it counts before
-    /// [`SnapshotWriter::finish`]; dropping the writer removes it.
+    /// Starts a snapshot of the state at log index `index`. It is not visible until
+    /// [`SnapshotWriter::finish`], and dropping the writer removes it.
     ///
     /// # Errors
-    /// What the system reports.
+    /// An I/O error.
     pub fn begin(&self, index: u64, meta: &[u8]) -> io::Result<SnapshotWriter> {
         let ordinal = self.inner.writers.fetch_add(1, Ordering::Relaxed);
         let path = self.inner.dir.join(format!("{index:016x}.{EXTENSION}"));
@@ -171,7 +171,7 @@ impl SnapshotStore {
         )
     }
 
-    /// Takes in a finished snapshot and removes those beyond the newest two.
+    /// Adds a published snapshot, and removes all but the newest two.
     fn register(&self, snapshot: Snapshot) -> io::Result<()> {
         let mut catalog = self.catalog();
         catalog
@@ -190,7 +190,7 @@ impl SnapshotStore {
             };
             durable::remove_file(old.path())?;
         }
-        // A damaged file is evidence until there are as many good ones as there ever are.
+        // Keep corrupt files as evidence until there is a full set of intact ones.
         if catalog.intact.len() == RETAINED {
             for old in catalog.corrupt.drain(..) {
                 durable::remove_file(&old.path)?;
@@ -200,7 +200,7 @@ impl SnapshotStore {
     }
 
     fn catalog(&self) -> MutexGuard<'_, Catalog> {
-        // Each change leaves the list whole, so a panic elsewhere does no harm.
+        // Every update leaves the catalog consistent, so poisoning is harmless.
         self.inner
             .catalog
             .lock()
@@ -208,7 +208,7 @@ impl SnapshotStore {
     }
 }
 
-/// Whether the system refused for a reason that may pass, and not for the file.
+/// Whether the error comes from the environment and not from the file's contents.
 fn is_transient(error: &io::Error) -> bool {
     let transient = [
         Errno::MFILE,
@@ -220,7 +220,7 @@ fn is_transient(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|errno| transient.contains(&errno))
 }
 
-/// The snapshot files in a folder, the highest index first. What a crash left half made is removed.
+/// Lists the snapshot files in `dir`, highest index first, and removes temporary files.
 fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -237,7 +237,7 @@ fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
             found.push(path);
         }
     }
-    // The names are indices of a fixed width.
+    // The names are fixed-width indices.
     found.sort_by(|a, b| b.cmp(a));
     Ok(found)
 }

@@ -1,13 +1,12 @@
-//! The write-ahead log: Raft's entries, vote and committed position, with group commit.
+//! The write-ahead log: Raft's entries, vote and commit position, with group commit.
 //!
-//! Owns the files below `wal/` and the thread that writes them. Never knows what an entry says.
+//! Entries are opaque. The log is append-only: an entry, a vote, a commit position, a truncation
+//! and a purge are one record each ([`record`]), in call order. Truncation overwrites nothing, so a
+//! crash cannot undo half of it.
 //!
-//! The log is a history that is only ever appended to: an entry, a vote, a committed position, a
-//! truncation and a purge are one record each ([`record`]), in the order of the calls. Truncation
-//! overwrites nothing, so a crash cannot bring back half of it. Records are written in batches,
-//! each on stable storage before the next one begins ([`writer`]), into preallocated segments
-//! ([`segment`]), each of which begins with the state that all earlier ones amount to; so purged
-//! segments are simply removed. On start, the history is replayed ([`recovery`]).
+//! Records are written in batches, each synced before the next starts ([`writer`]), to preallocated
+//! segments ([`segment`]). Each segment begins with a summary of all earlier ones, so purged
+//! segments can simply be deleted. At startup the records are replayed ([`recovery`]).
 
 use std::fmt;
 use std::io;
@@ -47,24 +46,24 @@ pub use error::WalError;
 pub use queue::{Done, QUEUE_BYTES_MAX, QUEUE_JOBS_MAX, SYNC_TIMES, WalCounters};
 pub use summary::Purged;
 
-/// Payload bytes that one entry, vote or id may have. More is refused.
+/// The maximum payload size of an entry, vote or log id.
 pub const ENTRY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 const DIR_NAME: &str = "wal";
 
-/// Tells a directory that never had a log from one that lost it.
+/// Distinguishes a directory that never had a log from one that lost it.
 const CREATED_FILE: &str = "log-begun";
 
 /// The bounds of [`WalOptions::segment_bytes`].
 const SEGMENT_BYTES: Range<u64> = 4096..(1 << 30) + 1;
 
-/// How the log is kept.
+/// Options for opening the log.
 #[derive(Debug, Clone)]
 pub struct WalOptions {
-    /// Length of a segment file in bytes, preallocated; 4 KiB to 1 GiB.
+    /// The preallocated size of a segment file in bytes, from 4 KiB to 1 GiB.
     pub segment_bytes: u64,
-    /// Bytes of the newest payloads that are kept in memory. Older ones are read from the files;
-    /// those that are not written yet are kept in any case.
+    /// How many bytes of the newest payloads are cached in memory. Older ones are read from the
+    /// files. Unwritten payloads are always cached.
     pub cache_bytes: usize,
     /// How segments are written and synced.
     pub disk: Arc<dyn Disk>,
@@ -80,46 +79,46 @@ impl Default for WalOptions {
     }
 }
 
-/// What opening the log found.
+/// The result of recovering the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
-    /// Segment files.
+    /// The number of segment files.
     pub segments: usize,
-    /// What a crash had cut short, if it did; already discarded.
+    /// The torn write that was discarded, if there was one.
     pub torn: Option<TornTail>,
 }
 
-/// A write that a crash cut short. Nobody had been told that it was done.
+/// A write that a crash interrupted. It had not been acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornTail {
     /// The file.
     pub path: PathBuf,
-    /// Where it began.
+    /// The offset at which the write started.
     pub offset: u64,
     /// The bytes discarded.
     pub bytes: u64,
 }
 
-/// What the log holds, entries aside. Includes what is still on its way to the disk.
+/// The log's bounds, vote and commit position, including changes that are not yet durable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WalState {
-    /// Index of the first entry held; `None` if there is none.
+    /// The index of the first entry, or `None` if the log is empty.
     pub first: Option<u64>,
-    /// Index of the last entry held; `None` if there is none.
+    /// The index of the last entry, or `None` if the log is empty.
     pub last: Option<u64>,
-    /// Up to where the log was purged.
+    /// The last purged entry.
     pub purged: Option<Purged>,
     /// The last vote saved.
     pub vote: Option<Bytes>,
-    /// The last committed position saved.
+    /// The last commit position saved.
     pub committed: Option<Bytes>,
 }
 
-/// An open log. Clones share it. When the last one is dropped, what is queued is still written.
+/// A handle to the open log. Dropping the last clone still writes everything that is queued.
 ///
-/// All changes take effect for readers when their call returns, and on disk in the order of the
-/// calls. After a failed write or sync every later change fails, and so does reading: the memory
-/// is then ahead of the disk, and nobody knows by how much.
+/// A change is visible to readers when its call returns, and changes reach the disk in call order.
+/// After a failed write or sync, all later changes and reads fail, because memory is then ahead of
+/// the disk by an unknown amount.
 #[derive(Clone)]
 pub struct Wal {
     shared: Arc<Shared>,
@@ -127,17 +126,17 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Opens the log of a data directory, or begins one.
+    /// Opens the log of a data directory, or creates it.
     ///
     /// # Errors
-    /// [`WalError`] says which and what to do about it.
+    /// The log is corrupt, of a newer format, or cannot be accessed.
     pub fn open(data_dir: &DataDir, options: WalOptions) -> Result<(Self, Recovered), WalError> {
         if !SEGMENT_BYTES.contains(&options.segment_bytes) {
             return Err(WalError::SegmentBytes(options.segment_bytes));
         }
         let dir = data_dir.path().join(DIR_NAME);
         durable::create_dir(&dir).map_err(io_error("create", &dir))?;
-        // Made by a process that may have died before the names were durable.
+        // The previous process may have died before the directory entries were durable.
         durable::sync_dir(&dir).map_err(io_error("sync", &dir))?;
         let created_marker = data_dir.path().join(CREATED_FILE);
         let Recovery {
@@ -194,12 +193,12 @@ impl Wal {
         ))
     }
 
-    /// Appends entries, which follow the last one without a gap. They are readable when this
-    /// returns; `done` is called when they are durable.
+    /// Appends entries, which must follow the last one without a gap. They are readable when this
+    /// returns, and `done` is called when they are durable.
     ///
-    /// Blocks while the queue is full ([`QUEUE_JOBS_MAX`], [`QUEUE_BYTES_MAX`]). Entries with a
-    /// gap, or larger than [`ENTRY_BYTES_MAX`], are answered with `InvalidInput` and change
-    /// nothing. An empty list is a barrier: `done` is called after everything before it.
+    /// Blocks while the queue is full ([`QUEUE_JOBS_MAX`], [`QUEUE_BYTES_MAX`]). A gap, or an entry
+    /// above [`ENTRY_BYTES_MAX`], fails with `InvalidInput` and changes nothing. An empty list is a
+    /// barrier: `done` is called after all earlier operations.
     pub fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) {
         let entry = |(index, payload)| Record {
             kind: Kind::Entry,
@@ -215,16 +214,16 @@ impl Wal {
         self.submit_one(Kind::Vote, 0, vote, done);
     }
 
-    /// Saves the committed position, soon, but without a sync of its own: after a crash an older
-    /// one may be found. It is never found without the entries that were appended before it.
+    /// Saves the commit position with the next batch, without forcing a sync. After a crash an
+    /// older position may be found, but never one that is ahead of the entries.
     pub fn save_committed(&self, committed: Bytes) {
         self.shared.save_committed(committed);
     }
 
-    /// Saves the committed position; `done` is called when it is durable. It may be beyond the last
+    /// Saves the commit position; `done` is called when it is durable. It may be beyond the last
     /// entry.
     pub fn save_committed_now(&self, committed: Bytes, done: Done) {
-        // One that still waits would be written behind it.
+        // Replace any lazily saved position, which would otherwise be written after this one.
         self.shared.save_committed(committed.clone());
         self.submit_one(Kind::Committed, 0, committed, done);
     }
@@ -235,27 +234,27 @@ impl Wal {
         self.submit_one(Kind::Truncate, from, Bytes::new(), done);
     }
 
-    /// Removes all entries up to and including `index`, which may lie beyond the last one; the
-    /// log then goes on at `index + 1`. `id` is kept as [`WalState::purged`]. `done` is called
-    /// when that is durable. Purging less than before does nothing.
+    /// Removes all entries up to and including `index`, which may be beyond the last entry; the log
+    /// then continues at `index + 1`. `id` is kept as [`WalState::purged`]. `done` is called when
+    /// that is durable. An index that is already purged changes nothing.
     pub fn purge_to(&self, index: u64, id: Bytes, done: Done) {
         self.submit_one(Kind::Purge, index, id, done);
     }
 
-    /// Reads the entries that the log holds of `range`, in order.
+    /// Reads the entries in `range` that the log has, in order.
     ///
     /// # Errors
-    /// The failure of the log; what the system reports; `InvalidData`, naming file and offset, if
-    /// an entry does not match its checksum.
+    /// The log has failed, an I/O error, or `InvalidData` with the file and offset of an entry
+    /// whose checksum does not match.
     pub fn read(&self, range: Range<u64>) -> io::Result<Vec<(u64, Bytes)>> {
         self.read_up_to(range, usize::MAX)
     }
 
-    /// Like [`Wal::read`], but stops ahead of the entry that would exceed `bytes_max` payload
-    /// bytes. The first entry is returned in any case.
+    /// Like [`Wal::read`], but stops before the entry that would exceed `bytes_max` payload bytes.
+    /// The first entry is always returned.
     ///
     /// # Errors
-    /// As [`Wal::read`].
+    /// See [`Wal::read`].
     pub fn read_up_to(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Bytes)>> {
         let mut sources = Vec::new();
         {
@@ -283,7 +282,7 @@ impl Wal {
             .collect()
     }
 
-    /// What the log holds, entries aside.
+    /// The log's bounds, vote and commit position.
     pub fn state(&self) -> WalState {
         let state = self.shared.lock();
         let summary = state.log_index.summary();
@@ -297,13 +296,13 @@ impl Wal {
         }
     }
 
-    /// Why the log takes no more writes, if it failed.
+    /// The error that stopped the log, if any.
     pub fn failure(&self) -> Option<io::Error> {
         let state = self.shared.lock();
         state.failure.as_ref().map(Failure::to_error)
     }
 
-    /// What was written since the log was opened.
+    /// Write statistics since the log was opened.
     pub fn counters(&self) -> WalCounters {
         self.shared.counters()
     }
@@ -328,7 +327,7 @@ impl fmt::Debug for Wal {
     }
 }
 
-/// Ends the writer, and waits for its last write, when the last handle is gone.
+/// Stops the writer and waits for its last write when the last handle is dropped.
 struct WriterThread {
     shared: Arc<Shared>,
     handle: Option<JoinHandle<()>>,
@@ -340,14 +339,13 @@ impl Drop for WriterThread {
         let Some(handle) = self.handle.take() else {
             return;
         };
-        // The last handle may have lived in a callback, which runs on the writer itself.
+        // The last handle may be dropped in a callback, which runs on the writer thread itself.
         if handle.thread().id() != thread::current().id() && handle.join().is_err() {
-            tracing::error!("the log's writer panicked");
+            tracing::error!("the log writer panicked");
         }
     }
 }
 
-/// Makes the first segment.
 fn create_first_segment(dir: &Path, options: &WalOptions) -> io::Result<Recovery> {
     let summary = Summary::default();
     let active = ActiveSegment::create(dir, options, &SegmentStart::new(1, &summary, 1), 0)?;
@@ -373,7 +371,7 @@ fn read_entry(segment: &Segment, location: Location, index: u64) -> io::Result<B
     if header.is_some_and(|header| header.matches_payload(&payload)) {
         return Ok(payload);
     }
-    let reason = "the entry does not match its checksum".to_owned();
+    let reason = "entry checksum mismatch".to_owned();
     let corrupt = WalError::corrupt(&segment.path, offset, reason);
     Err(io::Error::new(io::ErrorKind::InvalidData, corrupt))
 }

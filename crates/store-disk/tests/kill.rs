@@ -1,11 +1,8 @@
-//! Processes that write without an end and are killed: what they reported as done is there.
+//! Kills a process while it writes, and checks that everything it acknowledged survives.
 //!
-//! The test program starts itself again as the writer, which goes on from what it finds.
+//! The test binary re-executes itself as the writer, which continues from the state on disk.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test program fails by panicking, its helpers too"
-)]
+#![expect(clippy::unwrap_used, reason = "test helpers fail by panicking")]
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -34,8 +31,7 @@ fn number(bytes: &[u8]) -> u64 {
     std::str::from_utf8(bytes).unwrap().parse().unwrap()
 }
 
-/// Runs the writer `test` of this file, lets it report `reports` times and kills it; returns the
-/// numbers it reported.
+/// Runs the writer `test`, kills it after `reports` reports, and returns the reported numbers.
 fn run_and_kill(test: &str, dir: &Path, reports: u64) -> Vec<u64> {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture", "--ignored"])
@@ -52,18 +48,18 @@ fn run_and_kill(test: &str, dir: &Path, reports: u64) -> Vec<u64> {
     };
     let mut reported = Vec::new();
     while reported.len() < usize::try_from(reports).unwrap() {
-        let line = lines.next().expect("the writer never ends by itself");
+        let line = lines.next().expect("the writer never exits on its own");
         reported.extend(report(line));
     }
     child.kill().unwrap();
     child.wait().unwrap();
-    // It said so ahead of its death.
+    // Include the reports that it printed before it died.
     reported.extend(lines.filter_map(report));
     reported
 }
 
 #[test]
-fn entries_that_a_killed_process_acknowledged_are_there() {
+fn acknowledged_entries_survive_a_kill() {
     let temp = tempfile::tempdir().unwrap();
     for run in 0..RUNS {
         let reported = run_and_kill("log_writer", temp.path(), 3 + run * 37);
@@ -129,7 +125,7 @@ fn log_writer() {
     }
 }
 
-/// The rows after so many batches.
+/// The expected contents after `batches` batches.
 fn contents_after(batches: u64) -> BTreeMap<Bytes, Bytes> {
     let mut kvs = BTreeMap::new();
     for at in 1..=batches {
@@ -154,7 +150,7 @@ fn batch(at: u64) -> BackendBatch {
 }
 
 #[test]
-fn rows_of_a_killed_process_are_those_of_their_position_or_refused() {
+fn after_a_kill_the_backend_matches_its_position_or_is_rejected() {
     let temp = tempfile::tempdir().unwrap();
     let mut opened = 0;
     for run in 0..RUNS {
@@ -166,7 +162,7 @@ fn rows_of_a_killed_process_are_those_of_their_position_or_refused() {
                 let found: BTreeMap<_, _> = loaded.kvs.into_iter().collect();
                 assert!(
                     found == contents_after(batches),
-                    "not the rows of {batches}"
+                    "wrong contents after batch {batches}"
                 );
                 opened += 1;
             }
@@ -176,7 +172,7 @@ fn rows_of_a_killed_process_are_those_of_their_position_or_refused() {
             Err(error) => panic!("{error}"),
         }
     }
-    assert!(opened > 0, "rows that no restart can use are worth nothing");
+    assert!(opened > 0, "the backend was never usable after a restart");
 }
 
 #[test]

@@ -1,8 +1,7 @@
-//! Users, roles, and whether callers are asked who they are: etcd's auth, as part of an image.
+//! etcd's auth state: users, roles and whether authentication is enabled.
 //!
-//! Owns the state and what becomes of it: each change counts up the auth revision, and a change of
-//! a user's password makes the tokens from before it worthless. What a caller may do is in
-//! `checks`. Never sees a password: it is handed hashes, and compares none.
+//! Every change increments the auth revision, and a password change invalidates the user's older
+//! tokens. This module only stores password hashes; it never sees or verifies a password.
 
 mod key_set;
 mod ops;
@@ -20,26 +19,26 @@ use crate::KeyRange;
 pub use self::ops::{AuthOp, PasswordHash};
 pub use self::permissions::Caller;
 
-/// The user without whom auth cannot be enabled, and the role that may do everything.
+/// The user that must exist before auth can be enabled, and the role that has all permissions.
 pub(crate) const ROOT: &str = "root";
 
 /// The auth revision of a new store, as etcd counts.
 const FIRST_REVISION: u64 = 1;
 
-/// What a user or role costs in memory beside its text, about.
+/// The approximate memory overhead of a user or role.
 const ENTRY_BYTES: usize = 128;
 
-/// Why a caller was turned away, or a change of users and roles not made. Each is one of etcd's.
+/// An authorization failure, or an invalid change to users and roles. Each maps to an etcd error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
     /// There is no user `root`.
     #[error("root user does not exist: add it first")]
     RootUserMissing,
-    /// The user `root` has not the role `root`.
+    /// The user `root` does not have the role `root`.
     #[error("root user does not have root role: grant it first")]
     RootRoleMissing,
-    /// A caller did not say who it is, or a user would have no name.
-    #[error("user name is empty: authenticate, or give a name")]
+    /// The caller is not authenticated, or the name of a new user is empty.
+    #[error("user name is empty: authenticate, or specify a name")]
     UserEmpty,
     /// The name of a new user is taken.
     #[error("user name already exists: choose another")]
@@ -48,7 +47,7 @@ pub enum AuthError {
     #[error("user name not found: add the user first")]
     UserNotFound,
     /// The name of a new role is empty.
-    #[error("role name is empty: give one")]
+    #[error("role name is empty: specify a name")]
     RoleEmpty,
     /// The name of a new role is taken.
     #[error("role name already exists: choose another")]
@@ -59,53 +58,57 @@ pub enum AuthError {
     /// The user does not have the role.
     #[error("role is not granted to the user: nothing to revoke")]
     RoleNotGranted,
-    /// The role does not have the permission, spelled like this.
-    #[error("permission is not granted to the role: name key and range end as they were granted")]
+    /// The role has no permission for exactly this range.
+    #[error(
+        "permission is not granted to the role: specify the key and range end exactly as granted"
+    )]
     PermissionNotGranted,
-    /// It would lock everybody out, or is no range of keys.
-    #[error("invalid auth management: disable auth first, or give a key and an end above it")]
+    /// The change would lock out all users, or the key range is invalid.
+    #[error(
+        "invalid auth management: disable auth first, or specify a key and a greater range end"
+    )]
     InvalidManagement,
-    /// The caller may not.
-    #[error("permission denied: ask a user with the role root for the permission")]
+    /// The caller lacks the permission.
+    #[error("permission denied: ask a user with the root role to grant the permission")]
     Denied,
-    /// The caller's token was overtaken: the password changed, the user or all of auth is gone.
-    #[error("invalid auth token: authenticate anew")]
+    /// The token is stale: the password changed, the user was deleted, or auth was disabled.
+    #[error("invalid auth token: authenticate again")]
     InvalidToken,
 }
 
 /// What a permission allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// To read.
+    /// Reading.
     Read,
-    /// To write.
+    /// Writing.
     Write,
-    /// Both.
+    /// Reading and writing.
     ReadWrite,
 }
 
-/// A range of keys, and what may be done with them.
+/// Access to a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Permission {
-    /// What is allowed.
+    /// The kind of access.
     pub access: Access,
-    /// With which keys.
+    /// The keys that it applies to.
     pub range: KeyRange,
 }
 
 /// One user.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct User {
-    /// The hash of the password; `None`: nobody signs in as this user with one.
+    /// The password hash, or `None` if the user cannot authenticate with a password.
     pub password_hash: Option<String>,
     /// The names of its roles.
     pub roles: BTreeSet<String>,
-    /// Tokens that were issued before this auth revision are worthless.
+    /// Tokens issued before this auth revision are invalid.
     pub tokens_from: u64,
 }
 
 impl fmt::Debug for User {
-    /// Without the hash, which has no business in a log.
+    /// Omits the password hash, to keep it out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("User")
             .field("roles", &self.roles)
@@ -114,7 +117,7 @@ impl fmt::Debug for User {
     }
 }
 
-/// One role: permissions, ordered by their keys, and what they come to together.
+/// A role: its permissions, ordered by key, and the key sets that they add up to.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Role {
     permissions: Vec<Permission>,
@@ -123,7 +126,7 @@ pub struct Role {
 }
 
 impl Role {
-    /// A role with these permissions; of two for one range the later counts.
+    /// Creates a role. If two permissions have the same range, the later one wins.
     pub fn new(permissions: impl IntoIterator<Item = Permission>) -> Self {
         let mut role = Self::default();
         for permission in permissions {
@@ -133,7 +136,7 @@ impl Role {
         role
     }
 
-    /// Its permissions, by key.
+    /// The role's permissions, ordered by key.
     pub fn permissions(&self) -> &[Permission] {
         &self.permissions
     }
@@ -166,14 +169,14 @@ impl Role {
     fn bytes(&self) -> usize {
         let keys = self.permissions.iter().map(|permission| {
             let (key, end) = permission.range.to_etcd();
-            // In the list, and again in what it comes to.
+            // Stored once in the list and once in the merged key sets.
             2 * (key.len() + end.len() + size_of::<Permission>())
         });
         keys.sum()
     }
 }
 
-/// What tokens are sealed with: made when auth is enabled, known to every member.
+/// The key that seals tokens. It is generated when auth is enabled, and replicated to all members.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct TokenKey(pub [u8; 32]);
 
@@ -183,10 +186,10 @@ impl fmt::Debug for TokenKey {
     }
 }
 
-/// All users and roles, and whether they count. Cloning is cheap.
+/// All users and roles, and whether auth is enabled. Cloning is cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Auth {
-    /// The key while auth is enabled.
+    /// `Some` while auth is enabled.
     token_key: Option<TokenKey>,
     revision: u64,
     users: OrdMap<String, Arc<User>>,
@@ -201,7 +204,7 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Without users and roles; with a key, enabled.
+    /// Creates a state with no users or roles. Auth is enabled if `token_key` is set.
     pub fn new(token_key: Option<TokenKey>, revision: u64) -> Self {
         Self {
             token_key,
@@ -212,17 +215,17 @@ impl Auth {
         }
     }
 
-    /// Whether callers are asked who they are.
+    /// Whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.token_key.is_some()
     }
 
-    /// What tokens are sealed with; `None` while auth is disabled.
+    /// The key that seals tokens, or `None` while auth is disabled.
     pub fn token_key(&self) -> Option<TokenKey> {
         self.token_key
     }
 
-    /// Counts the changes.
+    /// The auth revision, which counts changes.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -247,7 +250,7 @@ impl Auth {
         self.roles.iter().map(|(name, role)| (&**name, &**role))
     }
 
-    /// Sets a user, in place of one of the same name.
+    /// Inserts or replaces a user.
     pub fn put_user(&mut self, name: &str, user: User) {
         self.bytes += user_bytes(name, &user);
         if let Some(old) = self.users.insert(name.to_owned(), Arc::new(user)) {
@@ -258,7 +261,8 @@ impl Auth {
     /// Gives the user `root` this password and the role `root`, adding the user if needed, and
     /// invalidates all tokens. For offline recovery: no command in the log does this.
     pub fn reset_root_password(&mut self, hash: PasswordHash, key: TokenKey) {
-        // Tokens from after this state was saved have higher revisions; only a new key ends those.
+        // Tokens issued after this state was saved have higher revisions, so only a new key revokes
+        // them.
         self.token_key = self.token_key.map(|_| key);
         let mut root = self.user(ROOT).cloned().unwrap_or_default();
         self.revision += 1;
@@ -268,7 +272,7 @@ impl Auth {
         self.put_user(ROOT, root);
     }
 
-    /// Sets a role, in place of one of the same name.
+    /// Inserts or replaces a role.
     pub fn put_role(&mut self, name: &str, role: Role) {
         self.bytes += role_bytes(name, &role);
         if let Some(old) = self.roles.insert(name.to_owned(), Arc::new(role)) {

@@ -1,6 +1,4 @@
-//! What one revision changed: the unit that watches deliver.
-//!
-//! Owns the pairing of each new row with the one that it replaced. Never spans two revisions.
+//! The events of one revision, which is the unit that watches deliver.
 
 use std::mem::size_of;
 
@@ -8,27 +6,26 @@ use smallvec::SmallVec;
 
 use crate::SharedKeyValue;
 
-/// All changes of one revision, in the order of the operations that made them. A key occurs at
-/// most once.
+/// All events of one revision, in operation order. A key occurs at most once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changes {
     /// The revision.
     pub revision: i64,
-    /// Its changes; at least one. A row's `sub` is its index here.
+    /// At least one event. A key-value's `sub` is its index in this list.
     pub events: SmallVec<[KeyEvent; 1]>,
 }
 
 /// One key's change within a revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyEvent {
-    /// The key's state from this revision on; a tombstone when it was deleted.
+    /// The key's state from this revision on, or a tombstone if it was deleted.
     pub kv: SharedKeyValue,
-    /// The key's state before; `None` when it did not exist, or when compaction took it.
+    /// The previous state, or `None` if the key did not exist or that version was compacted.
     pub prev: Option<SharedKeyValue>,
 }
 
 impl Changes {
-    /// The bytes of memory that a revision is counted with, its rows aside.
+    /// The memory accounted to a revision, excluding its key-values.
     pub(crate) fn resident_bytes(&self) -> u64 {
         let counts_and_slot = 3 * size_of::<usize>();
         let spilled = if self.events.spilled() {

@@ -1,7 +1,4 @@
-//! What can be asked of the store: operations, transactions, proposals.
-//!
-//! Owns the shapes, which mirror etcd's requests, and the question whether a command touches
-//! config. What they do is in `edit`, `query` and `execute`.
+//! Commands, transactions and proposals. They mirror etcd's requests.
 
 pub(crate) mod response;
 pub(crate) mod validate;
@@ -12,58 +9,58 @@ use model::{CONFIG_PREFIX, ConfigRevision, Version};
 
 use crate::{AuthOp, Caller, KeyRange};
 
-/// A command, in whose name it is, and the state of the config that it was checked against.
+/// A command with its caller and the config revision that it was validated against.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposal {
     /// The command.
     pub command: Command,
-    /// Who asks. While auth is enabled the command applies only if the caller may do it.
+    /// While auth is enabled, the command applies only if this caller has permission.
     pub caller: Caller,
-    /// The command applies only while this is the config revision. A command that touches config
-    /// ([`touches_config`]) never applies without.
+    /// The command applies only if this is still the config revision. It is required for a command
+    /// that modifies config ([`touches_config`]).
     pub config_guard: Option<ConfigRevision>,
 }
 
-/// What goes through the log.
+/// A state machine command, replicated through the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
     /// Writes one key.
     Put(PutOp),
     /// Deletes a range of keys.
     Delete(DeleteOp),
-    /// Compares, then does one of two lists of operations, as one revision.
+    /// Evaluates compares, then runs one of two lists of operations as one revision.
     Txn(TxnOp),
-    /// Forgets history.
+    /// Discards old history.
     Compact {
-        /// Reads and watches from this revision on stay possible; older ones do not.
+        /// The oldest revision that remains available to reads and watches.
         revision: i64,
     },
-    /// Agrees on the lowest version that runs.
+    /// Sets the cluster version: the lowest version that the members run.
     SetClusterVersion(SetVersionOp),
-    /// Makes a lease.
+    /// Grants a lease.
     Grant(GrantOp),
-    /// Ends a lease: deletes its keys as one revision, if it has any, and forgets it.
+    /// Revokes a lease, and deletes its keys, if any, in one revision.
     Revoke {
         /// The lease.
         lease: i64,
     },
-    /// Gives leases their whole time again.
+    /// Renews leases to their full TTL.
     KeepAlive(KeepAliveOp),
-    /// Moves the lease clock, and ends the leases that are then over, as [`Command::Revoke`] does.
+    /// Advances the lease clock, and revokes the leases that have expired.
     Tick(TickOp),
-    /// Changes users, roles, or whether they count. Makes no revision.
+    /// Changes users or roles, or enables or disables auth. Creates no revision.
     Auth(AuthOp),
 }
 
-/// Agrees on a version of the mesh: what newer ones added is not used. Members propose it; it goes
-/// up by itself, and down only when somebody asked for a downgrade.
+/// Sets the cluster version, above which features are not used. Members raise it automatically, and
+/// lower it only for a requested downgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SetVersionOp {
-    /// The version from now on.
+    /// The new version.
     pub version: Version,
-    /// It is the minor version before the current one, and is held there: a downgrade begins. When
-    /// not set, the version is not below the current one, and a downgrade ends (which takes the
-    /// version that was held).
+    /// If set, this starts a downgrade: `version` is the previous minor version, and is pinned.
+    /// Otherwise `version` must not be below the current one. Ending a downgrade requires the
+    /// pinned version.
     pub downgrade: bool,
 }
 
@@ -76,36 +73,36 @@ pub enum Op {
     Put(PutOp),
     /// Deletes a range of keys.
     Delete(DeleteOp),
-    /// A transaction within the transaction. Its compares see the state before the outermost one.
+    /// A nested transaction. Its compares see the state before the outermost transaction.
     Txn(Box<TxnOp>),
 }
 
 /// Reads a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RangeOp {
-    /// Which keys.
+    /// The keys to read.
     pub range: KeyRange,
-    /// At most so many rows; 0 for all.
+    /// The maximum number of key-values, or 0 for no limit.
     pub limit: usize,
-    /// As of this revision; 0 or below for now.
+    /// The revision to read at, or 0 or less for the latest.
     pub revision: i64,
-    /// How rows are sorted; `None` is by key, ascending.
+    /// The sort order. `None` is ascending by key.
     pub order: Option<(SortTarget, SortOrder)>,
-    /// Rows come without their values.
+    /// Omit the values.
     pub keys_only: bool,
-    /// No rows come, only their count.
+    /// Return only the count.
     pub count_only: bool,
-    /// Only rows last written at or after this revision; 0 for all.
+    /// Only keys modified at or after this revision; 0 disables the filter.
     pub min_mod_revision: i64,
-    /// Only rows last written at or before this revision; 0 for all.
+    /// Only keys modified at or before this revision; 0 disables the filter.
     pub max_mod_revision: i64,
-    /// Only rows created at or after this revision; 0 for all.
+    /// Only keys created at or after this revision; 0 disables the filter.
     pub min_create_revision: i64,
-    /// Only rows created at or before this revision; 0 for all.
+    /// Only keys created at or before this revision; 0 disables the filter.
     pub max_create_revision: i64,
 }
 
-/// What rows are sorted by; equal ones stay in the order of their keys.
+/// The field to sort by. Ties stay in key order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SortTarget {
     /// The key.
@@ -124,111 +121,111 @@ pub enum SortTarget {
 /// The direction of a sort.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SortOrder {
-    /// Not asked for. As in etcd, a limit then takes the first rows *by key*, and one more; those
-    /// are sorted, ascending, and the last one is left out.
+    /// Unspecified. As in etcd, a limit then takes the first `limit + 1` key-values *by key*, sorts
+    /// them in ascending order, and drops the last.
     #[default]
     None,
-    /// The least first.
+    /// Smallest first.
     Ascend,
-    /// The greatest first.
+    /// Largest first.
     Descend,
 }
 
-/// Writes one key. The machine copies key and value, so a row never pins the request's buffer.
+/// Writes one key. The key and value are copied, so the store never pins the request's buffer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PutOp {
     /// The key; must not be empty.
     pub key: Bytes,
     /// The value.
     pub value: Bytes,
-    /// The lease that the key hangs on; 0 for none.
+    /// The lease to attach the key to, or 0 for none.
     pub lease: i64,
-    /// The answer has the row that was replaced.
+    /// Return the previous key-value.
     pub prev_kv: bool,
-    /// Keep the value that is there; the key must exist.
+    /// Keep the current value. The key must exist.
     pub ignore_value: bool,
-    /// Keep the lease that is there; the key must exist.
+    /// Keep the current lease. The key must exist.
     pub ignore_lease: bool,
 }
 
-/// Deletes a range of keys. If none exists, no revision is made.
+/// Deletes a range of keys. Creates no revision if the range is empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteOp {
-    /// Which keys.
+    /// The keys to delete.
     pub range: KeyRange,
-    /// The answer has the rows that were deleted.
+    /// Return the deleted key-values.
     pub prev_kv: bool,
 }
 
-/// Makes a lease.
+/// Grants a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GrantOp {
-    /// Its name, which no lease may have yet; not 0.
+    /// The lease id, which must be unused and nonzero.
     pub id: i64,
-    /// The seconds that it lives without a keep-alive.
+    /// The TTL in seconds.
     pub ttl: i64,
-    /// How many milliseconds ago the proposer's reading of the lease clock was taken.
+    /// The age of the proposer's reading of the lease clock, in milliseconds.
     pub age_ms: u64,
 }
 
-/// Gives leases their whole time again.
+/// Renews leases to their full TTL.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeepAliveOp {
-    /// The leases.
+    /// The lease ids.
     pub ids: Vec<i64>,
-    /// How many milliseconds ago the proposer's reading of the lease clock was taken.
+    /// The age of the proposer's reading of the lease clock, in milliseconds.
     pub age_ms: u64,
 }
 
-/// Moves the lease clock by the time that went by since it was at some reading. If it is not there
-/// any more, that time was counted already, and the clock is not moved.
+/// Advances the lease clock by the time that has elapsed since it read `from_ms`. If the clock has
+/// already moved, that time has been counted, and the clock is left unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TickOp {
-    /// The reading.
+    /// The clock reading that the measurement started from.
     pub from_ms: u64,
-    /// The milliseconds since; [`crate::LEASE_STEP_MAX_MS`] of them count.
+    /// The elapsed milliseconds, of which at most [`crate::LEASE_STEP_MAX_MS`] count.
     pub advance_ms: u64,
-    /// The term of the leader that measured them: they count in no other, see [`TickOp::in_term`].
+    /// The term in which the leader measured the time; see [`TickOp::in_term`].
     pub term: u64,
 }
 
-/// If all compares hold, does `success`, else `failure`; all of it as one revision.
+/// Runs `success` if all compares are true and `failure` otherwise, as one revision.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TxnOp {
-    /// All must hold; none at all holds.
+    /// The conditions. An empty list is true.
     pub compares: Vec<Compare>,
-    /// What is done when they hold.
+    /// The operations to run if all compares are true.
     pub success: Vec<Op>,
-    /// What is done when one does not.
+    /// The operations to run otherwise.
     pub failure: Vec<Op>,
 }
 
-/// Holds if it holds for every key in the range. If no key is there, it is asked of an absent row
-/// (all numbers 0), and a compare of the value does not hold.
+/// A condition that must be true for every key in a range. If the range is empty, numeric fields
+/// compare as 0 and a value compare is false.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Compare {
-    /// Which keys.
+    /// The keys to compare.
     pub range: KeyRange,
-    /// How the row must relate to the target.
+    /// The comparison operator.
     pub result: CompareResult,
-    /// What of the row is compared, and with what.
+    /// The field to compare, and the operand.
     pub target: CompareTarget,
 }
 
-/// The relation of a row's field (on the left) to the target (on the right).
+/// A comparison operator, with the key's field on the left and the operand on the right.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CompareResult {
-    /// They are equal.
+    /// `==`
     Equal,
-    /// They differ.
+    /// `!=`
     NotEqual,
-    /// The row's is greater.
+    /// `>`
     Greater,
-    /// The row's is less.
+    /// `<`
     Less,
 }
 
-/// A field of a row, with what it is compared to.
+/// A field of a key-value, with the operand that it is compared to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CompareTarget {
     /// The version.
@@ -244,7 +241,7 @@ pub enum CompareTarget {
 }
 
 impl Proposal {
-    /// A proposal without a guard, by nobody.
+    /// An anonymous proposal without a config guard.
     pub fn new(command: Command) -> Self {
         Self {
             command,
@@ -253,7 +250,7 @@ impl Proposal {
         }
     }
 
-    /// A proposal without a guard, by the mesh itself: no right is asked for.
+    /// A proposal by Skein itself, without a config guard. It bypasses permission checks.
     pub fn internal(command: Command) -> Self {
         Self {
             caller: Caller::Internal,
@@ -263,7 +260,7 @@ impl Proposal {
 }
 
 impl RangeOp {
-    /// All rows of `range`, now, by key.
+    /// Reads all of `range` at the latest revision, ordered by key.
     pub fn new(range: KeyRange) -> Self {
         Self {
             range,
@@ -292,9 +289,9 @@ impl PutOp {
 }
 
 impl TickOp {
-    /// The tick as it counts in the term of its log entry: time of another term counts nothing. A
-    /// leader that was deposed and elected again, and did not notice, measured time in which
-    /// others led, and made promises from their own beginning on.
+    /// The tick as it applies in a log entry of `term`. Time measured in another term counts as
+    /// zero: a leader that was deposed and re-elected without noticing would include time during
+    /// which other leaders granted and renewed leases.
     #[must_use]
     pub fn in_term(self, term: u64) -> Self {
         Self {
@@ -309,7 +306,7 @@ impl TickOp {
 }
 
 impl DeleteOp {
-    /// Deletes `range`; the answer only counts.
+    /// Deletes `range` and returns only the count.
     pub fn new(range: KeyRange) -> Self {
         Self {
             range,
@@ -345,9 +342,8 @@ impl TxnOp {
 }
 
 impl Command {
-    /// Whether this command could change a key that begins with `prefix`, whichever branches its
-    /// transactions take. The keys that go with their lease are not looked at: config keys have
-    /// none.
+    /// Whether the command could change a key that begins with `prefix`, in any branch. Keys
+    /// deleted with their lease are ignored, because config keys cannot have a lease.
     pub fn writes_below(&self, prefix: &[u8]) -> bool {
         match self {
             Self::Put(put) => put.key.starts_with(prefix),
@@ -363,8 +359,7 @@ impl Command {
         }
     }
 
-    /// The version that added this command: an older one does not understand it. Whoever adds a
-    /// command, or a field to one, names the version here.
+    /// The version that introduced this command. Update this when adding a command or a field.
     pub fn since(&self) -> Version {
         match self {
             Self::Put(_)
@@ -376,24 +371,24 @@ impl Command {
             | Self::KeepAlive(_)
             | Self::Tick(_)
             | Self::Auth(_) => Version::FIRST,
-            // A node that is older must not go on in a mesh of this version.
+            // Older members must stop when the cluster version passes theirs.
             Self::SetClusterVersion(op) => op.version,
         }
     }
 
-    /// What the command is called where people read it.
+    /// The command's name, for error messages.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Put(_) => "a put",
             Self::Delete(_) => "a delete",
             Self::Txn(_) => "a transaction",
             Self::Compact { .. } => "a compaction",
-            Self::SetClusterVersion(_) => "a change of the cluster version",
-            Self::Grant(_) => "a grant of a lease",
-            Self::Revoke { .. } => "a revocation of a lease",
+            Self::SetClusterVersion(_) => "a cluster version change",
+            Self::Grant(_) => "a lease grant",
+            Self::Revoke { .. } => "a lease revocation",
             Self::KeepAlive(_) => "a keep-alive",
-            Self::Tick(_) => "a tick of the lease clock",
-            Self::Auth(_) => "a change of users and roles",
+            Self::Tick(_) => "a lease clock tick",
+            Self::Auth(_) => "a change to users and roles",
         }
     }
 }

@@ -1,13 +1,13 @@
-//! Why a command, a read or a rebuild was refused.
+//! Errors from commands, reads and rebuilds.
 //!
-//! Owns one error for each decision of a caller. All command errors are deterministic: every node
-//! that applies the same log refuses the same commands, for the same reason.
+//! Command errors are deterministic: every member that applies the same log rejects the same
+//! commands with the same errors.
 
 use model::{ConfigRevision, Version};
 
 use crate::AuthError;
 
-/// Why a command changed nothing. Each maps to one of etcd's errors, the guard aside.
+/// The reason a command was rejected. Most variants map to an etcd error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     /// A key is empty.
@@ -17,30 +17,30 @@ pub enum CommandError {
     #[error("key not found: `ignore_value` and `ignore_lease` need a key that exists")]
     KeyNotFound,
     /// `ignore_value` together with a value.
-    #[error("value is provided: leave it out, or unset `ignore_value`")]
+    #[error("value is provided: omit it, or unset `ignore_value`")]
     ValueProvided,
     /// `ignore_lease` together with a lease.
-    #[error("lease is provided: leave it out, or unset `ignore_lease`")]
+    #[error("lease is provided: omit it, or unset `ignore_lease`")]
     LeaseProvided,
     /// The lease does not exist.
     #[error("requested lease not found: grant it first")]
     LeaseNotFound,
     /// The id of a new lease is taken.
-    #[error("lease already exists: choose another id, or 0 to have one chosen")]
+    #[error("lease already exists: choose another id, or 0 to generate one")]
     LeaseExists,
-    /// The time to live is beyond [`crate::LEASE_TTL_MAX`].
-    #[error("too large lease TTL: ask for at most {} s", crate::LEASE_TTL_MAX)]
+    /// The TTL exceeds [`LEASE_TTL_MAX`].
+    #[error("too large lease TTL: use at most {} s", crate::LEASE_TTL_MAX)]
     LeaseTtlTooLarge,
-    /// A config key together with a lease: config does not end by itself.
+    /// A put of a config key has a lease. Config must not expire.
     #[error("a config key cannot have a lease: put it without one")]
     ConfigLease,
-    /// The caller may not, or the change of users and roles cannot be.
+    /// The caller lacks permission, or the change to users and roles is invalid.
     #[error(transparent)]
     Auth(#[from] AuthError),
-    /// The revision is older than compaction left.
+    /// The revision has been compacted.
     #[error(transparent)]
     Compacted(#[from] Compacted),
-    /// The revision has not happened yet.
+    /// The revision does not exist yet.
     #[error("required revision is a future revision: the newest is {revision}")]
     FutureRevision {
         /// The newest revision.
@@ -50,60 +50,63 @@ pub enum CommandError {
     #[error("duplicate key given in txn request: a transaction may write a key once")]
     DuplicateKey,
     /// A transaction has more operations than the limit.
-    #[error("too many operations in txn request: split it into parts of at most {limit}")]
+    #[error("too many operations in txn request: split it into transactions of at most {limit}")]
     TooManyOps {
         /// The limit.
         limit: usize,
     },
-    /// A command that touches config was checked against another state of the config.
-    #[error("config changed meanwhile (now {now}): check the command against it and try again")]
+    /// A command that modifies config was validated against another config revision.
+    #[error(
+        "the config changed concurrently (now at revision {now}): validate the command against \
+         it and try again"
+    )]
     ConfigGuardMismatch {
-        /// The count of accepted config changes now.
+        /// The current config revision.
         now: ConfigRevision,
     },
-    /// The cluster version cannot go there from where it is.
-    #[error("the mesh is at version {now} by now: look again")]
+    /// The requested cluster version cannot follow the current one.
+    #[error("the cluster version is now {now}: check it and try again")]
     VersionConflict {
-        /// The version that the mesh agreed on.
+        /// The current cluster version.
         now: Version,
     },
 }
 
-/// The revision was compacted away.
+/// The requested revision has been compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("required revision has been compacted: begin at {compact_revision} or later")]
+#[error("required revision has been compacted: start at {compact_revision} or later")]
 pub struct Compacted {
     /// The oldest revision that can still be read.
     pub compact_revision: i64,
 }
 
-/// The rows are not those of one image: the snapshot or the row files are damaged.
+/// The key-values do not form a valid image: the snapshot or the backend is corrupt.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RebuildError {
-    /// A row breaks the order, or claims a revision that cannot be.
+    /// A key-value is out of order, or has an impossible revision.
     #[error(
-        "row {sub} of revision {revision} is out of place: these rows are damaged; \
-         rebuild from a snapshot or from another member"
+        "key-value {sub} of revision {revision} is out of order; rebuild the state from a \
+         snapshot or from another member"
     )]
     OutOfOrder {
-        /// The row's revision.
+        /// The key-value's revision.
         revision: i64,
-        /// Its place within it.
+        /// Its position within that revision.
         sub: u32,
     },
-    /// A revision has no rows.
+    /// A revision has no key-values.
     #[error(
-        "revision {revision} is missing: these rows are damaged; \
-         rebuild from a snapshot or from another member"
+        "revision {revision} is missing; rebuild the state from a snapshot or from another \
+         member"
     )]
     Missing {
         /// The first revision that is missing.
         revision: i64,
     },
-    /// A lease is there twice, or is missing although keys hang on it.
+    /// A lease is duplicated, or is missing although keys are attached to it.
     #[error(
-        "lease {id} is out of place: these rows are damaged; \
-         rebuild from a snapshot or from another member"
+        "lease {id} is duplicated or missing; rebuild the state from a snapshot or from another \
+         member"
     )]
     Lease {
         /// The lease.

@@ -1,10 +1,12 @@
-//! One state of the store, immutable to its readers.
+//! [`Image`]: an immutable MVCC view of the store.
 //!
-//! Owns the structure: the current rows by key, the history by revision, the graves, which find
-//! deleted keys again in the past, and the milestones, which shorten the way there; beside them the leases and the
-//! users. All are persistent trees: an image is cloned in constant time and shares everything with its successors.
-//! Older versions of a key are reached from a newer one through the history (see `past`), so nearly every put adds
-//! to one tree and one vector only.
+//! An image holds the live keys, the history by revision, the leases and the auth state. Two
+//! indexes speed up historical reads: tombstones, to find keys that have since been deleted, and
+//! milestones, to skip through long version chains. All are persistent trees, so an image is cloned
+//! in constant time and shares structure with its successors.
+//!
+//! Older versions of a key are reached through the history (see `historical`), so almost every put
+//! updates only one tree and one vector.
 
 pub(crate) mod builder;
 pub(crate) mod compact;
@@ -33,23 +35,24 @@ const FIRST_REVISION: i64 = 1;
 /// The compact revision of a store that was never compacted, as etcd counts.
 const NEVER_COMPACTED: i64 = -1;
 
-/// Every so many versions of a key, one is a milestone. A read in the past takes fewer steps than this on either side
-/// of one.
+/// Every nth version of a key is indexed as a milestone. A historical read takes fewer than n steps
+/// on either side of one.
 pub(crate) const MILESTONE_INTERVAL: i64 = 64;
 
-/// One state of the store. Cloning is cheap (constant time) and readers never block writers.
+/// An immutable MVCC view of the store. Cloning takes constant time, and readers never block
+/// writers.
 #[derive(Debug, Clone)]
 pub struct Image {
     pub(crate) meta: ImageMeta,
     pub(crate) resident_bytes: u64,
-    /// The part of them that the current rows take.
+    /// The part of `resident_bytes` that live keys use.
     pub(crate) live_bytes: u64,
-    /// The rows that exist now.
+    /// The current version of every existing key.
     pub(crate) live: OrdMap<Bytes, SharedKeyValue>,
     /// The tombstones after the compact revision.
     pub(crate) tombstones: OrdMap<KeyAt, SharedKeyValue>,
-    /// One of [`MILESTONE_INTERVAL`] versions of each key, of those after the compact revision. Not counted as memory:
-    /// it is about a byte for each version.
+    /// The milestone versions after the compact revision. They cost about one byte per version,
+    /// which is not accounted.
     pub(crate) milestones: OrdMap<KeyAt, SharedKeyValue>,
     /// One entry for each revision from [`ImageMeta::history_start`] to the newest.
     pub(crate) history: Vector<Arc<Changes>>,
@@ -57,31 +60,31 @@ pub struct Image {
     pub(crate) auth: Auth,
 }
 
-/// The counters and marks of an [`Image`]: with its rows, all that it takes to rebuild it.
+/// The revisions, cluster version and lease clock of an [`Image`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ImageMeta {
     /// The newest revision; 1 for an empty store.
     pub revision: i64,
     /// The oldest revision that can be read; -1 if never compacted.
     pub compact_revision: i64,
-    /// The count of accepted config changes.
+    /// The number of accepted config changes.
     pub config_revision: ConfigRevision,
-    /// What the members agreed on about their versions; `None` before they did.
+    /// The cluster version, or `None` until the members have agreed on one.
     pub version: Option<AgreedVersion>,
-    /// The reading of the lease clock, which only ticks move.
+    /// The lease clock, which only ticks advance.
     pub lease_clock_ms: u64,
 }
 
-/// The version that a mesh agreed on.
+/// The cluster version that the members agreed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AgreedVersion {
-    /// No member that is older can be part of the mesh, and nothing newer is written.
+    /// Older members cannot take part, and no newer features are written.
     pub version: Version,
-    /// It is held, whatever the members run: a downgrade is under way.
+    /// A downgrade is in progress, so the version is pinned regardless of what the members run.
     pub downgrade: bool,
 }
 
-/// Where a version is found: by key, then by the revision that wrote it.
+/// The index key of a version: its key, then the revision that wrote it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct KeyAt {
     pub(crate) key: Bytes,
@@ -98,8 +101,8 @@ impl KeyAt {
 }
 
 impl ImageMeta {
-    /// The oldest revision whose changes are kept: the compact revision itself, so that a watch
-    /// can begin there.
+    /// The oldest revision whose events are kept. This is the compact revision itself, so that a
+    /// watch can start there.
     pub(crate) fn history_start(&self) -> i64 {
         self.compact_revision.max(FIRST_REVISION + 1)
     }
@@ -139,62 +142,62 @@ impl Image {
         self.meta.compact_revision
     }
 
-    /// The count of accepted config changes.
+    /// The number of accepted config changes.
     pub fn config_revision(&self) -> ConfigRevision {
         self.meta.config_revision
     }
 
-    /// The version that gates what may be written; the first one as long as none is agreed on.
+    /// The cluster version, which gates what may be written. The first version until one is agreed.
     pub fn cluster_version(&self) -> Version {
         self.meta
             .version
             .map_or(Version::FIRST, |agreed| agreed.version)
     }
 
-    /// The users, the roles, and whether they count.
+    /// The auth state: users, roles and whether auth is enabled.
     pub fn auth(&self) -> &Auth {
         &self.auth
     }
 
-    /// All counters.
+    /// The image's metadata.
     pub fn meta(&self) -> ImageMeta {
         self.meta
     }
 
-    /// An estimate of the memory that rows, history, leases and users take, in bytes: the same on every node, and
-    /// known without counting.
+    /// The estimated memory used by keys, history, leases and users, in bytes. It is maintained
+    /// incrementally and is the same on every node.
     pub fn resident_bytes(&self) -> u64 {
         self.resident_bytes + self.leases.resident_bytes() + self.auth.resident_bytes()
     }
 
-    /// The part of [`Image::resident_bytes`] that the rows take that exist now.
+    /// The part of [`Image::resident_bytes`] that live keys use.
     pub fn live_bytes(&self) -> u64 {
         self.live_bytes
     }
 
-    /// The other part: what compaction to the newest revision would about give back.
+    /// The part used by history: roughly what a compaction to the latest revision would reclaim.
     pub fn history_bytes(&self) -> u64 {
         self.resident_bytes.saturating_sub(self.live_bytes)
     }
 
-    /// How many keys exist now.
+    /// The number of live keys.
     pub fn len(&self) -> usize {
         self.live.len()
     }
 
-    /// Whether no key exists now.
+    /// Whether there are no live keys.
     pub fn is_empty(&self) -> bool {
         self.live.is_empty()
     }
 
-    /// The row of `key`, now.
+    /// The current version of `key`.
     pub fn get(&self, key: &[u8]) -> Option<&SharedKeyValue> {
         self.live.get(key)
     }
 
-    /// The rows of `range`, now, by key.
+    /// The current key-values in `range`, ordered by key.
     pub fn live(&self, range: &KeyRange) -> impl Iterator<Item = &SharedKeyValue> {
-        // One key is by far the most frequent range, and a look-up is half the price of a scan.
+        // A single key is by far the most common range, and a lookup costs half as much as a scan.
         let (single, scan) = match range.end() {
             RangeEnd::Only => (self.live.get(range.start()), None),
             _ => (
@@ -209,9 +212,10 @@ impl Image {
             .chain(scan.into_iter().flatten().map(|(_, kv)| kv))
     }
 
-    /// Reads a range, now or in the past.
+    /// Reads a range at the latest or an earlier revision.
     ///
-    /// Reading the past costs a bounded number of steps for each key in the range, however often it was written since.
+    /// A historical read takes a bounded number of steps per key, however often the key was written
+    /// since.
     ///
     /// # Errors
     /// The revision is compacted or in the future, or the key is empty.
@@ -227,11 +231,11 @@ impl Image {
         ))
     }
 
-    /// The changes of `from_revision` and of every later revision, oldest first. None if
+    /// The changes of `from_revision` and all later revisions, oldest first. Empty if
     /// `from_revision` is in the future.
     ///
     /// # Errors
-    /// `from_revision` is older than the compact revision. (0 and below are, once compacted, too.)
+    /// `from_revision` is below the compact revision. After a compaction that includes 0 and below.
     pub fn changes_since(
         &self,
         from_revision: i64,
@@ -246,13 +250,13 @@ impl Image {
         Ok(self.history.focus().narrow(from..).into_iter())
     }
 
-    /// The changes of one revision, if they are kept.
+    /// The changes of one revision, if it is in the history.
     pub fn changes(&self, revision: i64) -> Option<&Arc<Changes>> {
         let index = usize::try_from(revision.checked_sub(self.meta.history_start())?).ok()?;
         self.history.get(index)
     }
 
-    /// Whether `revision` can be read.
+    /// Checks that `revision` is readable.
     pub(crate) fn check_revision(&self, revision: i64) -> Result<(), CommandError> {
         if revision > self.meta.revision {
             Err(CommandError::FutureRevision {

@@ -1,12 +1,10 @@
-//! A range of keys, as etcd's `key` and `range_end` spell it.
-//!
-//! Owns the spelling and the geometry (contains, intersects). Never looks at a store.
+//! Key ranges, as defined by etcd's `key` and `range_end`.
 
 use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 
-/// The keys from a start on, up to an end.
+/// A contiguous range of keys.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct KeyRange {
     start: Bytes,
@@ -16,16 +14,16 @@ pub struct KeyRange {
 /// Where a [`KeyRange`] ends.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum RangeEnd {
-    /// It holds its start and nothing else.
+    /// The range contains only its start key.
     Only,
-    /// Before this key. At or below the start, the range is empty.
+    /// The range ends before this key. It is empty if the key is not above the start.
     Before(Bytes),
-    /// Never.
+    /// The range has no upper bound.
     Unbounded,
 }
 
 impl KeyRange {
-    /// The range that etcd's pair means: an empty `range_end` is one key, `"\0"` is all keys from
+    /// Converts etcd's pair. An empty `range_end` means one key, and `"\0"` means all keys from
     /// `key` on.
     pub fn from_etcd(key: Bytes, range_end: Bytes) -> Self {
         let end = match &range_end[..] {
@@ -60,7 +58,8 @@ impl KeyRange {
         if prefix.is_empty() {
             return Self::all();
         }
-        // The end is the least key above all of the prefix's: its last byte below 0xff plus one.
+        // The end is the smallest key after all keys with the prefix: increment the last byte below
+        // 0xff.
         let end = match prefix.iter().rposition(|&byte| byte < 0xff) {
             Some(last) => {
                 let mut end = prefix[..=last].to_vec();
@@ -72,7 +71,7 @@ impl KeyRange {
         Self { start: prefix, end }
     }
 
-    /// All keys. It starts at `"\0"`, the least key, as an empty start is no key.
+    /// All keys. The range starts at `"\0"`, the smallest key, because an empty key is invalid.
     pub fn all() -> Self {
         Self {
             start: Bytes::from_static(b"\0"),
@@ -101,7 +100,7 @@ impl KeyRange {
 
     /// Whether some key could be in both ranges.
     pub fn intersects(&self, other: &Self) -> bool {
-        // Ranges have no gaps, so they meet if and only if the later start is in both.
+        // Ranges are contiguous, so they intersect exactly when both contain the later start.
         let later = (&self.start).max(&other.start);
         self.contains(later) && other.contains(later)
     }
@@ -112,7 +111,7 @@ impl KeyRange {
         later.starts_with(prefix) && self.contains(later)
     }
 
-    /// The range as bounds that a tree takes; `None` when it is empty.
+    /// The range as bounds for a tree lookup, or `None` if it is empty.
     pub(crate) fn bounds(&self) -> Option<impl RangeBounds<[u8]>> {
         let start = &self.start[..];
         match &self.end {
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_meet_exactly_when_a_key_is_in_both() {
+    fn ranges_intersect_exactly_when_they_share_a_key() {
         let ranges = [
             range("a", ""),
             range("b", ""),
@@ -191,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_is_met_from_below_from_within_and_from_above() {
+    fn intersects_a_prefix_from_below_within_and_above() {
         let prefix = b"/skein/config/";
         for (key, end, meets) in [
             ("/skein/config/a", "", true),

@@ -1,7 +1,6 @@
-//! One version of one key, and what it weighs.
+//! One version of one key.
 //!
-//! Owns the row's shape and identity. Rows never link to rows, so dropping a long history never
-//! recurses.
+//! Versions never point to each other, so dropping a long history does not recurse.
 
 use std::mem::size_of;
 use std::sync::Arc;
@@ -10,12 +9,11 @@ use bytes::Bytes;
 
 use crate::image::MILESTONE_INTERVAL;
 
-/// A shared row: history, the current keys and readers hold the same one.
+/// A key-value shared by the history, the live keys and readers.
 pub type SharedKeyValue = Arc<KeyValue>;
 
-/// What a row costs besides its key and value: itself, its reference counts, its slot among the
-/// current keys or the graves (a handle of the key, a pointer, and the tree's slack), and the
-/// headers of its two buffers.
+/// The memory accounted to a key-value besides its key and value: the struct, its reference counts,
+/// its slot in the live or tombstone tree, and the headers of its two buffers.
 const KV_OVERHEAD: u64 = (size_of::<KeyValue>() + 2 * size_of::<usize>() + 64 + 64) as u64;
 
 /// One version of one key. A tombstone (the version that a delete leaves) has `version` 0, no
@@ -32,33 +30,33 @@ pub struct KeyValue {
     pub mod_revision: i64,
     /// How many puts since the key was created, this one included: 1 for the first. 0: a tombstone.
     pub version: i64,
-    /// The lease that the key hangs on; 0 for none.
+    /// The attached lease, or 0 for none.
     pub lease: i64,
-    /// This row's place among the changes of its revision, from 0.
+    /// The sub-revision: the position among the events of its revision, from 0.
     pub sub: u32,
 }
 
-/// A row's identity: no two rows of a store ever share it. Orders rows as they were written.
+/// The unique id of a key-value version: etcd's main and sub revision. Ids sort in write order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyValueId {
-    /// The revision that wrote the row.
+    /// The revision that wrote the version.
     pub revision: i64,
-    /// Its place among the changes of that revision, from 0.
+    /// The position among the events of that revision, from 0.
     pub sub: u32,
 }
 
 impl KeyValue {
-    /// Whether this version says that the key was deleted.
+    /// Whether this version marks the key as deleted.
     pub fn is_tombstone(&self) -> bool {
         self.version == 0
     }
 
-    /// Whether a read in the past may begin at this version. No tombstone is one.
+    /// Whether this version is indexed for historical reads. Tombstones never are.
     pub(crate) fn is_milestone(&self) -> bool {
         self.version > 0 && self.version % MILESTONE_INTERVAL == 0
     }
 
-    /// The row's identity.
+    /// The version's unique id.
     pub fn id(&self) -> KeyValueId {
         KeyValueId {
             revision: self.mod_revision,
@@ -66,13 +64,12 @@ impl KeyValue {
         }
     }
 
-    /// The bytes of memory that this row is counted with: an estimate of the heap, the same on
-    /// every node.
+    /// The estimated heap memory of this version, which is the same on every node.
     pub(crate) fn resident_bytes(&self) -> u64 {
         Self::bytes_of(&self.key, &self.value)
     }
 
-    /// The same for a row of this key and value.
+    /// The same estimate for a given key and value.
     pub(crate) fn bytes_of(key: &[u8], value: &[u8]) -> u64 {
         KV_OVERHEAD + key.len() as u64 + value.len() as u64
     }

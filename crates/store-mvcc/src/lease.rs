@@ -1,8 +1,7 @@
-//! The leases of an image: when each ends, and which keys hang on it.
+//! Leases, indexed by id, by expiry and by attached key.
 //!
-//! Owns the three orders in which leases are looked for: by id, by end, by attached key. All are
-//! persistent trees, like the rest of the image; a keep-alive changes one entry in two of them.
-//! Never moves the clock and never deletes a row.
+//! The indexes are persistent trees, like the rest of an image. A keep-alive changes one entry in
+//! two of them.
 
 use std::mem::size_of;
 
@@ -10,29 +9,31 @@ use bytes::Bytes;
 use imbl::ordset::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
-/// What a lease costs in memory: its entry by id and by end, and the trees' slack.
+/// The memory accounted to a lease: its two index entries, plus tree overhead.
 const LEASE_BYTES: u64 = (2 * size_of::<Lease>() + size_of::<i64>() + 64) as u64;
 
-/// What an attachment costs in memory: its entry (the key's bytes are the row's), and slack.
+/// The memory accounted to an attached key: its entry, plus tree overhead. The key's bytes are
+/// shared.
 const ATTACHMENT_BYTES: u64 = (size_of::<(i64, Bytes)>() + 32) as u64;
 
-/// A promise to keep keys until the lease clock has reached an end that its owner moves on.
+/// A lease. Its keys are deleted when the lease clock reaches its expiry, which keep-alives
+/// postpone.
 ///
-/// Leases order by their end, then by their id.
+/// Leases are ordered by expiry, then by id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Lease {
-    /// The reading of the lease clock from which on the lease is over.
+    /// The lease clock reading at which the lease expires.
     pub expires_at_ms: u64,
-    /// Its name; never 0.
+    /// The lease id, never 0.
     pub id: i64,
-    /// The seconds that were granted: what each keep-alive gives it again.
+    /// The granted TTL in seconds, which each keep-alive restores.
     pub ttl: i64,
 }
 
-/// What became of an image's leases since an older image.
+/// The changes to an image's leases since an older image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaseDelta {
-    /// The leases that the older image has not, or has with another end.
+    /// The leases that are new or have a different expiry.
     pub renewed: Vec<Lease>,
     /// The ids that only the older image has.
     pub removed: Vec<i64>,
@@ -42,7 +43,7 @@ pub struct LeaseDelta {
 pub(crate) struct Leases {
     by_id: OrdMap<i64, Lease>,
     by_expiry: OrdSet<Lease>,
-    /// Lease and key of every current row that has a lease.
+    /// The lease id and key of every live key that has a lease.
     attached: OrdSet<(i64, Bytes)>,
 }
 
@@ -55,7 +56,7 @@ impl Leases {
         self.by_id.len()
     }
 
-    /// All of them, the next to end first.
+    /// All leases, earliest expiry first.
     pub(crate) fn by_expiry(&self) -> impl Iterator<Item = &Lease> {
         self.by_expiry.iter()
     }
@@ -64,7 +65,7 @@ impl Leases {
         self.by_expiry.get_min()
     }
 
-    /// Sets a lease, in place of one of the same id.
+    /// Inserts or replaces a lease.
     pub(crate) fn set(&mut self, lease: Lease) {
         if let Some(old) = self.by_id.insert(lease.id, lease) {
             self.by_expiry.remove(&old);
@@ -72,7 +73,7 @@ impl Leases {
         self.by_expiry.insert(lease);
     }
 
-    /// Moves the end of the lease `id` on, unless it is as late already. Returns its time to live.
+    /// Extends the lease `id`, unless it already expires later. Returns its TTL.
     pub(crate) fn renew(&mut self, id: i64, now_ms: u64) -> Option<i64> {
         let lease = self.by_id.get_mut(&id)?;
         let renewed = lease.renewed_at(now_ms);
@@ -84,7 +85,7 @@ impl Leases {
         Some(renewed.ttl)
     }
 
-    /// Forgets a lease. Its keys must be detached before or after.
+    /// Removes a lease. Its keys must be detached separately.
     pub(crate) fn remove(&mut self, id: i64) {
         if let Some(lease) = self.by_id.remove(&id) {
             self.by_expiry.remove(&lease);
@@ -99,12 +100,12 @@ impl Leases {
         self.attached.remove(&(id, key.clone()));
     }
 
-    /// The keys that hang on a lease, in order.
+    /// The keys attached to a lease, in order.
     pub(crate) fn keys(&self, id: i64) -> impl Iterator<Item = &Bytes> {
         self.keys_from(id, Bytes::new())
     }
 
-    /// The same from the key `first` on.
+    /// Like [`Self::keys`], starting at `first`.
     pub(crate) fn keys_from(&self, id: i64, first: Bytes) -> impl Iterator<Item = &Bytes> {
         self.attached
             .range((id, first)..)
@@ -112,18 +113,19 @@ impl Leases {
             .map(|(_, key)| key)
     }
 
-    /// A lease that keys hang on, and that does not exist.
+    /// The id of a lease that has keys attached but does not exist, if any.
     pub(crate) fn missing(&self) -> Option<i64> {
         let mut attached = self.attached.iter().map(|(id, _)| *id);
         attached.find(|id| !self.by_id.contains_key(id))
     }
 
-    /// The bytes of memory that leases are counted with, the same on every node.
+    /// The memory accounted to leases, which is the same on every node.
     pub(crate) fn resident_bytes(&self) -> u64 {
         self.by_id.len() as u64 * LEASE_BYTES + self.attached.len() as u64 * ATTACHMENT_BYTES
     }
 
-    /// What changed since `older`. The cost follows the changes: what both share is skipped.
+    /// The changes since `older`. Shared subtrees are skipped, so the cost is proportional to the
+    /// changes.
     pub(crate) fn delta_since(&self, older: &Self) -> LeaseDelta {
         let mut delta = LeaseDelta::default();
         for change in older.by_expiry.diff(&self.by_expiry) {

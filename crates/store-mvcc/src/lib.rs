@@ -1,10 +1,10 @@
-//! The store's state machine: keys, values, revisions, with etcd's semantics.
+//! The store's state machine: an MVCC key-value store with etcd's semantics.
 //!
-//! Owns what a command does and what a reader sees: [`Machine::apply`] turns one proposal into one
-//! [`Outcome`], and every state is an immutable, structurally shared [`Image`] that readers,
-//! watchers and snapshots hold without a lock. Pure: never reads a clock, a file, a socket or a
-//! random number, never parses what config values mean, and the same log gives the same image on
-//! every node.
+//! [`Machine::apply`] turns one proposal into one [`Outcome`]. Every state is an immutable,
+//! structurally shared [`Image`], which readers, watchers and snapshots hold without a lock.
+//!
+//! The crate is pure: it uses no clock, file, socket or randomness, and does not parse config
+//! values. The same log produces the same image on every member.
 
 mod auth;
 mod changes;

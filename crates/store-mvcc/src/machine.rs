@@ -1,7 +1,7 @@
-//! Commands become revisions.
+//! The state machine, which applies commands to an image.
 //!
-//! Owns the order of judgement (rights, guard, form, state) and the promise that a refused command changes
-//! nothing. Never waits, never fails half-way.
+//! A proposal is checked in this order: permissions, config guard, validation, current state. A
+//! rejected command changes nothing, and no command blocks or fails halfway.
 
 pub(crate) mod cluster_version;
 pub(crate) mod leases;
@@ -14,7 +14,7 @@ use crate::{
     Proposal, PutOp, Response, TxnOp, TxnResult, touches_config,
 };
 
-/// The state machine: applies the log's proposals, one after the other.
+/// The state machine. It applies the log's proposals in order.
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     image: Image,
@@ -26,18 +26,18 @@ impl Machine {
         Self::default()
     }
 
-    /// A machine that goes on from `image`.
+    /// A machine that continues from `image`.
     pub fn from_image(image: Image) -> Self {
         Self { image }
     }
 
-    /// The state now, in constant time.
+    /// The current state, in constant time.
     pub fn image(&self) -> Image {
         self.image.clone()
     }
 
-    /// How many of `left` rows may still be looked at when `command` is applied; `None`: it looks at more of them.
-    /// Others should wait for no more than [`SCAN_BUDGET`](crate::SCAN_BUDGET).
+    /// Subtracts the keys that `command` would scan from `budget`, or returns `None` if it would
+    /// scan more. See [`SCAN_BUDGET`](crate::SCAN_BUDGET).
     pub fn budget_after(&self, budget: usize, command: &Command) -> Option<usize> {
         self.image.charge_command(budget, command)
     }
@@ -55,7 +55,8 @@ impl Machine {
         }
     }
 
-    /// Whoever asks was judged when it asked; what it may do may have changed since.
+    /// The caller was authorized when it made the request, but its permissions may have changed
+    /// since.
     fn check_caller(&self, proposal: &Proposal) -> Result<(), CommandError> {
         let Proposal {
             command, caller, ..
@@ -78,11 +79,11 @@ impl Machine {
 }
 
 impl Image {
-    /// Answers a transaction as if it were applied now, and keeps nothing of what it writes: meant
-    /// for transactions that only read ([`TxnOp::is_read_only`]).
+    /// Evaluates a transaction against this image and discards any writes. Intended for read-only
+    /// transactions ([`TxnOp::is_read_only`]).
     ///
     /// # Errors
-    /// Whatever apply would refuse it for, guards aside.
+    /// The same as when it is applied, except for the config guard.
     pub fn read_txn(&self, txn: &TxnOp) -> Result<TxnResult, CommandError> {
         self.clone().execute_txn(txn)
     }
@@ -126,8 +127,8 @@ impl Image {
     }
 
     fn execute_txn(&mut self, txn: &TxnOp) -> Result<TxnResult, CommandError> {
-        // How many operations a transaction may have is a setting of each node, so it must not
-        // decide here, where all nodes have to agree.
+        // The operation limit is a per-node setting, so it must not affect apply, which has to be
+        // identical on all members.
         txn.validate(usize::MAX)?;
         let mut path = Vec::new();
         self.plan(txn, &mut path)?;
@@ -137,9 +138,9 @@ impl Image {
         Ok(result)
     }
 
-    /// Chooses the branches of `txn` and of those within it, and checks the chosen operations, all
-    /// against the state before the first of them. `path` gets one entry for each transaction on
-    /// the way, in the order in which they are done.
+    /// Selects the branches of `txn` and its nested transactions, and checks the selected
+    /// operations, all against the state before the transaction. Pushes one entry per transaction
+    /// to `path`, in execution order.
     fn plan(&self, txn: &TxnOp, path: &mut Vec<bool>) -> Result<(), CommandError> {
         let succeeded = txn.compares.iter().all(|compare| self.evaluate(compare));
         path.push(succeeded);
@@ -172,7 +173,7 @@ impl Image {
         if op.lease == 0 {
             return Ok(());
         }
-        // A lease ends without a guard of the config, so none may reach it.
+        // Lease expiry bypasses the config guard, so config keys must not have a lease.
         if op.key.starts_with(CONFIG_PREFIX.as_bytes()) {
             return Err(CommandError::ConfigLease);
         }
@@ -185,7 +186,7 @@ impl Image {
     fn evaluate(&self, compare: &Compare) -> bool {
         let mut kvs = self.live(&compare.range).peekable();
         if kvs.peek().is_none() {
-            // An absent value is not an empty one, so nothing can be said about it.
+            // A missing value is not an empty value, so every value compare is false.
             let value = matches!(compare.target, CompareTarget::Value(_));
             return !value && compare.matches(&KeyValue::default());
         }

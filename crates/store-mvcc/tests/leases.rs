@@ -1,4 +1,4 @@
-//! Leases, case by case: what ends when, what goes with it, what moves.
+//! Tests of lease expiry, renewal and attached keys.
 
 use std::time::Duration;
 
@@ -27,7 +27,9 @@ fn leased(key: &'static str, lease: i64) -> PutOp {
 }
 
 fn put(machine: &mut Machine, op: PutOp) {
-    apply(machine, Command::Put(op)).result.expect("a good put");
+    apply(machine, Command::Put(op))
+        .result
+        .expect("the put is valid");
 }
 
 fn keep_alive(machine: &mut Machine, ids: &[i64]) -> Vec<i64> {
@@ -55,7 +57,7 @@ fn tick_from(machine: &mut Machine, from_ms: u64, advance_ms: u64) -> TickResult
     }
 }
 
-/// Lets so much time go by, in steps that count in full; how many leases ended.
+/// Advances the clock by `time`, in steps within the limit. Returns how many leases expired.
 fn pass(machine: &mut Machine, time: Duration) -> usize {
     let millis = u64::try_from(time.as_millis()).expect("tests are short");
     let steps = millis.div_ceil(LEASE_STEP_MAX_MS);
@@ -68,7 +70,7 @@ fn keys(image: &Image, lease: i64) -> Vec<&Bytes> {
 }
 
 #[test]
-fn a_lease_ends_on_time_and_takes_its_keys_in_one_revision() {
+fn a_lease_expires_on_time_and_deletes_its_keys_in_one_revision() {
     let mut machine = Machine::new();
     grant(&mut machine, 1, 10);
     put(&mut machine, PutOp::new("b", "stays"));
@@ -98,7 +100,7 @@ fn a_lease_ends_on_time_and_takes_its_keys_in_one_revision() {
 }
 
 #[test]
-fn a_lease_without_keys_ends_without_a_revision() {
+fn a_lease_without_keys_expires_without_a_revision() {
     let mut machine = Machine::new();
     grant(&mut machine, 1, 1);
     grant(&mut machine, 2, 1);
@@ -109,7 +111,7 @@ fn a_lease_without_keys_ends_without_a_revision() {
 }
 
 #[test]
-fn leases_end_in_the_order_of_their_ends_then_of_their_ids() {
+fn leases_expire_in_order_of_expiry_then_id() {
     let mut machine = Machine::new();
     for (id, ttl, key) in [(9, 2, "nine"), (-5, 1, "minus"), (3, 1, "three")] {
         grant(&mut machine, id, ttl);
@@ -118,12 +120,16 @@ fn leases_end_in_the_order_of_their_ends_then_of_their_ids() {
     tick(&mut machine, 1_000);
     assert_eq!(tick(&mut machine, 1_000).expired, 1);
     let image = machine.image();
-    let gone = (5..=7).map(|at| &image.changes(at).expect("three ended").events[0].kv.key);
+    let gone = (5..=7).map(|at| {
+        &image.changes(at).expect("three leases expired").events[0]
+            .kv
+            .key
+    });
     assert!(gone.eq(["minus", "three", "nine"]));
 }
 
 #[test]
-fn a_keep_alive_gives_the_whole_time_again_and_never_less() {
+fn a_keep_alive_restores_the_full_ttl_and_never_shortens_it() {
     let mut machine = Machine::new();
     grant(&mut machine, 1, 5);
     grant(&mut machine, 2, 5);
@@ -141,17 +147,30 @@ fn a_keep_alive_gives_the_whole_time_again_and_never_less() {
     };
     apply(&mut machine, Command::KeepAlive(aged))
         .result
-        .expect("it lives");
-    let ends = machine.image().lease(1).expect("it lives").expires_at_ms;
+        .expect("the lease exists");
+    let ends = machine
+        .image()
+        .lease(1)
+        .expect("the lease exists")
+        .expires_at_ms;
     assert_eq!(ends, 8_000 + 800 + 5_000);
     keep_alive(&mut machine, &ids);
     let image = machine.image();
-    assert_eq!(image.lease(1).expect("it lives").expires_at_ms, ends);
-    assert_eq!(image.lease(1).expect("it lives").remaining_ms(8_000), 5_800);
+    assert_eq!(
+        image.lease(1).expect("the lease exists").expires_at_ms,
+        ends
+    );
+    assert_eq!(
+        image
+            .lease(1)
+            .expect("the lease exists")
+            .remaining_ms(8_000),
+        5_800
+    );
 }
 
 #[test]
-fn no_step_is_longer_than_the_longest() {
+fn clock_steps_are_capped() {
     let mut machine = Machine::new();
     grant(&mut machine, 1, 2);
     assert_eq!(tick(&mut machine, 3_600_000).expired, 0, "a paused leader");
@@ -163,13 +182,17 @@ fn no_step_is_longer_than_the_longest() {
     };
     apply(&mut machine, Command::Grant(op))
         .result
-        .expect("a good grant");
-    let ends = machine.image().lease(2).expect("it was made").expires_at_ms;
+        .expect("the grant is valid");
+    let ends = machine
+        .image()
+        .lease(2)
+        .expect("the lease exists")
+        .expires_at_ms;
     assert_eq!(ends, 2 * LEASE_STEP_MAX_MS + 1_000);
 }
 
 #[test]
-fn one_tick_ends_so_many_and_leaves_the_rest() {
+fn a_tick_expires_a_limited_number_of_leases() {
     let mut machine = Machine::new();
     let count = i64::try_from(TICK_LEASES_MAX).expect("small") + 1;
     for id in 1..=count {
@@ -182,7 +205,7 @@ fn one_tick_ends_so_many_and_leaves_the_rest() {
 }
 
 #[test]
-fn leases_of_many_keys_do_not_end_all_at_once() {
+fn a_tick_deletes_a_limited_number_of_keys() {
     let mut machine = Machine::new();
     for id in 1..=3 {
         grant(&mut machine, id, 1);
@@ -201,7 +224,7 @@ fn leases_of_many_keys_do_not_end_all_at_once() {
 }
 
 #[test]
-fn a_key_hangs_on_the_lease_it_was_last_put_with() {
+fn a_key_is_attached_to_the_lease_of_its_last_put() {
     let mut machine = Machine::new();
     grant(&mut machine, 1, 5);
     grant(&mut machine, 2, 5);
@@ -219,7 +242,7 @@ fn a_key_hangs_on_the_lease_it_was_last_put_with() {
     let delete = DeleteOp::new(KeyRange::key("deleted"));
     apply(&mut machine, Command::Delete(delete))
         .result
-        .expect("a good delete");
+        .expect("the delete is valid");
     put(&mut machine, PutOp::new("deleted", "again"));
     let image = machine.image();
     assert_eq!(keys(&image, 1), ["kept"]);
@@ -237,7 +260,7 @@ fn a_key_hangs_on_the_lease_it_was_last_put_with() {
 }
 
 #[test]
-fn what_cannot_be_granted_or_used_is_refused_and_changes_nothing() {
+fn invalid_lease_commands_are_rejected_and_change_nothing() {
     let mut machine = Machine::new();
     let grant_of = |id, ttl| Command::Grant(GrantOp { id, ttl, age_ms: 0 });
     grant(&mut machine, 1, LEASE_TTL_MAX);
@@ -284,7 +307,7 @@ fn a_config_key_never_gets_a_lease() {
 }
 
 #[test]
-fn leases_and_their_keys_count_as_memory_while_they_last() {
+fn leases_and_attached_keys_count_toward_memory() {
     let mut machine = Machine::new();
     put(&mut machine, PutOp::new("a", "v"));
     let before = machine.image().resident_bytes();
@@ -293,7 +316,7 @@ fn leases_and_their_keys_count_as_memory_while_they_last() {
     assert!(with_lease > before);
     apply(&mut machine, Command::Revoke { lease: 1 })
         .result
-        .expect("it is there");
+        .expect("the lease exists");
     assert_eq!(machine.image().resident_bytes(), before);
 
     grant(&mut machine, 1, 5);
@@ -304,7 +327,7 @@ fn leases_and_their_keys_count_as_memory_while_they_last() {
 }
 
 #[test]
-fn time_that_was_counted_counts_no_more_and_that_of_another_term_never() {
+fn ignores_time_that_was_already_counted_or_is_from_another_term() {
     let mut machine = Machine::new();
     grant(&mut machine, 1, 2);
     assert_eq!(tick_from(&mut machine, 0, 700).clock_ms, 700);
@@ -327,9 +350,9 @@ fn time_that_was_counted_counts_no_more_and_that_of_another_term_never() {
     let elsewhere = Command::Tick(op.in_term(8));
     apply(&mut machine, elsewhere)
         .result
-        .expect("it is no fault");
+        .expect("a stale tick is not an error");
     assert_eq!(machine.image().meta().lease_clock_ms, 1_600);
     let here = Command::Tick(op.in_term(7));
-    apply(&mut machine, here).result.expect("a good tick");
+    apply(&mut machine, here).result.expect("the tick is valid");
     assert_eq!(machine.image().lease_count(), 0);
 }

@@ -1,7 +1,7 @@
-//! The machine against a naive reference over random histories.
+//! Checks the state machine against a naive reference model, over random histories.
 //!
-//! The reference keeps a full copy of every state, so it has nothing of the machine's structure to
-//! be wrong in the same way.
+//! The model keeps a full copy of every state, so it shares no data structures, and no bugs in
+//! them, with the machine.
 
 mod reference {
     pub(crate) mod commands;
@@ -19,7 +19,7 @@ use store_mvcc::{
     RebuildError, SharedKeyValue,
 };
 
-/// Applies `proposals` to both and compares every answer and every readable state.
+/// Applies `proposals` to both, and compares every outcome and every readable state.
 fn agree(proposals: &[Proposal]) -> Result<Machine, TestCaseError> {
     let mut machine = Machine::new();
     let mut model = Model::new();
@@ -65,7 +65,7 @@ fn rebuilt(image: &Image) -> Result<Image, RebuildError> {
     )
 }
 
-/// The leases, the next to end first, and the keys of each.
+/// The leases, earliest expiry first, with their keys.
 fn leases(image: &Image) -> Vec<(Lease, Vec<Bytes>)> {
     let keys = |lease: &Lease| image.lease_keys(lease.id).cloned().collect();
     image.leases().map(|lease| (*lease, keys(lease))).collect()
@@ -79,12 +79,12 @@ fn by_id<'a>(
 
 proptest! {
     #[test]
-    fn every_answer_and_every_state_is_the_references(proposals in commands::history(40)) {
+    fn outcomes_and_states_match_the_model(proposals in commands::history(40)) {
         agree(&proposals)?;
     }
 
     #[test]
-    fn every_range_in_the_past_is_the_references(
+    fn historical_ranges_match_the_model(
         proposals in commands::history(30),
         ops in prop::collection::vec(commands::range(), 1..20),
     ) {
@@ -99,16 +99,16 @@ proptest! {
     }
 
     #[test]
-    fn an_image_survives_its_rows_and_goes_on_alike(
+    fn a_rebuilt_image_is_equal_and_behaves_the_same(
         before in commands::history(30),
         after in commands::history(15),
     ) {
         let mut machine = agree(&before)?;
         let image = machine.image();
-        let again = rebuilt(&image).expect("the rows are an image's own");
+        let again = rebuilt(&image).expect("an image's own key-values are valid");
         prop_assert_eq!(&again, &image);
         prop_assert!(again.key_values().eq(image.key_values()), "the order of the stream is the same");
-        // The base may come in any order, as from a table sorted by the time of writing.
+        // The base may come in any order, for example in write order from the backend.
         let (kvs, leases) = (by_id(image.key_values()).into_values(), image.leases().copied());
         let sorted = Image::from_key_values(image.meta(), kvs, leases);
         prop_assert_eq!(sorted, Ok(image));
@@ -121,7 +121,7 @@ proptest! {
     }
 
     #[test]
-    fn the_same_log_gives_equal_images_and_old_images_stay(proposals in commands::history(30)) {
+    fn the_same_log_gives_equal_images_and_old_images_are_immutable(proposals in commands::history(30)) {
         let (mut left, mut right) = (Machine::new(), Machine::new());
         let mut kept = Vec::new();
         for proposal in &proposals {
@@ -137,7 +137,7 @@ proptest! {
     }
 
     #[test]
-    fn a_delta_turns_the_older_rows_into_the_later_ones(
+    fn a_delta_transforms_the_older_image_into_the_later_one(
         before in commands::history(25),
         after in commands::history(25),
     ) {
@@ -150,10 +150,10 @@ proptest! {
         let delta = later.delta_since(&older);
         let mut kvs = by_id(older.key_values());
         for id in &delta.removed {
-            prop_assert!(kvs.remove(id).is_some(), "removes a row that was there: {:?}", id);
+            prop_assert!(kvs.remove(id).is_some(), "removes an existing key-value: {:?}", id);
         }
         for kv in &delta.added {
-            prop_assert!(kvs.insert(kv.id(), kv.clone()).is_none(), "adds a new row");
+            prop_assert!(kvs.insert(kv.id(), kv.clone()).is_none(), "adds a new key-value");
         }
         prop_assert_eq!(kvs, by_id(later.key_values()));
         prop_assert_eq!(delta.meta, later.meta());
@@ -161,10 +161,10 @@ proptest! {
         let mut leases: BTreeMap<i64, Lease> = older.leases().map(|it| (it.id, *it)).collect();
         let delta = later.leases_since(&older);
         for id in delta.removed {
-            prop_assert!(leases.remove(&id).is_some(), "ends a lease that was there: {}", id);
+            prop_assert!(leases.remove(&id).is_some(), "removes an existing lease: {}", id);
         }
         for lease in delta.renewed {
-            prop_assert!(leases.insert(lease.id, lease) != Some(lease), "renews what changed");
+            prop_assert!(leases.insert(lease.id, lease) != Some(lease), "renews only changed leases");
         }
         let mut leases: Vec<Lease> = leases.into_values().collect();
         leases.sort();
@@ -172,7 +172,7 @@ proptest! {
     }
 
     #[test]
-    fn an_image_whose_keys_lack_their_lease_is_refused(proposals in commands::history(40)) {
+    fn rejects_a_rebuild_with_a_missing_or_duplicate_lease(proposals in commands::history(40)) {
         let image = agree(&proposals)?.image();
         for gone in image.leases().map(|lease| lease.id) {
             let kept = image.leases().copied().filter(|lease| lease.id != gone);
@@ -186,7 +186,7 @@ proptest! {
     }
 
     #[test]
-    fn compacting_in_steps_is_compacting_at_once(
+    fn compacting_in_steps_equals_compacting_at_once(
         proposals in commands::history(30),
         steps in prop::collection::btree_set(commands::revisions(), 1..6),
     ) {
@@ -198,7 +198,7 @@ proptest! {
         let last = steps.iter().copied().filter(|step| *step <= newest).max();
         let (mut stepwise, mut at_once) = (machine.clone(), machine);
         for step in steps {
-            // Steps that are compacted already, or in the future, are refused and change nothing.
+            // Steps that are already compacted, or in the future, are rejected and change nothing.
             let _ = compact(&mut stepwise, step);
         }
         if let Some(last) = last {
@@ -208,7 +208,7 @@ proptest! {
     }
 
     #[test]
-    fn rows_with_a_hole_are_refused(proposals in commands::history(30), hole in any::<prop::sample::Index>()) {
+    fn rejects_a_rebuild_with_a_missing_key_value(proposals in commands::history(30), hole in any::<prop::sample::Index>()) {
         let image = agree(&proposals)?.image();
         let start = image.compact_revision().max(2);
         let mut kvs: Vec<SharedKeyValue> = image.key_values().cloned().collect();
@@ -226,7 +226,7 @@ proptest! {
         }
         let refused = kvs.into_iter().try_for_each(|kv| builder.push(kv)).is_err()
             || builder.finish().is_err();
-        // A revision's last row of several is missed by nobody but a checksum.
+        // Only a checksum can detect that the last of a revision's several key-values is missing.
         prop_assert!(refused || last_of_several, "alone: {}", alone);
     }
 }

@@ -1,4 +1,4 @@
-//! What etcd documents and its clients rely on, case by case.
+//! Tests of the semantics that etcd documents and its clients rely on.
 
 use bytes::Bytes;
 use model::ConfigRevision;
@@ -14,7 +14,7 @@ fn apply(machine: &mut Machine, command: Command) -> Outcome {
 
 fn put(machine: &mut Machine, key: &'static str, value: &'static str) -> i64 {
     let outcome = apply(machine, Command::Put(PutOp::new(key, value)));
-    outcome.result.expect("a plain put is never refused");
+    outcome.result.expect("a plain put is never rejected");
     outcome.revision
 }
 
@@ -79,7 +79,7 @@ fn an_empty_store_is_at_revision_1_and_the_first_write_makes_2() {
 }
 
 #[test]
-fn versions_count_up_and_begin_anew_after_a_delete() {
+fn versions_increase_and_restart_after_a_delete() {
     let mut machine = Machine::new();
     put(&mut machine, "a", "1");
     put(&mut machine, "a", "2");
@@ -93,7 +93,7 @@ fn versions_count_up_and_begin_anew_after_a_delete() {
 }
 
 #[test]
-fn a_put_tells_what_it_replaced_only_when_asked() {
+fn a_put_returns_the_previous_value_only_on_request() {
     let mut machine = Machine::new();
     put(&mut machine, "a", "1");
     let asked = PutOp {
@@ -103,7 +103,7 @@ fn a_put_tells_what_it_replaced_only_when_asked() {
     let Ok(Response::Put(PutResult { prev: Some(prev) })) =
         apply(&mut machine, Command::Put(asked.clone())).result
     else {
-        panic!("it replaced a row")
+        panic!("expected a previous key-value")
     };
     assert_eq!(&prev.value[..], b"1");
     let other = PutOp {
@@ -135,7 +135,7 @@ fn ignore_value_keeps_the_value_and_needs_the_key() {
 }
 
 #[test]
-fn a_put_with_a_lease_that_does_not_exist_is_refused() {
+fn rejects_a_put_with_an_unknown_lease() {
     let mut machine = Machine::new();
     let leased = PutOp {
         lease: 7,
@@ -157,7 +157,7 @@ fn a_put_with_a_lease_that_does_not_exist_is_refused() {
     );
     assert!(
         machine.image().is_empty(),
-        "a refused transaction changes nothing"
+        "a rejected transaction changes nothing"
     );
 }
 
@@ -187,7 +187,7 @@ fn deleting_nothing_makes_no_revision() {
     assert_eq!(shown(&prev), ["a=1", "b=2"]);
 }
 
-/// A store of four keys, and a range of it as text: its rows, whether there are more, the count.
+/// A store of four keys. The closure returns a range's key-values as text, `more` and `count`.
 fn four_keys() -> impl Fn(RangeOp) -> (String, bool, usize) {
     let mut machine = Machine::new();
     for (key, value) in [("a", "3"), ("b", "1"), ("c", "2"), ("d", "0"), ("a", "9")] {
@@ -201,7 +201,7 @@ fn four_keys() -> impl Fn(RangeOp) -> (String, bool, usize) {
 }
 
 #[test]
-fn a_limit_cuts_rows_but_not_the_count() {
+fn a_limit_truncates_the_results_but_not_the_count() {
     let run = four_keys();
     let limit = |limit| RangeOp { limit, ..all() };
     assert_eq!(run(limit(2)), ("a=9 b=1".into(), true, 4));
@@ -223,7 +223,7 @@ fn a_limit_cuts_rows_but_not_the_count() {
 }
 
 #[test]
-fn a_limit_cuts_after_sorting() {
+fn a_limit_applies_after_sorting() {
     let run = four_keys();
     let two = |target, order| {
         run(RangeOp {
@@ -246,7 +246,7 @@ fn a_limit_cuts_after_sorting() {
 }
 
 #[test]
-fn a_limit_cuts_after_the_revision_filters_but_the_count_ignores_them() {
+fn a_limit_applies_after_the_revision_filters_but_the_count_ignores_them() {
     let run = four_keys();
     let recent = RangeOp {
         min_mod_revision: 4,
@@ -339,7 +339,7 @@ fn every_revision_stays_readable_until_compaction() {
 }
 
 #[test]
-fn the_hash_of_a_revision_stays_whatever_is_written_later() {
+fn the_hash_of_a_revision_is_unaffected_by_later_writes() {
     let mut machine = Machine::new();
     put(&mut machine, "a", "1");
     put(&mut machine, "b", "1");
@@ -401,12 +401,12 @@ fn a_watch_from_the_past_sees_each_revision_once_and_in_order() {
     assert_eq!(
         revisions(&image, 3),
         Ok(vec![3]),
-        "the tombstone is still told"
+        "the tombstone is still delivered"
     );
     let first = &image.changes(3).expect("it is kept").events[1];
     assert!(
         first.kv.is_tombstone() && first.prev.is_none(),
-        "what it deleted is gone"
+        "the previous value is compacted"
     );
 }
 
@@ -469,7 +469,7 @@ fn a_transaction_is_one_revision_and_sees_its_own_writes() {
 }
 
 #[test]
-fn a_transaction_that_reads_a_revision_it_cannot_is_refused_whole() {
+fn a_transaction_that_reads_an_unavailable_revision_is_rejected_entirely() {
     let mut machine = Machine::new();
     put(&mut machine, "a", "1");
     let ahead = TxnOp {
@@ -489,7 +489,7 @@ fn a_transaction_that_reads_a_revision_it_cannot_is_refused_whole() {
     };
     assert!(
         apply(&mut machine, Command::Txn(untaken)).result.is_ok(),
-        "it is not done"
+        "the branch does not run"
     );
     let twice = TxnOp {
         success: vec![Op::Put(PutOp::new("b", "1")), Op::Put(PutOp::new("b", "2"))],
@@ -503,7 +503,7 @@ fn a_transaction_that_reads_a_revision_it_cannot_is_refused_whole() {
 }
 
 #[test]
-fn compares_ask_every_key_and_an_absent_one_is_all_zeros() {
+fn compares_check_every_key_and_treat_a_missing_key_as_zero() {
     use CompareResult::{Equal, Greater, Less, NotEqual};
     let mut machine = Machine::new();
     put(&mut machine, "a1", "x");
@@ -605,7 +605,7 @@ fn config_changes_only_under_the_guard_and_counts_only_real_changes() {
 }
 
 #[test]
-fn rows_do_not_pin_the_buffer_that_a_request_came_in() {
+fn key_values_do_not_pin_the_request_buffer() {
     let frame = Bytes::from(vec![b'x'; 1 << 20]);
     let mut machine = Machine::new();
     let op = PutOp::new(frame.slice(..3), frame.slice(3..6));
@@ -614,7 +614,7 @@ fn rows_do_not_pin_the_buffer_that_a_request_came_in() {
         .expect("a plain put");
     assert!(
         frame.is_unique(),
-        "somebody still holds a slice of the request"
+        "a slice of the request is still referenced"
     );
 }
 

@@ -1,7 +1,7 @@
-//! The applied rows on disk, behind the commit path.
+//! Writes the applied state to the backend, and rebuilds the state from it.
 //!
-//! Owns what is written when, and the rebuilding of a state from what was read. Never holds a
-//! commit up, never runs ahead of the durable log, and is never the only copy.
+//! The backend is off the commit path: it never delays a commit, is never ahead of the durable log,
+//! and is never the only copy.
 
 pub(crate) mod auth;
 pub(crate) mod leases;
@@ -27,28 +27,29 @@ use crate::state_machine::State;
 use crate::types::LogId;
 use crate::wire;
 
-/// Changes gather until nothing new was applied for so long,
+/// Changes are written once nothing has been applied for this long.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
-/// or until their batches have so many bytes,
+/// Changes are written once their batches reach this size.
 const BATCH_BYTES: u64 = 16 << 20;
-/// or for so long at most. Whatever the rows lack, a start reads from the log, which is quick; sled
-/// writes each byte several times, on the disk that acknowledgements wait for.
+/// Changes are written after this long at most. Writing is deferred because startup quickly replays
+/// whatever the backend lacks, while sled writes each byte several times, on the disk that commits
+/// wait for.
 const BATCH_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// Between two looks whether the log holds what is applied.
+/// The interval between checks of whether the applied state is durable in the log.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Keeps the rows close behind the newest state.
+/// The task that keeps the backend close to the applied state.
 pub(crate) struct BackendTask {
     backend: Backend,
     states: watch::Receiver<State>,
     durable: Arc<DurableIndex>,
-    /// What the rows hold, once the queue is written; `None`: not what any state holds.
+    /// The state in the backend, including queued writes, or `None` if it needs a rebuild.
     written: Option<BackendState>,
-    /// Asks to write what there is and to end.
+    /// Signals the task to write the latest state and exit.
     stop: mpsc::Receiver<()>,
 }
 
-/// What the rows hold.
+/// The state that the backend holds.
 #[derive(Clone)]
 pub(crate) struct BackendState {
     pub(crate) state: State,
@@ -72,8 +73,8 @@ impl BackendTask {
         }
     }
 
-    /// Runs until the state machine is gone, or until it is asked to end: then the rows hold the
-    /// newest state that the log holds, too.
+    /// Runs until the state machine is dropped, or until it is asked to stop. In that case it first
+    /// writes the latest state that is durable in the log.
     pub(crate) async fn run(mut self) {
         loop {
             let state = self.states.borrow_and_update().clone();
@@ -91,32 +92,33 @@ impl BackendTask {
             }
         }
         let state = self.states.borrow_and_update().clone();
-        // What is applied is about to be durable, unless the disk failed.
+        // The applied entries are about to become durable, unless the disk has failed.
         let durable =
             tokio::time::timeout(IDLE_INTERVAL, wait_until_durable(&self.durable, &state));
         if durable.await.is_ok() {
             self.catch_up(state).await;
         }
         let backend = self.backend.clone();
-        // Only a runtime that ends cancels it.
+        // The task is only cancelled if the runtime shuts down.
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || backend.flush()).await {
-            tracing::warn!(%error, "the applied rows are behind");
+            tracing::warn!(%error, "failed to flush the backend");
         }
     }
 
-    /// Queues a state that the log holds, unless it is what the rows have.
+    /// Queues `state`, which must be durable in the log, unless the backend already has it.
     async fn catch_up(&mut self, state: State) {
         if !self.is_behind(&state) {
             return;
         }
         let backend = self.backend.clone();
         let from = self.written.take();
-        // Off the runtime: it blocks while too much is pending.
+        // Off the runtime, because it blocks while the backend's queue is full.
         let write = move || lifecycle::run_low_priority(|| write(&backend, from, state));
         let write = tokio::task::spawn_blocking(write);
         match write.await.map_err(JoinError::try_into_panic) {
             Ok(written) => self.written = Some(written),
-            // Its panic is this task's, so that the store tells it; else the runtime ends.
+            // Propagate a panic, so that the store reports it. Otherwise the runtime is shutting
+            // down.
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
             Err(Err(_)) => {}
         }
@@ -131,16 +133,16 @@ impl BackendTask {
     }
 }
 
-/// Waits until the log holds what this state is made of. One that was applied here may be durable on
-/// the others only, as long as this disk is the slowest.
+/// Waits until `state` is durable in the local log. If this disk is the slowest, an applied entry
+/// may so far be durable only on other members.
 async fn wait_until_durable(log: &DurableIndex, state: &State) {
     while log.index() < state.applied_index() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits for news, and then for more while more comes. `written`: the count of bytes up to which all
-/// is written. False when none will come.
+/// Waits for a change, then until the batch window closes. `written` is the byte count of the last
+/// written state. Returns `false` if the state machine is gone.
 async fn wait_for_batch(states: &mut watch::Receiver<State>, written: u64) -> bool {
     if states.changed().await.is_err() {
         return false;
@@ -158,11 +160,11 @@ async fn wait_for_batch(states: &mut watch::Receiver<State>, written: u64) -> bo
     }
 }
 
-/// Changes that gather.
+/// Decides when to stop collecting changes.
 struct BatchWindow {
-    /// The count of bytes up to which all is written.
+    /// The byte count of the last written state.
     written: u64,
-    /// What was applied at the last look, [`IDLE_INTERVAL`] ago.
+    /// The applied position at the previous check, [`IDLE_INTERVAL`] ago.
     last: Option<LogId>,
     deadline: Instant,
 }
@@ -175,7 +177,7 @@ impl BatchWindow {
     }
 }
 
-/// Queues the way from one state to another, or all of the other.
+/// Queues the delta between two states, or a full rebuild if `to` does not derive from `from`.
 fn write(backend: &Backend, from: Option<BackendState>, to: State) -> BackendState {
     let applied = applied_bytes(&to);
     let pages = match from.filter(|from| from.state.generation == to.generation) {
@@ -220,22 +222,22 @@ fn encode(kv: &Arc<KeyValue>) -> (Bytes, Bytes) {
     (key(kv.id()), value.into())
 }
 
-/// Orders as rows were written, which is the order that a rebuild needs.
+/// Keys sort in write order, which a rebuild requires.
 fn key(id: KeyValueId) -> Bytes {
-    // Revisions are positive, so their bytes order as they do.
+    // Revisions are positive, so their big-endian bytes sort numerically.
     [&id.revision.to_be_bytes()[..], &id.sub.to_be_bytes()[..]]
         .concat()
         .into()
 }
 
-/// The state that loaded rows hold; `None` if there are none. The error says what is wrong.
+/// Rebuilds the state from the backend's contents, or returns `None` if it is empty.
 pub(crate) fn decode_state(loaded: BackendContents) -> Result<Option<BackendState>, String> {
     let Some(applied) = loaded.applied else {
         return Ok(None);
     };
-    let text = |error: &dyn std::fmt::Display| format!("the rows are damaged: {error}");
+    let text = |error: &dyn std::fmt::Display| format!("the backend is corrupt: {error}");
     let applied = pb::AppliedState::decode(applied).map_err(|error| text(&error))?;
-    let missing = || text(&"the position is incomplete");
+    let missing = || text(&"the applied position is incomplete");
     let meta = wire::meta_from_pb(applied.raft.ok_or_else(missing)?).map_err(|e| text(&e))?;
     let image = image_meta_from_pb(applied.image.ok_or_else(missing)?).map_err(|e| text(&e))?;
     let mut builder = ImageBuilder::new(image);
@@ -272,7 +274,7 @@ pub(crate) fn decode_state(loaded: BackendContents) -> Result<Option<BackendStat
 mod tests {
     use super::*;
 
-    /// A state after so many entries with so many bytes.
+    /// A state at `index` with `bytes` applied.
     fn state(index: u64, bytes: u64) -> State {
         let leader_id = openraft::vote::RaftLeaderId::new(1, model::NodeId(1));
         State {
@@ -283,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_gather_while_more_comes_but_not_without_end() {
+    fn the_batch_window_closes_when_idle_full_or_expired() {
         let now = Instant::now();
         let window = || BatchWindow {
             written: 100,
@@ -293,10 +295,10 @@ mod tests {
         let mut trickle = window();
         assert!(!trickle.is_over(&state(2, 101), now));
         assert!(!trickle.is_over(&state(3, 102), now));
-        assert!(trickle.is_over(&state(3, 102), now), "nothing new came");
+        assert!(trickle.is_over(&state(3, 102), now), "idle");
         assert!(
             window().is_over(&state(2, 101), now + BATCH_INTERVAL_MAX),
-            "a start would read too much"
+            "startup would have to replay too much"
         );
         assert!(!window().is_over(&state(2, 99 + BATCH_BYTES), now));
         assert!(window().is_over(&state(2, 100 + BATCH_BYTES), now));

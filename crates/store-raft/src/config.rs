@@ -1,6 +1,4 @@
-//! What a store is started with, and what becomes of it in openraft's settings.
-//!
-//! Owns the numbers that are not openraft's defaults, with the reasons.
+//! The store's settings, and the openraft configuration derived from them.
 
 pub(crate) mod timings;
 
@@ -13,29 +11,29 @@ use tls::Dialer;
 
 use crate::config::timings::Timings;
 
-/// Sending and installing a snapshot may take so long; silence in between is found much sooner.
+/// The timeout for sending and installing a snapshot. A stalled transfer is detected much sooner.
 const INSTALL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// A large state is written after so many times the usual number of entries at the latest: a start reads them all.
+/// A large state is snapshotted after at most this multiple of the usual number of entries, because
+/// startup has to replay them all.
 const ENTRIES_FACTOR: u64 = 50;
 
-/// The most entries in one message to a follower. Bytes usually end it earlier.
+/// The maximum number of entries in one append request. The byte limit is usually reached first.
 const MESSAGE_ENTRIES: u64 = 256;
 
-/// When a node writes a snapshot, and how much of the log it keeps behind it.
+/// When a member takes a snapshot, and how much of the log it keeps afterwards.
 ///
-/// A large state waits longer: until the log since the last snapshot is worth writing all of it again.
-///
-/// Once there are two snapshots, the log is also kept from the older one on, whatever its size.
+/// A large state is snapshotted less often, once the log has grown enough to justify rewriting it.
+/// When there are two snapshots, the log after the older one is always kept, whatever its size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotLimits {
-    /// A snapshot is written after so many entries,
+    /// Take a snapshot after this many entries.
     pub every_entries: u64,
-    /// or so many bytes of proposals.
+    /// Take a snapshot after this many bytes of proposals.
     pub every_bytes: u64,
-    /// Entries kept for followers that are a little behind: they need no snapshot.
+    /// How many entries to keep, so that slightly lagging followers do not need a snapshot.
     pub keep_entries: u64,
-    /// No more of them than so many bytes.
+    /// The size limit of those entries, in bytes.
     pub keep_bytes: u64,
 }
 
@@ -50,31 +48,32 @@ impl Default for SnapshotLimits {
     }
 }
 
-/// How often the members compare their states, unless told otherwise: often enough that damage is
-/// found long before it gets into all backups, and seldom enough to cost nothing.
+/// The default interval of the corruption check: short enough to find corruption long before it is
+/// in every backup, and long enough to cost almost nothing.
 pub const CORRUPTION_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
-/// What a store needs to start.
+/// The settings for starting a store.
 #[derive(Debug, Clone)]
 pub struct StoreConfig {
     /// The node's data directory, locked.
     pub data: DataDir,
-    /// How long members wait for each other.
+    /// Heartbeat, election and request timeouts.
     pub timings: Timings,
-    /// When snapshots are written.
+    /// When snapshots are taken.
     pub snapshots: SnapshotLimits,
-    /// How the log is kept.
+    /// The options of the write-ahead log.
     pub wal: WalOptions,
-    /// Which version this node is, to the other members.
+    /// The version that this node reports to other members.
     pub version: Version,
-    /// How the other members are called; `None`: in plain text.
+    /// TLS for connections to other members, or `None` for plaintext.
     pub peer_tls: Option<Dialer>,
-    /// How often the members compare their states while this one leads; `None`: never.
+    /// How often this member starts a corruption check while it is the leader, or `None` to disable
+    /// it.
     pub corruption_check_interval: Option<Duration>,
 }
 
 impl StoreConfig {
-    /// Defaults for everything else.
+    /// The default settings for a data directory.
     pub fn new(data: DataDir) -> Self {
         Self {
             data,
@@ -87,8 +86,8 @@ impl StoreConfig {
         }
     }
 
-    /// Keeps the log in files of so many bytes. As by default, one file's worth of it is kept, and a
-    /// snapshot is written after four, or later if the state is large.
+    /// Sets the log's segment size. As with the defaults, one segment's worth of log is kept, and a
+    /// snapshot is taken after four, or later if the state is large.
     #[must_use]
     pub fn with_segment_bytes(mut self, bytes: u64) -> Self {
         self.wal.segment_bytes = bytes;
@@ -108,20 +107,20 @@ impl StoreConfig {
             election_timeout_max: lease,
             install_snapshot_timeout: millis(INSTALL_SNAPSHOT_TIMEOUT),
             max_payload_entries: MESSAGE_ENTRIES,
-            // `retention` asks for them much earlier, unless the state is large.
+            // A backstop: `retention` triggers snapshots much earlier, unless the state is large.
             snapshot_policy: SnapshotPolicy::LogsSinceLast(
                 self.snapshots.every_entries.saturating_mul(ENTRIES_FACTOR),
             ),
             max_in_snapshot_log_to_keep: self.snapshots.keep_entries,
-            // A node that returns must not raise the term of a mesh that works.
+            // A returning member must not raise the term of a healthy cluster.
             enable_pre_vote: Some(true),
-            // A restarted leader asks for votes like everybody else.
+            // A restarted leader must win an election like any other member.
             enable_leader_restore: Some(false),
-            // A disk may forget what it reported as synced. That member counts as one that failed, but it is
-            // given again what it had.
+            // A disk can lose writes that it reported as synced. That counts as a member failure,
+            // but the leader resends the lost entries.
             allow_log_reversion: Some(true),
-            // A leader that lost its quorum stays quiet now and then, so that those who still
-            // hear each other can elect another. The shortest that openraft allows.
+            // A leader that lost its quorum pauses its heartbeats periodically, so that the members
+            // that can still reach each other elect another. This is openraft's minimum.
             quorum_loss_probe_interval: Some(2 * lease),
             ..Config::default()
         }

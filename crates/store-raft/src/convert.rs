@@ -1,7 +1,7 @@
-//! The store's commands to and from the protobuf that the log, the peers and etcd's clients speak.
+//! Converts commands to and from the protobuf used by the log, peers and etcd clients.
 //!
-//! Owns the mapping in both directions. Never fills in for what it does not know: an operation, a
-//! comparison or a sort order of an unknown kind is an error, at the API as in the log.
+//! An unknown operation, comparison or sort order is an error, both in the API and in the log. It
+//! is never replaced by a default.
 
 use bytes::Bytes;
 use model::{ConfigRevision, Version};
@@ -18,23 +18,26 @@ pub(crate) mod leases;
 
 pub use auth::{permission_from_pb, permission_to_pb};
 
-/// Why a request, or an entry of the log, cannot be taken.
+/// An error from converting a request or a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ConvertError {
-    /// This version does not understand it.
-    #[error("the request has an unknown or missing {0}; send it to a node of a newer version")]
+    /// A field is missing, or has a value that this version does not know.
+    #[error("the request has an unknown or missing {0}; send it to a node with a newer version")]
     Unknown(&'static str),
-    /// It has more than [`TXN_DEPTH_MAX`] levels.
-    #[error("the transaction has more than {TXN_DEPTH_MAX} levels; send what is nested by itself")]
+    /// A transaction is nested deeper than [`TXN_DEPTH_MAX`].
+    #[error(
+        "the transaction has more than {TXN_DEPTH_MAX} levels; send the nested transactions \
+         separately"
+    )]
     TooDeep,
 }
 
-/// How many levels nested transactions may have: deeper ones are refused before anything walks them.
+/// The maximum nesting depth of transactions. Deeper ones are rejected before they are traversed.
 pub const TXN_DEPTH_MAX: usize = 16;
 
 // ---- proposals
 
-/// The bytes that go into the log.
+/// Encodes a proposal for the log.
 pub fn proposal_to_pb(proposal: &Proposal) -> pb::Proposal {
     use pb::proposal::Command as Encoded;
     let command = match &proposal.command {
@@ -62,7 +65,7 @@ pub fn proposal_to_pb(proposal: &Proposal) -> pb::Proposal {
     }
 }
 
-/// Reads a proposal. The buffers of keys and values are shared with the message.
+/// Decodes a proposal. Keys and values share the message's buffers.
 pub fn proposal_from_pb(proposal: pb::Proposal) -> Result<Proposal, ConvertError> {
     use pb::proposal::Command as Encoded;
     let command = match proposal.command.ok_or(ConvertError::Unknown("command"))? {
@@ -89,7 +92,7 @@ pub fn proposal_from_pb(proposal: pb::Proposal) -> Result<Proposal, ConvertError
     })
 }
 
-/// A version.
+/// Encodes a version.
 pub fn version_to_pb(version: Version) -> pb::Version {
     pb::Version {
         major: version.major.into(),
@@ -97,7 +100,7 @@ pub fn version_to_pb(version: Version) -> pb::Version {
     }
 }
 
-/// A version.
+/// Decodes a version.
 pub fn version_from_pb(version: pb::Version) -> Result<Version, ConvertError> {
     let number = |number| u16::try_from(number).map_err(|_| ConvertError::Unknown("version"));
     Ok(Version {
@@ -108,7 +111,7 @@ pub fn version_from_pb(version: pb::Version) -> Result<Version, ConvertError> {
 
 // ---- operations
 
-/// Writes one key.
+/// Encodes a put.
 pub fn put_to_pb(op: &PutOp) -> etcd::PutRequest {
     etcd::PutRequest {
         key: op.key.clone(),
@@ -120,7 +123,7 @@ pub fn put_to_pb(op: &PutOp) -> etcd::PutRequest {
     }
 }
 
-/// Writes one key.
+/// Decodes a put.
 pub fn put_from_pb(request: etcd::PutRequest) -> PutOp {
     PutOp {
         key: request.key,
@@ -132,7 +135,7 @@ pub fn put_from_pb(request: etcd::PutRequest) -> PutOp {
     }
 }
 
-/// Deletes keys.
+/// Encodes a delete.
 pub fn delete_to_pb(op: &DeleteOp) -> etcd::DeleteRangeRequest {
     let (key, range_end) = op.range.to_etcd();
     etcd::DeleteRangeRequest {
@@ -142,7 +145,7 @@ pub fn delete_to_pb(op: &DeleteOp) -> etcd::DeleteRangeRequest {
     }
 }
 
-/// Deletes keys.
+/// Decodes a delete.
 pub fn delete_from_pb(request: etcd::DeleteRangeRequest) -> DeleteOp {
     let range = KeyRange::from_etcd(request.key, request.range_end);
     DeleteOp {
@@ -151,7 +154,7 @@ pub fn delete_from_pb(request: etcd::DeleteRangeRequest) -> DeleteOp {
     }
 }
 
-/// Reads keys.
+/// Encodes a range.
 pub fn range_to_pb(op: &RangeOp) -> etcd::RangeRequest {
     use etcd::range_request::{SortOrder as Order, SortTarget as Target};
     let (key, range_end) = op.range.to_etcd();
@@ -185,7 +188,7 @@ pub fn range_to_pb(op: &RangeOp) -> etcd::RangeRequest {
     }
 }
 
-/// Reads keys. Whether the read is serializable is not part of the operation.
+/// Decodes a range. The `serializable` flag is not part of the operation.
 pub fn range_from_pb(request: etcd::RangeRequest) -> Result<RangeOp, ConvertError> {
     use etcd::range_request::{SortOrder as Order, SortTarget as Target};
     let target = match Target::try_from(request.sort_target)
@@ -221,7 +224,7 @@ pub fn range_from_pb(request: etcd::RangeRequest) -> Result<RangeOp, ConvertErro
 
 // ---- transactions
 
-/// Compares, then does one of two lists of operations.
+/// Encodes a transaction.
 pub fn txn_to_pb(op: &TxnOp) -> etcd::TxnRequest {
     etcd::TxnRequest {
         compare: op.compares.iter().map(compare_to_pb).collect(),
@@ -230,7 +233,7 @@ pub fn txn_to_pb(op: &TxnOp) -> etcd::TxnRequest {
     }
 }
 
-/// Whether no transaction nests deeper than [`TXN_DEPTH_MAX`]: what does would not be read back.
+/// Whether the command is nested at most [`TXN_DEPTH_MAX`] deep. A deeper one could not be decoded.
 pub(crate) fn is_within_depth_limit(command: &Command) -> bool {
     fn fits(txn: &TxnOp, depth: usize) -> bool {
         depth > 0
@@ -245,8 +248,7 @@ pub(crate) fn is_within_depth_limit(command: &Command) -> bool {
     }
 }
 
-/// Compares, then does one of two lists of operations. Refuses what nests deeper than
-/// [`TXN_DEPTH_MAX`].
+/// Decodes a transaction. Rejects nesting deeper than [`TXN_DEPTH_MAX`].
 pub fn txn_from_pb(request: etcd::TxnRequest) -> Result<TxnOp, ConvertError> {
     txn_at_depth(request, TXN_DEPTH_MAX)
 }
@@ -320,7 +322,7 @@ fn compare_to_pb(compare: &Compare) -> etcd::Compare {
     }
 }
 
-/// A target whose value is left out compares with 0 or the empty value, as in etcd.
+/// As in etcd, a missing operand compares as 0 or the empty value.
 fn compare_from_pb(compare: etcd::Compare) -> Result<Compare, ConvertError> {
     use etcd::compare::{CompareResult as Encoded, CompareTarget as Target, TargetUnion};
     let result =
@@ -353,9 +355,9 @@ fn compare_from_pb(compare: etcd::Compare) -> Result<Compare, ConvertError> {
     })
 }
 
-// ---- rows
+// ---- key-values
 
-/// A row as etcd's clients see it.
+/// Encodes a key-value for etcd clients.
 pub fn kv_to_pb(kv: &KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: kv.key.clone(),
@@ -367,11 +369,11 @@ pub fn kv_to_pb(kv: &KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-/// A row of a snapshot or of the row files: etcd's row and its place within its revision.
+/// Decodes a key-value from a snapshot or the backend, which also store its sub-revision.
 pub(crate) fn stored_kv_from_pb(stored: pb::Row) -> Result<SharedKeyValue, ConvertError> {
-    let kv = stored.kv.ok_or(ConvertError::Unknown("row"))?;
+    let kv = stored.kv.ok_or(ConvertError::Unknown("key-value"))?;
     Ok(SharedKeyValue::new(KeyValue {
-        // Copies, so that a small row does not pin the large buffer that it was read from.
+        // Copy, so that a small key-value does not pin the large buffer that it was read from.
         key: Bytes::copy_from_slice(&kv.key),
         value: Bytes::copy_from_slice(&kv.value),
         create_revision: kv.create_revision,

@@ -1,9 +1,9 @@
-//! Whether this member's applied state is the one that the log makes.
+//! The corruption check: detects and repairs a member whose applied state differs from the others'.
 //!
-//! Owns what is known of that, and the mark of it on the disk. The members find it out by comparing
-//! digests of their states as of one entry (`comparison`); a member that differs from a majority
-//! answers nothing from its state until it has another's (`healing`). Never touches log and vote:
-//! what is damaged is what was made of the log, so the member goes on voting and storing entries.
+//! The members compare digests of their state at the same log index ([`rounds`]). A member that
+//! differs from the majority persists a corruption marker and stops serving from its state until it
+//! has received the leader's ([`repair`]). The log and the vote are not affected, so it keeps
+//! voting and storing entries.
 
 #[cfg(test)]
 mod determinism_tests;
@@ -18,31 +18,30 @@ use tokio::sync::watch;
 
 use self::digest::{Digest, Digests};
 
-/// What is known of the soundness of this member's state.
+/// The result of the corruption check for this member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Integrity {
-    /// This member's state differs from the one that a majority has: what was found, and what
-    /// happens now. Nothing is answered from the state while this is said.
+    /// Set while this member's state differs from the majority's: a message with the finding and
+    /// the next step. No request is served from the state while this is set.
     pub corruption: Option<String>,
-    /// Members differ and no majority agrees: what was found, and what to do.
+    /// Set while the members differ and no majority agrees: a message with the finding and the
+    /// remedy.
     pub no_majority: Option<String>,
-    /// The last entry as of which this member's state was what a majority has; 0 for none yet.
+    /// The last log index at which this member's state matched the majority's, or 0 for none yet.
     pub verified_index: u64,
-    /// When that was found, in seconds since 1970; 0 for never since the start.
+    /// When that was verified, in Unix seconds, or 0 for never since the store started.
     pub verified_unix: u64,
-    /// How often this member got another's state in place of its own since the start.
+    /// How many times this member's state has been repaired since the store started.
     pub repairs: u64,
 }
 
-/// What is said while the state is damaged.
-const REMEDY: &str = "this member answers nothing from its state until it has that of the leader, \
-                      which it gets by itself; should that come again, look at this machine's memory";
+const REMEDY: &str = "this member serves no requests from its state until it has fetched the leader's, which it \
+     does automatically; if this happens again, check this machine's memory";
 
-/// What is said of a state that was found damaged before a restart.
 const FOUND_BEFORE_RESTART: &str = "the applied state was found to differ from the other members' before the \
                       restart";
 
-/// Keeps the [`Integrity`] of one store.
+/// Maintains this member's [`Integrity`] and its corruption marker.
 pub(crate) struct IntegrityMonitor {
     integrity: watch::Sender<Integrity>,
     digests: Digests,
@@ -50,7 +49,8 @@ pub(crate) struct IntegrityMonitor {
 }
 
 impl IntegrityMonitor {
-    /// `in_doubt`: the state was found damaged before, and is still the same.
+    /// `marked_corrupt` means that the state failed a check before the restart and was not
+    /// repaired.
     pub(crate) fn new(data: DataDir, digests: Digests, marked_corrupt: bool) -> Self {
         let corruption = marked_corrupt.then(|| format!("{FOUND_BEFORE_RESTART}; {REMEDY}"));
         let integrity = watch::Sender::new(Integrity {
@@ -80,7 +80,7 @@ impl IntegrityMonitor {
         &self.digests
     }
 
-    /// Hears that a majority of the voters has `digest`.
+    /// Handles the result that a majority of the voters has `digest`.
     pub(crate) async fn on_majority(&self, digest: Digest) {
         let Some(local) = self.digests.at(digest.index) else {
             return;
@@ -97,7 +97,7 @@ impl IntegrityMonitor {
         }
     }
 
-    /// Hears that members differ and nobody can tell who is right.
+    /// Handles the result that the members differ and there is no majority.
     pub(crate) fn on_no_majority(&self, text: String) {
         tracing::error!(fault = text, "the members' states differ");
         self.integrity
@@ -106,8 +106,8 @@ impl IntegrityMonitor {
 
     async fn mark_corrupt(&self, local: &Digest, majority: &Digest) {
         let text = format!(
-            "the applied state differs from the one that a majority has as of log entry {} (digest \
-             {local}, theirs {majority}); {REMEDY}",
+            "the applied state differs from the majority's at log entry {} (local digest \
+             {local}, majority {majority}); {REMEDY}",
             majority.index
         );
         let is_new = self.integrity.send_if_modified(|integrity| {
@@ -121,17 +121,18 @@ impl IntegrityMonitor {
         }
         tracing::error!(
             fault = text,
-            "this member is damaged and takes itself out until it is healed"
+            "this member's state is corrupt; it stops serving requests until it is repaired"
         );
         if let Err(error) = self.save_marker(CorruptionMarker::State).await {
-            // It is out all the same; only a restart would forget it, until the next comparison.
-            tracing::error!(%error, "the damage cannot be noted on the disk");
+            // The member has still stopped serving. Only a restart would forget that, until the
+            // next check.
+            tracing::error!(%error, "failed to save the corruption marker");
         }
     }
 
-    /// This member has another's state now, and a snapshot of it.
+    /// Records that this member now has the leader's state, and a snapshot of it.
     pub(crate) async fn mark_repaired(&self) -> std::io::Result<()> {
-        // The rows on the disk follow a moment later.
+        // The backend is rebuilt shortly after, so it is still marked.
         self.save_marker(CorruptionMarker::Backend).await?;
         self.integrity.send_modify(|integrity| {
             integrity.corruption = None;
@@ -155,7 +156,7 @@ mod tests {
     use crate::state_machine::State;
 
     #[tokio::test]
-    async fn what_is_found_is_on_the_disk_until_it_is_healed() {
+    async fn the_marker_follows_detection_and_repair() {
         let dir = tempfile::tempdir().unwrap();
         let data = DataDir::open(dir.path()).unwrap();
         let state = State::empty();

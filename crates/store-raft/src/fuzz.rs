@@ -1,6 +1,6 @@
-//! What must hold for whatever another member sends and whatever is stored: targets of `fuzz/`.
+//! Fuzz targets for peer messages and stored data, run by `fuzz/`. Not part of release builds.
 //!
-//! Owns these claims; a claim that does not hold panics. Not part of the product.
+//! A target panics when one of its invariants is violated.
 
 use std::fmt::Debug;
 use std::io;
@@ -16,7 +16,7 @@ use crate::{backend, convert, wire};
 
 type Feed = fn(&[u8]);
 
-/// By name.
+/// The fuzz targets, by name.
 pub const TARGETS: &[(&str, Feed)] = &[
     ("raft_calls", call),
     ("log_batch", batch),
@@ -25,8 +25,8 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("stored_image", stored_image),
 ];
 
-/// A message that is understood says the same when it is written again. `read` and `write` are the two
-/// directions of ours.
+/// Checks that a message accepted by `read` is stable when it is passed through `write` and `read`
+/// again.
 fn round_trip<M: Message + Default + Clone + PartialEq + Debug, T, E: Debug>(
     bytes: &[u8],
     read: impl Fn(M) -> Result<T, E>,
@@ -39,11 +39,11 @@ fn round_trip<M: Message + Default + Clone + PartialEq + Debug, T, E: Debug>(
         return;
     };
     let written = write(decoded);
-    let same = write(read(written.clone()).expect("it was written so"));
+    let same = write(read(written.clone()).expect("an encoded message decodes"));
     assert_eq!(written, same);
 }
 
-/// What members say to each other; the first byte says which message it is.
+/// Peer messages. The first byte selects the message type.
 fn call(bytes: &[u8]) {
     let Some((&kind, bytes)) = bytes.split_first() else {
         return;
@@ -86,7 +86,8 @@ fn call(bytes: &[u8]) {
     }
 }
 
-/// An entry of the log can be applied, whatever was proposed, and its state survives a snapshot.
+/// Any log entry that decodes can be applied, and the resulting state round-trips through a
+/// snapshot.
 fn batch(bytes: &[u8]) {
     let Ok(batch) = pb::Batch::decode(bytes) else {
         return;
@@ -97,7 +98,7 @@ fn batch(bytes: &[u8]) {
             return;
         };
         let written = convert::proposal_to_pb(&proposal);
-        let same = convert::proposal_from_pb(written.clone()).expect("it was written so");
+        let same = convert::proposal_from_pb(written.clone()).expect("an encoded proposal decodes");
         assert_eq!(written, convert::proposal_to_pb(&same));
         machine.apply(&proposal);
     }
@@ -106,11 +107,11 @@ fn batch(bytes: &[u8]) {
 
 fn assert_round_trips(image: &Image) {
     let mut written = Vec::new();
-    write_records(image, &mut written).expect("into memory");
-    let image = read_records(blocks(&written)).expect("it was written so");
+    write_records(image, &mut written).expect("writing to a Vec cannot fail");
+    let image = read_records(blocks(&written)).expect("an encoded image decodes");
     let mut again = Vec::new();
-    write_records(&image, &mut again).expect("into memory");
-    assert!(written == again, "the state came back as another one");
+    write_records(&image, &mut again).expect("writing to a Vec cannot fail");
+    assert!(written == again, "the state changed in a round trip");
 }
 
 fn blocks(bytes: &[u8]) -> impl Iterator<Item = io::Result<Bytes>> {
@@ -119,8 +120,8 @@ fn blocks(bytes: &[u8]) -> impl Iterator<Item = io::Result<Bytes>> {
         .map(|chunk| Ok(Bytes::copy_from_slice(chunk)))
 }
 
-/// What etcd's clients ask for; the first byte says which request it is. What else they may change, leases and users
-/// among it, is in the entries of `log_batch`.
+/// etcd client requests. The first byte selects the request type. Lease and auth changes are
+/// covered by `log_batch`.
 fn request(bytes: &[u8]) {
     let Some((&kind, bytes)) = bytes.split_first() else {
         return;
@@ -146,7 +147,8 @@ fn request(bytes: &[u8]) {
     }
 }
 
-/// The rows on the disk, as pieces behind their lengths: the position, then keys and values in turn.
+/// The backend's contents, as length-prefixed chunks: the applied position, then keys and values
+/// alternately.
 fn stored_backend(bytes: &[u8]) {
     let mut script = bytes;
     let mut chunk = || -> Option<Bytes> {
@@ -178,6 +180,6 @@ fn stored_image(bytes: &[u8]) {
 mod replay;
 
 #[test]
-fn what_was_found_stays_mended() {
+fn replays_the_regression_corpus() {
     replay::replay(TARGETS);
 }

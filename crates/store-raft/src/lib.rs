@@ -1,7 +1,8 @@
-//! The replicated store of one node: Raft over the write-ahead log, images on top.
+//! One member of the replicated store: Raft over the write-ahead log, with the MVCC state machine
+//! on top. [`Store`] is the entry point.
 //!
-//! Owns everything that names openraft, whose types appear in no public signature. Serves no port
-//! and knows no gossip: the node hands its peer service to a server and its members in.
+//! This is the only crate that uses openraft, whose types appear in no public signature. It serves
+//! no port and knows nothing of gossip: the node mounts the peer service and supplies the members.
 
 mod backend;
 mod backup;
@@ -46,5 +47,4 @@ pub use store::{StartError, Store};
 pub use store_disk::Histogram;
 pub use transport::PeerStats;
 
-/// openraft, with our types.
 pub(crate) type Raft = openraft::Raft<types::Types, state_machine::StateMachine>;

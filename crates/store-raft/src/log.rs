@@ -1,7 +1,7 @@
-//! openraft's log on the node's write-ahead log.
+//! The Raft log: openraft's log storage, implemented on the write-ahead log.
 //!
-//! Owns the encoding of entries and the knowledge of how far they are durable. Never does I/O of
-//! its own: order, group commit and recovery are the write-ahead log's.
+//! This module encodes entries and tracks the durable index. Ordering, group commit and recovery
+//! are handled by [`Wal`].
 
 use std::fmt::Debug;
 use std::io;
@@ -22,13 +22,13 @@ use crate::snapshot;
 use crate::types::{Entry, LogId, Types, VoteId};
 use crate::wire;
 
-/// Bytes of entries that one message to a follower carries; a single larger entry goes alone.
+/// The size limit of the entries in one append request. A single larger entry is sent alone.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
-/// Bytes of entries that are read ahead for apply.
+/// How many bytes of entries are read ahead for apply.
 const APPLY_BYTES: usize = 4 * 1024 * 1024;
 
-/// The log of one node. Clones share it.
+/// A cloneable handle to this member's log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     wal: Wal,
@@ -38,17 +38,17 @@ pub(crate) struct LogStore {
     vote_time: Arc<Mutex<Duration>>,
 }
 
-/// Up to which index this node's own copy of the state survives a crash.
+/// The highest index up to which this member's own copy survives a crash.
 ///
-/// A leader applies what a quorum has, perhaps before its own disk has it. What is written about
-/// the applied state must not run ahead of the log, so it asks here first.
+/// A leader applies an entry once a quorum has it, possibly before its own disk does. Persisted
+/// applied state must never be ahead of the log, so its writers check this index first.
 #[derive(Debug, Default)]
 pub(crate) struct DurableIndex(Mutex<DurableState>);
 
 #[derive(Debug, Default)]
 struct DurableState {
     index: u64,
-    /// Counts truncations: an append from before one says nothing about what came after it.
+    /// Counts truncations, so that an append from before a truncation is ignored when it completes.
     epoch: u64,
 }
 
@@ -62,7 +62,7 @@ impl DurableIndex {
         self.lock().index
     }
 
-    /// The state up to `index` is durable in another way: in a snapshot.
+    /// Records that the state up to `index` is durable in a snapshot.
     pub(crate) fn raise(&self, index: u64) {
         let mut state = self.lock();
         state.index = state.index.max(index);
@@ -110,8 +110,8 @@ impl LogStore {
         self.durable.clone()
     }
 
-    /// Notes durably that a snapshot of entry `last`, which another member sent, is about to count:
-    /// the log may end before it then. Everything that was asked of the log before is durable, too.
+    /// Durably records that a received snapshot at `last` is about to be installed, so that
+    /// recovery accepts a log that ends before it. Also acts as a barrier.
     pub(crate) async fn announce_snapshot(&self, last: Option<LogId>) -> io::Result<()> {
         let Some(last) = last else {
             return self.barrier().await;
@@ -120,7 +120,7 @@ impl LogStore {
         completed(|done| self.wal.save_committed_now(last, done)).await
     }
 
-    /// Waits until everything that was asked of the log before is durable.
+    /// Waits until all earlier log operations are durable.
     pub(crate) async fn barrier(&self) -> io::Result<()> {
         completed(|done| self.wal.append(Vec::new(), done)).await
     }
@@ -129,17 +129,20 @@ impl LogStore {
         self.wal.counters()
     }
 
-    /// How much of the log may go when openraft lets go of it up to `upto`: nothing that follows the
-    /// older of the two snapshots, which would be of no use without it when the newest is damaged.
-    /// While there is but one, all of it stays: the rows may be behind. `None` if nothing may go.
+    /// Limits a purge that openraft requests up to `upto`, or returns `None` if nothing may be
+    /// purged.
+    ///
+    /// Entries after the older of the two snapshots are kept, because it is the fallback if the
+    /// newest is corrupt. While there is only one snapshot, all entries are kept, because the
+    /// backend may lag.
     fn purgeable(&self, upto: LogId) -> io::Result<Option<LogId>> {
         let state = self.wal.state();
-        // A snapshot from the leader goes beyond the log, which begins anew after it.
+        // A snapshot from the leader is ahead of the log, which restarts after it.
         if state.last.is_none_or(|last| last < upto.index) {
             return Ok(Some(upto));
         }
         let Some(older) = self.snapshots.older() else {
-            // What no snapshot holds only openraft's test suite lets go of.
+            // Only openraft's test suite purges entries that no snapshot covers.
             let newest = self.snapshots.newest();
             let is_covered = newest.is_some_and(|only| upto.index <= only.index());
             return Ok((!is_covered).then_some(upto));
@@ -156,27 +159,26 @@ impl LogStore {
         Ok(snapshot::meta(&older)?.last_log_id)
     }
 
-    /// Why it takes no more writes, if it failed.
+    /// The error that stopped the log, if any.
     pub(crate) fn failure(&self) -> Option<io::Error> {
         self.wal.failure()
     }
 
-    /// The last entry that is not held any more; 0 for none.
+    /// The last purged index, or 0 for none.
     pub(crate) fn purged(&self) -> u64 {
         self.wal.state().purged.map_or(0, |purged| purged.index)
     }
 
-    /// The index of the last entry held.
+    /// The index of the last entry.
     pub(crate) fn last_index(&self) -> Option<u64> {
         self.wal.state().last
     }
 
-    /// The entries of a range.
     pub(crate) fn entries(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         self.read(range, usize::MAX)
     }
 
-    /// The first entries of a range: as many as should be in memory at once.
+    /// The first entries of `range`, up to [`APPLY_BYTES`].
     pub(crate) fn read_batch(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         self.read(range, APPLY_BYTES)
     }
@@ -190,14 +192,15 @@ impl LogStore {
     }
 }
 
-/// The last entry that a log holds or held.
+/// The last index in the log, or the last purged index if it is empty.
 pub(crate) fn last_index(state: &WalState) -> u64 {
     let purged = state.purged.as_ref().map(|purged| purged.index);
     state.last.or(purged).unwrap_or(0)
 }
 
-/// Where a log ends, if that is before entry `applied`, which it must have held: rows and own snapshots
-/// are written only of what is durable in it, and the snapshots of others are announced in it.
+/// Returns the log's last index if the log has lost entries up to `applied`. It must have had them:
+/// the backend and local snapshots only cover durable entries, and received snapshots are announced
+/// in the log.
 pub(crate) fn truncated_at(wal: &Wal, applied: u64) -> io::Result<Option<u64>> {
     let state = wal.state();
     let end = last_index(&state);
@@ -206,7 +209,7 @@ pub(crate) fn truncated_at(wal: &Wal, applied: u64) -> io::Result<Option<u64>> {
     Ok((explained < applied).then_some(end))
 }
 
-/// Has an empty log go on after entry `last`, which a snapshot holds. Blocks.
+/// Makes an empty log continue after `last`, which a snapshot covers. Blocks.
 pub(crate) fn start_after(wal: &Wal, last: &LogId) -> io::Result<()> {
     let (sender, done) = mpsc::channel();
     let notify = move |result| {
@@ -239,11 +242,11 @@ async fn completed(start: impl FnOnce(store_disk::Done)) -> io::Result<()> {
     }));
     receiver
         .await
-        .map_err(|_| io::Error::other("the log's writer is gone"))?
+        .map_err(|_| io::Error::other("the log writer has stopped"))?
 }
 
-/// A callback for what openraft need not wait for: the log refuses everything after a failure, so
-/// the failure is not lost.
+/// A callback for operations that openraft does not wait for. The error is not lost, because the
+/// log fails every later operation.
 fn log_on_error(action: &'static str) -> store_disk::Done {
     Box::new(move |result| {
         if let Err(error) = result {
@@ -278,7 +281,8 @@ impl RaftLogReader<Types> for LogStore {
         self.read(start..end, MESSAGE_BYTES)
     }
 
-    /// Reads in pieces: a node that catches up applies far more than should be in memory at once.
+    /// Reads in batches, because a member that is catching up applies more than should be in memory
+    /// at once.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -368,7 +372,8 @@ impl RaftLogStorage<Types> for LogStore {
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let state = self.wal.state();
         let committed = state.committed.clone().map(decode_log_id).transpose()?;
-        // Beyond the log: a snapshot was announced. What of the log is committed is not known then.
+        // A position beyond the log is a snapshot announcement, and the commit index is then
+        // unknown.
         Ok(committed.filter(|committed| committed.index <= last_index(&state)))
     }
 

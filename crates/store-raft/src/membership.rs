@@ -1,8 +1,8 @@
-//! Changes of who is a member and who leads.
+//! Membership changes and leadership transfer.
 //!
-//! Owns the requests and their errors. Every change goes through the log (joint consensus, Raft
-//! dissertation 4.3), so it commits only with quorums of both the old voters and the new. Never
-//! decides when a change is wise: that is the caller.
+//! Every change goes through the log with joint consensus (Raft dissertation, 4.3), so it commits
+//! only with a quorum of both the old and the new voters. The caller decides whether a change is
+//! safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,40 +19,41 @@ use crate::Store;
 use crate::status::{Leader, Member};
 use crate::types::{MemberInfo, Types};
 
-/// Between two looks at whether another change of members has ended.
+/// The interval between attempts while another membership change is in progress.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why membership or leadership did not change.
+/// An error from a membership change or a leadership transfer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// Another node leads, or none. Nothing changed: ask the leader.
-    #[error("this node does not lead; ask the leader")]
+    /// This node is not the leader. Nothing changed.
+    #[error("this node is not the leader; send the request to the leader")]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<Leader>,
     },
-    /// The mesh exists already: this node is in it, or belongs to another. Nothing changed.
+    /// This node already belongs to a store cluster. Nothing changed.
     #[error("{0}")]
     AlreadyFormed(String),
-    /// The change makes no sense as asked, or another is under way. Nothing changed.
+    /// The change is invalid, or another is in progress. Nothing changed.
     #[error("{0}")]
     Rejected(String),
-    /// No quorum answered in time. The change may still happen.
-    #[error("{0} did not finish in time; see which members are down, then look at the members")]
+    /// No quorum responded in time. The change may still take effect.
+    #[error("{0} timed out; check which members are down, then check the member list")]
     TimedOut(&'static str),
     /// The store has stopped.
-    #[error("the store has stopped; ask another node")]
+    #[error("the store has stopped; try another node")]
     Stopped,
 }
 
 impl Store {
-    /// Forms a mesh of `members`, this node among them, as voters.
+    /// Bootstraps a store cluster with `members` as voters, which must include this node.
     ///
-    /// Every one of the members may do this, with the same members and the same mesh id: they end
-    /// in the same mesh. The mesh id is saved before.
+    /// Every member may call this with the same members and mesh id, and they form one cluster. The
+    /// mesh id is saved first.
     ///
     /// # Errors
-    /// [`MembershipError::AlreadyFormed`] if this node has a log or a mesh already.
+    /// [`MembershipError::AlreadyFormed`] if this node already has a log or belongs to another
+    /// mesh.
     pub async fn initialize(
         &self,
         members: Vec<Member>,
@@ -76,9 +77,9 @@ impl Store {
         }
     }
 
-    /// Adds a member that follows without a vote. Returns when the change is committed; the learner
-    /// may still be catching up (see [`RaftStatus::matched`](crate::RaftStatus::matched)). What is
-    /// recorded of one that is a member already stays.
+    /// Adds a learner, and returns when the change is committed. The learner may still be catching
+    /// up (see [`RaftStatus::matched`](crate::RaftStatus::matched)). An existing member's record is
+    /// kept.
     ///
     /// # Errors
     /// [`MembershipError`].
@@ -89,11 +90,12 @@ impl Store {
             .await
     }
 
-    /// Changes the name and the addresses that are recorded of a member, voting or not. No vote
-    /// moves by that, so it is one entry of the log.
+    /// Updates a member's name and addresses. The voters do not change, so this takes one log
+    /// entry.
     ///
     /// # Errors
-    /// [`MembershipError`]; refused if it is no member, lest one that is removed meanwhile came back.
+    /// [`MembershipError`]. Rejected for a non-member, so that a concurrently removed member is not
+    /// added back.
     pub async fn update_member(&self, member: Member) -> Result<(), MembershipError> {
         let mesh_id = self.require_mesh_id()?;
         let (id, info) = (member.id, info(member, mesh_id));
@@ -102,15 +104,15 @@ impl Store {
             let metrics = self.raft().metrics().borrow_watched().clone();
             let membership = metrics.membership_config;
             if membership.get_node(&id).is_none() {
-                return Err(MembershipError::Rejected(format!("{id} is no member")));
+                return Err(MembershipError::Rejected(format!("{id} is not a member")));
             }
-            // openraft would add a node that is not there any more.
+            // Without this, openraft would add back a node that was removed concurrently.
             let unchanged = Precondition::LastMembershipLogId {
                 last_membership_log_id: *membership.log_id(),
             };
             let nodes = ChangeMembers::SetNodes(BTreeMap::from([(id, info.clone())]));
             let attempt = self.raft().change_membership_if(nodes, false, [unchanged]);
-            let timed_out = |_| MembershipError::TimedOut("the change of a member");
+            let timed_out = |_| MembershipError::TimedOut("the member update");
             let error = match tokio::time::timeout_at(deadline, attempt)
                 .await
                 .map_err(timed_out)?
@@ -132,26 +134,26 @@ impl Store {
             .ok_or(MembershipError::NotLeader { leader: None })
     }
 
-    /// Gives a learner a vote. Wait until it has caught up, or commits wait for it.
+    /// Promotes a learner to a voter. Call this once it has caught up, or commits will wait for it.
     ///
     /// # Errors
-    /// [`MembershipError`]; refused if it is no member.
+    /// [`MembershipError`]. Rejected for a non-member.
     pub async fn promote(&self, id: NodeId) -> Result<(), MembershipError> {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])))
             .await
     }
 
-    /// Gives `new`, a learner, the vote of `old`, which is a member no longer: one change, so the
-    /// number of votes never differs. Whatever else was changed before stays so.
+    /// Removes the voter `old` and promotes the learner `new` in one change, so the number of
+    /// voters stays the same. Earlier changes are preserved.
     ///
     /// # Errors
-    /// [`MembershipError`]; refused if `new` is no member or `old` no voter.
+    /// [`MembershipError`]. Rejected if `new` is not a member or `old` is not a voter.
     pub async fn replace_voter(&self, old: NodeId, new: NodeId) -> Result<(), MembershipError> {
         if !self.status().voters.iter().any(|voter| voter.id == old) {
-            return Err(MembershipError::Rejected(format!("{old} does not vote")));
+            return Err(MembershipError::Rejected(format!("{old} is not a voter")));
         }
-        // What goes and what comes, and not who votes in the end: that set would be made from what
-        // this node knew before, and undo what was changed meanwhile.
+        // Send a delta, not the final voter set, which would be based on possibly stale state and
+        // could undo a concurrent change.
         self.change(ChangeMembers::Batch(vec![
             ChangeMembers::RemoveVoters(BTreeSet::from([old])),
             ChangeMembers::AddVoterIds(BTreeSet::from([new])),
@@ -159,23 +161,23 @@ impl Store {
         .await
     }
 
-    /// Takes the second step of a change of members whose first was its last: the leader died in
-    /// between, or the caller gave up. Changes nothing otherwise than [`RaftStatus::joint`].
+    /// Leaves a joint configuration whose second step never happened, because the leader died or
+    /// the caller gave up. Does nothing unless [`RaftStatus::joint`] is set.
     ///
     /// # Errors
     /// [`MembershipError`].
     ///
     /// [`RaftStatus::joint`]: crate::RaftStatus::joint
     pub async fn finish_change(&self) -> Result<(), MembershipError> {
-        // openraft's own second step.
+        // An empty change is what openraft itself uses as the second step.
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new()))
             .await
     }
 
-    /// Removes a member, voting or not. A leader that removes itself hands over first.
+    /// Removes a voter or a learner. A leader that removes itself transfers leadership first.
     ///
     /// # Errors
-    /// [`MembershipError`]; the last voter cannot be removed.
+    /// [`MembershipError`]. The last voter cannot be removed.
     pub async fn remove(&self, id: NodeId) -> Result<(), MembershipError> {
         let votes = self.status().voters.iter().any(|voter| voter.id == id);
         let ids = BTreeSet::from([id]);
@@ -187,11 +189,11 @@ impl Store {
         self.change(change).await
     }
 
-    /// Hands leadership to the node `asked` for, or to the voter whose log is longest. Returns when
-    /// another leads, or at once if this node leads and was asked for.
+    /// Transfers leadership to `target`, or to the voter with the longest log. Returns when this
+    /// node is no longer the leader, or immediately if it is the target.
     ///
     /// # Errors
-    /// [`MembershipError`]; refused if nobody else votes.
+    /// [`MembershipError`]. Rejected if there is no other voter.
     pub async fn transfer_leadership(&self, target: Option<NodeId>) -> Result<(), MembershipError> {
         let status = self.status();
         let votes = |id: &NodeId| status.voters.iter().any(|voter| voter.id == *id);
@@ -199,7 +201,7 @@ impl Store {
             .matched
             .iter()
             .filter(|(id, _)| votes(id))
-            // One that is dead may have all there is.
+            // Prefer responsive voters: a dead one may have a complete log.
             .max_by_key(|(id, at)| (status.responsive.contains(id), *at));
         let to = target
             .or_else(|| best.map(|(id, _)| *id))
@@ -213,7 +215,9 @@ impl Store {
             return Ok(());
         }
         let to = to.ok_or_else(|| {
-            MembershipError::Rejected("there is no such other voter to hand over to".to_owned())
+            MembershipError::Rejected(
+                "there is no such other voter to transfer leadership to".to_owned(),
+            )
         })?;
         let triggered = self.raft().trigger().transfer_leader(to).await;
         triggered.map_err(|_| MembershipError::Stopped)?;
@@ -222,11 +226,11 @@ impl Store {
         match tokio::time::timeout(self.request_timeout(), moved).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(MembershipError::Stopped),
-            Err(_) => Err(MembershipError::TimedOut("the hand-over")),
+            Err(_) => Err(MembershipError::TimedOut("the leadership transfer")),
         }
     }
 
-    /// Changes the members. While another change is under way, waits for its end.
+    /// Applies a membership change, first waiting for any other change to finish.
     async fn change(
         &self,
         change: ChangeMembers<NodeId, MemberInfo>,
@@ -239,20 +243,22 @@ impl Store {
         loop {
             let before = newest();
             let attempt = self.raft().change_membership(change.clone(), false);
-            let timed_out = |_| MembershipError::TimedOut("the change of members");
+            let timed_out = |_| MembershipError::TimedOut("the membership change");
             let error = match tokio::time::timeout_at(deadline, attempt)
                 .await
                 .map_err(timed_out)?
             {
                 Ok(_) => return Ok(()),
-                // The only condition is openraft's, for the second step: that nothing came after
-                // the first. What came begins from the first's target, so this change is in force.
+                // The only precondition is openraft's own for the second step: that no change
+                // followed the first. A later change builds on the first step's target, so this one
+                // took effect.
                 Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => return Ok(()),
-                // Leadership may have been lost between the two steps, and whoever leads now does the second.
+                // Leadership may have been lost between the two steps. The new leader then does the
+                // second.
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))
                     if newest() != before =>
                 {
-                    return Err(MembershipError::TimedOut("the change of members"));
+                    return Err(MembershipError::TimedOut("the membership change"));
                 }
                 Err(RaftError::APIError(error)) => error,
                 Err(RaftError::Fatal(_)) => return Err(MembershipError::Stopped),
@@ -265,7 +271,7 @@ impl Store {
     }
 }
 
-/// Whether another change of members has to end first.
+/// Whether another membership change must finish first.
 fn is_in_progress(error: &ClientWriteError<Types>) -> bool {
     matches!(
         error,
@@ -279,7 +285,7 @@ fn membership_error(error: ClientWriteError<Types>) -> MembershipError {
             leader: leader(forward),
         },
         ClientWriteError::LogEntryDiscarded(_) => {
-            MembershipError::TimedOut("the change of members")
+            MembershipError::TimedOut("the membership change")
         }
         ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_) => {
             MembershipError::Rejected(error.to_string())

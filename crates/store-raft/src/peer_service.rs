@@ -1,7 +1,7 @@
-//! The peer port's Raft service: calls from other members, handed to openraft.
+//! The Raft service on the peer port: incoming calls from other members.
 //!
-//! Owns the checks that come first (mesh, target, the follower's lease) and the reception of snapshots.
-//! Never accepts anything for openraft.
+//! It checks the mesh id, the target id and the follower's lease, receives snapshots, and passes
+//! the calls to openraft or the corruption check.
 
 use std::sync::{Arc, OnceLock};
 
@@ -30,7 +30,8 @@ use crate::transport::{Links, RAFT_MESSAGE_MAX};
 use crate::types::{Types, VoteId};
 use crate::wire;
 
-/// Serves the other members' Raft calls; made by [`Store::peer_service`](crate::Store).
+/// Serves other members' Raft calls. Created by
+/// [`Store::peer_service`](crate::Store::peer_service).
 #[derive(Clone)]
 pub struct PeerService {
     raft: Raft,
@@ -38,9 +39,9 @@ pub struct PeerService {
     liveness: Arc<LeaderLiveness>,
     snapshots: SnapshotStore,
     monitor: Arc<IntegrityMonitor>,
-    /// Requested when streams shall end.
+    /// Requested when the append streams must end.
     close_streams: Shutdown,
-    /// One snapshot comes in at a time; a second sender is told to come back.
+    /// Only one snapshot is received at a time. A second sender must retry.
     receiving: Arc<Semaphore>,
 }
 
@@ -76,8 +77,8 @@ impl PeerService {
         Ok(request.into_inner())
     }
 
-    /// openraft, while it runs. Once it has stopped it would log an error for every call, and others go
-    /// on calling.
+    /// Returns openraft while it is running. After it stops, it would log an error for every call,
+    /// and the other members keep calling.
     fn running(&self) -> Result<&Raft, Status> {
         match &self.raft.metrics().borrow_watched().running_state {
             Ok(()) => Ok(&self.raft),
@@ -112,7 +113,7 @@ impl PeerService {
 }
 
 fn raft_error_status<E: std::error::Error>(error: RaftError<Types, E>) -> Status {
-    Status::unavailable(format!("skein: raft does not answer: {error}"))
+    Status::unavailable(format!("skein: raft failed to handle the request: {error}"))
 }
 
 fn fatal_status(fatal: &Fatal<Types>) -> Status {
@@ -235,7 +236,7 @@ impl RaftCalls for PeerService {
         request: Request<pb::DigestStateRequest>,
     ) -> Result<Response<pb::DigestStateReply>, Status> {
         let index = self.checked(request)?.index;
-        // Whoever asks knows how long that may take.
+        // The caller sets the timeout.
         let digest = self.monitor.digests().wait_for(index).await;
         let digest = digest.ok_or_else(|| Status::out_of_range(PAST_CHECKPOINT))?;
         let digest = Some(wire::digest_to_pb(&digest));
@@ -274,10 +275,10 @@ impl RaftCalls for PeerService {
 }
 
 fn corrupt_status() -> Status {
-    Status::unavailable("skein: this member's own state is damaged; ask another")
+    Status::unavailable("skein: this member's state is corrupt; try another member")
 }
 
-/// Takes from a leader's call what is not Raft's business.
+/// Records the leader's liveness and commit index from an append request.
 fn record_contact(liveness: &LeaderLiveness, request: &AppendEntriesRequest<Types>) {
     liveness.record_contact(request.vote.leader_id);
     if let Some(committed) = request.leader_commit {
@@ -295,11 +296,11 @@ fn read_append(
     wire::append_from_pb(message)
 }
 
-/// The leader at the other end of a stream of appends.
+/// An incoming append stream.
 struct AppendStream {
     liveness: Arc<LeaderLiveness>,
     links: Arc<Links>,
-    /// Known from its first request on.
+    /// The leader's id, known after its first request.
     id: OnceLock<NodeId>,
 }
 
@@ -311,8 +312,8 @@ impl Drop for AppendStream {
     }
 }
 
-/// The requests of one stream, up to its end, the first that makes no sense, or the end of this
-/// node. A stream that ends otherwise than by somebody's will is a sign that the sender died.
+/// The requests on a stream, until it ends, a request is malformed, or this node shuts down. A
+/// stream that fails suggests that the sender died.
 fn incoming(
     requests: Streaming<pb::AppendEntriesRequest>,
     caller: Arc<AppendStream>,
@@ -324,7 +325,9 @@ fn incoming(
         match requests.next().await.transpose() {
             Ok(Some(request)) => {
                 let request = read_append(&caller.links, request)
-                    .inspect_err(|error| tracing::error!(%error, "cannot read an append"))
+                    .inspect_err(
+                        |error| tracing::error!(%error, "failed to decode an append request"),
+                    )
                     .ok()?;
                 caller.id.get_or_init(|| request.vote.leader_id.node_id);
                 record_contact(&caller.liveness, &request);
@@ -332,7 +335,7 @@ fn incoming(
             }
             Ok(None) => None,
             Err(status) => {
-                tracing::debug!(%status, "a leader's stream broke");
+                tracing::debug!(%status, "the leader's append stream failed");
                 caller.liveness.connection_broke();
                 if let Some(leader) = caller.id.get() {
                     caller.links.receive_failed(*leader);

@@ -1,8 +1,8 @@
-//! Proposals become few log entries.
+//! Batches proposals into log entries.
 //!
-//! Owns the bounded queue and the certainty about what was not proposed: a caller whose proposal
-//! was still queued when it gave up knows that it never will be. Never answers before the outcome
-//! is applied and visible in the published image.
+//! The queue is bounded. A proposal that is still queued when its caller gives up is withdrawn, so
+//! the caller knows that it will never apply. A proposal succeeds only after its outcome is visible
+//! in the published image.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,72 +24,73 @@ use crate::status::counters::AtomicCounters;
 use crate::status::{Leader, RaftStatus, Role};
 use crate::types::{EncodedBatch, Reply, Types};
 
-/// Proposals that wait or are under way. At the limit new ones are refused as
-/// [`ProposeError::Overloaded`], like etcd's limit on unapplied entries.
+/// The maximum number of queued and in-flight proposals, like etcd's limit on unapplied entries.
+/// Beyond it, proposals fail with [`ProposeError::Overloaded`].
 pub const PROPOSALS_MAX: usize = 5_000;
 
-/// The largest proposal, encoded: more than any limit that a server sets to requests.
-/// Larger ones are refused as [`Unfit::TooLarge`].
+/// The maximum size of an encoded proposal, which is above any request limit that a server sets.
+/// Larger ones fail with [`InvalidProposal::TooLarge`].
 pub const PROPOSAL_BYTES_MAX: usize = 9 * 1024 * 1024;
 
-/// An entry takes further proposals until it holds so many bytes or so many proposals.
+/// An entry is closed at this many bytes, or at [`ENTRY_PROPOSALS`] proposals.
 const ENTRY_BYTES: usize = 1024 * 1024;
 const ENTRY_PROPOSALS: usize = 1_024;
 
-/// Entries under way. While so many are, proposals gather for the next, which makes it larger: two
-/// keep disk and network busy, and more would only make entries smaller.
+/// The maximum number of in-flight entries. At the limit, proposals accumulate for the next entry.
+/// Two keep the disk and the network busy, and more would only make entries smaller.
 const ENTRIES_IN_FLIGHT: usize = 2;
 
-/// Why there is no outcome. Every case but the last but one is certain that nothing was proposed.
+/// An error from proposing. Every variant except `OutcomeUnknown` guarantees that nothing was
+/// proposed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Another node leads, or none. Nothing was proposed: ask the leader.
-    #[error("this node does not lead; send the request to the leader")]
+    /// This node is not the leader.
+    #[error("this node is not the leader; send the request to the leader")]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<Leader>,
     },
-    /// The queue is full. Nothing was proposed: try again later.
-    #[error("{PROPOSALS_MAX} requests are waiting already; try again later")]
+    /// The queue is full.
+    #[error("{PROPOSALS_MAX} requests are already waiting; try again later")]
     Overloaded,
-    /// This node leads but was not answered by a quorum of late. Nothing was proposed: wait a
-    /// little, for the others may only be slow, or about to elect another.
-    #[error("this leader hears no quorum; try again, or see which members are down")]
+    /// This node is the leader, but has not heard from a quorum recently. Retry shortly: the others
+    /// may be slow, or about to elect another leader.
+    #[error("the leader cannot reach a quorum; try again, or check which members are down")]
     NoQuorum,
-    /// Nothing was proposed, and no node ever will: the command itself is at fault.
+    /// The command itself is invalid, so no member would propose it.
     #[error(transparent)]
     Invalid(#[from] InvalidProposal),
-    /// Nothing was proposed, and never will be.
+    /// The proposal was withdrawn or rejected, and will never be applied.
     #[error("{0}")]
     NotProposed(String),
     /// The proposal may be applied, now or later.
-    #[error("{0}; the outcome is unknown, read before you try again")]
+    #[error("{0}; the outcome is unknown, so read before retrying")]
     OutcomeUnknown(String),
-    /// The store has stopped. Nothing was proposed.
-    #[error("the store has stopped; ask another node")]
+    /// The store has stopped.
+    #[error("the store has stopped; try another node")]
     Stopped,
 }
 
-/// Why a command can be proposed nowhere and never.
+/// The reason a command can never be proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidProposal {
-    /// It has so many bytes, encoded.
+    /// Its encoded size in bytes exceeds [`PROPOSAL_BYTES_MAX`].
     #[error("the request has {0} bytes; send at most {PROPOSAL_BYTES_MAX}")]
     TooLarge(usize),
-    /// Its transactions are nested deeper than can be read back.
-    #[error("the transaction nests too deep; flatten it")]
+    /// Its transactions are nested too deeply to be decoded.
+    #[error("the transaction is nested too deeply; flatten it")]
     TooDeep,
 }
 
-/// Whether a proposal can be made at all, by whichever node leads.
+/// Checks the limits that any leader would apply to a proposal.
 ///
 /// # Errors
-/// [`Unfit`] says why not.
+/// The proposal is too large or too deeply nested.
 pub fn validate_proposal(proposal: &Proposal) -> Result<(), InvalidProposal> {
     encode(proposal).map(drop)
 }
 
-/// The proposal as it is logged, and its size.
+/// Encodes the proposal for the log, and returns its size.
 fn encode(proposal: &Proposal) -> Result<(pb::Proposal, usize), InvalidProposal> {
     if !convert::is_within_depth_limit(&proposal.command) {
         return Err(InvalidProposal::TooDeep);
@@ -106,14 +107,14 @@ fn encode(proposal: &Proposal) -> Result<(pb::Proposal, usize), InvalidProposal>
 struct Queued {
     encoded: pb::Proposal,
     size: usize,
-    /// The version that added its command.
+    /// The version that introduced its command.
     since: Version,
-    /// Set by whoever comes first: the proposer, or the caller who gives up.
+    /// Set by the proposer task when it takes the proposal, or by the caller when it gives up.
     claimed: Arc<AtomicBool>,
     responder: oneshot::Sender<Result<Outcome, ProposeError>>,
 }
 
-/// The queue's entrance.
+/// The sending side of the queue.
 #[derive(Clone)]
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Queued>,
@@ -125,7 +126,7 @@ pub(crate) struct Proposer {
 }
 
 impl Proposer {
-    /// A queue, and the task that empties it.
+    /// Creates the queue and the task that drains it.
     pub(crate) fn new(
         raft: Raft,
         status: watch::Receiver<RaftStatus>,
@@ -157,7 +158,7 @@ impl Proposer {
         )
     }
 
-    /// How many proposals wait or are under way.
+    /// The number of queued and in-flight proposals.
     pub(crate) fn pending(&self) -> usize {
         PROPOSALS_MAX - self.permits.available_permits()
     }
@@ -171,7 +172,7 @@ impl Proposer {
     async fn run(&self, proposal: &Proposal) -> Result<Outcome, ProposeError> {
         self.check_leading()?;
         let (encoded, size) = encode(proposal)?;
-        // Held until the answer: proposals under way count, too.
+        // Held until the response, so that in-flight proposals count too.
         let _permit = self
             .permits
             .try_acquire()
@@ -196,17 +197,17 @@ impl Proposer {
             Ok(Err(_)) if withdraw.now() => Err(ProposeError::Stopped),
             Ok(Err(_)) => Err(unknown("the store stopped")),
             Err(_) if withdraw.now() => Err(ProposeError::NotProposed(format!(
-                "the request waited {:?} in vain; try again later",
+                "the request timed out after {:?} in the queue; try again later",
                 self.timeout
             ))),
-            Err(_) => Err(unknown("no quorum answered in time")),
+            Err(_) => Err(unknown("no quorum responded in time")),
         }
     }
 
     fn check_leading(&self) -> Result<(), ProposeError> {
         let status = self.status.borrow();
         match status.role {
-            // What a damaged state answers is worth nothing; somebody else is about to lead.
+            // Results from a corrupt state are worthless, and another member is about to take over.
             Role::Leader if self.integrity.borrow().corruption.is_some() => {
                 Err(ProposeError::NotLeader { leader: None })
             }
@@ -223,11 +224,11 @@ fn unknown(reason: &str) -> ProposeError {
     ProposeError::OutcomeUnknown(reason.to_owned())
 }
 
-/// Takes a proposal back, if the proposer has not taken it yet.
+/// Withdraws a proposal, unless the proposer task has already taken it.
 struct Withdraw(Arc<AtomicBool>);
 
 impl Withdraw {
-    /// Whether the proposal is now certain never to be proposed.
+    /// Returns whether the proposal was withdrawn, and so will never be proposed.
     fn now(&self) -> bool {
         !self.0.swap(true, Ordering::AcqRel)
     }
@@ -241,15 +242,15 @@ impl Drop for Withdraw {
 
 type Waiter = oneshot::Sender<Result<Outcome, ProposeError>>;
 
-/// Empties the queue into entries.
+/// Drains the queue into log entries.
 pub(crate) struct ProposerTask {
     raft: Raft,
     status: watch::Receiver<RaftStatus>,
     counters: Arc<AtomicCounters>,
     queued: mpsc::Receiver<Queued>,
-    /// Free while nobody proposes.
+    /// Shows whether other proposals are pending.
     permits: Arc<Semaphore>,
-    /// The first of the next entry: it did not fit into the last.
+    /// The proposal that did not fit into the previous entry.
     next: Option<Queued>,
     in_flight: Arc<Semaphore>,
 }
@@ -259,7 +260,7 @@ impl ProposerTask {
     pub(crate) async fn run(mut self) {
         loop {
             let permit = self.in_flight.clone().acquire_owned().await;
-            let permit = permit.expect("nobody closes the semaphore");
+            let permit = permit.expect("the semaphore is never closed");
             let Some((batch, waiters)) = self.next_batch().await else {
                 return;
             };
@@ -273,26 +274,28 @@ impl ProposerTask {
                 respond(result, waiters, &status);
                 drop(permit);
             });
-            // On an error the reply is dropped, and with it the waiters, who then say "unknown".
+            // On an error the reply and its waiters are dropped, and they report an unknown
+            // outcome.
             match self.raft.client_write_ff(batch, Some(reply)).await {
                 Ok(()) => {}
                 Err(Fatal::Stopped) => return,
                 Err(error) => {
-                    tracing::error!(fault = %error, "raft ended; nothing is proposed here any more");
+                    tracing::error!(fault = %error, "raft has stopped; this node accepts no more proposals");
                     return;
                 }
             }
         }
     }
 
-    /// Waits for a proposal, then takes all that queued behind it and fits. `None`: closed.
+    /// Waits for a proposal, then takes as many queued ones as fit. Returns `None` when the queue
+    /// is closed.
     async fn next_batch(&mut self) -> Option<(pb::Batch, Vec<Waiter>)> {
         let mut candidate = match self.next.take() {
             Some(next) => Some(next),
             None => Some(self.queued.recv().await?),
         };
         if self.permits.available_permits() < PROPOSALS_MAX - 1 {
-            // Whoever is about to propose, beside others, gets into the same entry.
+            // Under concurrency, let tasks that are about to propose join this entry.
             tokio::task::yield_now().await;
         }
         let mut batch = pb::Batch::default();
@@ -305,7 +308,7 @@ impl ProposerTask {
                 self.next = Some(queued);
                 break;
             }
-            // Claimed already: its caller gave up.
+            // If it is already claimed, its caller gave up.
             if !queued.claimed.swap(true, Ordering::AcqRel) {
                 bytes += queued.size;
                 needs = needs.max(queued.since);
@@ -319,7 +322,7 @@ impl ProposerTask {
     }
 }
 
-/// Gives each waiter its part of the entry's result.
+/// Sends each waiter its part of the entry's result.
 fn respond(
     result: ClientWriteResult<Types>,
     waiters: Vec<Waiter>,
@@ -346,7 +349,7 @@ fn respond(
     }
 }
 
-/// openraft refused the entry before it appended it.
+/// The error for an entry that openraft rejected before appending it.
 fn rejection(
     forward: &openraft::errors::ForwardToLeader<Types>,
     status: &watch::Receiver<RaftStatus>,

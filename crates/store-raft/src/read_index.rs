@@ -1,8 +1,9 @@
-//! Linearizable reads: one round of the leader serves all who wait.
+//! Linearizable reads with ReadIndex (Raft dissertation, 6.4). One round serves all waiting
+//! readers.
 //!
-//! Owns the gathering of waiters. Uses ReadIndex (Raft dissertation, 6.4), never a lease: a round
-//! that begins after a reader asked confirms leadership for that reader, whatever clocks do.
-//! openraft says what has to be applied; who still follows, `leadership` knows better.
+//! A round that starts after a read was requested confirms leadership for that read, independent of
+//! clocks; leases are never used. openraft supplies the read index, and [`crate::transport::acks`]
+//! confirms the quorum.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,33 +22,34 @@ use crate::status::{Leader, RaftStatus, Role};
 use crate::transport::acks::LeaderAcks;
 use crate::types::Types;
 
-/// Readers that wait for one round. At the limit new ones are refused as [`ReadError::Overloaded`].
+/// The maximum number of readers waiting for a round. Beyond it, reads fail with
+/// [`ReadError::Overloaded`].
 pub const READERS_MAX: usize = 10_000;
 
-/// Why a read cannot be linearizable now. Reads change nothing: all may be tried again.
+/// An error from a linearizable read. Reads have no side effects, so all can be retried.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// Another node leads, or none: ask the leader.
-    #[error("this node does not lead; ask the leader")]
+    /// This node is not the leader.
+    #[error("this node is not the leader; send the request to the leader")]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<Leader>,
     },
-    /// Leadership could not be confirmed, or this node could not catch up, in time.
-    #[error("{0}; try again, or see which members are down")]
+    /// Confirming leadership, or catching up to the read index, timed out.
+    #[error("{0}; try again, or check which members are down")]
     TimedOut(String),
-    /// Too many readers wait.
-    #[error("{READERS_MAX} reads are waiting already; try again later")]
+    /// Too many readers are waiting.
+    #[error("{READERS_MAX} reads are already waiting; try again later")]
     Overloaded,
     /// The store has stopped.
-    #[error("the store has stopped; ask another node")]
+    #[error("the store has stopped; try another node")]
     Stopped,
 }
 
-/// Who wants to read.
+/// A reader that is waiting for a read index.
 pub(crate) type Waiter = oneshot::Sender<Result<u64, ReadError>>;
 
-/// The readers' queue.
+/// The sending side of the readers' queue.
 #[derive(Clone)]
 pub(crate) struct Reads {
     queue: mpsc::Sender<Waiter>,
@@ -58,7 +60,7 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    /// A queue, and who waits in it: that is for [`ReadIndexTask`].
+    /// Creates the queue. The receiver is for [`ReadIndexTask`].
     pub(crate) fn new(
         status: watch::Receiver<RaftStatus>,
         integrity: watch::Receiver<Integrity>,
@@ -76,7 +78,7 @@ impl Reads {
         (reads, queued)
     }
 
-    /// Confirms leadership; the answer is how far a reader must have applied.
+    /// Confirms leadership, and returns the index that a reader must have applied.
     pub(crate) async fn index(&self) -> Result<u64, ReadError> {
         self.check_leading()?;
         if planted::is(Bug::StaleLeader) {
@@ -106,7 +108,7 @@ impl Reads {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ReadError::Stopped),
             Err(_) => {
-                let text = format!("this node lags: entry {index} is not applied here yet");
+                let text = format!("this node is lagging: entry {index} is not applied yet");
                 Err(ReadError::TimedOut(text))
             }
         }
@@ -127,7 +129,7 @@ impl Reads {
     }
 }
 
-/// Runs one round after the other while readers wait.
+/// Runs ReadIndex rounds, one at a time, while readers are waiting.
 pub(crate) struct ReadIndexTask {
     pub(crate) raft: Raft,
     pub(crate) acks: Arc<LeaderAcks>,
@@ -140,9 +142,9 @@ impl ReadIndexTask {
     /// Runs until the queue is closed.
     pub(crate) async fn run(mut self) {
         let mut waiters = Vec::new();
-        // Only those who asked before a round begins are served by it.
+        // A round serves only the readers that arrived before it started.
         while self.queued.recv_many(&mut waiters, READERS_MAX).await > 0 {
-            // Whoever is about to ask gets into the same round.
+            // Let tasks that are about to read join this round.
             tokio::task::yield_now().await;
             waiters.extend(std::iter::from_fn(|| self.queued.try_recv().ok()));
             self.counters.record_read_round(waiters.len());
@@ -155,7 +157,7 @@ impl ReadIndexTask {
 
     async fn round(&self) -> Result<u64, ReadError> {
         let started = Instant::now();
-        // No acknowledgement from before the round counts, and heartbeats go out at once.
+        // Ignore acknowledgements from before the round, and send heartbeats immediately.
         let option =
             LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(self.timeout);
         match self.raft.get_read_linearizer(option).await {
@@ -183,7 +185,7 @@ impl ReadIndexTask {
 }
 
 fn no_quorum() -> ReadError {
-    ReadError::TimedOut("no quorum answered".to_owned())
+    ReadError::TimedOut("no quorum responded".to_owned())
 }
 
 fn leader(forward: ForwardToLeader<Types>) -> Option<Leader> {

@@ -1,7 +1,7 @@
-//! What a node starts from.
+//! Startup recovery: loads the newer of the backend and the latest snapshot, and reports any
+//! corruption.
 //!
-//! Owns the choice between rows and snapshot, and the tale of what was damaged. The log is replayed
-//! on top of it by openraft. Never goes on from a state that the log does not reach.
+//! openraft replays the log on top. A state that the log does not connect to is rejected.
 
 use std::io;
 
@@ -11,74 +11,76 @@ use crate::backend::{BackendState, decode_state};
 use crate::log::{last_index, truncated_at};
 use crate::state_machine::State;
 
-/// Where a store's state came from when it started.
+/// Where the state was loaded from at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecoverySource {
-    /// There was none: a new node.
+    /// There was no state: the node is new.
     Empty,
-    /// The applied rows.
+    /// The backend.
     Backend,
     /// A snapshot.
     Snapshot,
 }
 
-/// How a store found its state when it started.
+/// How the store recovered its state at startup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovery {
     /// Where the state came from; the log was replayed on top.
     pub source: RecoverySource,
-    /// Up to which log entry that source went; 0 for none.
+    /// The last log index in that source, or 0 for none.
     pub index: u64,
-    /// What was damaged, and was rebuilt or done without.
+    /// The corruption that was found and worked around, as messages.
     pub corruption: Vec<String>,
 }
 
-/// What is told of rows that were not read, because they were known to be wrong.
-const BACKEND_DISCARDED: &str = "the rows are of a state that differed from the other members'; rebuilt them \
-                       from snapshot and log";
+/// Reported when the corruption marker caused the backend to be discarded.
+const BACKEND_DISCARDED: &str = "the backend held a state that differed from the other members'; rebuilt it from the \
+     snapshot and the log";
 
-/// Why a state cannot be had from this disk.
+/// An error from recovering the state.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecoveryError {
     #[error(
-        "neither rows nor a snapshot reach the log, which begins at entry {first} (they end at {index}); \
-         this node returns by itself, as a new member with the data of the others, when a majority of them \
-         answers; where there are no others, `skein snapshot restore` makes a mesh from a file"
+        "there is a gap before the log: it starts at entry {first}, but the backend and \
+         snapshots end at {index}; this node rejoins automatically as a new member when a \
+         majority of the other members responds; if there are no others, restore a backup with \
+         `skein snapshot restore`"
     )]
     Gap { index: u64, first: u64 },
     #[error(
-        "the log is damaged: it ends at entry {end}, and entry {applied} was in it, so what it held is \
-         lost from some place on; this node returns by itself, as a new member with the data of the others, \
-         when a majority of them answers; where there are no others, `skein recover` goes on from what was applied"
+        "the log is corrupt: it ends at entry {end}, but entry {applied} was applied, so entries \
+         are lost; this node rejoins automatically as a new member when a majority of the other \
+         members responds; if there are no others, `skein recover` continues from the applied \
+         state"
     )]
     Truncated { end: u64, applied: u64 },
     #[error(transparent)]
     Backend(#[from] BackendError),
-    #[error("cannot read the snapshots: {0}; check the disk and its mount")]
+    #[error("failed to read the snapshots: {0}; check the disk and its mount")]
     Io(#[from] io::Error),
 }
 
-/// What recovery hands over.
+/// The result of recovery.
 pub(crate) struct Recovered {
     pub(crate) state: State,
     pub(crate) backend: Backend,
-    /// The state that the rows hold, if they hold the one to start from.
+    /// The state in the backend, if it can be updated incrementally.
     pub(crate) backend_state: Option<BackendState>,
     pub(crate) recovery: Recovery,
-    /// Whether the state was found to be wrong before, and must come from another member.
+    /// Whether the state failed a corruption check before the restart and still needs repair.
     pub(crate) marked_corrupt: bool,
 }
 
 impl Recovered {
-    /// The state must touch the log, or nothing can be replayed on it.
+    /// Checks that the log connects to the state, so that it can be replayed.
     pub(crate) fn check_no_gap(&self, wal: &Wal) -> Result<(), RecoveryError> {
         check_contiguous(self.state.applied_index(), wal)
     }
 
-    /// The log must reach the state, or entries are lost that this node had promised to others.
-    /// openraft would go on behind the hole.
+    /// Checks that the log extends to the state. Otherwise acknowledged entries are lost, and
+    /// openraft would continue past the gap.
     pub(crate) fn check_not_truncated(&self, wal: &Wal) -> Result<(), RecoveryError> {
-        // The state that heals this member may be ahead of its log.
+        // A state received for a repair may be ahead of the log.
         if self.marked_corrupt {
             return Ok(());
         }
@@ -90,7 +92,7 @@ impl Recovered {
     }
 }
 
-/// Whether the log goes on from a state up to entry `index`.
+/// Checks that the log connects to a state at `index`.
 fn check_contiguous(index: u64, wal: &Wal) -> Result<(), RecoveryError> {
     match wal.state().purged {
         Some(purged) if purged.index > index => Err(RecoveryError::Gap {
@@ -101,8 +103,8 @@ fn check_contiguous(index: u64, wal: &Wal) -> Result<(), RecoveryError> {
     }
 }
 
-/// Finds the newest state: the rows', or the newest snapshot's. `log` is what will be replayed on it, if it can be
-/// used. Blocks.
+/// Loads the newer of the backend and the latest snapshot. `log` is the log that will be replayed
+/// on it, if that is usable. Blocks.
 pub(crate) fn recover(
     data: &DataDir,
     snapshots: &SnapshotStore,
@@ -135,12 +137,12 @@ pub(crate) fn recover(
         .map_or(0, |found| found.state.applied_index());
 
     let log_index = log.map_or(0, |log| last_index(&log.state()));
-    // No damage: rows are written behind the log, so a crash leaves them older.
+    // This is normal after a crash, because the backend is written after the log.
     if backend_state.is_some() && backend_index < log_index {
         tracing::info!(
             rows = backend_index,
             log = log_index,
-            "the rows are older than the log; rebuilding what they lack from snapshot and log"
+            "the backend is behind the log; catching up from the snapshot and the log"
         );
     }
 
@@ -150,7 +152,7 @@ pub(crate) fn recover(
             RecoverySource::Backend,
             Some(backend_state),
         ),
-        // What the rows hold is an earlier state of the same log: they need only what came since.
+        // The backend holds an earlier state of the same log, so it can be updated incrementally.
         (backend_state, Some(snapshot)) => (
             State::from_snapshot(&snapshot)?,
             RecoverySource::Snapshot,
@@ -160,7 +162,7 @@ pub(crate) fn recover(
     };
     let index = state.applied_index();
     for reason in &corruption {
-        tracing::warn!(fault = reason, "found damage, and recovered");
+        tracing::warn!(fault = reason, "recovered from corruption on disk");
     }
     let recovery = Recovery {
         source,
@@ -176,7 +178,7 @@ pub(crate) fn recover(
     })
 }
 
-/// `is_spare`: snapshot and log hold all that is in the rows.
+/// `is_redundant` means that the snapshot and the log cover everything in the backend.
 fn open_backend(
     data: &DataDir,
     is_redundant: bool,
@@ -189,13 +191,15 @@ fn open_backend(
         },
         Err(error) => rebuild_reason(error, is_redundant)?,
     };
-    corruption.extend(reason.map(|reason| format!("{reason}; rebuilt them from snapshot and log")));
+    corruption
+        .extend(reason.map(|reason| format!("{reason}; rebuilt it from the snapshot and the log")));
     Backend::wipe(data)?;
     let (backend, _) = Backend::open(data)?;
     Ok((backend, None))
 }
 
-/// What is wrong with rows that can be wiped; an error if they must not be.
+/// Decides whether the backend may be wiped after `error`. Returns the corruption to report, if
+/// any, or an error if it must be kept.
 fn rebuild_reason(
     error: BackendError,
     is_redundant: bool,
@@ -209,13 +213,13 @@ fn rebuild_reason(
         {
             Ok(Some(error.to_string()))
         }
-        // A node that goes back to the older version needs nobody's help. But what is left nowhere else, the newer one
-        // can still read.
+        // A downgraded node can rebuild on its own. But if the backend is the only copy, keep it,
+        // because the newer version can still read it.
         BackendError::Newer { found, known, .. } if is_redundant => {
             tracing::warn!(
                 found,
                 known,
-                "the rows are of a newer format; rebuilt them from snapshot and log"
+                "the backend has a newer format; rebuilt it from the snapshot and the log"
             );
             Ok(None)
         }
@@ -228,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_that_stand_still_are_kept_where_nothing_else_is_left() {
+    fn keeps_a_stalled_backend_if_it_is_the_only_copy() {
         let unread = |kind: io::ErrorKind| BackendError::Io {
             action: "read",
             path: "rows".into(),
@@ -240,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_rows_are_no_damage_and_are_kept_where_nothing_else_is_left() {
+    fn a_newer_backend_is_not_corruption_and_is_kept_if_it_is_the_only_copy() {
         let newer = || BackendError::Newer {
             path: "rows".into(),
             found: 2,

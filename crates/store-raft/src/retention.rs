@@ -1,8 +1,8 @@
-//! When a snapshot is due, and the log's size in bytes.
+//! Log retention: triggers snapshots and purges by size in bytes.
 //!
-//! Owns what openraft does not count: an entry may be anything up to a megabyte, so a limit in
-//! entries alone bounds no disk, and a snapshot costs what the state is large. It also gives up what openraft keeps for a
-//! member that takes it too slowly. Never purges what is not in a snapshot: openraft sees to that.
+//! openraft only counts entries. An entry can be up to a megabyte, so that does not bound disk use,
+//! and the cost of a snapshot grows with the state. This module also stops keeping the log for a
+//! member that is too slow. openraft ensures that only entries covered by a snapshot are purged.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,44 +18,44 @@ use crate::config::SnapshotLimits;
 use crate::state_machine::State;
 use crate::types::{LogId, Types};
 
-/// The log is known to the precision of this part of what is kept.
+/// The log's size is sampled this many times per `keep_bytes`.
 const MARKS: u64 = 8;
-/// A state up to this size is written again as often as the limits say.
+/// A state up to this size is snapshotted as often as the limits specify.
 const SMALL_BYTES: u64 = 32 * 1024 * 1024;
 
-/// A member that still takes entries keeps them from being purged until so many times what is kept came after. A
-/// snapshot costs it less then.
+/// A slow member can delay a purge until this multiple of `keep_bytes` has been written since. By
+/// then a snapshot is cheaper for it.
 const SLOW_MEMBER_FACTOR: u64 = 4;
 
-/// What those who send log and snapshots to other members have to do with what is kept here.
+/// Signals between log retention and the transport, which sends the log and snapshots.
 #[derive(Debug, Default)]
 pub(crate) struct RetentionSignals {
-    /// Up to here the log is not kept any more, not even for a member that is about to get it.
+    /// The log up to this index is no longer kept, even for a member that is still receiving it.
     abandoned_to: AtomicU64,
-    /// Rung when the newest snapshot cannot be read any more.
+    /// Notified when the newest snapshot turns out to be unreadable.
     pub(crate) snapshot_unreadable: Notify,
 }
 
 impl RetentionSignals {
-    /// Whether nobody gets this entry any more.
+    /// Whether this entry is no longer sent to any member.
     pub(crate) fn is_abandoned(&self, index: u64) -> bool {
         index <= self.abandoned_to.load(Ordering::Relaxed)
     }
 }
 
-/// Asks for snapshots and purges by bytes.
+/// The task that triggers snapshots and purges.
 pub(crate) struct Retention {
     raft: Raft,
     states: watch::Receiver<State>,
     metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
-    /// How many snapshots of others were installed.
+    /// The last seen [`State::generation`].
     generation: u64,
     sizes: LogSizes,
     signals: Arc<RetentionSignals>,
 }
 
 impl Retention {
-    /// `newest`: up to where the newest snapshot goes.
+    /// `newest` is the index of the newest snapshot.
     pub(crate) fn new(
         raft: Raft,
         states: watch::Receiver<State>,
@@ -105,7 +105,7 @@ impl Retention {
             }
             let ended = tokio::select! {
                 changed = self.states.changed() => changed.is_err(),
-                // Another one takes its place, and whoever needs it waits that long.
+                // Replace the unreadable snapshot. The member that needs it waits until then.
                 () = self.signals.snapshot_unreadable.notified() => self.raft.trigger().snapshot().await.is_err(),
             };
             if ended {
@@ -115,7 +115,7 @@ impl Retention {
     }
 }
 
-/// A place in the log, and how many bytes were applied up to there since the start.
+/// A log index, and the bytes applied up to it since the store started.
 #[derive(Debug, Clone, Copy, Default)]
 struct LogPosition {
     index: u64,
@@ -131,19 +131,20 @@ impl LogPosition {
     }
 }
 
-/// Where in the log how many bytes were reached.
+/// Maps log indexes to sizes in bytes, and decides when to snapshot and purge.
 struct LogSizes {
     limits: SnapshotLimits,
     bytes: u64,
-    /// What was reached at the newest snapshot, whoever asked for it.
+    /// The position of the newest snapshot, whatever triggered it.
     at_snapshot: LogPosition,
-    /// What was reached when this last asked for one, which may not be written yet.
+    /// The position of the last snapshot requested here, which may not be written yet.
     requested: LogPosition,
-    /// Whether all bytes since then were counted. After a start those from before are not.
+    /// Whether all bytes since the last snapshot were counted. Those from before a restart are not.
     is_counted: bool,
-    /// A fraction of the kept bytes apart.
+    /// Samples of the log's size, `keep_bytes / MARKS` apart.
     marks: VecDeque<LogPosition>,
-    /// Up to where a purge was asked for, and may be still to come; with the bytes that were reached then.
+    /// The purges that may still be pending: their index, and the total bytes when they were
+    /// requested.
     purge_requests: VecDeque<LogPosition>,
 }
 
@@ -163,8 +164,8 @@ impl LogSizes {
         }
     }
 
-    /// The newest snapshot goes up to `index`: the next one is due so many bytes after it. Known
-    /// to the precision of the marks, on the early side.
+    /// Records a snapshot at `index`, from which the next one is measured. Its size is rounded down
+    /// to a mark.
     fn snapshot_at(&mut self, index: u64) {
         let before = self.marks.partition_point(|mark| mark.index <= index);
         let mark = before.checked_sub(1).and_then(|last| self.marks.get(last));
@@ -173,7 +174,8 @@ impl LogSizes {
         self.at_snapshot = self.at_snapshot.or_later(LogPosition { index, bytes });
     }
 
-    /// The log goes up to here. Whether a snapshot of a state of so many bytes is due.
+    /// Records that the log has reached `now`. Returns whether a snapshot of a state of
+    /// `state_bytes` is due.
     fn grown_to(&mut self, now: LogPosition, state_bytes: u64) -> bool {
         self.bytes = now.bytes;
         let last = self.marks.back().map_or(0, |mark| mark.bytes);
@@ -184,7 +186,7 @@ impl LogSizes {
         let bytes = now.bytes - last.bytes;
         let is_long = now.index.saturating_sub(last.index) >= self.limits.every_entries
             || bytes >= self.limits.every_bytes;
-        // So snapshots write some twice of what the log does, as long as there are few entries in that.
+        // This limits snapshot writes to about twice the log's, until the entry backstop applies.
         let is_worth_it = state_bytes <= SMALL_BYTES || bytes >= state_bytes / 2;
         let due = is_long && (is_worth_it || !self.is_counted);
         if due {
@@ -194,7 +196,7 @@ impl LogSizes {
         due
     }
 
-    /// Up to where the log is more than is kept, and in the snapshot.
+    /// The index up to which the log exceeds `keep_bytes` and is covered by the snapshot.
     fn purge(&mut self, snapshot: u64) -> Option<u64> {
         let mut upto = None;
         while let Some(mark) = self.marks.front()
@@ -211,7 +213,8 @@ impl LogSizes {
         upto
     }
 
-    /// Up to where the log should have been purged long ago, and goes only up to `purged`.
+    /// The index up to which a purge is long overdue, given that the log is only purged up to
+    /// `purged`.
     fn overdue(&mut self, purged: u64) -> Option<u64> {
         let requests = &mut self.purge_requests;
         while requests.pop_front_if(|mark| mark.index <= purged).is_some() {}
@@ -234,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_state_waits_until_the_log_is_worth_it() {
+    fn a_large_state_is_snapshotted_less_often() {
         let limits = SnapshotLimits {
             every_entries: 10,
             ..SnapshotLimits::default()
@@ -244,7 +247,7 @@ mod tests {
             let due = (5..).filter(move |&index| sizes.grown_to(up_to(index), state_bytes));
             due.take(2).collect::<Vec<u64>>()
         };
-        // At the first one after a start nobody knows how many bytes there were before.
+        // For the first snapshot after a start, the earlier bytes are unknown.
         assert_eq!(due(0), [15, 25]);
         assert_eq!(due(SMALL_BYTES), [15, 25]);
         assert_eq!(due(100_000_000), [15, 500_015]);
@@ -265,12 +268,12 @@ mod tests {
         assert_eq!(sizes.purge(0), None);
         assert_eq!(sizes.purge(10), Some(10));
         assert_eq!(sizes.purge(10), None);
-        // 400 bytes stay, whatever the snapshot holds.
+        // 400 bytes are kept, whatever the snapshot covers.
         assert_eq!(sizes.purge(25), Some(21));
     }
 
     #[test]
-    fn what_should_have_been_purged_is_given_up_when_it_is_several_times_what_is_kept() {
+    fn abandons_a_slow_member_when_a_purge_is_long_overdue() {
         let limits = SnapshotLimits {
             keep_bytes: 400,
             ..SnapshotLimits::default()
@@ -280,7 +283,7 @@ mod tests {
         for index in 1..=24 {
             sizes.grown_to(up_to(index), 0);
             sizes.purge(index);
-            // Somebody takes entries from the third on, and then from the ninth.
+            // A slow member holds the log from entry 3 on, and later from entry 10.
             let purged = if index < 24 { 2 } else { 9 };
             abandoned.extend(sizes.overdue(purged).map(|upto| (index, upto)));
         }
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_count_from_the_newest_snapshot_whoever_asked_for_it() {
+    fn counts_bytes_from_the_newest_snapshot_whatever_triggered_it() {
         let limits = SnapshotLimits {
             every_bytes: 1000,
             keep_bytes: 400,
@@ -296,12 +299,12 @@ mod tests {
         };
         let mut sizes = LogSizes::new(limits, 0);
         assert!((1..=6).all(|index| !sizes.grown_to(up_to(index), 0)));
-        // Written because of the count of entries, or sent by the leader.
+        // Triggered by the entry count, or sent by the leader.
         sizes.snapshot_at(6);
         let due: Vec<u64> = (7..=30)
             .filter(|&index| sizes.grown_to(up_to(index), 0))
             .collect();
-        // The one that was asked for at 16 is late: it is not asked for with every entry meanwhile.
+        // The snapshot requested at 16 is delayed, and is not requested again for every entry.
         assert_eq!(due, [16, 26]);
         sizes.snapshot_at(14);
         assert!(

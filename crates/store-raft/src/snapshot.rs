@@ -1,7 +1,7 @@
-//! Snapshots: an image as records, on disk and on the wire.
+//! Raft snapshots: writing an image to the snapshot store, and reading it back.
 //!
-//! Owns the record format, sending and receiving. Never lets a received snapshot count before Raft
-//! accepts it: until then it is an unfinished file that a crash removes.
+//! A received snapshot is not published until Raft accepts it. Until then it is a temporary file,
+//! which is removed after a crash.
 
 pub(crate) mod full_disk;
 
@@ -28,22 +28,20 @@ use crate::retention::RetentionSignals;
 use crate::types::{SnapshotMeta, VoteId};
 use crate::wire;
 
-/// Blocks of 256 KiB that wait for the network.
+/// How many 256 KiB blocks are buffered for the network.
 const BLOCKS_AHEAD: usize = 4;
 
-/// How long a sender may take for its next piece.
+/// How long the receiver waits for the next chunk.
 const CHUNK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// A snapshot, as openraft passes it on.
+/// The snapshot data that openraft passes around.
 pub(crate) enum SnapshotFile {
     /// Durable and verified.
     Published(Snapshot),
-    /// Came in from the leader, complete and with the right checksum; it counts once installed,
-    /// which takes no more room.
+    /// Received from the leader, complete and verified. Installing it only renames the file, which
+    /// needs no more disk space.
     Received(SealedSnapshot),
 }
-
-// ---- image to records and back
 
 pub(crate) fn image_meta_to_pb(meta: ImageMeta) -> pb::ImageMeta {
     let agreed = meta.version;
@@ -72,7 +70,7 @@ pub(crate) fn image_meta_from_pb(meta: pb::ImageMeta) -> Result<ImageMeta, conve
     })
 }
 
-/// Writes `image`, the state at `meta`, durably. Blocks.
+/// Durably writes `image` as the snapshot described by `meta`. Blocks.
 pub(crate) fn write(
     store: &SnapshotStore,
     meta: &SnapshotMeta,
@@ -83,19 +81,19 @@ pub(crate) fn write(
     writer.finish()
 }
 
-/// Writes all that an image is made of.
+/// Encodes an image as length-delimited records.
 pub(crate) fn write_records(image: &Image, out: &mut impl Write) -> io::Result<()> {
     let mut buffer = BytesMut::new();
     each_record(image, |record| {
         buffer.clear();
         record
             .encode_length_delimited(&mut buffer)
-            .expect("the buffer grows");
+            .expect("the buffer grows on demand");
         out.write_all(&buffer)
     })
 }
 
-/// How many bytes [`write_records`] writes.
+/// The number of bytes that [`write_records`] writes.
 pub(crate) fn record_bytes(image: &Image) -> u64 {
     let mut bytes = 0;
     let counted: Result<(), Infallible> = each_record(image, |record| {
@@ -133,7 +131,7 @@ fn begin(store: &SnapshotStore, meta: &SnapshotMeta) -> io::Result<SnapshotWrite
     store.begin(index, &wire::meta_to_pb(meta).encode_to_vec())
 }
 
-/// Which state a snapshot is of.
+/// Decodes a snapshot's metadata.
 pub(crate) fn meta(snapshot: &Snapshot) -> io::Result<SnapshotMeta> {
     let meta = pb::SnapshotMeta::decode(snapshot.meta().clone()).map_err(corrupt)?;
     Ok(wire::meta_from_pb(meta)?)
@@ -144,7 +142,7 @@ pub(crate) fn read(snapshot: &Snapshot) -> io::Result<Image> {
     read_records(snapshot.blocks())
 }
 
-/// Reads what [`write_records`] wrote, in whatever blocks it comes.
+/// Decodes the output of [`write_records`], however it is split into blocks.
 pub(crate) fn read_records(blocks: impl Iterator<Item = io::Result<Bytes>>) -> io::Result<Image> {
     use pb::snapshot_record::Kind;
     let mut records = Records {
@@ -152,7 +150,7 @@ pub(crate) fn read_records(blocks: impl Iterator<Item = io::Result<Bytes>>) -> i
         buffer: BytesMut::new(),
     };
     let Some(Kind::Image(meta)) = records.next()? else {
-        return Err(corrupt("the first record is not the image's"));
+        return Err(corrupt("the first record is not the image metadata"));
     };
     let mut builder = ImageBuilder::new(image_meta_from_pb(meta).map_err(corrupt)?);
     while let Some(kind) = records.next()? {
@@ -166,7 +164,7 @@ pub(crate) fn read_records(blocks: impl Iterator<Item = io::Result<Bytes>>) -> i
                 }
             }
             Kind::Auth(auth) => builder.set_auth(auth_from_pb(auth).map_err(corrupt)?),
-            Kind::Image(_) => return Err(corrupt("a second head")),
+            Kind::Image(_) => return Err(corrupt("duplicate image metadata")),
         }
     }
     builder.finish().map_err(corrupt)
@@ -175,7 +173,7 @@ pub(crate) fn read_records(blocks: impl Iterator<Item = io::Result<Bytes>>) -> i
 fn corrupt(reason: impl ToString) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("damaged snapshot: {}", reason.to_string()),
+        format!("corrupt snapshot: {}", reason.to_string()),
     )
 }
 
@@ -196,29 +194,28 @@ impl<B: Iterator<Item = io::Result<Bytes>>> Records<B> {
                 return if rest {
                     Ok(None)
                 } else {
-                    Err(corrupt("cut off in a record's length"))
+                    Err(corrupt("truncated record length"))
                 };
             }
         };
         while self.buffer.len() < length {
             if !self.fill()? {
-                return Err(corrupt("cut off in a record"));
+                return Err(corrupt("truncated record"));
             }
         }
         let record = pb::SnapshotRecord::decode(self.buffer.split_to(length)).map_err(corrupt)?;
-        let unknown =
-            || corrupt("a record of an unknown kind; run at least the version that wrote it");
+        let unknown = || corrupt("unknown record type; run at least the version that wrote it");
         record.kind.ok_or_else(unknown).map(Some)
     }
 
-    /// The next record's length, once its bytes are here.
+    /// The next record's length, once all of its bytes are buffered.
     fn take_length(&mut self) -> io::Result<Option<usize>> {
         let complete = self.buffer.iter().take(10).any(|byte| byte & 0x80 == 0);
         if !complete {
             return if self.buffer.len() < 10 {
                 Ok(None)
             } else {
-                Err(corrupt("no length"))
+                Err(corrupt("invalid record length"))
             };
         }
         let length = decode_varint(&mut self.buffer).map_err(corrupt)?;
@@ -234,7 +231,7 @@ impl<B: Iterator<Item = io::Result<Bytes>>> Records<B> {
     }
 }
 
-/// Makes a snapshot one of `store`'s, durably, if it is not yet. Blocks.
+/// Durably adds a snapshot to `store`, unless it is already there. Blocks.
 pub(crate) fn persist(store: &SnapshotStore, file: SnapshotFile) -> io::Result<Snapshot> {
     let snapshot = match file {
         SnapshotFile::Received(sealed) => return sealed.publish(),
@@ -253,10 +250,9 @@ pub(crate) fn persist(store: &SnapshotStore, file: SnapshotFile) -> io::Result<S
     writer.finish()
 }
 
-// ---- sending
-
-/// The messages that carry a snapshot: its head, its blocks, and an end with their checksum. If the file cannot be
-/// read, the end is missing, the receiver refuses what it got, and `outgoing` hears of it.
+/// Streams a snapshot: its head, its blocks, and an end message with the checksum. If the file
+/// cannot be read, `on_unreadable` is called and the end is omitted, so the receiver rejects the
+/// transfer.
 pub(crate) fn chunks(
     vote: VoteId,
     meta: &SnapshotMeta,
@@ -270,7 +266,7 @@ pub(crate) fn chunks(
     let (sender, receiver) = mpsc::channel(BLOCKS_AHEAD);
     tokio::task::spawn_blocking(move || {
         if let Err(error) = send(head, &file, &sender) {
-            tracing::error!(%error, "cannot read the snapshot that another member needs");
+            tracing::error!(%error, "failed to read the snapshot that another member needs");
             outgoing.snapshot_unreadable.notify_one();
         }
     });
@@ -284,9 +280,9 @@ fn send(
 ) -> io::Result<()> {
     use pb::snapshot_chunk::Part;
     let SnapshotFile::Published(snapshot) = file else {
-        return Err(io::Error::other("only a finished snapshot is sent"));
+        return Err(io::Error::other("only a published snapshot can be sent"));
     };
-    // A send fails when the receiver went away: then nothing is left to do.
+    // A send fails when the receiver is gone, and then there is nothing left to do.
     let put = |part| {
         out.blocking_send(pb::SnapshotChunk { part: Some(part) })
             .is_ok()
@@ -305,7 +301,7 @@ fn send(
     Ok(())
 }
 
-/// CRC-32 and length of all pieces together.
+/// The CRC-32 and total length of a snapshot's chunks.
 #[derive(Default)]
 pub(crate) struct Checksum {
     crc: crc32fast::Hasher,
@@ -326,9 +322,7 @@ impl Checksum {
     }
 }
 
-// ---- receiving
-
-/// openraft's pair of meta data and file.
+/// openraft's pair of snapshot metadata and data.
 pub(crate) type Received = openraft::Snapshot<
     crate::types::LeaderId,
     model::NodeId,
@@ -336,9 +330,9 @@ pub(crate) type Received = openraft::Snapshot<
     SnapshotFile,
 >;
 
-/// Takes in a snapshot, up to its verified end, so that nothing but its name is left to be written
-/// when Raft installs it: an error from then on would stop the store. `beat` is called with the
-/// sender's vote for each piece: a leader that sends one is alive.
+/// Receives and verifies a snapshot, so that only a rename remains when Raft installs it: an error
+/// at that point would stop the store. `on_chunk` is called with the sender's vote for each chunk,
+/// as proof that the leader is alive.
 pub(crate) async fn receive(
     mut chunks: impl Stream<Item = Result<pb::SnapshotChunk, Status>> + Unpin,
     store: &SnapshotStore,
@@ -347,7 +341,7 @@ pub(crate) async fn receive(
     use pb::snapshot_chunk::Part;
     let Some(Part::Head(head)) = next_part(&mut chunks).await? else {
         return Err(Status::invalid_argument(
-            "skein: a snapshot begins with its head",
+            "skein: the snapshot does not start with a head message",
         ));
     };
     let vote = wire::vote_from_pb(head.vote.as_ref())?;
@@ -375,9 +369,7 @@ pub(crate) async fn receive(
                 ));
             }
             Some(Part::Head(_)) | None => {
-                return Err(Status::data_loss(
-                    "skein: the snapshot ended before its end",
-                ));
+                return Err(Status::data_loss("skein: the snapshot is truncated"));
             }
         }
     }
@@ -390,12 +382,13 @@ async fn next_part(
     chunks: &mut (impl Stream<Item = Result<pb::SnapshotChunk, Status>> + Unpin),
 ) -> Result<Option<pb::snapshot_chunk::Part>, Status> {
     let next = tokio::time::timeout(CHUNK_TIMEOUT, chunks.next());
-    let timed_out = |_| Status::deadline_exceeded("skein: the snapshot's sender fell silent");
+    let timed_out =
+        |_| Status::deadline_exceeded("skein: timed out waiting for the next snapshot chunk");
     let chunk = next.await.map_err(timed_out)?.transpose()?;
     Ok(chunk.and_then(|chunk| chunk.part))
 }
 
-/// Works off the runtime: now and then a write waits for the disk.
+/// Runs `work` off the runtime, because a write can block on the disk.
 async fn off_runtime<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
@@ -403,18 +396,19 @@ async fn off_runtime<T: Send + 'static>(
     into_status(done.unwrap_or_else(|join_error| Err(io::Error::other(join_error)))).await
 }
 
-/// What the disk said, for the sender. It sends again at once when it hears of a fault, so a full
-/// disk is answered late: room is made by people.
+/// Converts a disk error to a status for the sender. The sender retries immediately, and only an
+/// operator can free space, so the response to a full disk is delayed.
 async fn into_status<T>(result: io::Result<T>) -> Result<T, Status> {
     let error = match result {
         Ok(done) => return Ok(done),
         Err(error) => error,
     };
     if store_disk::is_disk_full(&error) {
-        tracing::error!(%error, "no room for the snapshot that the leader sends, and this node stays behind until there is: make room");
+        tracing::error!(%error, "not enough disk space for the leader's snapshot; this member cannot catch up until \
+             space is freed");
         tokio::time::sleep(full_disk::RETRY_INTERVAL).await;
     }
-    let text = format!("skein: cannot store the snapshot: {error}");
+    let text = format!("skein: failed to store the snapshot: {error}");
     Err(Status::unavailable(text))
 }
 

@@ -1,7 +1,7 @@
-//! openraft's state machine: applies entries to the store's machine and publishes images.
+//! The Raft state machine: applies log entries to the MVCC store and publishes the images.
 //!
-//! Owns the order "apply, publish, answer", so that whoever has an answer finds its effect in the
-//! image. Never skips an entry that it does not understand: it stops, and says why.
+//! The order is apply, publish, respond, so a caller that has a response can see its effect in the
+//! image. An entry that this version cannot decode is never skipped: apply stops with an error.
 
 pub(crate) mod uncompacted;
 mod version;
@@ -30,22 +30,21 @@ use crate::state_machine::uncompacted::Uncompacted;
 use crate::store::StartError;
 use crate::types::{EncodedBatch, LogId, SnapshotMeta, StoredMembership, Types};
 
-/// Entries that are applied before the image is published and their proposers are answered.
+/// How many entries are applied before the image is published and their proposers get responses.
 const APPLY_ENTRIES: usize = 64;
 
-/// A state of the store and how it came about: an image and its place in the log.
+/// The applied state: an image, with its log position and membership.
 #[derive(Debug, Clone)]
 pub(crate) struct State {
     pub(crate) image: Image,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: Arc<StoredMembership>,
-    /// Bytes of the batches that were applied since the start.
+    /// The total size of the batches applied since the store started.
     pub(crate) bytes: u64,
-    /// Counts the snapshots that were installed: across one, the image did not grow out of the
-    /// image before.
+    /// Incremented when a snapshot or a repair replaces the state. Images of different generations
+    /// do not derive from each other.
     pub(crate) generation: u64,
-    /// The entry as of which the state was taken over, from a snapshot or another member: only what comes
-    /// after it was applied here.
+    /// The index at which the state was loaded or received. Only later entries were applied here.
     pub(crate) base_index: u64,
 }
 
@@ -61,7 +60,7 @@ impl State {
         }
     }
 
-    /// The state that a snapshot holds. Blocks.
+    /// Reads the state from a snapshot. Blocks.
     pub(crate) fn from_snapshot(snapshot: &store_disk::Snapshot) -> io::Result<Self> {
         let meta = snapshot::meta(snapshot)?;
         let base_index = meta.last_log_id.map_or(0, |id| id.index);
@@ -93,17 +92,18 @@ impl State {
     }
 }
 
-/// Where the newest state can be seen.
+/// The channels on which the state machine publishes its latest state.
 #[derive(Debug, Clone)]
 pub(crate) struct Published {
     pub(crate) states: watch::Sender<State>,
     pub(crate) images: watch::Sender<Image>,
     /// Never ahead of the image.
     pub(crate) applied: watch::Sender<u64>,
-    /// The state as of the newest checkpoint, until somebody takes it.
+    /// The state at the latest corruption check checkpoint, until the digest task takes it.
     pub(crate) checkpoints: watch::Sender<Option<State>>,
     pub(crate) uncompacted: Uncompacted,
-    /// Whoever writes a snapshot has it: one of a state that is being replaced must not come after that.
+    /// Held while writing a snapshot or repairing, so that a snapshot of the replaced state cannot
+    /// be written after the repair.
     pub(crate) snapshot_lock: Arc<Mutex<()>>,
 }
 
@@ -127,9 +127,8 @@ impl Published {
     }
 }
 
-/// The state machine of one node.
 pub(crate) struct StateMachine {
-    /// What this node understands.
+    /// The version of this binary.
     version: Version,
     machine: Machine,
     applied: Option<LogId>,
@@ -137,9 +136,10 @@ pub(crate) struct StateMachine {
     bytes: u64,
     generation: u64,
     base_index: u64,
-    /// The entry after which this node has to go with the mesh's version, if it may not do so now.
+    /// The index at which the cluster version must be checked against this binary's, if a check is
+    /// pending.
     version_check_at: Option<u64>,
-    /// How many more rows may be looked at before others have their turn.
+    /// How many more keys may be scanned before yielding to other tasks.
     scan_budget: usize,
     published: Published,
     snapshots: SnapshotStore,
@@ -148,8 +148,8 @@ pub(crate) struct StateMachine {
 
 impl StateMachine {
     /// # Errors
-    /// This node does not go with the version of the mesh, neither in this state nor with what the log
-    /// has after it.
+    /// This binary is incompatible with the cluster version, both in `state` and after every later
+    /// entry in the log.
     pub(crate) fn new(
         version: Version,
         state: State,
@@ -177,7 +177,8 @@ impl StateMachine {
         Ok(machine)
     }
 
-    /// Whether this node goes with the mesh's version, now or by an entry that its log holds already.
+    /// Checks that this binary is compatible with the cluster version, now or after an entry that
+    /// is already in the log.
     fn check_compatibility(&mut self) -> io::Result<()> {
         self.version_check_at = match check_version(self.version, &self.machine.image()) {
             Ok(()) => None,
@@ -189,7 +190,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// What is applied so far.
+    /// The current applied state.
     pub(crate) fn state(&self) -> State {
         State {
             image: self.machine.image(),
@@ -201,7 +202,7 @@ impl StateMachine {
         }
     }
 
-    /// Applies the entry after the last one. Publishes nothing.
+    /// Applies the next entry, without publishing.
     pub(crate) fn apply_entry(
         &mut self,
         log_id: LogId,
@@ -226,16 +227,19 @@ impl StateMachine {
         Ok(outcomes)
     }
 
-    /// Puts `other`, the state of another member, in place of this one, once what the log has beyond
-    /// it is applied to it. Nothing changes for Raft: the same entries are applied as before.
+    /// Replaces the state with `other`, from another member, and replays the log up to the current
+    /// applied index. To Raft, nothing changes.
     ///
     /// # Errors
-    /// It is ahead of this member, or the log does not reach it; nothing has changed.
+    /// `other` is ahead of this member, or the log does not connect to it. The state is then
+    /// unchanged.
     pub(crate) fn replace(&mut self, other: State) -> Result<(), String> {
         let old = self.state();
         let (from, to) = (other.applied_index(), old.applied_index());
         if from > to {
-            return Err(format!("it is of entry {from}, and only {to} is applied"));
+            return Err(format!(
+                "the received state is at entry {from}, but only entry {to} is applied"
+            ));
         }
         check_version(self.version, &other.image).map_err(|mismatch| mismatch.to_string())?;
         self.adopt(State {
@@ -246,7 +250,9 @@ impl StateMachine {
         let reached = self.apply_up_to(to).map_err(|error| error.to_string());
         let reached = reached.and_then(|()| match self.applied == old.applied {
             true => Ok(()),
-            false => Err(format!("it is of another log at entry {to}")),
+            false => Err(format!(
+                "the received state belongs to a different log at entry {to}"
+            )),
         });
         self.bytes = old.bytes;
         match reached {
@@ -264,7 +270,7 @@ impl StateMachine {
         self.base_index = state.base_index;
     }
 
-    /// Applies what the log has after the state, up to entry `last`.
+    /// Applies the log's entries after the current state, up to index `last`.
     fn apply_up_to(&mut self, last: u64) -> io::Result<()> {
         let mut next = self.applied.map_or(0, |id| id.index) + 1;
         while next <= last {
@@ -273,7 +279,7 @@ impl StateMachine {
                 .first()
                 .is_none_or(|entry| entry.log_id.index != next)
             {
-                let text = format!("entry {next} is not in the log here any more");
+                let text = format!("entry {next} is no longer in the local log");
                 return Err(io::Error::other(text));
             }
             for entry in entries {
@@ -293,8 +299,8 @@ impl StateMachine {
         let (local, index) = (self.version, log_id.index);
         let cannot_apply = |reason: &dyn std::fmt::Display, wanted: &str| {
             let text = format!(
-                "log entry {index} cannot be applied ({reason}); this node runs version {local}: \
-                 run {wanted}, it goes on from here"
+                "failed to apply log entry {index} ({reason}); this node runs version {local}: \
+                 run {wanted} to continue from this entry"
             );
             io::Error::new(io::ErrorKind::InvalidData, text)
         };
@@ -310,7 +316,7 @@ impl StateMachine {
                 return Err(cannot_apply(&reason, &format!("version {needs}")));
             }
         }
-        // All are read before the first is applied: a batch is applied whole or not at all.
+        // Decode all proposals before applying any, so that a batch is applied atomically.
         let proposals: Result<Vec<_>, _> = batch
             .proposals
             .into_iter()
@@ -329,7 +335,7 @@ impl StateMachine {
             });
         self.scan_budget = budget.unwrap_or(SCAN_BUDGET);
         let apply = || self.apply_proposals(log_id.leader_id.term, proposals);
-        // Heartbeats need the same threads.
+        // Heartbeats run on the same threads, so expensive batches must not block them.
         let outcomes = if budget.is_some() {
             apply()
         } else {
@@ -338,7 +344,7 @@ impl StateMachine {
         Ok((outcomes, is_checkpoint))
     }
 
-    /// Applies what was proposed by the leader of `term`.
+    /// Applies the proposals of an entry from `term`.
     fn apply_proposals(&mut self, term: u64, proposals: Vec<Proposal>) -> Vec<Outcome> {
         let applied = proposals.into_iter().map(|mut proposal| {
             if let Command::Tick(op) = &mut proposal.command {
@@ -380,7 +386,7 @@ impl RaftStateMachine<Types> for StateMachine {
             for (responder, outcomes) in responses {
                 responder.send(outcomes);
             }
-            // There may be any number of pieces, all of them there already.
+            // Any number of chunks may be ready, so yield explicitly.
             tokio::task::yield_now().await;
             self.scan_budget = SCAN_BUDGET;
         }
@@ -403,8 +409,8 @@ impl RaftStateMachine<Types> for StateMachine {
         meta: &SnapshotMeta,
         file: SnapshotFile,
     ) -> io::Result<()> {
-        // Entries that contradict the snapshot are truncated by now, and must not come back beside
-        // it after a crash.
+        // Entries that conflict with the snapshot have been truncated. Make that durable, so that
+        // they cannot reappear next to it after a crash.
         self.log.announce_snapshot(meta.last_log_id).await?;
         let snapshots = self.snapshots.clone();
         let installed =
@@ -428,8 +434,8 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Received>> {
-        // One that the log does not reach back to is of no use: where a newer one was damaged, openraft has another
-        // made.
+        // A snapshot from before the start of the log is useless. This happens when a newer one was
+        // corrupt, and openraft then builds another.
         let newest = self.snapshots.newest();
         let Some(snapshot) = newest.filter(|newest| newest.index() >= self.log.purged()) else {
             return Ok(None);
@@ -442,14 +448,14 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 }
 
-/// Writes a snapshot of one state while the machine goes on.
+/// Writes a snapshot of one state while the state machine keeps applying.
 pub(crate) struct SnapshotBuilder {
     state: State,
     states: watch::Receiver<State>,
     lock: Arc<Mutex<()>>,
     snapshots: SnapshotStore,
     log: LogStore,
-    /// Closed when the store is gone.
+    /// Closed when the store is dropped.
     applied: watch::Receiver<u64>,
 }
 
@@ -459,13 +465,13 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<Received> {
         let _guard = self.lock.lock().await;
         {
-            // Another member's state may have taken its place meanwhile: it was damaged, or behind.
+            // A repair or a received snapshot may have replaced the state in the meantime.
             let newest = self.states.borrow();
             if newest.generation != self.state.generation {
                 self.state = newest.clone();
             }
         }
-        // A leader applies what a quorum has: a snapshot must not go beyond this node's own log.
+        // A leader applies what a quorum has, but a snapshot must not be ahead of the local log.
         self.log.barrier().await?;
         let written =
             full_disk::retry_while_full(full_disk::RETRY_INTERVAL, self.applied.clone(), || {
@@ -489,7 +495,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     }
 }
 
-/// Runs what waits for the disk off the runtime.
+/// Runs blocking disk I/O off the async runtime.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

@@ -1,6 +1,4 @@
-//! What a store tells about itself: role, leader, members, progress, faults.
-//!
-//! Owns the translation from openraft's metrics. Never decides anything by it.
+//! The status that a store reports: role, leader, members, progress and errors.
 
 pub(crate) mod counters;
 
@@ -23,12 +21,12 @@ use crate::transport::acks::LeaderAcks;
 use crate::transport::identity::LocalIdentity;
 use crate::types::{LeaderId, MemberInfo, StoredMembership, Types};
 
-/// A node of the mesh, as the membership records it.
+/// A member of the store cluster, as recorded in the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Minted with its data directory.
+    /// The node id, generated with its data directory.
     pub id: NodeId,
-    /// The word by which people call it.
+    /// The human-readable name.
     pub name: String,
     /// `HOST:PORT` of its peer port.
     pub peer_addr: String,
@@ -36,42 +34,42 @@ pub struct Member {
     pub client_addr: String,
 }
 
-/// Who leads, and where to reach it.
+/// The leader's id and address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// The leader.
+    /// The leader's node id.
     pub id: NodeId,
     /// `HOST:PORT` of its peer port.
     pub peer_addr: String,
 }
 
-/// What a node is to Raft at the moment.
+/// A node's current Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Proposes and replicates.
     Leader,
     /// Votes, and follows a leader or waits for one.
     Follower,
-    /// Asks for votes.
+    /// Is campaigning for votes.
     Candidate,
-    /// Follows without a vote; also a node that is no member yet.
+    /// Receives the log but does not vote. Also the role of a node that is not a member yet.
     Learner,
-    /// Stopped: asked to, or by a fault (see [`RaftStatus::fatal`]).
+    /// Stopped, by request or by an error (see [`RaftStatus::fatal`]).
     Stopped,
 }
 
-/// The state of one store.
+/// The Raft status of one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// This node.
+    /// This node's id.
     pub id: NodeId,
-    /// The mesh, once the node belongs to one.
+    /// The mesh id, once the node has joined one.
     pub mesh_id: Option<MeshId>,
     /// This node's role.
     pub role: Role,
-    /// The leader, if one was heard of within the last election timeout.
+    /// The leader, if it was heard from within the last election timeout.
     pub leader: Option<Leader>,
-    /// Whether writes can be expected to work: this node leads and hears a quorum, or it hears a
+    /// Whether writes can be expected to succeed: this node is a leader with a quorum, or follows a
     /// leader that does not report the loss of its quorum.
     pub quorum: bool,
     /// The current term.
@@ -82,29 +80,30 @@ pub struct RaftStatus {
     pub committed: u64,
     /// The last entry applied to the image; 0 for none.
     pub applied: u64,
-    /// The last entry that the newest snapshot holds; 0 for none.
+    /// The last entry in the newest snapshot; 0 for none.
     pub snapshot: u64,
-    /// The last entry that was dropped from the log, being in a snapshot; 0 for none.
+    /// The last entry purged from the log; 0 for none.
     pub purged: u64,
-    /// Who votes, by id.
+    /// The voters, ordered by id.
     pub voters: Arc<[Member]>,
-    /// Whether a change of members is between its two steps: `voters` are then the old ones and
-    /// the new together, and a quorum of each is needed.
+    /// Whether the membership is in a joint configuration. `voters` then holds both the old and the
+    /// new voters, and a quorum of each is required.
     pub joint: bool,
-    /// Who only follows, by id.
+    /// The learners, ordered by id.
     pub learners: Arc<[Member]>,
-    /// On the leader: up to which entry each other member's log is known to match; else empty.
+    /// The match index of each other member. Empty unless this node is the leader.
     pub matched: Vec<(NodeId, u64)>,
-    /// On the leader: which other members answered it within the last election timeout; else empty.
+    /// The other members that responded within the last election timeout. Empty unless this node is
+    /// the leader.
     pub responsive: Vec<NodeId>,
-    /// Why the store stopped, if a fault stopped it.
+    /// The error that stopped the store, if any.
     pub fatal: Option<String>,
-    /// Where the state came from at the start, and what was found damaged.
+    /// Where the state came from at startup, and any corruption that was found.
     pub recovery: Recovery,
 }
 
 impl RaftStatus {
-    /// What can be said of the store of node `id` while it is not open: nothing but whose it is.
+    /// The status of a store that is not open: only the ids are known.
     pub fn not_open(id: NodeId, mesh_id: Option<MeshId>) -> Self {
         Self {
             id,
@@ -142,12 +141,12 @@ impl RaftStatus {
         self.members().find(|member| member.id == id)
     }
 
-    /// Whether this node is a member of a mesh, voting or not.
+    /// Whether this node is a voter or a learner.
     pub fn is_member(&self) -> bool {
         self.member(self.id).is_some()
     }
 
-    /// Takes over how far the log is.
+    /// Updates the log progress from openraft's metrics.
     pub(crate) fn progress(&mut self, metrics: &RaftMetrics<Types>) {
         let index = |id: &Option<crate::types::LogId>| id.map_or(0, |id| id.index);
         let matched = metrics.replication.iter().flatten();
@@ -160,7 +159,7 @@ impl RaftStatus {
         self.matched = matched.map(|(id, log_id)| (*id, index(log_id))).collect();
     }
 
-    /// Whether all is as in `last` but how far the log is written, known and applied.
+    /// Whether this equals `last` apart from log progress.
     fn differs_only_in_progress(&self, last: &Self) -> bool {
         let Self {
             id,
@@ -195,10 +194,10 @@ impl RaftStatus {
     }
 }
 
-/// How often what depends on time alone (is the leader still heard of?) is looked at.
+/// How often time-dependent fields, such as the leader's liveness, are refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
-/// How late at most a change is told that is not one of role, term, leader or members. Every write is
-/// one, and each telling wakes a task for little.
+/// The maximum delay of an update that does not change the role, term, leader or members. Every
+/// write causes one, and waking this task for each would be wasteful.
 const PROGRESS_DELAY: Duration = Duration::from_millis(20);
 
 /// Keeps a [`RaftStatus`] up to date.
@@ -210,18 +209,18 @@ pub(crate) struct StatusTask {
     pub(crate) liveness: Arc<LeaderLiveness>,
     pub(crate) recovery: Recovery,
     pub(crate) metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
-    /// Of the metrics what a write does not change.
+    /// The metrics that writes do not change.
     pub(crate) server: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     pub(crate) status: watch::Sender<RaftStatus>,
     pub(crate) counters: Arc<AtomicCounters>,
-    /// Whom the last status with a leader named.
+    /// The most recent known leader.
     pub(crate) last_leader: Option<NodeId>,
-    /// The membership that the last status shows.
+    /// The membership in the last published status.
     pub(crate) last_membership: Option<Arc<StoredMembership>>,
 }
 
 impl StatusTask {
-    /// The status before the first change.
+    /// The status before the first update.
     pub(crate) fn initial(identity: &LocalIdentity, recovery: Recovery) -> RaftStatus {
         RaftStatus {
             role: Role::Learner,
@@ -230,7 +229,7 @@ impl StatusTask {
         }
     }
 
-    /// Runs until openraft's core is gone, and tells that too.
+    /// Runs until openraft's core stops, and then publishes the stop.
     pub(crate) async fn run(mut self) {
         while self.changed().await {
             self.publish();
@@ -243,7 +242,8 @@ impl StatusTask {
         });
     }
 
-    /// Waits until there is something to look at; whether openraft's core lives.
+    /// Waits for a change or the refresh interval. Returns whether openraft's core is still
+    /// running.
     async fn changed(&mut self) -> bool {
         let progress = async {
             let changed = self.metrics.changed().await;
@@ -347,12 +347,12 @@ impl StatusTask {
         if matches!(fatal, openraft::errors::Fatal::Stopped) {
             return None;
         }
-        // What the log says is for people.
+        // Prefer the log's error, which includes a remedy.
         let log = self.log.failure().map(|error| error.to_string());
         Some(log.unwrap_or_else(|| fatal.to_string()))
     }
 
-    /// The leader, if it has called within the election timeout.
+    /// The leader, if it has made contact within the election timeout.
     fn live_leader(&self, metrics: &RaftMetrics<Types>) -> Option<LeaderId> {
         let leader = LeaderId {
             term: metrics.current_term,
@@ -370,7 +370,7 @@ impl StatusTask {
     }
 }
 
-/// Voters and learners, by id.
+/// The voters and the learners, each ordered by id.
 pub(crate) fn members(membership: &StoredMembership) -> (Arc<[Member]>, Arc<[Member]>) {
     let voters: Vec<NodeId> = membership.voter_ids().collect();
     let all = membership.nodes().map(|(id, info)| member(*id, info));

@@ -1,7 +1,6 @@
-//! One node's replicated store, from its data directory to its API.
+//! [`Store`], the handle to one member of the replicated store.
 //!
-//! Owns the start, the wiring of the parts and the stop. Never serves a port: the peer service is
-//! handed out.
+//! It serves no port itself: the caller mounts [`Store::peer_service`].
 
 mod metrics;
 mod tasks;
@@ -42,29 +41,29 @@ use crate::transport::acks::LeaderAcks;
 use crate::transport::identity::LocalIdentity;
 use crate::transport::{Links, Network};
 
-/// Why a store does not start. Every text names the remedy.
+/// An error from starting a store. Every message includes a remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The log cannot be used.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// The log lacks what this node had.
+    /// The log has lost entries that this member had.
     #[error("{0}")]
     Incomplete(String),
-    /// Neither rows nor snapshot can be used.
+    /// Neither the backend nor a snapshot can be used.
     #[error("{0}")]
     State(String),
-    /// This node is too old or too new for its mesh.
+    /// This binary is too old or too new for the cluster or the data on disk.
     #[error("{0}")]
     Version(String),
     /// The snapshots cannot be listed.
-    #[error("cannot read the snapshots: {0}; check the disk and its mount")]
+    #[error("failed to read the snapshots: {0}; check the disk and its mount")]
     Io(#[from] io::Error),
-    /// The timings contradict each other.
-    #[error("the timings are impossible: {0}; choose heartbeat < election minimum < maximum")]
+    /// The timings are inconsistent.
+    #[error("invalid timings: {0}; use heartbeat < minimum election timeout < maximum")]
     Timings(String),
-    /// The log does not fit the state, or an entry cannot be replayed.
-    #[error("raft does not start: {0}")]
+    /// The log does not match the state, or an entry cannot be replayed.
+    #[error("failed to start raft: {0}")]
     Raft(String),
 }
 
@@ -80,8 +79,8 @@ impl From<RecoveryError> for StartError {
 }
 
 impl StartError {
-    /// Whether something is lost for good that this node had promised to the others. It can be of use to them only
-    /// as another member then.
+    /// Whether entries or votes that this member acknowledged are permanently lost. The node can
+    /// then only rejoin as a new member.
     pub fn is_data_loss(&self) -> bool {
         matches!(
             self,
@@ -89,7 +88,7 @@ impl StartError {
         )
     }
 
-    /// Whether it may start when somebody makes room on the disk.
+    /// Whether the start may succeed once disk space is freed.
     pub fn is_full_disk(&self) -> bool {
         let (Self::Wal(WalError::Io { source, .. }) | Self::Io(source)) = self else {
             return false;
@@ -98,7 +97,7 @@ impl StartError {
     }
 }
 
-/// A running store. Clones share it; when the last one is gone, its tasks end.
+/// A handle to a running store. Its tasks stop when the last clone is dropped.
 #[derive(Clone)]
 pub struct Store {
     inner: Arc<Inner>,
@@ -133,7 +132,7 @@ impl Drop for Inner {
     }
 }
 
-/// What was opened on the disk.
+/// The storage opened at startup.
 struct Opened {
     log: LogStore,
     snapshots: SnapshotStore,
@@ -141,15 +140,15 @@ struct Opened {
 }
 
 impl Store {
-    /// Opens the log, finds the newest state, replays what is committed, and joins the others.
+    /// Opens the log, recovers the latest state, replays the committed entries and starts Raft.
     ///
     /// # Errors
-    /// [`StartError`] says what is wrong and what to do.
+    /// [`StartError`], with a remedy.
     pub fn start(
         config: StoreConfig,
     ) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
-        // A future without a name: one with a name, and with it all of openraft, is compiled by each
-        // crate that awaits it, and as that crate is.
+        // Box the future. Otherwise every crate that awaits it would compile it, and all of
+        // openraft, with that crate's optimization settings.
         Box::pin(Self::open_and_join(config))
     }
 
@@ -212,7 +211,7 @@ impl Store {
         let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
 
         let tasks = Tasks::default();
-        tasks.spawn("applied rows", backend.run());
+        tasks.spawn("backend", backend.run());
         let states = published.states.subscribe();
         let newest = snapshots.newest().map_or(0, |snapshot| snapshot.index());
         let retention = Retention::new(raft.clone(), states, config.snapshots, newest, signals);
@@ -235,51 +234,54 @@ impl Store {
         Ok(parts.start_tasks(recovered.recovery, tasks))
     }
 
-    /// How the peer ports of the other members are called; `None`: in plain text.
+    /// TLS for connections to other members' peer ports, or `None` for plaintext.
     pub fn peer_tls(&self) -> Option<&Dialer> {
         self.inner.peer_tls.as_ref()
     }
 
-    /// The newest image. Serializable: perhaps behind what other nodes acknowledged.
+    /// The latest image. This is a serializable read: it may lag behind writes that other members
+    /// acknowledged.
     pub fn image(&self) -> Image {
         self.inner.published.images.borrow().clone()
     }
 
-    /// The last entry that the newest image holds; 0 for none.
+    /// The applied index of the latest image; 0 for none.
     pub fn applied(&self) -> u64 {
         *self.inner.published.applied.borrow()
     }
 
-    /// The newest image, whenever there is a newer one.
+    /// Subscribes to new images.
     pub fn images(&self) -> watch::Receiver<Image> {
         self.inner.published.images.subscribe()
     }
 
-    /// What compactions removed before anybody saw it.
+    /// The images from just before compactions, for watchers.
     pub fn uncompacted(&self) -> Uncompacted {
         self.inner.published.uncompacted.clone()
     }
 
-    /// Proposes, on the leader, and waits until the outcome is in the published image.
+    /// Proposes a command, and waits until its outcome is in the published image. Leader only.
     ///
     /// # Errors
-    /// [`ProposeError`] tells what surely was not proposed from what may be applied.
+    /// [`ProposeError`] distinguishes proposals that were definitely not made from those that may
+    /// apply.
     pub async fn propose(&self, proposal: &Proposal) -> Result<Outcome, ProposeError> {
         self.inner.proposer.propose(proposal).await
     }
 
-    /// On the leader: after this, [`Store::image`] holds everything that was acknowledged before.
+    /// Waits until [`Store::image`] includes every write acknowledged before this call. Leader
+    /// only.
     ///
     /// # Errors
-    /// [`ReadError`]; elsewhere than on the leader, ask it for [`Store::read_index`], then
+    /// [`ReadError`]. A follower instead gets [`Store::read_index`] from the leader, then calls
     /// [`Store::wait_applied`].
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
         let index = self.read_index().await?;
         self.wait_applied(index).await
     }
 
-    /// On the leader: confirms leadership, and tells the entry up to which a reader anywhere must
-    /// have applied to see everything that was acknowledged before. One round serves all who wait.
+    /// Confirms leadership, and returns the index that any member must have applied to see every
+    /// write acknowledged before this call. Leader only. Concurrent calls share one round.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -287,7 +289,7 @@ impl Store {
         self.inner.reads.index().await
     }
 
-    /// Waits until this node's image holds entry `index`.
+    /// Waits until this member has applied `index`.
     ///
     /// # Errors
     /// [`ReadError::TimedOut`] if it lags.
@@ -295,8 +297,9 @@ impl Store {
         self.inner.reads.wait_applied(index).await
     }
 
-    /// Returns when the image holds all that was committed when this process first heard a leader,
-    /// or began to lead: what is on its way before is history. For ever without a leader.
+    /// Waits until the image includes everything that was committed when this process first heard
+    /// from a leader or became leader. Earlier images are only history being replayed. Never
+    /// resolves without a leader.
     pub async fn caught_up(&self) {
         let (mut status, mut first_commit) =
             (self.status_watch(), self.inner.liveness.first_commit());
@@ -307,56 +310,55 @@ impl Store {
             followed = followed => followed.map_or(0, |index| index.unwrap_or(0)),
         };
         let mut applied = self.inner.published.applied.subscribe();
-        // An error means that the store is gone, and with it everybody who could wait.
+        // An error means that the store has been dropped.
         let _ = applied.wait_for(|applied| *applied >= index).await;
     }
 
-    /// The state of this store.
+    /// The current status.
     pub fn status(&self) -> RaftStatus {
         let mut status = self.inner.status.borrow().clone();
         status.progress(&self.inner.raft.metrics().borrow_watched());
         status
     }
 
-    /// The state of this store, whenever it changes otherwise than by writes: how far the log is may
-    /// be as of some time ago.
+    /// Subscribes to status changes. Writes do not notify, so the log progress may be stale.
     pub fn status_watch(&self) -> watch::Receiver<RaftStatus> {
         self.inner.status.clone()
     }
 
-    /// Whether this member's state is sound, as far as is known; whenever that changes.
+    /// Subscribes to the results of the corruption check.
     pub fn integrity(&self) -> watch::Receiver<Integrity> {
         self.inner.monitor.watch()
     }
 
-    /// Why nothing may be answered from this member's state now, if so: see
+    /// Why this member must not serve from its state, if it is corrupt. See
     /// [`Integrity::corruption`].
     pub fn corruption(&self) -> Option<String> {
         self.inner.monitor.corruption()
     }
 
-    /// On the leader: has the members compare their states now, whatever the configured time says;
-    /// elsewhere nothing. What comes out is in each member's [`Store::integrity`].
+    /// Starts a corruption check now, regardless of the configured interval. Does nothing on a
+    /// follower. Each member reports the result in [`Store::integrity`].
     pub fn check_corruption(&self) {
         self.inner.check_trigger.notify_one();
     }
 
-    /// What this store did since it started.
+    /// The store's counters since it started.
     pub fn counters(&self) -> Counters {
         self.inner.counters.snapshot()
     }
 
-    /// How many proposals wait or are under way on this node.
+    /// The number of queued and in-flight proposals on this node.
     pub fn pending_proposals(&self) -> usize {
         self.inner.proposer.pending()
     }
 
-    /// How long making the log durable took.
+    /// The log's fsync latency.
     pub fn sync_times(&self) -> SyncTimes {
         SyncTimes(self.inner.log.counters())
     }
 
-    /// This node.
+    /// This node's id.
     pub fn id(&self) -> NodeId {
         self.inner.identity.node()
     }
@@ -366,26 +368,25 @@ impl Store {
         self.inner.version
     }
 
-    /// The mesh, once this node belongs to one.
+    /// The mesh id, once this node has joined one.
     pub fn mesh_id(&self) -> Option<MeshId> {
         self.inner.identity.mesh()
     }
 
-    /// Tells where the living members say that they are called, `HOST:PORT` by node, in place of
-    /// what was told before. It counts more than what the log records, which may be from before a
-    /// move.
+    /// Replaces the peer addresses (`HOST:PORT`) that live members advertise through gossip. They
+    /// take precedence over the membership, which may predate a move.
     pub fn set_gossiped_addresses(&self, addresses: BTreeMap<NodeId, String>) {
         self.inner.links.addresses.set_gossiped(addresses);
     }
 
-    /// Ends this node's part in elections for this process: it was removed from the mesh and knows
-    /// it only from others. It follows nobody any more; its image stays as it is.
+    /// Stops this process from campaigning, after it learned from other nodes that it was removed.
+    /// It no longer receives entries, so its image stays as it is.
     pub fn retire(&self) {
         self.inner.raft.runtime_config().elect(false);
         self.inner.liveness.retire();
     }
 
-    /// The service that the other members call; serve it on the peer port.
+    /// The service that other members call. Mount it on the peer port.
     pub fn peer_service(&self) -> RaftServer<PeerService> {
         let Inner {
             raft,
@@ -402,49 +403,51 @@ impl Store {
         PeerService::new(raft, links, liveness, snapshots, monitor, close_streams).into_server()
     }
 
-    /// Ends the streams on which the leader appends, which last as long as it leads, so that a
-    /// server that waits for its connections can stop. For a node that is about to.
+    /// Ends the leader's long-lived append streams, so that the peer port can shut down gracefully.
+    /// Call this just before stopping.
     pub fn close_streams(&self) {
         self.inner.close_streams.request();
     }
 
-    /// Writes a snapshot now, whatever the limits say. Returns when it was asked for.
+    /// Triggers a snapshot regardless of the limits, without waiting for it to be written.
     pub async fn snapshot(&self) {
-        // The only error is that Raft has stopped, which the status tells.
+        // Fails only if Raft has stopped, which the status reports.
         let _ = self.inner.raft.trigger().snapshot().await;
     }
 
-    /// Waits for a task of this store to end that should have run on, as all of Raft does when the
-    /// disk fails ([`RaftStatus::fatal`] tells that). For ever when that does not happen before
-    /// [`Store::shutdown`].
+    /// Resolves when one of the store's tasks exits unexpectedly, for example after a disk failure
+    /// (see [`RaftStatus::fatal`]). Never resolves for exits caused by [`Store::shutdown`].
     pub async fn task_failed(&self) -> TaskFailure {
         self.inner.tasks.first_failure().await
     }
 
-    /// Stops Raft. Whoever waits gets an error; what is acknowledged is on disk, and the applied rows
-    /// are where the log is: the next start has nothing to replay, whatever version it is of.
+    /// Stops Raft, and fails all pending requests. Acknowledged writes are already durable. The
+    /// backend is brought up to date, so the next start has nothing to replay, whichever version it
+    /// runs.
     pub async fn shutdown(&self) {
         self.inner.tasks.expect_exits();
         if self.inner.raft.shutdown().await.is_err() {
-            tracing::warn!("raft ended by a panic");
+            tracing::warn!("raft panicked");
         }
-        // Those who watch the status learn it; the task ends by itself once Raft has.
+        // The status task publishes the stop and exits once Raft has stopped.
         let mut status = self.status_watch();
         let stopped = status.wait_for(|status| status.role == Role::Stopped);
         if tokio::time::timeout(self.request_timeout(), stopped)
             .await
             .is_err()
         {
-            tracing::warn!("the status did not follow the stop");
+            tracing::warn!("timed out waiting for the final status update");
         }
-        // An error means that it was asked before, or has ended.
+        // An error means that the task was already signalled, or has exited.
         let _ = self.inner.stop_backend.try_send(());
         let ended = self.inner.stop_backend.closed();
         if tokio::time::timeout(self.request_timeout(), ended)
             .await
             .is_err()
         {
-            tracing::warn!("the applied rows did not follow the stop; the next start takes longer");
+            tracing::warn!(
+                "timed out waiting for the backend to catch up; the next start will take longer"
+            );
         }
         self.inner.tasks.stop_and_wait().await;
     }
@@ -453,7 +456,7 @@ impl Store {
         self.inner.published.states.borrow().clone()
     }
 
-    /// Why the log takes no more writes, if it failed.
+    /// The error that stopped the log, if any.
     pub(crate) fn log_failure(&self) -> Option<io::Error> {
         self.inner.log.failure()
     }
@@ -479,11 +482,11 @@ pub(crate) fn open_snapshots(data: &DataDir) -> Result<SnapshotStore, StartError
     })
 }
 
-/// Blocks.
+/// Opens the log and the snapshots, and recovers the state. Blocks.
 fn open(config: &StoreConfig) -> Result<Opened, StartError> {
     let (wal, found) = Wal::open(&config.data, config.wal.clone())?;
     if let Some(torn) = found.torn {
-        tracing::info!(?torn, "discarded a write that a crash had cut short");
+        tracing::info!(?torn, "discarded a torn write at the end of the log");
     }
     let snapshots = open_snapshots(&config.data)?;
     let recovered = recovery::recover(&config.data, &snapshots, Some(&wal))?;

@@ -1,7 +1,7 @@
-//! Calls to the other members, for openraft.
+//! The Raft transport: outgoing calls to other members, over gRPC.
 //!
-//! Owns connections, deadlines and the window of unanswered appends. Never retries: openraft
-//! decides what to send again.
+//! It manages connections, timeouts and the append pipeline, and never retries: openraft decides
+//! what to resend. Incoming calls are handled by [`crate::peer_service`].
 
 pub(crate) mod acks;
 pub(crate) mod addresses;
@@ -50,7 +50,7 @@ use heartbeat::Heartbeats;
 pub(crate) use links::Links;
 pub use links::PeerStats;
 
-/// Makes one [`Peer`] for each member and purpose.
+/// Creates one [`Peer`] for each member and purpose.
 pub(crate) struct Network {
     pub(crate) links: Arc<Links>,
     pub(crate) acks: Arc<LeaderAcks>,
@@ -60,7 +60,7 @@ pub(crate) struct Network {
 
 impl Network {
     fn peer(&self, target: NodeId, info: &MemberInfo, purpose: Purpose) -> Peer {
-        // Whoever calls others has a mesh; the member's own record stands in before the first save.
+        // Before the mesh id has been saved, use the one in the member's record.
         let mesh = self.links.identity.mesh().unwrap_or(info.mesh_id);
         Peer {
             target,
@@ -93,28 +93,27 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// One member, seen from here, for one purpose.
+/// A client for one member and one purpose.
 pub(crate) struct Peer {
     target: NodeId,
     metadata: PeerMetadata,
     purpose: Purpose,
     links: Arc<Links>,
-    /// An address that cannot be one fails each call, so that the others go on.
+    /// An invalid address fails each call to this member, without affecting the others.
     client: Result<RaftClient<Channel>, String>,
     heartbeats: Heartbeats,
-    /// Hears who still follows.
     acks: Arc<LeaderAcks>,
     retention: Arc<RetentionSignals>,
     integrity: watch::Receiver<Integrity>,
-    /// The address that `client` calls.
+    /// The address that `client` connects to.
     connected: String,
 }
 
 type CallResult<T> = Result<T, RPCError<Types>>;
 
 impl Peer {
-    /// The client of the address at which the member is now: openraft keeps its connections over a
-    /// change of the membership, so it is looked up for each call.
+    /// The client for the member's current address. It is looked up on every call, because openraft
+    /// keeps its clients across membership changes.
     fn client(&mut self) -> CallResult<RaftClient<Channel>> {
         let now = self.links.addresses.of(self.target);
         if let Some(now) = now.filter(|now| *now != self.connected) {
@@ -153,8 +152,8 @@ impl Peer {
     }
 }
 
-/// Every failure backs off: retrying at once against a dead process or a full disk helps nobody,
-/// and the first steps of the back-off are short.
+/// Reports every failure as unreachable, so that openraft backs off. Retrying a dead process or a
+/// full disk immediately is useless, and the first back-off steps are short.
 fn unreachable(reason: impl ToString) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::from_string(reason))
 }
@@ -196,9 +195,8 @@ impl RaftNetworkV2<Types> for Peer {
             .await
     }
 
-    /// Entries are pipelined: openraft reads the answers in order and resends from the last one
-    /// that was acknowledged, and HTTP/2 keeps the order. A heartbeat is one request, so a plain
-    /// call.
+    /// Pipelines entries. HTTP/2 preserves their order, and openraft reads the responses in order
+    /// and resends from the last acknowledged entry. A heartbeat is a single unary call.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -259,9 +257,9 @@ impl RaftNetworkV2<Types> for Peer {
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         if self.integrity.borrow().corruption.is_some() {
-            // It may have been written from the same damage, which the other one would take for sound.
+            // The snapshot may contain the same corruption, and the receiver would trust it.
             let reason = format!(
-                "{}: this member is damaged, and sends no state",
+                "{}: this member's state is corrupt, so it sends no snapshot",
                 self.target
             );
             return Err(unreachable(reason).into());
@@ -289,7 +287,8 @@ impl RaftNetworkV2<Types> for Peer {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        // A killed process is back within a second or two; a call to it costs one refused connect.
+        // A killed process is back within a second or two, and a call to it costs one refused
+        // connect.
         let steps = [20, 50, 100, 200].into_iter().chain(std::iter::repeat(400));
         Some(Backoff::new(steps.map(Duration::from_millis)))
     }

@@ -1,7 +1,4 @@
-//! The types that openraft is told to work with.
-//!
-//! Owns the choice of node id, member information, log payload and answer. Never converts: that is
-//! `wire`; never decides: that is openraft.
+//! openraft's type configuration: node id, member information, log payload and response.
 
 use std::fmt;
 
@@ -12,10 +9,10 @@ use openraft::raft::responder::Responder;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use store_mvcc::Outcome;
 
-/// openraft's parameters.
+/// openraft's type parameters.
 ///
-/// Leader ids order by (term, node id), so two candidates of one term never split the vote for
-/// good: the greater wins.
+/// Leader ids are ordered by term, then node id, so two candidates in one term never split the vote
+/// permanently: the greater id wins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Types;
 
@@ -49,19 +46,19 @@ pub(crate) type Membership = openraft::Membership<NodeId, MemberInfo>;
 pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, MemberInfo>;
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, NodeId, MemberInfo>;
 
-/// What the membership replicates about a member, next to its id.
+/// A member's record in the replicated membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct MemberInfo {
     pub(crate) name: String,
     pub(crate) peer_addr: String,
     pub(crate) client_addr: String,
-    /// The same for every member: whoever has the membership knows its mesh.
+    /// The same for every member, so that the membership identifies its mesh.
     pub(crate) mesh_id: MeshId,
 }
 
 /// One log entry's commands: an encoded `skeinpb::Batch`.
 ///
-/// It is encoded once by the proposer, stored and sent as it is, and decoded only by apply.
+/// The proposer encodes it once. It is stored and sent as is, and decoded only when it is applied.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct EncodedBatch(pub(crate) Bytes);
 
@@ -77,7 +74,7 @@ impl fmt::Display for EncodedBatch {
     }
 }
 
-/// Where openraft puts a result: a closure that it calls once.
+/// A callback that openraft calls once with a result.
 pub(crate) struct Reply<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> Reply<T> {

@@ -1,7 +1,6 @@
-//! openraft's types to and from the protobuf that is stored and sent.
+//! Converts openraft's types to and from the protobuf that is stored and sent.
 //!
-//! Owns the mapping and its errors. Never drops what it does not know: an unknown payload is an
-//! error, because skipping an entry would let members differ.
+//! An unknown payload is an error, because skipping an entry would make the members diverge.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,19 +18,19 @@ use crate::types::{
     Types, VoteId,
 };
 
-/// Bytes that are valid protobuf but not what this version can work with.
+/// A message that this version cannot use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WireError {
-    #[error("`{0}` is missing; the sender is broken or of an incompatible version")]
+    #[error("`{0}` is missing; the sender is faulty or runs an incompatible version")]
     Missing(&'static str),
     #[error(
         "log entry {index} has a payload of an unknown kind; \
          run at least the version that wrote it"
     )]
     UnknownPayload { index: u64 },
-    #[error("the membership is inconsistent: {0}; the sender is broken")]
+    #[error("the membership is inconsistent: {0}; the sender is faulty")]
     Membership(String),
-    #[error("the bytes are not protobuf: {0}; the data is damaged")]
+    #[error("invalid protobuf: {0}; the data is corrupt")]
     Malformed(#[from] prost::DecodeError),
 }
 
@@ -145,7 +144,7 @@ fn membership_from_pb(membership: pb::Membership) -> Result<Membership, WireErro
     Membership::new(voters, members).map_err(|error| WireError::Membership(error.to_string()))
 }
 
-/// The snapshot's meta data; `snapshot_id` is for people.
+/// Encodes snapshot metadata. `snapshot_id` is informational.
 pub(crate) fn meta_to_pb(meta: &SnapshotMeta) -> pb::SnapshotMeta {
     pb::SnapshotMeta {
         last_log_id: opt_to_pb(meta.last_log_id.as_ref()),
@@ -162,7 +161,7 @@ pub(crate) fn meta_to_pb(meta: &SnapshotMeta) -> pb::SnapshotMeta {
 pub(crate) fn meta_from_pb(meta: pb::SnapshotMeta) -> Result<SnapshotMeta, WireError> {
     let membership = meta.membership.ok_or(WireError::Missing("membership"))?;
     let membership_log_id = opt_from_pb(meta.membership_log_id.as_ref());
-    // A state before any membership has neither log id nor voters, which `Membership::new` refuses.
+    // A state before the first membership has no log id or voters, which `Membership::new` rejects.
     let membership = if membership.voters.is_empty() && membership.members.is_empty() {
         StoredMembership::default()
     } else {
@@ -260,7 +259,7 @@ pub(crate) fn append_from_pb(
     })
 }
 
-/// What a follower answers to one request of a stream.
+/// A follower's response to one request on an append stream.
 pub(crate) type StreamResponse = Result<Option<LogId>, StreamAppendError<Types>>;
 
 pub(crate) fn stream_response_to_pb(response: StreamResponse) -> pb::AppendEntriesReply {

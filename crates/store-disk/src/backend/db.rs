@@ -1,10 +1,8 @@
-//! sled, under watch.
+//! sled, with a watchdog that detects stalled calls. The only module that uses sled's API.
 //!
-//! Owns sled's settings, and the judgement that it stands still. The only place that names sled.
-//!
-//! Where sled 0.34 cannot write a large page, as on a full disk, whatever needs that write later waits for it for
-//! ever: a read, a flush, the closing. If one of sled's own threads met the failure, no call ever tells of it. So the
-//! rows are read and written on a thread that can be left behind.
+//! When sled 0.34 fails to write a large page, for example on a full disk, any read, flush or close
+//! that depends on that write blocks forever. If one of sled's own threads hit the error, no call
+//! ever reports it. The backend is therefore accessed on a thread that can be abandoned.
 
 use std::io;
 use std::panic::{self, AssertUnwindSafe};
@@ -22,33 +20,34 @@ use crate::panics::describe;
 /// sled's page cache; its own default is 1 GiB.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
-/// How often sled syncs and tidies up by itself. Nothing waits for it: the log has what the rows
-/// lack.
+/// The interval of sled's background flush and cleanup. Nothing waits for it, because the log
+/// covers whatever the backend lacks.
 const SYNC_EVERY_MS: u64 = 10_000;
 
-/// How long to wait until the threads of an earlier opening in this process let go of the files.
+/// How long to wait for the threads of an earlier open in this process to release the files.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_RETRY: Duration = Duration::from_millis(10);
 
-/// Between two looks at a call. Looks are counted and not time, for a process may stand still as a whole.
+/// The watchdog counts polls instead of elapsed time, because the whole process may be paused.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// So many looks may one call last: it moves a few pages.
+/// How many polls one call may last. A call moves only a few pages.
 pub(super) const STALL_POLLS: u32 = 30;
-/// The same for the closing of one that is known to have failed.
+/// The same limit for closing a database that has already failed.
 pub(super) const STALL_POLLS_AFTER_FAILURE: u32 = 5;
 
-/// What the thread that works with sled and the one that watches it know of each other.
+/// State shared between the thread that calls sled and the thread that watches it.
 #[derive(Clone, Default)]
 pub(super) struct Watchdog {
-    /// Counts the beginnings and the ends of calls: it is odd while one is under way.
+    /// Incremented on entering and on leaving a call, so it is odd during a call.
     transitions: Arc<AtomicU64>,
-    /// Should the call end after all, nothing may follow it: the directory is not its own any more.
+    /// Set after a stall. If the call returns after all, the thread must stop, because the
+    /// directory may have been reopened.
     is_abandoned: Arc<AtomicBool>,
 }
 
 impl Watchdog {
     fn enter_call(&self) {
-        // One that panicked never ended.
+        // A call that panicked never left.
         let before = self.transitions.load(Ordering::Relaxed);
         self.transitions.store((before + 1) | 1, Ordering::Relaxed);
     }
@@ -61,8 +60,8 @@ impl Watchdog {
         }
     }
 
-    /// Does `work` on a thread of its own, and waits for it; but not for a call to sled that lasts longer than
-    /// `looks` says. sled answers some damage with a panic, which is a fault like others here.
+    /// Runs `work` on a new thread and waits for it, unless a single sled call lasts longer than
+    /// `max_polls`. sled panics on some corrupt files; a panic is returned as an error.
     pub(super) fn watch<T: Send + 'static>(
         &self,
         max_polls: impl Fn() -> u32,
@@ -82,17 +81,18 @@ impl Watchdog {
         }
         self.is_abandoned.store(true, Ordering::Relaxed);
         tracing::warn!(
-            "the rows stand still and are left behind; their memory and files stay taken until this process ends"
+            "the backend has stalled and was abandoned; its memory and files stay in use until \
+             the process exits"
         );
         Err(stall_error())
     }
 }
 
 fn stall_error() -> TreeError {
-    io::Error::new(io::ErrorKind::TimedOut, "sled stands still").into()
+    io::Error::new(io::ErrorKind::TimedOut, "sled has stalled").into()
 }
 
-/// What `work` comes to, where it may panic.
+/// Runs `work`, and converts a panic into an error.
 pub(super) fn catch_panic<T>(work: impl FnOnce() -> Result<T, TreeError>) -> Result<T, TreeError> {
     panic::catch_unwind(AssertUnwindSafe(work))
         .unwrap_or_else(|panic| Err(TreeError::Corrupt(describe(&*panic))))
@@ -104,14 +104,14 @@ impl From<sled::Error> for TreeError {
     }
 }
 
-/// An open database. Each of its calls shows in its pulse, and so does its closing.
+/// An open sled database. The watchdog sees every call, and the close.
 pub(super) struct Db {
     sled: sled::Db,
     watchdog: Watchdog,
 }
 
 impl Db {
-    /// This is not watched: it takes as long as the files are large.
+    /// Not covered by the watchdog, because its duration grows with the size of the files.
     pub(super) fn open(path: &Path, watchdog: Watchdog) -> Result<Self, TreeError> {
         let config = sled::Config::new()
             .path(path)
@@ -122,7 +122,8 @@ impl Db {
         loop {
             match config.open() {
                 Ok(sled) => return Ok(Self { sled, watchdog }),
-                // The data directory's lock keeps other processes out, so this is our own past.
+                // The data directory's lock excludes other processes, so the holder is an earlier
+                // open in this one.
                 Err(error)
                     if error.to_string().contains("could not acquire lock")
                         && Instant::now() < deadline =>
@@ -145,7 +146,7 @@ impl Db {
         self.call(|sled| sled.get(key))
     }
 
-    /// The first key that is not below `from`.
+    /// The first key at or after `from`.
     pub(super) fn key_from(&self, from: &[u8]) -> Result<Option<IVec>, TreeError> {
         self.call(|sled| sled.range(from..).keys().next().transpose())
     }
@@ -158,12 +159,12 @@ impl Db {
         self.call(|sled| sled.remove(key)).map(drop)
     }
 
-    /// Hands everything to the system. sled's own flush is no fsync; see the module `rows`.
+    /// Hands all writes to the OS. sled's flush is not an fsync; see [`crate::backend`].
     pub(super) fn flush(&self) -> Result<(), TreeError> {
         self.call(|sled| sled.flush()).map(drop)
     }
 
-    /// How many keys it has, for tests.
+    /// The number of keys.
     #[cfg(test)]
     pub(super) fn keys(&self) -> usize {
         self.sled.len()
@@ -183,21 +184,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_that_waits_for_a_write_of_which_nobody_told_is_left_behind() {
+    fn abandons_a_call_that_hangs_on_a_failed_write() {
         let temp = tempfile::tempdir().unwrap();
         let watchdog = Watchdog::default();
         let db = Db::open(temp.path(), watchdog.clone()).unwrap();
-        // There sled keeps what is too large for its log, a file each.
+        // sled stores values that are too large for its log here, one file each.
         fs::remove_dir_all(temp.path().join("blobs")).unwrap();
-        // As when its own thread moves a page.
+        // The same happens when sled's own thread moves a page.
         db.insert(b"large", vec![1; 1 << 20]).unwrap_err();
         db.insert(b"small", vec![1]).unwrap();
         let flushed = watchdog.watch(|| 1, move || db.flush());
-        assert_eq!(flushed.unwrap_err().to_string(), "sled stands still");
+        assert_eq!(flushed.unwrap_err().to_string(), "sled has stalled");
     }
 
     #[test]
-    fn nothing_follows_a_call_that_ends_too_late() {
+    fn a_call_that_returns_after_being_abandoned_fails() {
         let temp = tempfile::tempdir().unwrap();
         let watchdog = Watchdog::default();
         let db = Db::open(temp.path(), watchdog.clone()).unwrap();
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_between_calls_does_not_count() {
+    fn idle_time_between_calls_is_not_a_stall() {
         let temp = tempfile::tempdir().unwrap();
         let watchdog = Watchdog::default();
         let db = Db::open(temp.path(), watchdog.clone()).unwrap();

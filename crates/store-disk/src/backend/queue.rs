@@ -1,6 +1,4 @@
-//! Changes on their way to the rows.
-//!
-//! Owns the bounded, merged set of pending changes and the failure that ends it. Never does I/O.
+//! The bounded queue of changes for the backend writer. Changes to the same key are merged.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,27 +9,27 @@ use bytes::Bytes;
 
 use super::{BackendBatch, KvIter};
 
-/// Bytes of keys and values that may be pending. At the limit callers block until the writer took
-/// them; below it, one more batch of any size passes.
+/// The limit on pending key and value bytes. At the limit, callers block until the writer catches
+/// up. Below it, one more batch of any size is accepted.
 pub const BACKEND_PENDING_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The bytes at which the writer does not wait any longer.
+/// At this size the writer starts without waiting for [`BATCH_INTERVAL`].
 const PENDING_BYTES_URGENT: usize = BACKEND_PENDING_BYTES_MAX / 4;
 
-/// How long changes wait for others to be merged with. Rows that change often are written once.
+/// How long changes are collected, so that a key that changes often is written once.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a pending row costs beside its bytes, roughly.
+/// The approximate memory overhead of one pending key-value.
 const KV_OVERHEAD: usize = 128;
 
-/// What the writer takes at once. The rebuild comes first.
+/// The work that the writer takes at once. The rebuild is applied first.
 #[derive(Default)]
 pub(super) struct Changes {
     pub(super) rebuild: Option<(KvIter, Bytes)>,
-    /// `None` removes the row.
+    /// `None` deletes the key.
     pub(super) kvs: BTreeMap<Bytes, Option<Bytes>>,
     pub(super) applied: Option<Bytes>,
-    /// Somebody waits until the changes are in the files.
+    /// Whether a caller is waiting for these changes to be flushed.
     pub(super) flush: bool,
     bytes: usize,
 }
@@ -56,16 +54,16 @@ impl Changes {
 pub(super) struct Shared {
     state: Mutex<State>,
     work: Condvar,
-    /// Signals room, written changes, and failure.
+    /// Signals free capacity, a completed flush, or a failure.
     progress: Condvar,
 }
 
 #[derive(Default)]
 struct State {
     changes: Changes,
-    /// Counts what callers queued.
+    /// The number of batches and rebuilds queued so far.
     queued: u64,
-    /// Up to which of it somebody waits for it to be in the files, and up to which it is.
+    /// The value of `queued` that a caller wants flushed, and the value that has been flushed.
     flush_to: u64,
     flushed: u64,
     failure: Option<String>,
@@ -158,14 +156,14 @@ impl Shared {
         self.work.notify_one();
     }
 
-    /// Whether somebody waits for the writer to be done.
+    /// Whether a caller is waiting for the writer to flush or stop.
     pub(super) fn has_waiter(&self) -> bool {
         let state = self.lock();
         state.closed || state.must_flush()
     }
 
-    /// Takes all changes, once they had time to be merged. `None` when the rows are closed and
-    /// nothing is left.
+    /// Takes all pending changes after the batch interval. Returns `None` when the queue is closed
+    /// and empty.
     pub(super) fn take(&self) -> Option<(Changes, u64)> {
         let mut state = self.lock();
         while state.changes.is_empty() && !state.must_flush() && !state.closed {
@@ -196,13 +194,12 @@ impl Shared {
         Some((changes, state.queued))
     }
 
-    /// Bytes that are pending, for tests.
     #[cfg(test)]
     pub(super) fn pending_bytes(&self) -> usize {
         self.lock().changes.bytes
     }
 
-    /// Notes that everything up to `queued` is in the files.
+    /// Records that everything up to `queued` has been flushed.
     pub(super) fn note_flushed(&self, queued: u64) {
         self.lock().flushed = queued;
         self.progress.notify_all();

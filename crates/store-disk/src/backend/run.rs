@@ -1,9 +1,9 @@
-//! Sorted runs of rows: how one is written, and how several are read as one.
+//! Sorted runs of key-values: the stored format, a writer, and a merging reader.
 //!
-//! Owns the stored form of a run. Which runs there are is the manifest's to say.
+//! The manifest in [`super::tree`] lists the runs that exist.
 //!
 //! ```text
-//! chunk: 0x01 | run u64 | place in the run u32 -> codec record      integers big endian
+//! chunk: 0x01 | run u64 | ordinal u32 -> codec record      integers big endian
 //! ```
 
 use std::cmp::Reverse;
@@ -17,11 +17,11 @@ use super::db::Db;
 use super::tree::TreeError;
 use crate::codec::{self, Format};
 
-/// A row that is set, or, without a value, removed.
+/// A put, or a delete if the value is `None`.
 pub(super) type Change = (Bytes, Option<Bytes>);
 
-/// How much of a run is one value in sled; a larger row has a chunk of its own. sled rewrites up
-/// to 16 neighbours at once, and puts what is then above 128 KiB into a file of its own.
+/// The size of one sled value; a larger key-value gets its own chunk. sled rewrites up to 16
+/// neighboring values at once, and moves a page above 128 KiB to a separate file.
 const CHUNK_BYTES: usize = 8 * 1024;
 
 const CHUNK_PREFIX: u8 = 1;
@@ -30,20 +30,20 @@ const CHUNK_FORMAT: Format = Format {
     version: 1,
 };
 
-/// Changes to rows in the order of their keys, each key once. Never changed once it is written.
+/// An immutable sequence of changes, sorted by key, with each key at most once.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Run {
     pub(super) id: u64,
-    /// How often its rows were merged.
+    /// How many times its contents have been merged.
     pub(super) level: u8,
     chunks: u32,
-    /// Removed ones, too.
+    /// Includes deletes.
     pub(super) kvs: u64,
     pub(super) bytes: u64,
 }
 
 impl Run {
-    /// Removes its chunks, also those of a run that was not finished.
+    /// Removes the run's chunks. Also works for an unfinished run.
     pub(super) fn remove(&self, tree: &Db) -> Result<(), TreeError> {
         for ordinal in 0..self.chunks {
             tree.remove(&chunk_key(self.id, ordinal))?;
@@ -52,8 +52,8 @@ impl Run {
     }
 }
 
-/// What sled holds under a chunk's key. It tells its own place, so that no chunk passes for
-/// another one.
+/// The value stored under a chunk key. It repeats its own position, so that a misplaced chunk is
+/// detected.
 #[derive(Decode)]
 struct Chunk {
     run: u64,
@@ -61,7 +61,7 @@ struct Chunk {
     kvs: Vec<(Vec<u8>, Option<Vec<u8>>)>,
 }
 
-/// [`Chunk`], to be written.
+/// The borrowed form of [`Chunk`], for encoding.
 #[derive(Encode)]
 struct ChunkRef<'a> {
     run: u64,
@@ -69,7 +69,7 @@ struct ChunkRef<'a> {
     kvs: Vec<(&'a [u8], Option<&'a [u8]>)>,
 }
 
-/// A run on its way to sled.
+/// Writes one run to sled.
 pub(super) struct RunWriter<'a> {
     tree: &'a Db,
     run: Run,
@@ -94,7 +94,8 @@ impl<'a> RunWriter<'a> {
         }
     }
 
-    /// Takes the next change; its key is above all before it. Tells whether a chunk was written.
+    /// Appends a change whose key is greater than all earlier ones. Returns whether a chunk was
+    /// written.
     pub(super) fn push(&mut self, (key, value): Change) -> Result<bool, TreeError> {
         self.buffered_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
         self.buffered.push((key, value));
@@ -105,7 +106,7 @@ impl<'a> RunWriter<'a> {
         Ok(full)
     }
 
-    /// The run, all of it written; `None` if it is empty.
+    /// Writes the last chunk and returns the run, or `None` if it is empty.
     pub(super) fn finish(mut self) -> Result<Option<Run>, TreeError> {
         if !self.buffered.is_empty() {
             self.write_chunk()?;
@@ -113,7 +114,7 @@ impl<'a> RunWriter<'a> {
         Ok(Some(self.run).filter(|run| run.kvs > 0))
     }
 
-    /// Takes back what was written.
+    /// Removes the chunks written so far.
     pub(super) fn abandon(self) -> Result<(), TreeError> {
         self.run.remove(self.tree)
     }
@@ -137,11 +138,11 @@ impl<'a> RunWriter<'a> {
     }
 }
 
-/// A run as it is read back.
+/// Reads and verifies one run.
 struct RunReader<'a> {
     tree: &'a Db,
     run: Run,
-    /// The place of the next chunk.
+    /// The ordinal of the next chunk.
     next: u32,
     kvs: vec::IntoIter<(Vec<u8>, Option<Vec<u8>>)>,
     seen: u64,
@@ -157,7 +158,7 @@ impl RunReader<'_> {
         let chunk: Chunk = codec::decode(CHUNK_FORMAT, &stored)
             .map_err(|error| TreeError::from_codec(&name(), error))?;
         if (chunk.run, chunk.ordinal) != (id, ordinal) {
-            return Err(corrupt("is another one"));
+            return Err(corrupt("is misplaced"));
         }
         self.next += 1;
         self.seen += chunk.kvs.len() as u64;
@@ -174,7 +175,7 @@ impl RunReader<'_> {
                 return match self.seen == self.run.kvs {
                     true => Ok(None),
                     false => Err(TreeError::Corrupt(format!(
-                        "run {} has {} rows and should have {}",
+                        "run {} has {} key-values, expected {}",
                         self.run.id, self.seen, self.run.kvs
                     ))),
                 };
@@ -184,17 +185,17 @@ impl RunReader<'_> {
     }
 }
 
-/// The next change of a run: key, the run's place, value. Of equal keys the newest run's is first.
+/// A run's next change: key, the run's position, value. For equal keys the newest run sorts first.
 type Head = Reverse<(Bytes, Reverse<usize>, Option<Bytes>)>;
 
-/// Several runs as one: the rows in the order of their keys, each as the newest run has it.
+/// Merges several runs in key order. For each key, the newest run wins.
 pub(super) struct Merged<'a> {
     runs: Vec<RunReader<'a>>,
     heads: BinaryHeap<Head>,
 }
 
 impl<'a> Merged<'a> {
-    /// `runs`: the oldest first.
+    /// `runs` is ordered oldest first.
     pub(super) fn new(tree: &'a Db, runs: &[Run]) -> Result<Self, TreeError> {
         let readers = runs.iter().map(|run| RunReader {
             tree,
@@ -213,7 +214,7 @@ impl<'a> Merged<'a> {
         Ok(merged)
     }
 
-    /// The next change; `None` behind the last one.
+    /// The next change, or `None` at the end.
     pub(super) fn next(&mut self) -> Result<Option<Change>, TreeError> {
         let Some(Reverse((key, Reverse(at), value))) = self.heads.pop() else {
             return Ok(None);
@@ -244,7 +245,7 @@ pub(super) fn chunk_key(run: u64, ordinal: u32) -> Vec<u8> {
     .concat()
 }
 
-/// The run that a chunk's key names; `None` if it is no such key.
+/// The run id in a chunk key, or `None` if `key` is not a chunk key.
 pub(super) fn run_of(key: &[u8]) -> Option<u64> {
     let run = key.strip_prefix(&[CHUNK_PREFIX])?.first_chunk()?;
     Some(u64::from_be_bytes(*run))

@@ -1,4 +1,4 @@
-//! What the rows keep, and how damage to them shows.
+//! Tests of the backend's persistence and corruption detection.
 
 use std::sync::mpsc;
 
@@ -32,7 +32,7 @@ impl Fixture {
         self.open().unwrap().1
     }
 
-    /// The rows as sled has them, behind the back of their owner.
+    /// Modifies the sled database directly, bypassing the backend.
     fn tamper(&self, change: impl FnOnce(&sled::Db)) {
         let deadline = Instant::now() + TIMEOUT;
         let db = loop {
@@ -81,7 +81,7 @@ fn contents(applied: &str, kvs: &[(&str, &str)]) -> BackendContents {
 }
 
 #[test]
-fn rows_and_position_survive_a_reopening() {
+fn contents_and_position_survive_reopening() {
     let fixture = Fixture::new();
     let (backend, loaded) = fixture.open().unwrap();
     assert_eq!(loaded, BackendContents::default());
@@ -104,7 +104,7 @@ fn rows_and_position_survive_a_reopening() {
 }
 
 #[test]
-fn a_row_that_is_removed_and_set_by_one_batch_is_set() {
+fn a_put_wins_over_a_delete_in_the_same_batch() {
     let fixture = Fixture::new();
     let backend = fixture.backend();
     backend.write(BackendBatch {
@@ -116,7 +116,7 @@ fn a_row_that_is_removed_and_set_by_one_batch_is_set() {
 }
 
 #[test]
-fn changes_are_written_without_being_asked_for() {
+fn changes_are_written_without_a_flush() {
     let fixture = Fixture::new();
     let backend = fixture.backend();
     backend.write(put("1", &[("a", "1")]));
@@ -128,7 +128,7 @@ fn changes_are_written_without_being_asked_for() {
 }
 
 #[test]
-fn large_rows_and_many_rows_survive() {
+fn large_and_numerous_key_values_survive_reopening() {
     let fixture = Fixture::new();
     let backend = fixture.backend();
     let large = "x".repeat(1_500_000);
@@ -149,7 +149,7 @@ fn large_rows_and_many_rows_survive() {
 }
 
 #[test]
-fn an_opening_that_never_finished_is_reported_until_the_rows_are_wiped() {
+fn an_incomplete_open_is_reported_until_the_backend_is_wiped() {
     let fixture = Fixture::new();
     drop(fixture.backend());
     fs::write(fixture.temp.path().join(OPENING_FILE), b"").unwrap();
@@ -157,7 +157,9 @@ fn an_opening_that_never_finished_is_reported_until_the_rows_are_wiped() {
         let error = fixture.open().unwrap_err();
         assert!(matches!(error, BackendError::Unfinished { .. }), "{error}");
         assert!(
-            error.to_string().contains("rebuilt from snapshot and log"),
+            error
+                .to_string()
+                .contains("rebuilt from the snapshot and the log"),
             "{error}"
         );
     }
@@ -165,7 +167,7 @@ fn an_opening_that_never_finished_is_reported_until_the_rows_are_wiped() {
 }
 
 #[test]
-fn a_lost_piece_a_changed_piece_and_another_piece_are_damage() {
+fn detects_missing_modified_and_misplaced_chunks() {
     type Tampering = fn(&sled::Db);
     let tamperings: [Tampering; 5] = [
         |db| drop(db.remove(chunk_key(0, 1)).unwrap().unwrap()),
@@ -195,7 +197,7 @@ fn a_lost_piece_a_changed_piece_and_another_piece_are_damage() {
 }
 
 #[test]
-fn rows_of_a_newer_version_are_told_from_damage_and_left_alone() {
+fn a_newer_format_is_not_corruption_and_is_left_unchanged() {
     for key in [vec![0], chunk_key(0, 0).to_vec()] {
         let fixture = Fixture::new();
         let backend = fixture.backend();
@@ -223,13 +225,13 @@ fn rows_of_a_newer_version_are_told_from_damage_and_left_alone() {
 }
 
 #[test]
-fn files_that_sled_cannot_read_are_damage() {
+fn files_that_sled_cannot_read_are_corruption() {
     for length in [0, 100, 20_000] {
         let fixture = Fixture::new();
         let backend = fixture.backend();
         backend.write(put("1", &[("a", "1")]));
         drop(backend);
-        // Waits until sled has let go of its files.
+        // Waits until sled has released its files.
         fixture.tamper(|_| ());
         for name in ["conf", "db"] {
             fs::write(
@@ -249,7 +251,7 @@ fn files_that_sled_cannot_read_are_damage() {
 }
 
 #[test]
-fn rows_that_are_gone_are_damage_once_there_were_some() {
+fn an_empty_backend_is_corruption_once_it_has_been_written() {
     let fixture = Fixture::new();
     let backend = fixture.backend();
     backend.flush().unwrap();
@@ -257,14 +259,14 @@ fn rows_that_are_gone_are_damage_once_there_were_some() {
     assert_eq!(
         fixture.loaded(),
         BackendContents::default(),
-        "there never were any"
+        "nothing was written yet"
     );
     for leave_empty in [false, true] {
         let backend = fixture.backend();
         backend.write(put("1", &[("a", "1")]));
         backend.flush().unwrap();
         drop(backend);
-        // sled's threads may still tidy up in there.
+        // sled's threads may still be writing to the directory.
         while fs::remove_dir_all(fixture.temp.path().join(DIR_NAME)).is_err() {}
         if leave_empty {
             fixture.tamper(|_| {});
@@ -277,7 +279,7 @@ fn rows_that_are_gone_are_damage_once_there_were_some() {
 }
 
 #[test]
-fn a_folder_in_which_somebody_still_tidies_up_is_removed_in_the_end() {
+fn retries_removing_a_directory_that_is_still_being_written() {
     let mut attempts = 0;
     let removed = remove_with_retries(|| {
         attempts += 1;
@@ -296,7 +298,7 @@ fn a_folder_in_which_somebody_still_tidies_up_is_removed_in_the_end() {
 }
 
 #[test]
-fn a_rebuild_replaces_everything_and_changes_go_on_behind_it() {
+fn a_rebuild_replaces_everything_and_later_writes_follow_it() {
     let fixture = Fixture::new();
     let backend = fixture.backend();
     backend.write(put("1", &[("a", "old"), ("b", "old")]));
@@ -313,7 +315,7 @@ fn a_rebuild_replaces_everything_and_changes_go_on_behind_it() {
 }
 
 #[test]
-fn a_rebuild_that_does_not_end_leaves_the_rows_unfinished() {
+fn a_failed_rebuild_leaves_the_backend_unfinished() {
     let fixture = Fixture::new();
     let backend = fixture.backend();
     backend.write(put("1", &[("a", "1")]));
@@ -325,13 +327,13 @@ fn a_rebuild_that_does_not_end_leaves_the_rows_unfinished() {
     backend.rebuild(endless, bytes("2"));
     let error = backend.flush().unwrap_err();
     assert!(error.to_string().contains("the image is gone"), "{error}");
-    // The node goes on without the rows.
+    // The node keeps running without the backend.
     backend.write(put("3", &[("b", "3")]));
     assert!(backend.failure().is_some());
     drop(backend);
     let error = fixture.open().unwrap_err();
     assert!(matches!(error, BackendError::Unfinished { .. }), "{error}");
-    // Without the mark, as after a kill, they are as they were before.
+    // Without the marker, as after a kill, the previous contents are intact.
     durable::remove_file(&fixture.temp.path().join(OPENING_FILE)).unwrap();
     assert_eq!(fixture.loaded(), contents("1", &[("a", "1")]));
     fixture.assert_rebuildable();
@@ -371,7 +373,7 @@ fn pending_changes_are_bounded() {
     }
     assert!(
         receiver.recv_timeout(Duration::from_millis(50)).is_err(),
-        "it must be held up"
+        "the write must block"
     );
     go.send(()).unwrap();
     caller.join().unwrap();
@@ -381,10 +383,10 @@ fn pending_changes_are_bounded() {
 }
 
 #[test]
-fn rows_that_cannot_write_a_large_page_let_go_of_the_directory() {
+fn releases_the_directory_after_failing_to_write_a_large_page() {
     let fixture = Fixture::new();
     let backend = fixture.backend();
-    // There sled keeps what is too large for its log, a file each.
+    // sled stores values that are too large for its log here, one file each.
     fs::remove_dir_all(fixture.temp.path().join(DIR_NAME).join("blobs")).unwrap();
     backend.write(put("1", &[("large", &"x".repeat(1 << 20))]));
     let (closed, result) = mpsc::channel();
@@ -393,7 +395,7 @@ fn rows_that_cannot_write_a_large_page_let_go_of_the_directory() {
         drop(backend);
         closed.send(flushed)
     });
-    let flushed = result.recv_timeout(TIMEOUT).expect("they close");
+    let flushed = result.recv_timeout(TIMEOUT).expect("the backend closes");
     assert!(flushed.is_err());
     assert!(matches!(
         fixture.open(),
@@ -403,7 +405,7 @@ fn rows_that_cannot_write_a_large_page_let_go_of_the_directory() {
 }
 
 #[test]
-fn each_write_of_changes_is_timed() {
+fn records_the_latency_of_each_commit() {
     let fixture = Fixture::new();
     let backend = fixture.backend();
     let times = backend.commit_times();

@@ -1,13 +1,13 @@
-//! The rows as sled holds them: sorted runs, and the manifest that says which.
+//! A small log-structured merge tree inside sled: sorted runs, and a manifest that lists them.
 //!
-//! Owns the manifest, and when runs are merged.
+//! Each batch adds one run and replaces the manifest, which holds the runs and the applied
+//! position. That is a single insert, so a crash leaves either the old state or the new one. Chunks
+//! that the manifest does not list are crash leftovers.
 //!
-//! Each batch is one run more, and one new manifest with run and position: a single insert, so that
-//! a crash leaves the one or the other. Chunks that no manifest names are what a crash left over.
-//! sled's own batches are not used: they take the one lock that sled has for all databases of a
-//! process, and a flush that waits for sled's thread while another database wants that lock stands
-//! still for ever. Without batches nobody takes it. A row costs a few copies this way, too, where
-//! an insert of its own costs some microseconds.
+//! sled's own batches are not used. They take a lock that is shared by all databases in the
+//! process, and a flush that waits for sled's thread while another database wants that lock
+//! deadlocks. Without batches, the lock is never taken. Runs are also cheaper: a key-value costs a
+//! few copies instead of an insert of several microseconds.
 //!
 //! ```text
 //! manifest: 0x00 -> codec record: applied position, runs from the oldest to the newest
@@ -24,7 +24,8 @@ use super::db::{Db, Watchdog};
 use super::run::{Change, Merged, Run, RunWriter, chunk_key, run_of};
 use crate::codec::{self, CodecError, Format};
 
-/// So many runs of one level become one of the next. Each row is written once per level.
+/// This many runs of one level are merged into one of the next. Each key-value is written once per
+/// level.
 const RUNS_PER_LEVEL: usize = 8;
 
 const MANIFEST_KEY: &[u8] = &[0];
@@ -35,19 +36,20 @@ const MANIFEST_FORMAT: Format = Format {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 struct Manifest {
-    /// The position that the rows are of.
+    /// The applied position of the contents.
     applied: Option<Vec<u8>>,
-    /// From the oldest to the newest.
+    /// Oldest first.
     runs: Vec<Run>,
     /// The id of the next run.
     next: u64,
 }
 
 impl Manifest {
-    /// The first of the newest runs that are to become one.
+    /// The position of the first run to merge, if a merge is due. All newer runs are merged with
+    /// it.
     fn merge_from(&self) -> Option<usize> {
         let first_of_newest = self.runs.len().checked_sub(RUNS_PER_LEVEL)?;
-        // What is removed or replaced must not take more room than what is there.
+        // Deleted and overwritten data must not take more space than live data.
         let newer: u64 = self.runs[1..].iter().map(|run| run.bytes).sum();
         if newer >= self.runs[0].bytes {
             return Some(0);
@@ -61,22 +63,22 @@ impl Manifest {
     }
 }
 
-/// What is wrong with the rows. An error of the disk, too: the rows are dispensable, and if the
-/// disk is at fault, wiping them fails with the system's own words.
+/// An error from reading or writing the tree. Disk errors count as corruption: the backend is
+/// disposable, and if the disk is broken, wiping it fails with the OS error.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TreeError {
     #[error("{0}")]
     Corrupt(String),
-    /// Nothing: a newer binary wrote them.
+    /// Written by a newer binary.
     #[error("format version {found}, newer than {known}")]
     Newer { found: u16, known: u16 },
-    /// Nothing that is known: there is no thread to be had, or sled stands still ([`io::ErrorKind::TimedOut`]).
+    /// A thread could not be spawned, or sled stalled ([`io::ErrorKind::TimedOut`]).
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
 impl TreeError {
-    /// What is wrong with the record called `name`.
+    /// Converts an error from decoding the record called `name`.
     pub(super) fn from_codec(name: &str, error: CodecError) -> Self {
         match error {
             CodecError::Newer { found, known } => Self::Newer { found, known },
@@ -95,7 +97,7 @@ impl LsmTree {
         let db = Db::open(path, watchdog)?;
         let manifest = match db.get(MANIFEST_KEY)? {
             Some(bytes) => codec::decode(MANIFEST_FORMAT, &bytes)
-                .map_err(|error| TreeError::from_codec("the list of the runs", error))?,
+                .map_err(|error| TreeError::from_codec("the manifest", error))?,
             None => Manifest::default(),
         };
         let tree = Self { db, manifest };
@@ -103,13 +105,13 @@ impl LsmTree {
         Ok(tree)
     }
 
-    /// Removes the chunks that no manifest names.
+    /// Removes the chunks that the manifest does not list.
     fn remove_leftovers(&self) -> Result<(), TreeError> {
         let mut from = chunk_key(0, 0);
         while let Some(key) = self.db.key_from(&from)? {
             let Some(run) = run_of(&key) else {
                 return Err(TreeError::Corrupt(
-                    "there is a key that is no chunk's".to_owned(),
+                    "found a key that is not a chunk key".to_owned(),
                 ));
             };
             from = if self.manifest.runs.iter().any(|known| known.id == run) {
@@ -122,7 +124,7 @@ impl LsmTree {
         Ok(())
     }
 
-    /// Reads and checks all rows.
+    /// Reads and verifies all key-values.
     pub(super) fn load(&self) -> Result<BackendContents, TreeError> {
         let mut merged = Merged::new(&self.db, &self.manifest.runs)?;
         let mut kvs = Vec::new();
@@ -133,7 +135,7 @@ impl LsmTree {
         Ok(BackendContents { applied, kvs })
     }
 
-    /// Changes rows and position together. The changes come in the order of their keys.
+    /// Atomically applies `changes`, which must be sorted by key, and sets the applied position.
     pub(super) fn apply(
         &mut self,
         changes: impl IntoIterator<Item = Change>,
@@ -150,7 +152,7 @@ impl LsmTree {
         self.switch(manifest)
     }
 
-    /// Replaces everything.
+    /// Replaces all contents.
     pub(super) fn rebuild(
         &mut self,
         kvs: impl Iterator<Item = (Bytes, Bytes)>,
@@ -164,7 +166,7 @@ impl LsmTree {
         let mut last = Bytes::new();
         let mut run: Option<RunWriter<'_>> = None;
         for (key, value) in kvs {
-            // A run is in order; where the rows are not, the next one begins.
+            // A run must be sorted, so start a new one wherever the input is not.
             if key <= last
                 && let Some(full) = run.take()
             {
@@ -183,8 +185,8 @@ impl LsmTree {
         self.switch(manifest)
     }
 
-    /// Merges runs until there are few. `stop` is asked from time to time: what is not done then is
-    /// done another time.
+    /// Merges runs until no merge is due. `stop` is polled after each chunk; an abandoned merge is
+    /// repeated later.
     pub(super) fn merge(&mut self, stop: impl Fn() -> bool) -> Result<(), TreeError> {
         while let Some(from) = self.manifest.merge_from() {
             let mut manifest = self.manifest.clone();
@@ -193,7 +195,7 @@ impl LsmTree {
             let mut run = RunWriter::new(&self.db, manifest.next, level.saturating_add(1));
             let mut merged = Merged::new(&self.db, &old)?;
             while let Some(change) = merged.next()? {
-                // Below the oldest run there is nothing that a removal would have to hide.
+                // There is nothing older for this delete to hide.
                 if from == 0 && change.1.is_none() {
                     continue;
                 }
@@ -208,7 +210,7 @@ impl LsmTree {
         Ok(())
     }
 
-    /// Makes a manifest the one in force, and removes the runs that it has no more.
+    /// Makes `manifest` current, and removes the runs that it no longer lists.
     fn switch(&mut self, manifest: Manifest) -> Result<(), TreeError> {
         let record = codec::encode(MANIFEST_FORMAT, &manifest);
         self.db.insert(MANIFEST_KEY, record)?;
@@ -220,7 +222,7 @@ impl LsmTree {
         Ok(())
     }
 
-    /// As [`Db::flush`].
+    /// See [`Db::flush`].
     pub(super) fn flush(&self) -> Result<(), TreeError> {
         self.db.flush()
     }
@@ -239,7 +241,7 @@ mod tests {
         number.to_be_bytes().to_vec().into()
     }
 
-    /// Values whose length depends on their number, from nothing to more than a chunk.
+    /// Values whose length varies with `number`, from empty to more than a chunk.
     fn value(number: u16) -> Bytes {
         vec![number as u8; usize::from(number) * 37 % 9000].into()
     }
@@ -271,10 +273,10 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        /// Whatever is applied, rebuilt, merged, given up half-way and opened again: the rows are
-        /// those of a plain map.
+        /// After any sequence of batches, rebuilds, merges, abandoned merges and reopens, the
+        /// contents equal those of a plain map.
         #[test]
-        fn runs_hold_what_a_map_holds(steps in steps()) {
+        fn matches_a_plain_map(steps in steps()) {
             let temp = tempfile::tempdir().unwrap();
             let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
             let mut model: BTreeMap<Bytes, Bytes> = BTreeMap::new();
@@ -314,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_replaced_and_removed_gives_its_room_back() {
+    fn merging_reclaims_overwritten_and_deleted_data() {
         let temp = tempfile::tempdir().unwrap();
         let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
         let mut most = 0;
@@ -331,12 +333,12 @@ mod tests {
                 .unwrap();
         }
         tree.merge(|| false).unwrap();
-        // Removals are small, so the run that they empty may wait for the next merge of all.
+        // Deletes are small, so the run that they empty may remain until the next full merge.
         assert_eq!(tree.load().unwrap().kvs, []);
     }
 
     #[test]
-    fn a_removal_outlives_a_merge_that_leaves_the_row_below_it() {
+    fn a_delete_survives_a_merge_that_excludes_the_older_value() {
         let temp = tempfile::tempdir().unwrap();
         let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
         let kvs: Vec<_> = (0..100).map(|at| (key(at), Some(value(at)))).collect();
@@ -345,14 +347,14 @@ mod tests {
             tree.apply([(key(at), None)], b"2").unwrap();
         }
         tree.merge(|| false).unwrap();
-        assert_eq!(tree.manifest.runs.len(), 2, "the oldest run stays alone");
+        assert_eq!(tree.manifest.runs.len(), 2, "the oldest run is not merged");
         let kept = kvs.into_iter().skip(8);
         let kept: Vec<_> = kept.map(|(key, value)| (key, value.unwrap())).collect();
         assert_eq!(tree.load().unwrap().kvs, kept);
     }
 
     #[test]
-    fn what_a_crash_left_over_is_removed() {
+    fn removes_crash_leftovers() {
         let temp = tempfile::tempdir().unwrap();
         let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
         tree.apply([(key(1), Some(value(1)))], b"1").unwrap();

@@ -1,6 +1,4 @@
-//! The thread that writes the rows.
-//!
-//! Owns the tree. Never holds up the commit path, and never goes on after a failure.
+//! The backend's writer thread. It never delays a Raft commit, and stops at the first error.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,14 +14,14 @@ pub(super) struct Writer {
     pub(super) shared: Arc<Shared>,
     pub(super) tree: LsmTree,
     pub(super) commit_times: SharedHistogram,
-    /// Left behind by a failure, so that the next opening rebuilds the rows.
+    /// Created on failure, so that the next open rebuilds the backend.
     pub(super) marker: PathBuf,
-    /// To be made behind the first write of all.
+    /// The marker file to create after the very first write, if it does not exist yet.
     pub(super) written_marker: Option<PathBuf>,
 }
 
 impl Writer {
-    /// Writes until the rows are closed or fail. `pulse` is the tree's.
+    /// Writes until the backend is closed or fails. `watchdog` must be the tree's.
     pub(super) fn run(self, watchdog: &Watchdog) {
         let (shared, marker) = (self.shared.clone(), self.marker.clone());
         let max_polls = || {
@@ -43,7 +41,7 @@ impl Writer {
     fn write_all(mut self) {
         while let Some((changes, queued)) = self.shared.take() {
             let flush = changes.flush;
-            // It is told before the tree closes, which may never end.
+            // Report the error before the tree is closed, because closing may hang.
             if let Err(error) = catch_panic(|| self.write(changes)) {
                 return fail(&self.shared, &self.marker, &error);
             }
@@ -66,29 +64,31 @@ impl Writer {
             self.tree.flush()?;
             durable::replace_file(&written, b"")?;
         }
-        // Otherwise sled writes when it likes: the rows may lag, and the log has the disk.
+        // Otherwise sled flushes on its own schedule: the backend may lag, and the log needs the
+        // disk.
         if changes.flush {
             self.tree.flush()?;
         }
         if writes {
             self.commit_times.observe(started.elapsed());
         }
-        // Meanwhile changes gather: the rows lag, and nobody waits for them.
+        // New changes queue up during the merge. That is fine unless a caller is waiting.
         self.tree.merge(|| self.shared.has_waiter())
     }
 }
 
-/// Only the first failure counts: after it, the directory may be of another opening.
+/// Records the first failure only. After it, the directory may have been reopened.
 fn fail(shared: &Shared, marker: &Path, failure: &TreeError) {
     if shared.failure().is_some() {
         return;
     }
     if let Err(error) = durable::replace_file(marker, b"") {
-        tracing::error!(path = %marker.display(), %error, "cannot mark the rows");
+        tracing::error!(path = %marker.display(), %error, "failed to mark the backend as incomplete");
     }
     tracing::error!(
         fault = %failure,
-        "the rows failed; this node works on without them and rebuilds them at its next start"
+        "the backend failed; this node keeps running without it and rebuilds it at the next \
+         start"
     );
     shared.fail(failure.to_string());
 }

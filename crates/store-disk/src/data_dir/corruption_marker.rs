@@ -1,7 +1,7 @@
-//! The mark of a node whose applied state was found to be wrong.
+//! The marker file of a member whose applied state failed the corruption check.
 //!
-//! Owns one small file that is written durably before anything else is done about it, so that a
-//! restart does not forget. Never judges: whoever writes it has found out.
+//! It is written durably before the repair starts, so that a restart does not serve the corrupt
+//! state.
 
 use std::fs;
 use std::io;
@@ -9,23 +9,22 @@ use std::io;
 use crate::data_dir::DataDir;
 use crate::file::durable;
 
-/// The file's name.
 pub(crate) const CORRUPTION_MARKER_FILE: &str = "doubt";
 
-/// What on this disk must not be gone on from.
+/// Which data on this disk must not be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CorruptionMarker {
-    /// The applied rows, and perhaps the snapshots: the state has to come from another member.
+    /// The backend and possibly the snapshots: the state must come from another member.
     State,
-    /// The applied rows alone: there is a good snapshot, and the rows are to be made anew from it.
+    /// Only the backend: it must be rebuilt from the newest snapshot, which is good.
     Backend,
 }
 
 impl CorruptionMarker {
-    /// What the mark says, if there is one. One that cannot be read says the worst.
+    /// Reads the marker, if there is one. Unrecognized contents count as [`Self::State`].
     ///
     /// # Errors
-    /// What the system reports.
+    /// An I/O error.
     pub fn load(data: &DataDir) -> io::Result<Option<Self>> {
         match fs::read(data.path().join(CORRUPTION_MARKER_FILE)) {
             Ok(text) if text.starts_with(b"rows") => Ok(Some(Self::Backend)),
@@ -35,10 +34,10 @@ impl CorruptionMarker {
         }
     }
 
-    /// Makes the mark, durably, in place of one that is there.
+    /// Writes the marker durably, replacing any existing one.
     ///
     /// # Errors
-    /// What the system reports.
+    /// An I/O error.
     pub fn save(self, data: &DataDir) -> io::Result<()> {
         let text = match self {
             Self::State => {
@@ -50,10 +49,10 @@ impl CorruptionMarker {
         durable::replace_file(&data.path().join(CORRUPTION_MARKER_FILE), text.as_bytes())
     }
 
-    /// Takes the mark away, durably.
+    /// Removes the marker durably.
     ///
     /// # Errors
-    /// What the system reports.
+    /// An I/O error.
     pub fn clear(data: &DataDir) -> io::Result<()> {
         durable::remove_file(&data.path().join(CORRUPTION_MARKER_FILE))
     }
@@ -64,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mark_stays_until_it_is_taken_away() {
+    fn the_marker_persists_until_cleared() {
         let temp = tempfile::tempdir().unwrap();
         let data = DataDir::open(temp.path()).unwrap();
         assert_eq!(CorruptionMarker::load(&data).unwrap(), None);

@@ -1,64 +1,67 @@
-//! Why a data directory cannot be opened or changed.
-//!
-//! Owns the words that a user reads about it. Never decides anything.
+//! Errors from opening or updating a data directory.
 
 use std::io;
 use std::path::PathBuf;
 
-/// Why a data directory cannot be used. Every text names the remedy.
+/// An error from opening a data directory. Every message includes a remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The path, or a part of it, is a file.
+    /// The path, or one of its components, is a file.
     #[error("{path} is not a directory; choose another data directory")]
     NotADirectory {
-        /// The path as given.
+        /// The data directory.
         path: PathBuf,
     },
     /// The directory cannot be created or written.
     #[error(
-        "the data directory {path} is not writable ({source}); give its owner write permission, or choose another one"
+        "the data directory {path} is not writable ({source}); give its owner write permission, \
+         or choose another directory"
     )]
     NotWritable {
-        /// The path as given.
+        /// The data directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error(
-        "the data directory {path} is in use by {holder}; stop that process, or choose another one"
+        "the data directory {path} is in use by {holder}; stop that process, or choose another \
+         directory"
     )]
     InUse {
-        /// The path as given.
+        /// The data directory.
         path: PathBuf,
-        /// The other process, as far as the lock file tells.
+        /// The other process, according to the lock file.
         holder: String,
     },
-    /// It was never finished.
+    /// Creating or replacing the directory's contents was interrupted.
     #[error(
-        "the data directory {path} was being made or changed and never finished (`{marker}` in it says by what); do that again"
+        "the data directory {path} was left incomplete by an interrupted command (see the file \
+         `{marker}` in it); run that command again"
     )]
     Unfinished {
-        /// The path as given.
+        /// The data directory.
         path: PathBuf,
-        /// The file in it that says so.
+        /// The name of the marker file.
         marker: &'static str,
     },
-    /// A newer binary wrote it.
+    /// A file was written by a newer binary.
     #[error(
-        "{path} has format version {found}, and this binary reads up to {known}; run the newer skein that wrote it"
+        "{path} has format version {found}, but this binary supports up to {known}; run the \
+         newer skein that wrote it"
     )]
     Newer {
         /// The file.
         path: PathBuf,
-        /// The version found in it.
+        /// The file's format version.
         found: u16,
-        /// The newest version that this binary knows.
+        /// The newest version that this binary supports.
         known: u16,
     },
-    /// A file is damaged, or one that must be there is gone.
+    /// A file is corrupt, or a required file is missing.
     #[error(
-        "{path} is damaged ({reason}); move the data directory away and start the node with --join: it returns as a new member and gets the data from the others"
+        "{path} is corrupt ({reason}); move the data directory away and start the node with \
+         --join: it rejoins as a new member and receives the data from the other members"
     )]
     Corrupt {
         /// The file.
@@ -66,39 +69,40 @@ pub enum OpenError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The system refused something else.
-    #[error("cannot {action} {path} ({source}); check the disk and its mount")]
+    /// Any other I/O error.
+    #[error("failed to {action} {path} ({source}); check the disk and its mount")]
     Io {
-        /// What was being done, as an imperative.
+        /// The operation that failed, as a verb.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// Why a fact about the node was not saved.
+/// An error from saving the mesh id or the bootstrap commitment.
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
-    /// A different one was saved before, and it is for life.
+    /// A different value was saved earlier and cannot be replaced.
     #[error(
-        "this node already has the {what} {current} and cannot take {requested}; to found or join another mesh, start with an empty data directory"
+        "this node already has the {what} {current} and cannot accept {requested}; to bootstrap \
+         or join another mesh, start with an empty data directory"
     )]
     Conflict {
-        /// Which fact: `mesh id` or `promise`.
+        /// `mesh id` or `bootstrap commitment`.
         what: &'static str,
-        /// What the disk holds.
+        /// The saved value.
         current: String,
-        /// What the caller wanted to save.
+        /// The value that the caller tried to save.
         requested: String,
     },
-    /// The disk refused; the old state still stands.
-    #[error("cannot save {path} ({source}); check the disk and its mount")]
+    /// The write failed. The previous value is still in place.
+    #[error("failed to save {path} ({source}); check the disk and its mount")]
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }

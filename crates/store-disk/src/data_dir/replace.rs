@@ -1,7 +1,7 @@
-//! Another content for a data directory, all of it or none.
+//! Replaces the contents of a data directory, atomically.
 //!
-//! Owns the two folders in the directory, the new content's and the old one's, and the marker that
-//! says how far the exchange is. Never removes the old content.
+//! The new contents are staged in one subdirectory and the old ones are moved to another, never
+//! deleted. A marker file records the phase, so that an interrupted swap can be resumed.
 
 use std::fs;
 use std::io;
@@ -14,27 +14,27 @@ use super::{
 };
 use crate::file::durable;
 
-/// Where the new content is made.
+/// The subdirectory in which the new contents are staged.
 const REPLACEMENT_DIR: &str = "recovered";
 
-/// What is exchanged, beside [`STATE_FILES`].
+/// Swapped in addition to [`STATE_FILES`].
 const OTHER_SWAPPED_FILES: [&str; 3] = [IDENTITY_FILE, "rows.opening", "rows.written"];
 
-/// How far an exchange is.
+/// The progress of a swap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The old content goes into its folder.
+    /// The old contents are being moved to the backup directory.
     MoveOut,
-    /// The new content comes out of its folder.
+    /// The new contents are being moved into place.
     MoveIn,
 }
 
 impl DataDir {
-    /// Where the content that is to replace this directory's is to be made, by
-    /// [`DataDir::stage`]. It is empty.
+    /// Returns the empty subdirectory in which to stage replacement contents with
+    /// [`DataDir::stage`].
     ///
     /// # Errors
-    /// What the system reports.
+    /// An I/O error from removing an earlier attempt.
     pub fn replacement_dir(&self) -> io::Result<PathBuf> {
         let path = self.path().join(REPLACEMENT_DIR);
         match fs::remove_dir_all(&path) {
@@ -43,8 +43,8 @@ impl DataDir {
         }
     }
 
-    /// Whether nobody else in this process has the directory, waited for as long as `patience`: what
-    /// was opened in it may take a moment to end.
+    /// Waits up to `timeout` until this is the only handle in the process, and returns whether it
+    /// is. The log and the backend can take a moment to release theirs.
     pub fn wait_until_exclusive(&self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         while std::sync::Arc::strong_count(&self.inner) > 1 {
@@ -56,12 +56,12 @@ impl DataDir {
         true
     }
 
-    /// Puts the content in [`DataDir::replacement_dir`], which is finished, in place of what this
-    /// directory holds. The old content goes to the folder `keep` in it. Once begun, nobody can open
-    /// the directory until this, or [`DataDir::finish_replacement`], is done.
+    /// Swaps in the finished contents of [`DataDir::replacement_dir`], and moves the old contents
+    /// to the subdirectory `backup_dir`. Once started, the directory cannot be opened until this
+    /// call or [`DataDir::finish_replacement`] completes.
     ///
     /// # Errors
-    /// What the system reports.
+    /// An I/O error.
     pub fn replace(self, backup_dir: &str) -> Result<(), StagingError> {
         let path = self.path().to_owned();
         let result = write_marker(&path, Phase::MoveOut, backup_dir)
@@ -69,11 +69,12 @@ impl DataDir {
         result.map_err(|source| StagingError::Io { path, source })
     }
 
-    /// Makes what [`DataDir::replace`] puts in place: a new node of the same mesh, without a log. For one that lost
-    /// what it had promised to others, and must never speak again. Blocks.
+    /// Stages a replacement for [`DataDir::replace`]: a new node of the same mesh, with no log. A
+    /// member that lost entries or votes it had acknowledged must never use its old id again.
+    /// Blocks.
     ///
     /// # Errors
-    /// What the system reports. Nothing has changed.
+    /// An I/O error. The current contents are unchanged.
     pub fn prepare_new_identity(&self) -> Result<(), StagingError> {
         let fail = |source| StagingError::Io {
             path: self.path().to_owned(),
@@ -87,11 +88,11 @@ impl DataDir {
         staged.finish()
     }
 
-    /// Finishes an exchange that was interrupted; if there was one, the name of the folder with the old content.
-    /// The directory is not in use.
+    /// Completes an interrupted swap, if there was one, and returns the name of the subdirectory
+    /// with the old contents. The directory must not be in use.
     ///
     /// # Errors
-    /// As for [`DataDir::replace`].
+    /// See [`DataDir::replace`].
     pub fn finish_replacement(path: &Path) -> Result<Option<String>, StagingError> {
         if !path.join(REPLACING_FILE).exists() {
             return Ok(None);
@@ -105,7 +106,7 @@ impl DataDir {
         let text = fs::read_to_string(&marker).map_err(fail)?;
         let (phase, backup_dir) = parse_marker(&text).ok_or_else(|| OpenError::Corrupt {
             path: marker,
-            reason: "it does not say how far the exchange is".to_owned(),
+            reason: "it does not record the progress of the replacement".to_owned(),
         })?;
         swap(path, phase, backup_dir).map_err(fail)?;
         Ok(Some(backup_dir.to_owned()))
@@ -135,7 +136,7 @@ fn parse_marker(text: &str) -> Option<(Phase, &str)> {
     is_plain_name.then_some((phase, backup_dir))
 }
 
-/// Goes on from `phase`. Each step may have been done already.
+/// Runs the swap from `phase` on. Every step is idempotent.
 fn swap(path: &Path, phase: Phase, backup_dir: &str) -> io::Result<()> {
     let (old, new) = (path.join(backup_dir), path.join(REPLACEMENT_DIR));
     if phase == Phase::MoveOut {
@@ -166,7 +167,7 @@ fn move_content(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 impl OpenError {
-    /// The directory is not whole, if a marker says so.
+    /// Returns an error if a marker file shows that the directory is incomplete.
     pub(super) fn unfinished(path: &Path) -> Option<Self> {
         let marked = |marker: &&&str| path.join(marker).exists();
         let marker = [&UNFINISHED_FILE, &REPLACING_FILE]
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_new_content_is_in_place_and_the_old_one_is_kept() {
+    fn installs_the_new_contents_and_keeps_the_old() {
         let temp = tempfile::tempdir().unwrap();
         let data = prepared(temp.path());
         let old = data.identity().node_id;
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_begins_where_the_old_one_was() {
+    fn a_new_identity_keeps_the_mesh_id_and_cached_config() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path();
         let data = DataDir::open(path).unwrap();
@@ -237,13 +238,13 @@ mod tests {
         assert!(!path.join("log-begun").exists() && path.join("kept/log-begun").exists());
         assert!(
             path.join("last-known-good.json").exists(),
-            "its traffic stays"
+            "the cached config is kept"
         );
     }
 
     #[test]
-    fn an_exchange_goes_on_from_wherever_it_ended() {
-        // Each moved name is a place to end at, in both phases.
+    fn resumes_a_swap_interrupted_at_any_step() {
+        // Interrupt after each rename, in both phases.
         for cut in 0..12 {
             let temp = tempfile::tempdir().unwrap();
             let path = temp.path();
@@ -269,7 +270,7 @@ mod tests {
             }
             let error = DataDir::open(path).unwrap_err();
             assert!(matches!(error, OpenError::Unfinished { .. }), "{error}");
-            assert!(DataDir::stage(path).is_err(), "nothing is made here");
+            assert!(DataDir::stage(path).is_err(), "staging is rejected");
             assert!(DataDir::finish_replacement(path).unwrap().is_some());
             check(path, old);
         }

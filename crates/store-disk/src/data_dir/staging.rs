@@ -1,7 +1,7 @@
-//! A data directory that is made from a state, all of it or none.
+//! Creates a data directory from an existing state, atomically.
 //!
-//! Owns the marker that tells a directory that never was finished from one that is whole. Never
-//! touches a directory that holds something else.
+//! A marker file keeps the directory from being opened until it is complete. A directory that holds
+//! anything else is never modified.
 
 use std::fs;
 use std::io;
@@ -13,60 +13,60 @@ use super::{
 };
 use crate::file::durable;
 
-/// What the marker says to whoever looks.
+/// The contents of the marker file, for an operator who finds it.
 const MARKER_TEXT: &str = "\
 skein is making this data directory from a snapshot, or was and never finished: then do it again, or
 empty the directory.
 ";
 
-/// Found in the root of file systems of their own; nobody put it there.
+/// Exists at the root of a dedicated file system, which still counts as empty.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Why a directory is not made into a data directory.
+/// An error from creating or replacing the contents of a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum StagingError {
-    /// It holds something.
+    /// The directory is not empty.
     #[error(
-        "{path} is not empty (`{found}` is there); choose an empty directory, or move away what it \
-         holds"
+        "{path} is not empty (it contains `{found}`); choose an empty directory, or move its \
+         contents away"
     )]
     NotEmpty {
-        /// The path as given.
+        /// The directory.
         path: PathBuf,
-        /// One of the names in it.
+        /// One of its entries.
         found: String,
     },
-    /// It cannot be used at all.
+    /// The directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The disk refused.
-    #[error("cannot write {path} ({source}); see to room and permissions there, and do it again")]
+    /// A write failed.
+    #[error("failed to write {path} ({source}); check disk space and permissions, then try again")]
     Io {
-        /// The path as given.
+        /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// A data directory that nobody can open before [`StagedDataDir::finish`].
+/// A data directory that cannot be opened until [`StagedDataDir::finish`] is called.
 #[derive(Debug)]
 pub struct StagedDataDir {
     data: DataDir,
 }
 
 impl DataDir {
-    /// Begins a data directory with an identity of its own. The directory must be absent or empty;
-    /// what an earlier attempt left in it is removed.
+    /// Starts a data directory with a new identity. The directory must be absent or empty;
+    /// leftovers of an earlier attempt are removed.
     ///
     /// # Errors
-    /// [`StagingError`]; nothing was changed if it is not empty.
+    /// [`StagingError`]. A directory that is not empty is left unchanged.
     pub fn stage(path: impl AsRef<Path>) -> Result<StagedDataDir, StagingError> {
         let path = path.as_ref().to_owned();
         check_empty(&path)?;
         create(&path)?;
         let lock = acquire_lock(&path)?;
-        // Nobody else can have begun meanwhile without the lock.
+        // Check again under the lock, in case another process got there first.
         check_empty(&path)?;
         let fail = |source| StagingError::Io {
             path: path.clone(),
@@ -82,15 +82,15 @@ impl DataDir {
 }
 
 impl StagedDataDir {
-    /// The directory, to be filled.
+    /// The directory to populate.
     pub fn data(&self) -> &DataDir {
         &self.data
     }
 
-    /// From now on it is a data directory like any other.
+    /// Removes the marker, which makes this an ordinary data directory.
     ///
     /// # Errors
-    /// What the disk reports; it is unfinished then.
+    /// An I/O error. The directory then stays unfinished.
     pub fn finish(self) -> Result<(), StagingError> {
         let path = self.data.path();
         durable::sync_dir(path)
@@ -102,7 +102,7 @@ impl StagedDataDir {
     }
 }
 
-/// Whether there is nothing but what an earlier attempt left.
+/// Checks that the directory holds nothing, or only the leftovers of an earlier attempt.
 fn check_empty(path: &Path) -> Result<(), StagingError> {
     let entries = match fs::read_dir(path) {
         Ok(entries) => entries,
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_opens_it_before_it_is_finished() {
+    fn cannot_be_opened_until_finished() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("data");
         let staged = DataDir::stage(&path).unwrap();
@@ -161,7 +161,7 @@ mod tests {
             "{unfinished}"
         );
 
-        // Done again: nothing of the first attempt is left.
+        // A second attempt keeps nothing of the first.
         let staged = DataDir::stage(&path).unwrap();
         assert_eq!(staged.data().mesh(), None);
         assert_ne!(staged.data().identity(), id);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_empty_stays_as_it_is() {
+    fn leaves_a_non_empty_directory_unchanged() {
         let temp = tempfile::tempdir().unwrap();
         fs::write(temp.path().join("letter"), "dear").unwrap();
         let error = DataDir::stage(temp.path()).unwrap_err();
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_system_of_its_own_counts_as_empty() {
+    fn a_dedicated_file_system_counts_as_empty() {
         let temp = tempfile::tempdir().unwrap();
         fs::create_dir(temp.path().join(LOST_AND_FOUND)).unwrap();
         DataDir::stage(temp.path()).unwrap().finish().unwrap();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_process_makes_it() {
+    fn only_one_process_can_stage_a_directory() {
         let temp = tempfile::tempdir().unwrap();
         let staged = DataDir::stage(temp.path()).unwrap();
         let error = DataDir::stage(temp.path()).unwrap_err();

@@ -1,4 +1,4 @@
-//! What a data directory accepts, keeps and refuses.
+//! Tests of opening a data directory and saving its metadata.
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn commitment(members: &[(u64, &str)]) -> BootstrapCommitment {
 }
 
 #[test]
-fn identity_mesh_and_promise_survive_a_reopening() {
+fn metadata_survives_reopening() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("a/b");
     let dir = DataDir::open(&path).unwrap();
@@ -56,7 +56,7 @@ fn two_directories_are_two_nodes() {
 }
 
 #[test]
-fn a_mesh_is_for_life_and_a_promise_until_a_larger_one() {
+fn the_mesh_id_is_permanent_and_a_commitment_only_grows() {
     let temp = tempfile::tempdir().unwrap();
     let dir = DataDir::open(temp.path()).unwrap();
     dir.save_mesh(MeshId(7)).unwrap();
@@ -85,7 +85,7 @@ fn a_mesh_is_for_life_and_a_promise_until_a_larger_one() {
 }
 
 #[test]
-fn a_directory_in_use_names_its_holder_and_is_free_afterwards() {
+fn reports_the_lock_holder_until_it_releases_the_lock() {
     let temp = tempfile::tempdir().unwrap();
     let dir = DataDir::open(temp.path()).unwrap();
     let clone = dir.clone();
@@ -103,7 +103,7 @@ fn a_directory_in_use_names_its_holder_and_is_free_afterwards() {
 }
 
 #[test]
-fn a_file_in_the_way_is_named() {
+fn rejects_a_path_that_is_a_file() {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("file");
     fs::write(&file, b"x").unwrap();
@@ -114,7 +114,7 @@ fn a_file_in_the_way_is_named() {
 }
 
 #[test]
-fn a_read_only_directory_is_named() {
+fn rejects_a_read_only_directory() {
     use std::os::unix::fs::PermissionsExt;
     let temp = tempfile::tempdir().unwrap();
     // Root may write where the mode forbids it, but not even root creates files in sysfs.
@@ -134,7 +134,7 @@ fn a_read_only_directory_is_named() {
 }
 
 #[test]
-fn a_newer_format_is_told_from_damage() {
+fn distinguishes_a_newer_format_from_corruption() {
     let temp = tempfile::tempdir().unwrap();
     drop(DataDir::open(temp.path()).unwrap());
     let path = temp.path().join(IDENTITY_FILE);

@@ -1,29 +1,26 @@
-//! Changes to files and folders that survive a power cut.
-//!
-//! Owns the order of writes that makes a replacement atomic. Never interprets what it writes.
+//! File and directory operations that survive a power failure.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Ends the names of files that are still being written; whoever finds one may remove it.
+/// The suffix of files that are still being written. Any that are found at startup can be removed.
 pub(crate) const TEMP_SUFFIX: &str = ".tmp";
 
-/// The rights at a folder that others have nothing to do with.
 const OWNER_ONLY: u32 = 0o700;
 
-/// Replaces the file at `path` by one that holds `bytes`, or creates it. Nobody but its owner may read it, from its
-/// first byte on.
+/// Atomically replaces or creates the file at `path`, readable only by its owner from the first
+/// byte on.
 ///
-/// After a crash at any moment the file holds either all of the old bytes or all of the new ones;
-/// after `Ok` it holds the new ones. Callers see to it that nobody else writes the same file.
+/// After a crash the file holds either all of the old bytes or all of the new ones; after `Ok` it
+/// holds the new ones. The caller must ensure that there is only one writer per file.
 ///
 /// # Errors
-/// What the file system reports; the old file is then still in place.
+/// An I/O error. The old file is then still in place.
 pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temp = temp_path(path);
-    // One that a crash left could have another mode.
+    // A temporary file left by a crash could have another mode.
     remove_file(&temp)?;
     let mut options = File::options();
     options.write(true).create_new(true);
@@ -34,13 +31,13 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     publish(&temp, path)
 }
 
-/// Gives a synced temporary file its final name and makes the name itself durable.
+/// Renames a synced temporary file to its final name, and makes the rename durable.
 pub(crate) fn publish(temp: &Path, path: &Path) -> io::Result<()> {
     fs::rename(temp, path)?;
     sync_parent(path)
 }
 
-/// Removes a file, durably. A file that is absent already is no error.
+/// Removes a file durably. A missing file is not an error.
 pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Ok(()) => sync_parent(path),
@@ -49,8 +46,8 @@ pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates the folder unless it exists, durably. Nobody but its owner gets in: the data directory may have been made
-/// by somebody else, for all to read.
+/// Creates the directory durably if it does not exist, and restricts it to its owner: the data
+/// directory itself may have been created world-readable.
 pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(OWNER_ONLY).create(path) {
         Ok(()) => sync_parent(path),
@@ -60,8 +57,9 @@ pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
                 && let Err(chmod_error) =
                     fs::set_permissions(path, Permissions::from_mode(OWNER_ONLY))
             {
-                // It is somebody else's, who lets this process in by its group.
-                tracing::warn!(fault = %chmod_error, path = %path.display(), "others may read what is in this folder");
+                // Another user owns it and gives this process access through the group.
+                tracing::warn!(fault = %chmod_error, path = %path.display(), "failed to restrict the directory's permissions; other users may read its \
+                     contents");
             }
             Ok(())
         }
@@ -69,19 +67,19 @@ pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes the names in a folder durable: a file's own fsync does not cover its name.
+/// Makes a directory's entries durable. A file's own fsync does not cover its name.
 pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Where the file of this name is written before it is published.
+/// The temporary path that `path` is written to before it is published.
 pub(crate) fn temp_path(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(TEMP_SUFFIX);
     PathBuf::from(name)
 }
 
-/// The folder that holds `path`; the current one for a bare name.
+/// The directory that contains `path`, or `.` for a bare file name.
 pub(crate) fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -108,12 +106,12 @@ mod tests {
     }
 
     #[test]
-    fn a_private_file_is_its_owners_alone() {
+    fn a_replaced_file_is_owner_only() {
         use std::os::unix::fs::PermissionsExt;
 
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
-        // What a crash left, and the file before, were open to all.
+        // Both the leftover temporary file and the old file are world-readable.
         fs::write(temp_path(&path), "half").unwrap();
         fs::write(&path, "old").unwrap();
         replace_file(&path, b"new").unwrap();
@@ -125,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_its_owners_alone_whoever_made_it() {
+    fn new_and_existing_directories_become_owner_only() {
         let dir = tempfile::tempdir().unwrap();
         let made = dir.path().join("made");
         fs::create_dir(&made).unwrap();
@@ -140,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_what_is_absent_is_no_error() {
+    fn removing_a_missing_file_succeeds() {
         let dir = tempfile::tempdir().unwrap();
         remove_file(&dir.path().join("absent")).unwrap();
     }

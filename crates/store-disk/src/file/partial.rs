@@ -1,7 +1,4 @@
-//! A file that is being written.
-//!
-//! Owns its temporary name, beside the final one, until it has that. Never leaves it behind when the
-//! writing fails or is given up.
+//! A file that is written under a temporary name, and removed unless it is finished.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -10,11 +7,10 @@ use std::path::{Path, PathBuf};
 
 use crate::file::durable;
 
-/// The file is synced each time that this many bytes were written: whoever else uses the disk would
-/// otherwise wait for all of it at once.
+/// Sync after this many bytes, so that other users of the disk do not wait for the whole file.
 const SYNC_BYTES: usize = 4 * 1024 * 1024;
 
-/// A file without its final name. Dropping it removes it.
+/// A file that does not have its final name yet. Dropping it removes it.
 #[derive(Debug)]
 pub struct PartialFile {
     temp: PathBuf,
@@ -24,15 +20,15 @@ pub struct PartialFile {
 }
 
 impl PartialFile {
-    /// Begins what is to become `path`, readable by its owner only: a hidden file beside it, with
-    /// this process's id in its name.
+    /// Creates a hidden, owner-only temporary file next to `path`, with this process's id in its
+    /// name.
     ///
     /// # Errors
-    /// What the system reports.
+    /// An I/O error.
     pub fn create(path: &Path) -> io::Result<Self> {
-        let name = path
-            .file_name()
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the name is missing"))?;
+        let name = path.file_name().ok_or_else(|| {
+            io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name")
+        })?;
         let mut hidden = std::ffi::OsString::from(".");
         hidden.push(name);
         hidden.push(format!(".{}.part", std::process::id()));
@@ -51,29 +47,29 @@ impl PartialFile {
         })
     }
 
-    /// Its name until it is finished.
+    /// The temporary path.
     pub fn path(&self) -> &Path {
         &self.temp
     }
 
-    /// Makes what was written durable. What is read from now on is what the disk kept, as far as
-    /// the system permits.
+    /// Syncs the file and evicts it from the page cache, where possible, so that later reads come
+    /// from the disk.
     ///
     /// # Errors
-    /// What the system reports.
+    /// An I/O error.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_all()?;
         let advice = rustix::fs::Advice::DontNeed;
         if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, advice) {
-            tracing::debug!(%error, "a file is checked from the page cache");
+            tracing::debug!(%error, "verifying the file from the page cache");
         }
         Ok(())
     }
 
-    /// Gives it its name, durably.
+    /// Durably renames the file to `path`.
     ///
     /// # Errors
-    /// What the system reports.
+    /// An I/O error.
     pub fn finish(mut self, path: &Path) -> io::Result<()> {
         fs::rename(&self.temp, path)?;
         self.finished = true;
@@ -100,7 +96,7 @@ impl Write for PartialFile {
 impl Drop for PartialFile {
     fn drop(&mut self) {
         if !self.finished {
-            // Nobody is left who could do more about it.
+            // There is no caller left to handle an error.
             let _ = fs::remove_file(&self.temp);
         }
     }

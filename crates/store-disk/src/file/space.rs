@@ -1,6 +1,4 @@
-//! Room on the disk.
-//!
-//! Owns how it is reserved, and what counts as a full disk. Never makes room.
+//! Reserves disk space and recognizes a full disk.
 
 use std::fs::File;
 use std::io;
@@ -11,32 +9,32 @@ use rustix::io::Errno;
 use crate::data_dir::DataDir;
 use crate::file::durable;
 
-/// Whether `error` ends by itself when somebody makes room.
+/// Whether `error` means that the disk or a quota is full.
 pub fn is_disk_full(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded)
 }
 
-/// Reserves the blocks of a file of this length, so that a full disk shows here and not in the middle
-/// of a write.
+/// Preallocates `length` bytes, so that a full disk is reported now and not in the middle of a
+/// write.
 pub(crate) fn reserve(file: &File, length: u64) -> io::Result<()> {
     match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, length) {
         Ok(()) => Ok(()),
-        // Some file systems cannot reserve; a sparse file reads the same.
+        // Some file systems cannot preallocate. A sparse file reads the same.
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(length),
         Err(error) => Err(error.into()),
     }
 }
 
 impl DataDir {
-    /// Whether there is room for so many bytes more. It is also reserved for a moment, as a quota may
-    /// allow less than the disk has.
+    /// Whether `bytes` more fit on the disk. The space is also allocated briefly, because a quota
+    /// may allow less than the disk has free.
     ///
     /// # Errors
-    /// What the system reports, but for a full disk.
+    /// Any I/O error other than a full disk.
     pub fn has_space(&self, bytes: u64) -> io::Result<bool> {
         let path = durable::temp_path(&self.path().join("room"));
-        // One that a crash left takes the very room that is looked for.
+        // A probe file left by a crash would occupy the space being checked for.
         durable::remove_file(&path)?;
         let stats = rustix::fs::statvfs(self.path())?;
         if stats.f_bavail.saturating_mul(stats.f_frsize) < bytes {
@@ -56,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_disk_has_is_not_there_and_nothing_is_left_of_the_attempt() {
+    fn reports_free_space_and_leaves_no_probe_file() {
         let dir = tempfile::tempdir().unwrap();
         let data = DataDir::open(dir.path()).unwrap();
         let names = || std::fs::read_dir(dir.path()).unwrap().count();

@@ -1,14 +1,11 @@
-//! A snapshot as one file that leaves its node: what is saved, kept elsewhere and restored.
-//!
-//! Owns the file's form, from its head to the checksum over everything. Never keeps one: where it
-//! goes is the caller's.
+//! Archives: self-contained snapshot files for backup and restore.
 //!
 //! ```text
 //! head block, data blocks, end block | zeros to a multiple of 512 | SHA-256 of all before, 32
 //! ```
 //!
-//! The length is that of etcd's snapshots (a multiple of 512 and a checksum), by which `etcdctl`
-//! tells a whole file from one that was cut off.
+//! As with etcd's snapshots, the length is a multiple of 512 plus the checksum. `etcdctl` relies on
+//! that to detect a truncated download.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -27,43 +24,43 @@ pub(super) const FORMAT: Format = Format {
     version: 1,
 };
 
-/// What the blocks and the zeros together are a multiple of.
+/// The blocks are padded with zeros to a multiple of this.
 const ALIGNMENT: u64 = 512;
 const CHECKSUM_BYTES: u64 = 32;
 
-/// Where etcd's files say what they are, and the word.
+/// The offset of the magic number in etcd's snapshot files.
 const ETCD_MAGIC_AT: u64 = 16;
 const ETCD_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 
-/// Bytes that are read at one time for the checksum.
+/// The read buffer size for computing the checksum.
 const READ_BYTES: usize = 256 * 1024;
 
-/// Why a file is no archive that can be used.
+/// An error from opening an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// The system does not let it be read.
-    #[error("it cannot be read: {0}")]
+    /// The file cannot be read.
+    #[error("failed to read the file: {0}")]
     Io(io::Error),
-    /// Something else altogether.
+    /// The file is something other than an archive.
     #[error("{0}")]
     NotAnArchive(&'static str),
-    /// A newer binary wrote it.
+    /// The archive was written by a newer binary.
     #[error(
-        "it has format version {found}, and this binary reads up to {known}; run the newer skein \
-         that wrote it"
+        "the file has format version {found}, but this binary supports up to {known}; run the \
+         newer skein that wrote it"
     )]
     Newer {
-        /// The version found in it.
+        /// The archive's format version.
         found: u16,
-        /// The newest version that this binary knows.
+        /// The newest version that this binary supports.
         known: u16,
     },
-    /// It was one, and is not whole any more.
-    #[error("{0}; take another copy of it, or an older one")]
+    /// The archive is corrupt or truncated.
+    #[error("{0}; use another copy, or an older snapshot")]
     Corrupt(String),
 }
 
-/// A whole archive. Its blocks stay readable while a clone exists.
+/// A verified archive. Its blocks stay readable while a clone exists.
 #[derive(Debug, Clone)]
 pub struct Archive {
     snapshot: Snapshot,
@@ -72,15 +69,15 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Opens a file and checks all of it: block by block, then as a whole. Blocks.
+    /// Opens a file and verifies each block, then the SHA-256 of the whole file. Blocks.
     ///
     /// # Errors
-    /// [`ArchiveError`] says what is wrong, and where.
+    /// [`ArchiveError`], with the location of any corruption.
     pub fn open(path: &Path) -> Result<Self, ArchiveError> {
         let file = File::open(path).map_err(ArchiveError::Io)?;
         let metadata = file.metadata().map_err(ArchiveError::Io)?;
         if !metadata.is_file() {
-            return Err(ArchiveError::NotAnArchive("this is no file"));
+            return Err(ArchiveError::NotAnArchive("not a regular file"));
         }
         let file = Arc::new(file);
         check_kind(&file)?;
@@ -89,7 +86,7 @@ impl Archive {
         let expected_len = end.next_multiple_of(ALIGNMENT) + CHECKSUM_BYTES;
         if metadata.len() != expected_len {
             let text = format!(
-                "the snapshot is damaged at offset {end}: the file has {} bytes and ought to have \
+                "the snapshot is corrupt at offset {end}: the file has {} bytes, expected \
                  {expected_len}",
                 metadata.len()
             );
@@ -102,8 +99,8 @@ impl Archive {
             .map_err(ArchiveError::Io)?;
         if stored != sha256 {
             let text = format!(
-                "the snapshot is damaged: its blocks are whole, and the checksum over everything, \
-                 at offset {at}, does not match"
+                "the snapshot is corrupt: its blocks are intact, but the file checksum at offset \
+                 {at} does not match"
             );
             return Err(ArchiveError::Corrupt(text));
         }
@@ -114,7 +111,7 @@ impl Archive {
         })
     }
 
-    /// What the caller said about it, its data, and the log position that it is of.
+    /// The archive's metadata, data and log index.
     pub fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
@@ -124,13 +121,13 @@ impl Archive {
         self.bytes
     }
 
-    /// The checksum over everything: the file's last 32 bytes.
+    /// The SHA-256 checksum, which is the file's last 32 bytes.
     pub fn sha256(&self) -> [u8; 32] {
         self.sha256
     }
 }
 
-/// Whether the head is one of ours. A damaged byte elsewhere is found block by block.
+/// Checks that the file starts like an archive, and identifies common mistakes if it does not.
 fn check_kind(file: &File) -> Result<(), ArchiveError> {
     let mut start = Vec::new();
     let limit = (HEADER_BYTES + FORMAT.magic.len()) as u64;
@@ -145,7 +142,7 @@ fn check_kind(file: &File) -> Result<(), ArchiveError> {
                     Err(ArchiveError::Newer { found, known })
                 }
                 Err(error) => Err(ArchiveError::Corrupt(format!(
-                    "the snapshot is damaged in block 0, at offset 0: {error}"
+                    "the snapshot is corrupt in block 0, at offset 0: {error}"
                 ))),
                 Ok(_) => Ok(()),
             },
@@ -157,24 +154,24 @@ fn check_kind(file: &File) -> Result<(), ArchiveError> {
     }
     if magic == HEAD_FORMAT.magic {
         return Err(ArchiveError::NotAnArchive(
-            "this is one of a node's own snapshots, not what `skein snapshot save` writes: start that \
-             node and save from it, or see `skein recover`",
+            "this is a node's internal snapshot, not a file from `skein snapshot save`: start \
+             that node and save a snapshot from it, or see `skein recover`",
         ));
     }
     let mut etcd_magic = [0; 4];
     let read = file.read_exact_at(&mut etcd_magic, ETCD_MAGIC_AT);
     if read.is_ok() && etcd_magic == ETCD_MAGIC {
         return Err(ArchiveError::NotAnArchive(
-            "this is a snapshot of etcd, which cannot be read here: start an etcd from it and copy the \
-             keys, as with `etcdctl make-mirror`",
+            "this is an etcd snapshot, which Skein cannot read: start etcd from it and copy the \
+             keys, for example with `etcdctl make-mirror`",
         ));
     }
     Err(ArchiveError::NotAnArchive(
-        "this is no snapshot of Skein, or it is damaged in block 0, at offset 0",
+        "this is not a Skein snapshot, or it is corrupt in block 0, at offset 0",
     ))
 }
 
-/// The fault without the file's name, which whoever gave it tells.
+/// Removes the file name from the message, because the caller adds it.
 fn strip_path(path: &Path, error: ArchiveError) -> ArchiveError {
     let named = format!("{}: ", path.display());
     match error {
@@ -206,7 +203,7 @@ fn checksum(file: &File, length: u64) -> io::Result<[u8; 32]> {
     Ok(sum.finalize().into())
 }
 
-/// How long an archive with this meta and so many bytes of data is.
+/// The length of an archive with this metadata and `data_bytes` of data.
 pub fn archive_bytes(index: u64, meta: &[u8], data_bytes: u64) -> u64 {
     let header = HEADER_BYTES as u64;
     let head = codec::encode(FORMAT, &head_record(index, meta)).len() as u64;
@@ -223,7 +220,7 @@ fn head_record(index: u64, meta: &[u8]) -> HeadRecord {
     }
 }
 
-/// Writes an archive: give it the data by [`Write`].
+/// Writes an archive. The data is passed through [`Write`].
 #[derive(Debug)]
 pub struct ArchiveWriter<W> {
     out: W,
@@ -236,10 +233,10 @@ pub struct ArchiveWriter<W> {
 }
 
 impl<W: Write> ArchiveWriter<W> {
-    /// Begins an archive of the state at log position `index`.
+    /// Starts an archive of the state at log index `index`.
     ///
     /// # Errors
-    /// What `out` reports.
+    /// An error from `out`.
     pub fn begin(out: W, index: u64, meta: &[u8]) -> io::Result<Self> {
         let mut writer = Self {
             out,
@@ -254,10 +251,10 @@ impl<W: Write> ArchiveWriter<W> {
         Ok(writer)
     }
 
-    /// Writes what is left and the checksum over everything.
+    /// Writes the remaining data, the end block and the checksum.
     ///
     /// # Errors
-    /// What `out` reports.
+    /// An error from `out`.
     pub fn finish(mut self) -> io::Result<W> {
         self.put_block()?;
         let end = EndRecord {
@@ -347,13 +344,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_its_length_was_known() {
+    fn round_trips_with_the_predicted_length() {
         let fixture = Fixture::new();
         for length in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, 3 * BLOCK_BYTES + 5] {
             let data: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
             let bytes = archive(b"meta", &data);
             assert_eq!(bytes.len() as u64, archive_bytes(7, b"meta", length as u64));
-            // What etcdctl asks of a file that it saves.
+            // etcdctl requires this of a file that it saves.
             assert_eq!(bytes.len() % 512, 32);
             let found = Archive::open(&fixture.file(&bytes)).unwrap();
             assert_eq!(found.bytes(), bytes.len() as u64);
@@ -366,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn every_changed_byte_and_every_cut_is_noticed() {
+    fn detects_every_changed_byte_and_truncation() {
         let fixture = Fixture::new();
         let good = archive(b"m", &[9; 300]);
         for at in 0..good.len() {
@@ -377,11 +374,11 @@ mod tests {
             assert!(Archive::open(&path).is_err(), "cut at {at}");
         }
         let longer = [&good[..], &[0]].concat();
-        assert!(fixture.error_text(&longer).contains("ought to have"));
+        assert!(fixture.error_text(&longer).contains("bytes, expected"));
     }
 
     #[test]
-    fn damage_is_named_by_block_and_offset() {
+    fn reports_the_block_and_offset_of_corruption() {
         let fixture = Fixture::new();
         let good = archive(b"m", &vec![9; 2 * BLOCK_BYTES]);
         let second = good.len() - BLOCK_BYTES;
@@ -395,11 +392,11 @@ mod tests {
         let mut tail = good;
         *tail.last_mut().unwrap() ^= 1;
         let message = fixture.error_text(&tail);
-        assert!(message.contains("over everything"), "{message}");
+        assert!(message.contains("file checksum"), "{message}");
     }
 
     #[test]
-    fn what_is_something_else_is_told_as_that() {
+    fn identifies_files_that_are_not_archives() {
         let fixture = Fixture::new();
         let assert_rejected = |bytes: &[u8], expected: &str| {
             let error = Archive::open(&fixture.file(bytes)).unwrap_err();
@@ -407,19 +404,19 @@ mod tests {
             assert!(error.to_string().contains(expected), "{error}");
         };
         assert_rejected(b"", "empty");
-        assert_rejected(&[b'x'; 4096], "no snapshot of Skein");
+        assert_rejected(&[b'x'; 4096], "not a Skein snapshot");
         let mut etcd = vec![0; 4096];
         etcd[16..20].copy_from_slice(&ETCD_MAGIC);
         assert_rejected(&etcd, "etcd");
         let head = codec::encode(HEAD_FORMAT, &head_record(1, b""));
         let header = block::header(Kind::Head, 0, &head).unwrap();
-        assert_rejected(&[&header[..], &head].concat(), "node's own");
+        assert_rejected(&[&header[..], &head].concat(), "internal snapshot");
         let error = Archive::open(fixture.temp.path()).unwrap_err();
-        assert!(error.to_string().contains("no file"), "{error}");
+        assert!(error.to_string().contains("not a regular file"), "{error}");
     }
 
     #[test]
-    fn a_newer_format_is_told_from_damage() {
+    fn distinguishes_a_newer_format_from_corruption() {
         let fixture = Fixture::new();
         let newer = Format {
             version: 2,

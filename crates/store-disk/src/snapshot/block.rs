@@ -1,6 +1,4 @@
-//! One block of a snapshot file.
-//!
-//! Owns its framing and checksum. Never knows what a payload says.
+//! The framing and checksum of one block of a snapshot file.
 
 use std::fs::File;
 use std::io;
@@ -13,8 +11,8 @@ pub(super) const HEADER_BYTES: usize = 16;
 /// Payload bytes of a full data block.
 pub(super) const BLOCK_BYTES: usize = 256 * 1024;
 
-/// Head blocks carry the caller's words, which may be longer than a data block. A damaged length
-/// beyond this is not even tried.
+/// The head block carries the caller's metadata, which may be longer than a data block. A length
+/// above this limit is treated as corrupt.
 const PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,11 +27,11 @@ pub(super) struct Block {
     pub(super) payload: Bytes,
 }
 
-/// The header for a payload, which follows it.
+/// Encodes the header that precedes `payload`.
 pub(super) fn header(kind: Kind, ordinal: u32, payload: &[u8]) -> io::Result<[u8; HEADER_BYTES]> {
     if payload.len() > PAYLOAD_BYTES_MAX {
         let text = format!(
-            "{} bytes are too many for a block of a snapshot",
+            "{} bytes exceed the size limit of a snapshot block",
             payload.len()
         );
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
@@ -48,7 +46,7 @@ pub(super) fn header(kind: Kind, ordinal: u32, payload: &[u8]) -> io::Result<[u8
     Ok(header)
 }
 
-/// Reads the block at `at`, which has this ordinal, and moves `at` behind it.
+/// Reads block number `ordinal` at offset `at`, and advances `at` past it.
 pub(super) fn read(file: &File, at: &mut u64, ordinal: u32) -> io::Result<Block> {
     let start = *at;
     let mut header = [0; HEADER_BYTES];
@@ -57,24 +55,24 @@ pub(super) fn read(file: &File, at: &mut u64, ordinal: u32) -> io::Result<Block>
         u32::from_le_bytes(
             header[at..at + 4]
                 .try_into()
-                .expect("four bytes of the header"),
+                .expect("the slice has four bytes"),
         )
     };
     let kind = match header[12] {
         1 => Kind::Head,
         2 => Kind::Data,
         3 => Kind::End,
-        _ => return Err(corruption_in(ordinal, start, "there is no block")),
+        _ => return Err(corruption_in(ordinal, start, "invalid block header")),
     };
     let length = u32_at(4) as usize;
     if u32_at(8) != ordinal || length > PAYLOAD_BYTES_MAX {
-        let reason = "the block is not the one that belongs here";
+        let reason = "unexpected block number or length";
         return Err(corruption_in(ordinal, start, reason));
     }
     let mut payload = vec![0; length];
     read_exact(file, &mut payload, ordinal, start + HEADER_BYTES as u64)?;
     if u32_at(0) != checksum(&header, &payload) {
-        let reason = "the block does not match its checksum";
+        let reason = "block checksum mismatch";
         return Err(corruption_in(ordinal, start, reason));
     }
     *at = start + (HEADER_BYTES + length) as u64;
@@ -85,13 +83,13 @@ pub(super) fn read(file: &File, at: &mut u64, ordinal: u32) -> io::Result<Block>
 }
 
 pub(super) fn corruption(offset: u64, reason: &str) -> io::Error {
-    let text = format!("the snapshot is damaged at offset {offset}: {reason}");
+    let text = format!("the snapshot is corrupt at offset {offset}: {reason}");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// As [`corruption`], where the block is known.
+/// Like [`corruption`], for a known block.
 pub(super) fn corruption_in(ordinal: u32, offset: u64, reason: &str) -> io::Error {
-    let text = format!("the snapshot is damaged in block {ordinal}, at offset {offset}: {reason}");
+    let text = format!("the snapshot is corrupt in block {ordinal}, at offset {offset}: {reason}");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 

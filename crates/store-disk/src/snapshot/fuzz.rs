@@ -1,6 +1,4 @@
-//! Snapshot files of any blocks, for `fuzz/`.
-//!
-//! Owns the way from bytes to a file whose checksums hold. Not part of the product.
+//! The fuzz target for snapshot files: arbitrary blocks with valid checksums.
 
 use std::fs;
 
@@ -12,10 +10,11 @@ use super::{Archive, END_FORMAT, HEAD_FORMAT, Snapshot};
 use crate::codec;
 use crate::fuzz::{Raw, take_chunk, temp_dir};
 
-/// A file is read to its end or refused, and an archive only where a snapshot of the same blocks is whole.
+/// Checks that a file is either read completely or rejected, as a snapshot and as an archive.
 ///
-/// Each block is a byte and a piece. The byte says its kind, whether it is a record and of which format;
-/// what no checksum can be made for ends them, and is the rest of the file.
+/// Each block in the input is a tag byte and a chunk. The tag selects the block's kind and whether,
+/// and in which format, it is framed as a record. Input after the first invalid tag is appended to
+/// the file verbatim.
 pub(crate) fn file(bytes: &[u8]) {
     let mut script = bytes;
     let mut out = Vec::new();
@@ -50,24 +49,24 @@ pub(crate) fn file(bytes: &[u8]) {
     out.extend_from_slice(script);
     let temp = temp_dir();
     let path = temp.path().join("a.snap");
-    fs::write(&path, &out).expect("a file");
+    fs::write(&path, &out).expect("failed to write the file");
     if let Ok(snapshot) = Snapshot::open(&path) {
         let data: u64 = snapshot
             .blocks()
-            .map(|block| block.expect("it was read before").len() as u64)
+            .map(|block| block.expect("the block was verified on open").len() as u64)
             .sum();
         assert_eq!(data, snapshot.data_bytes());
     }
     out.resize(out.len().next_multiple_of(512), 0);
     out.extend_from_slice(&Sha256::digest(&out));
-    fs::write(&path, &out).expect("a file");
+    fs::write(&path, &out).expect("failed to write the file");
     if let Ok(archive) = Archive::open(&path) {
         assert_eq!(archive.bytes(), out.len() as u64);
     }
 }
 
 fn put(out: &mut Vec<u8>, kind: Kind, ordinal: u32, payload: &[u8]) {
-    let header = block::header(kind, ordinal, payload).expect("a short block");
+    let header = block::header(kind, ordinal, payload).expect("the block is small");
     out.extend_from_slice(&header);
     out.extend_from_slice(payload);
 }

@@ -1,6 +1,4 @@
-//! A finished snapshot and its blocks.
-//!
-//! Owns the check of every block that is read. Never changes a file.
+//! Reads a snapshot file, verifying every block.
 
 use std::fs::File;
 use std::io;
@@ -13,8 +11,8 @@ use super::block::{self, Kind};
 use super::{END_FORMAT, EndRecord, HEAD_FORMAT, HeadRecord};
 use crate::codec::{self, CodecError, Format};
 
-/// An intact snapshot. Its blocks stay readable while a clone exists, even when newer snapshots
-/// have replaced it.
+/// A verified snapshot. Its blocks stay readable while a clone exists, even after newer snapshots
+/// have replaced the file.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     index: u64,
@@ -22,18 +20,19 @@ pub struct Snapshot {
     data_bytes: u64,
     path: PathBuf,
     file: Arc<File>,
-    /// Where the first data block begins.
+    /// The offset of the first data block.
     data_at: u64,
 }
 
 impl Snapshot {
-    /// Opens a snapshot file and reads all of it.
+    /// Opens a snapshot file and verifies all of it.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let file = Arc::new(File::open(path)?);
         Ok(Self::read(path, file, HEAD_FORMAT)?.0)
     }
 
-    /// Reads all of an open file, whose head has this format. Beside it: where its end block ends.
+    /// Verifies an open file whose head block has `format`. Also returns the offset after its end
+    /// block.
     pub(super) fn read(path: &Path, file: Arc<File>, format: Format) -> io::Result<(Self, u64)> {
         let mut at = 0;
         let head = block::read(&file, &mut at, 0)?;
@@ -58,7 +57,7 @@ impl Snapshot {
         Ok((snapshot, blocks.at))
     }
 
-    /// The same under its final name.
+    /// The same snapshot under its final name.
     pub(super) fn renamed(self, path: &Path) -> Self {
         Self {
             path: path.to_owned(),
@@ -66,12 +65,12 @@ impl Snapshot {
         }
     }
 
-    /// The log position that it is of.
+    /// The log index that the snapshot was taken at.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// What the caller said about it.
+    /// The metadata that the writer supplied.
     pub fn meta(&self) -> &Bytes {
         &self.meta
     }
@@ -81,12 +80,12 @@ impl Snapshot {
         self.data_bytes
     }
 
-    /// Where it lies.
+    /// The file's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Its data, block by block, each checked.
+    /// Iterates over the data blocks, verifying each.
     pub fn blocks(&self) -> SnapshotBlocks {
         SnapshotBlocks {
             file: Arc::clone(&self.file),
@@ -99,8 +98,8 @@ impl Snapshot {
     }
 }
 
-/// The data of a snapshot in blocks of up to 256 KiB. The sequence ends after an error, and ends
-/// without one only if the data was whole.
+/// A snapshot's data, in blocks of up to 256 KiB. The iterator ends after the first error; if it
+/// ends without one, the data was complete.
 #[derive(Debug)]
 pub struct SnapshotBlocks {
     file: Arc<File>,
@@ -121,7 +120,7 @@ impl Iterator for SnapshotBlocks {
         let outcome = self.read().transpose();
         self.ended = !matches!(outcome, Some(Ok(_)));
         Some(outcome?.map_err(|error| match error.raw_os_error() {
-            // The system's own say by their number what is wrong.
+            // Keep the error code of an OS error.
             Some(_) => error,
             None => io::Error::new(error.kind(), format!("{}: {error}", self.path.display())),
         }))
@@ -146,12 +145,12 @@ impl SnapshotBlocks {
                 }
                 Ok(None)
             }
-            Kind::Head => Err(block::corruption(start, "a head block is out of place")),
+            Kind::Head => Err(block::corruption(start, "unexpected head block")),
         }
     }
 }
 
-/// `Unsupported`: a newer binary wrote it.
+/// A newer format version becomes `Unsupported`.
 fn from_codec(error: CodecError) -> io::Error {
     let kind = match error {
         CodecError::Newer { .. } => io::ErrorKind::Unsupported,

@@ -1,4 +1,4 @@
-//! What snapshot files keep, and how damage to them shows.
+//! Tests of snapshot files and their corruption detection.
 
 use std::io::Write;
 
@@ -67,7 +67,7 @@ fn flip(path: &Path, at: usize) {
 }
 
 #[test]
-fn a_snapshot_survives_a_reopening_byte_for_byte() {
+fn a_snapshot_survives_reopening() {
     let fixture = Fixture::new();
     assert!(fixture.store.newest().is_none());
     let written: Vec<u8> = (0..BLOCK_BYTES * 3 + 17)
@@ -87,7 +87,7 @@ fn a_snapshot_survives_a_reopening_byte_for_byte() {
 }
 
 #[test]
-fn an_empty_snapshot_is_one() {
+fn an_empty_snapshot_is_valid() {
     let fixture = Fixture::new();
     fixture.write(0, b"");
     let fixture = fixture.reopen();
@@ -95,7 +95,7 @@ fn an_empty_snapshot_is_one() {
 }
 
 #[test]
-fn the_newest_two_are_kept_and_a_replaced_one_stays_readable_for_who_has_it() {
+fn keeps_the_newest_two_and_open_handles_stay_readable() {
     let fixture = Fixture::new();
     let first = fixture.write(1, b"one");
     for index in 2..6 {
@@ -122,7 +122,7 @@ fn an_older_snapshot_that_is_finished_late_is_not_the_newest() {
 }
 
 #[test]
-fn the_same_position_again_replaces_the_file() {
+fn a_snapshot_at_the_same_index_replaces_the_file() {
     let fixture = Fixture::new();
     fixture.write(4, b"old");
     fixture.write(4, b"new");
@@ -134,14 +134,14 @@ fn the_same_position_again_replaces_the_file() {
 }
 
 #[test]
-fn an_unfinished_snapshot_is_none() {
+fn an_unfinished_snapshot_is_ignored_and_removed() {
     let fixture = Fixture::new();
     fixture.write(1, b"whole");
     let mut dropped = fixture.store.begin(2, b"").unwrap();
     dropped.write_all(&[1; BLOCK_BYTES]).unwrap();
     drop(dropped);
     assert_eq!(files(&fixture.temp), ["0000000000000001.snap"]);
-    // What a crash leaves behind.
+    // A crash leftover.
     let left = fixture
         .temp
         .path()
@@ -154,7 +154,7 @@ fn an_unfinished_snapshot_is_none() {
 }
 
 #[test]
-fn any_flipped_byte_and_any_cut_is_damage() {
+fn detects_every_flipped_byte_and_truncation() {
     let fixture = Fixture::new();
     let path = fixture.write(1, b"some data").path().to_owned();
     let whole = fs::read(&path).unwrap();
@@ -170,14 +170,14 @@ fn any_flipped_byte_and_any_cut_is_damage() {
 }
 
 #[test]
-fn one_that_cannot_be_read_just_now_is_not_damaged() {
+fn a_transient_error_is_not_corruption() {
     assert!(is_transient(&Errno::MFILE.into()) && is_transient(&Errno::ACCESS.into()));
     assert!(!is_transient(&Errno::IO.into()));
     assert!(!is_transient(&io::ErrorKind::InvalidData.into()));
 }
 
 #[test]
-fn a_damaged_snapshot_is_named_and_skipped() {
+fn a_corrupt_snapshot_is_reported_and_skipped() {
     let fixture = Fixture::new();
     fixture.write(1, b"old");
     let path = fixture.write(2, b"new").path().to_owned();
@@ -191,7 +191,7 @@ fn a_damaged_snapshot_is_named_and_skipped() {
         "{}",
         corrupt[0].reason
     );
-    assert!(path.exists(), "it is evidence");
+    assert!(path.exists(), "the file is kept as evidence");
     fixture.write(3, b"newer");
     assert_eq!(
         files(&fixture.temp),
@@ -201,7 +201,7 @@ fn a_damaged_snapshot_is_named_and_skipped() {
 }
 
 #[test]
-fn one_of_a_newer_format_is_refused_and_kept() {
+fn a_newer_format_is_rejected_and_kept() {
     let fixture = Fixture::new();
     let path = fixture.write(1, b"some data").path().to_owned();
     let newer = Format {
@@ -224,7 +224,7 @@ fn one_of_a_newer_format_is_refused_and_kept() {
 }
 
 #[test]
-fn damage_that_comes_later_shows_in_reading() {
+fn corruption_after_opening_is_detected_on_read() {
     let fixture = Fixture::new();
     let snapshot = fixture.write(1, &[9; BLOCK_BYTES * 2]);
     let path = snapshot.path().to_owned();

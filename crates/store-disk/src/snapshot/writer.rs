@@ -1,6 +1,4 @@
-//! A snapshot on its way to the disk.
-//!
-//! Owns the temporary file until it has proved to be whole. Never touches finished ones.
+//! Writes a snapshot to a temporary file, verifies it and publishes it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -13,11 +11,11 @@ use super::{END_FORMAT, EndRecord, HEAD_FORMAT, HeadRecord, Snapshot, SnapshotSt
 use crate::codec;
 use crate::file::durable;
 
-/// A snapshot is synced each time this many bytes were written: it shares the disk with the log,
-/// whose syncs would otherwise wait for all of it at once.
+/// Sync after this many bytes. The log shares the disk, and its syncs would otherwise wait for the
+/// whole snapshot.
 const SYNC_BYTES: u64 = 4 * 1024 * 1024;
 
-/// A snapshot that is being written. Give it the bytes by [`Write`].
+/// A snapshot being written. The data is passed through [`Write`].
 #[derive(Debug)]
 pub struct SnapshotWriter {
     store: SnapshotStore,
@@ -33,7 +31,7 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    /// Begins a snapshot in `temp` that is to appear as `path`.
+    /// Starts a snapshot in `temp`, to be published as `path`.
     pub(super) fn begin(
         store: &SnapshotStore,
         path: PathBuf,
@@ -61,21 +59,20 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
-    /// Makes the snapshot durable, reads it back from the disk and gives it its name. When this
-    /// returns, the log may be purged up to the snapshot.
+    /// Syncs the snapshot, verifies it from disk and publishes it. Once this returns, the log may
+    /// be purged up to the snapshot.
     ///
     /// # Errors
-    /// What the system reports, or `InvalidData` if the disk gave back something else. The
-    /// snapshot then does not exist.
+    /// An I/O error, or `InvalidData` if verification fails. The snapshot is then discarded.
     pub fn finish(self) -> io::Result<Snapshot> {
         self.seal()?.publish()
     }
 
-    /// All of [`SnapshotWriter::finish`] that needs room on the disk: what is sealed only lacks its
-    /// name.
+    /// Does every step of [`SnapshotWriter::finish`] that needs disk space. Only the rename
+    /// remains.
     ///
     /// # Errors
-    /// As for [`SnapshotWriter::finish`].
+    /// See [`SnapshotWriter::finish`].
     pub fn seal(mut self) -> io::Result<SealedSnapshot> {
         self.put_block()?;
         let end = EndRecord {
@@ -83,11 +80,11 @@ impl SnapshotWriter {
         };
         self.put(Kind::End, &codec::encode(END_FORMAT, &end))?;
         self.file.sync_all()?;
-        // Not what the page cache remembers, but what the disk kept. Advice only: it may be
-        // ignored, as on a file system in memory.
+        // Evict the page cache, so that verification reads the disk. This is only advice, and an
+        // in-memory file system ignores it.
         let advice = rustix::fs::Advice::DontNeed;
         if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, advice) {
-            tracing::debug!(%error, "the snapshot is verified from the page cache");
+            tracing::debug!(%error, "verifying the snapshot from the page cache");
         }
         let snapshot = Snapshot::open(&self.temp)?;
         Ok(SealedSnapshot {
@@ -122,7 +119,8 @@ impl SnapshotWriter {
     }
 }
 
-/// A snapshot that is whole, durable and read back, and does not count yet. Dropping it removes it.
+/// A snapshot that is complete, durable and verified, but not yet published. Dropping it removes
+/// the file.
 #[derive(Debug)]
 pub struct SealedSnapshot {
     writer: SnapshotWriter,
@@ -130,13 +128,13 @@ pub struct SealedSnapshot {
 }
 
 impl SealedSnapshot {
-    /// Gives the snapshot its name: from now on it counts.
+    /// Renames the snapshot to its final name and adds it to the store.
     ///
     /// # Errors
-    /// What the system reports.
+    /// An I/O error.
     pub fn publish(mut self) -> io::Result<Snapshot> {
         let writer = &mut self.writer;
-        // Under its first name it serves as well, until a crash: then it is gone.
+        // The planted bug skips the rename, so the snapshot works until a crash loses it.
         if !planted::is(Bug::EarlyPurge) {
             durable::publish(&writer.temp, &writer.path)?;
         }
@@ -167,8 +165,8 @@ impl Drop for SnapshotWriter {
         if !self.finished
             && let Err(error) = durable::remove_file(&self.temp)
         {
-            // The next opening removes it.
-            tracing::debug!(path = %self.temp.display(), %error, "left an unfinished snapshot");
+            // The next open removes it.
+            tracing::debug!(path = %self.temp.display(), %error, "failed to remove an unfinished snapshot");
         }
     }
 }

@@ -1,28 +1,26 @@
-//! The two calls by which the log's writer reaches the disk.
-//!
-//! Owns the seam where tests count, delay or fail them. Never opens or names files.
+//! The log writer's two disk operations, as a trait so that tests can count, delay or fail them.
 
 use std::fmt;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// Writes and syncs segment files. [`RealDisk`] everywhere but in tests of faults.
+/// Writes and syncs segment files. Outside of fault injection tests this is [`RealDisk`].
 pub trait Disk: Send + Sync + fmt::Debug {
     /// Writes all of `bytes` at `offset`.
     ///
     /// # Errors
-    /// What the system reports; the log then takes no more writes.
+    /// An I/O error, after which the log accepts no more writes.
     fn write_all_at(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Returns once everything written to `file` is on stable storage (`fdatasync`).
     ///
     /// # Errors
-    /// What the system reports; the log then takes no more writes.
+    /// An I/O error, after which the log accepts no more writes.
     fn sync_data(&self, file: &File) -> io::Result<()>;
 }
 
-/// The system's own `pwrite` and `fdatasync`.
+/// Calls `pwrite` and `fdatasync`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 

@@ -1,55 +1,55 @@
-//! Why the log cannot be opened.
-//!
-//! Owns the words that a user reads about it. Never decides anything.
+//! Errors from opening the log.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why the log cannot be opened. Every text names the remedy.
+/// An error from opening the log. Every message includes a remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// Something that had been durable is gone or changed. This node cannot know any more what it
-    /// promised to others, so it must not go on under its identity.
+    /// Data that was durable is missing or changed. The node no longer knows which entries and
+    /// votes it acknowledged, so it must not continue under its current id.
     #[error(
-        "the log is damaged: {path} at offset {offset}: {reason}; this node returns by itself, as a new member with the data of the others, when a majority of them answers; where there are no others, `skein recover` goes on from what was applied"
+        "the log is corrupt: {path} at offset {offset}: {reason}; this node rejoins \
+         automatically as a new member when a majority of the other members responds; if there \
+         are no others, `skein recover` continues from the applied state"
     )]
     Corrupt {
         /// The file.
         path: PathBuf,
-        /// Byte offset of the first thing that is wrong.
+        /// The byte offset of the first invalid data.
         offset: u64,
         /// What is wrong.
         reason: String,
     },
-    /// A newer binary wrote it.
+    /// A segment was written by a newer binary.
     #[error(
-        "{path} has format version {found}, and this binary reads up to {known}; run the newer skein that wrote it"
+        "{path} has format version {found}, but this binary supports up to {known}; run the \
+         newer skein that wrote it"
     )]
     Newer {
         /// The file.
         path: PathBuf,
-        /// The version found in it.
+        /// The segment's format version.
         found: u32,
-        /// The newest version that this binary knows.
+        /// The newest version that this binary supports.
         known: u32,
     },
-    /// Not a length that a segment can have.
-    #[error("segments of {0} bytes are not possible; choose between 4096 and 1073741824")]
+    /// The configured segment size is out of range.
+    #[error("invalid segment size {0}: use between 4096 and 1073741824 bytes")]
     SegmentBytes(u64),
-    /// The system refused something.
-    #[error("cannot {action} {path} ({source}); check the disk and its mount")]
+    /// An I/O error.
+    #[error("failed to {action} {path} ({source}); check the disk and its mount")]
     Io {
-        /// What was being done, as an imperative.
+        /// The operation that failed, as a verb.
         action: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl WalError {
-    /// Damage in this file, from this offset on.
     pub(super) fn corrupt(path: &Path, offset: u64, reason: String) -> Self {
         Self::Corrupt {
             path: path.to_owned(),

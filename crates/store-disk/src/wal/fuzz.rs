@@ -1,6 +1,4 @@
-//! Logs of any records, for `fuzz/`.
-//!
-//! Owns the way from bytes to a segment whose checksums hold. Not part of the product.
+//! The fuzz target for log recovery: a segment of arbitrary records with valid checksums.
 
 use std::os::unix::fs::FileExt;
 
@@ -16,17 +14,18 @@ use crate::fuzz::{Raw, take_chunk, temp_dir};
 
 const SEGMENT_BYTES: u64 = 16 * 1024;
 
-/// A log is read to its end or refused; what was read once is read again.
+/// Checks that a log is either recovered or rejected, and that a second recovery agrees with the
+/// first.
 ///
-/// The first piece is the state at the segment's head, if it is not empty. Each record is a byte (its
-/// kind, and whether a batch ends with it), the low byte of its index, and its payload as a piece. What
-/// is no record ends them, and lies behind them as it is.
+/// The first chunk of the input, if not empty, is the segment's head record. Each further record is
+/// a tag byte (its kind, and whether it ends a batch), the low byte of its index, and a payload
+/// chunk. Input after the first invalid tag is appended verbatim.
 pub(crate) fn log(bytes: &[u8]) {
     let mut script = bytes;
     let temp = temp_dir();
     let opening = SegmentStart::new(1, &Summary::default(), 0);
     let segment = Segment::create(temp.path(), &opening, SEGMENT_BYTES, &RealDisk);
-    let segment = segment.expect("a segment");
+    let segment = segment.expect("failed to create a segment");
     let mut out = Vec::new();
     let mut put = |record: &Record, batch, ends| {
         let position = Position {
@@ -56,7 +55,7 @@ pub(crate) fn log(bytes: &[u8]) {
             _ => break,
         };
         script = rest;
-        // Both ends of what an index can be.
+        // Cover both ends of the index range.
         let index = match tag & 64 {
             0 => u64::from(index),
             _ => u64::MAX - u64::from(index),
@@ -74,13 +73,15 @@ pub(crate) fn log(bytes: &[u8]) {
     out.extend_from_slice(script);
     out.truncate((SEGMENT_BYTES - FIRST_RECORD) as usize);
     let written = segment.file.write_all_at(&out, FIRST_RECORD);
-    written.expect("a file in a folder of ours");
+    written.expect("failed to write the segment");
     let Ok(first) = recover(temp.path(), 1024) else {
         return;
     };
     let first = first.expect("there is a segment");
     let again = recover(temp.path(), 1024);
-    let again = again.expect("it was read before").expect("a segment");
+    let again = again
+        .expect("the first recovery succeeded")
+        .expect("a segment");
     assert!(again.torn.is_none(), "a torn tail is wiped once");
     assert_eq!(first.log_index.summary(), again.log_index.summary());
     assert_eq!(first.batch, again.batch);

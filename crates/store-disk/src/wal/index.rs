@@ -1,7 +1,5 @@
-//! The log as its readers see it: every accepted entry, written yet or not.
-//!
-//! Owns where each entry lies and the bounded cache of the newest payloads. Never blocks, never
-//! reads or writes a file.
+//! The in-memory index of the log: the location of every accepted entry, written or not, and a
+//! bounded cache of the newest payloads. It does no I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -13,7 +11,7 @@ use super::record::{Kind, Record};
 use super::segment::Segment;
 use super::summary::{RecordError, Summary};
 
-/// Where one entry's record lies. Small, because there is one for each entry of the log.
+/// The location of an entry's record. Kept small, because there is one per log entry.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Location {
     pub(super) segment: u64,
@@ -22,7 +20,7 @@ pub(super) struct Location {
 }
 
 impl Location {
-    /// Of an entry that is not on disk yet. Segments are numbered from 1.
+    /// Marks an entry that is not on disk yet. Segments are numbered from 1.
     const UNWRITTEN: Self = Self {
         segment: 0,
         offset: 0,
@@ -36,27 +34,25 @@ impl Location {
 
 #[derive(Debug, Clone, Copy)]
 struct Slot {
-    /// Tells apart the entries that held the same index one after the other.
+    /// Distinguishes entries that had the same index before and after a truncation.
     ticket: u64,
     location: Location,
 }
 
-/// One entry as a reader gets it.
+/// Where a reader gets an entry's payload.
 pub(super) enum Source {
-    /// Its payload.
     Cached(Bytes),
-    /// Where to read its payload.
     Stored(Arc<Segment>, Location),
 }
 
 #[derive(Debug)]
 pub(super) struct LogIndex {
     summary: Summary,
-    /// How many of the oldest entries only segments held that are gone.
+    /// How many of the oldest entries were in segments that no longer exist.
     missing_entries: u64,
-    /// Of the other entries of `outline.first..outline.next`.
+    /// One for each remaining entry in `summary.first..summary.next`.
     slots: VecDeque<Slot>,
-    /// Of the newest `cache.len()` entries. All that are unwritten are here.
+    /// The payloads of the newest `cache.len()` entries, which include all unwritten ones.
     cache: VecDeque<Bytes>,
     cache_bytes: usize,
     cache_bytes_max: usize,
@@ -78,8 +74,8 @@ impl LogIndex {
         }
     }
 
-    /// An empty ledger that goes on behind segments which are gone. Of their entries only the
-    /// number is known: `missing` tells whether any is still needed.
+    /// An index that starts at a segment's head. Only the number of earlier entries is known;
+    /// [`Self::missing`] reports whether any of them is still needed.
     pub(super) fn from_head(summary: Summary, cache_bytes_max: usize) -> Self {
         Self {
             missing_entries: summary.next - summary.first,
@@ -100,7 +96,7 @@ impl LogIndex {
         self.segments.insert(segment.number, segment);
     }
 
-    /// Takes out the oldest segment if the purge left nothing in it. Never the newest one.
+    /// Removes the oldest segment if all of its entries are purged. Never removes the newest.
     pub(super) fn take_purged_segment(&mut self, purged: u64) -> Option<Arc<Segment>> {
         let second = self.segments.values().nth(1)?;
         if second.start_index > purged.saturating_add(1) {
@@ -109,7 +105,7 @@ impl LogIndex {
         self.segments.pop_first().map(|(_, segment)| segment)
     }
 
-    /// Takes a record into account; returns the ticket by which [`LogIndex::set_location`] knows an entry.
+    /// Applies a record. Returns the ticket that identifies an entry in [`Self::set_location`].
     pub(super) fn apply(&mut self, record: &Record) -> Result<u64, RecordError> {
         self.summary.apply(record)?;
         match record.kind {
@@ -153,7 +149,7 @@ impl LogIndex {
         self.evict();
     }
 
-    /// Notes where an entry was written, unless it was truncated or purged meanwhile.
+    /// Records where an entry was written, unless it has since been truncated or purged.
     pub(super) fn set_location(&mut self, index: u64, ticket: u64, location: Location) {
         let slot = index
             .checked_sub(self.summary.first + self.missing_entries)
@@ -164,7 +160,7 @@ impl LogIndex {
         }
     }
 
-    /// Brings the cache back to its limit, as far as entries are written.
+    /// Shrinks the cache to its limit. Unwritten entries are never evicted.
     pub(super) fn evict(&mut self) {
         while self.cache_bytes > self.cache_bytes_max {
             let oldest = self.slots.len() - self.cache.len();
@@ -184,19 +180,19 @@ impl LogIndex {
         self.cache_bytes -= dropped.map_or(0, |payload| payload.len());
     }
 
-    /// Forgets the payloads that a recovery put through.
+    /// Drops the placeholder payloads that recovery inserted.
     pub(super) fn clear_cache(&mut self) {
         self.cache.clear();
         self.cache_bytes = 0;
     }
 
-    /// The first and last entry that no segment holds although the log should have them.
+    /// The first and last index of the entries that the log should have but no segment contains.
     pub(super) fn missing(&self) -> Option<(u64, u64)> {
         let last = self.missing_entries.checked_sub(1)?;
         Some((self.summary.first, self.summary.first + last))
     }
 
-    /// The entries that the log holds of `range`, in order.
+    /// The entries in `range` that the log has, in order.
     pub(super) fn sources(&self, range: Range<u64>) -> impl Iterator<Item = (u64, Source)> {
         let first = self.summary.first + self.missing_entries;
         let range = range.start.max(first)..range.end.min(self.summary.next);
@@ -214,7 +210,6 @@ impl LogIndex {
         })
     }
 
-    /// The cached payload bytes, for tests of the limit.
     #[cfg(test)]
     pub(super) fn cache_bytes(&self) -> usize {
         self.cache_bytes

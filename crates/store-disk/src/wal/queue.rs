@@ -1,8 +1,7 @@
-//! Between the callers and the writer thread: the ledger, the bounded queue, and the failure that
-//! ends both.
+//! The state shared by callers and the writer thread: the index, the bounded queue and any failure.
 //!
-//! Owns the one lock of the log. Under it an operation changes the ledger and takes its place in
-//! the queue, so that readers and disk see the same order. Never does I/O.
+//! An operation updates the index and joins the queue under one lock, so readers and the disk see
+//! the same order.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,31 +17,32 @@ use super::record::{Kind, Record};
 use super::summary::RecordError;
 use crate::file::space::is_disk_full;
 
-/// Called once, when an operation and all before it are on stable storage, or with the error that
-/// keeps them from it. Runs on the writer thread (after a misuse: on the caller's): be brief.
+/// Called once, when an operation and all earlier ones are on stable storage, or with the error
+/// that prevented that. It runs on the writer thread (on the caller's for invalid input), so it
+/// must be quick.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Operations that may wait for the disk. At the limit callers block until the writer took some.
+/// The maximum number of queued operations. At the limit, callers block.
 pub const QUEUE_JOBS_MAX: usize = 65_536;
 
-/// Payload bytes that may wait for the disk. At the limit callers block until the writer took
-/// some; below it, one more operation of any size passes.
+/// The limit on queued payload bytes. At the limit, callers block. Below it, one more operation of
+/// any size is accepted.
 pub const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The bytes after which a batch is written, although more is queued.
+/// A batch is closed at this size, even if more is queued.
 pub(super) const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// How long a committed position waits for another operation to be written with. It needs no
-/// durability, so it is not worth a sync of its own while more is to come.
+/// How long a commit position waits to be written with another operation. It does not need to be
+/// durable, so it is not worth its own sync under load.
 const COMMITTED_LINGER: Duration = Duration::from_millis(100);
 
-/// One operation on its way to the disk.
+/// One queued operation.
 pub(super) struct Job {
     pub(super) records: Vec<Queued>,
     pub(super) done: Option<Done>,
 }
 
-/// A record and, if it is an entry, its ticket in the ledger.
+/// A record and, for an entry, its ticket in the index.
 pub(super) struct Queued {
     pub(super) record: Record,
     pub(super) ticket: u64,
@@ -57,7 +57,7 @@ impl Job {
     }
 }
 
-/// Why the log takes no more writes.
+/// The error that stopped the log.
 #[derive(Debug, Clone)]
 pub(super) struct Failure {
     kind: io::ErrorKind,
@@ -67,10 +67,11 @@ pub(super) struct Failure {
 impl Failure {
     pub(super) fn new(error: &io::Error) -> Self {
         let remedy = match is_disk_full(error) {
-            true => "make room, and this node goes on by itself",
+            true => "free some disk space, and this node resumes automatically",
             false => "check the disk, then restart the node",
         };
-        let text = format!("the log takes no more writes, because one failed ({error}); {remedy}");
+        let text =
+            format!("the log accepts no more writes because a write failed ({error}); {remedy}");
         Self {
             kind: error.kind(),
             text,
@@ -82,21 +83,22 @@ impl Failure {
     }
 }
 
-/// How finely the times of syncs are told apart: up to 8 s, as in etcd.
+/// The number of sync latency buckets. They reach 8 s, as in etcd.
 pub const SYNC_TIMES: usize = 15;
 
-/// What the log has written since it was opened.
+/// Write statistics since the log was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WalCounters {
-    /// Syncs of data, each of which made one batch durable.
+    /// The number of syncs, one per batch.
     pub syncs: u64,
-    /// Nanoseconds spent in them.
+    /// The total time spent in syncs, in nanoseconds.
     pub sync_nanos: u64,
-    /// How many of them took up to 1 ms, 2 ms, 4 ms and so on; the last: longer than all of these.
+    /// The number of syncs that took up to 1 ms, 2 ms, 4 ms and so on. The last bucket is
+    /// unbounded.
     pub sync_times: [u64; SYNC_TIMES],
     /// Records written.
     pub records: u64,
-    /// Bytes written, preparation of empty space aside.
+    /// Bytes written, excluding zero fill.
     pub bytes: u64,
 }
 
@@ -114,7 +116,7 @@ impl AtomicCounters {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.sync_nanos.fetch_add(nanos, Ordering::Relaxed);
-        // The least n with took <= 2^n ms.
+        // The smallest n with duration <= 2^n ms.
         let millis = nanos.div_ceil(1_000_000).max(1);
         let n = millis.next_power_of_two().trailing_zeros() as usize;
         self.sync_times[n.min(SYNC_TIMES - 1)].fetch_add(1, Ordering::Relaxed);
@@ -133,10 +135,10 @@ pub(super) struct State {
     pub(super) failure: Option<Failure>,
     jobs: VecDeque<Job>,
     bytes: usize,
-    /// Newest first to matter: an older one that still waits is not written at all.
+    /// The newest unwritten commit position. It replaces any older one.
     committed: Option<Bytes>,
     closed: bool,
-    /// The writer sleeps until it is told.
+    /// Whether the writer is waiting without a timeout and must be notified.
     writer_sleeps: bool,
 }
 
@@ -160,12 +162,12 @@ impl Shared {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        // No operation panics half way through a change: see `State::enqueue`.
+        // No operation panics halfway through an update: see `State::enqueue`.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues the records as one operation, waiting for room. `done` also gets the misfit, if the
-    /// records cannot follow what the log holds; then nothing changed.
+    /// Queues the records as one operation, waiting for capacity. If they are invalid, nothing
+    /// changes and `done` receives the error.
     pub(super) fn submit(&self, records: Vec<Record>, done: Done) {
         let mut state = self.lock();
         while state.jobs.len() >= QUEUE_JOBS_MAX || state.bytes >= QUEUE_BYTES_MAX {
@@ -183,7 +185,7 @@ impl Shared {
         }
     }
 
-    /// Notes the committed position; the writer takes it along with the next operation.
+    /// Records the commit position, to be written with the next operation.
     pub(super) fn save_committed(&self, committed: Bytes) {
         let mut state = self.lock();
         if state.failure.is_some() {
@@ -195,18 +197,18 @@ impl Shared {
             payload: committed.clone(),
         };
         let applied = state.log_index.apply(&record);
-        debug_assert!(applied.is_ok(), "a committed position fits anywhere");
+        debug_assert!(applied.is_ok(), "a commit position is always valid");
         state.committed = Some(committed);
         if state.writer_sleeps {
             self.work.notify_one();
         }
     }
 
-    /// Takes what is queued, up to a batch, waiting for something. `None` once the log is closed
-    /// and everything was taken.
+    /// Waits for work and takes up to one batch. Returns `None` when the log is closed and the
+    /// queue is empty.
     pub(super) fn take(&self) -> Option<Vec<Job>> {
-        // A committed position tends to follow right after the batch that was just written, so
-        // the first wait is a short one, and the caller need not wake this thread for it.
+        // A commit position usually follows right after a batch, so the first wait has a timeout
+        // and the caller does not need to wake this thread.
         let mut linger = Some(Instant::now() + COMMITTED_LINGER);
         let mut state = self.lock();
         while state.jobs.is_empty() && !state.closed {
@@ -243,7 +245,7 @@ impl Shared {
         }
     }
 
-    /// Lets the writer finish what is queued and end.
+    /// Lets the writer drain the queue and exit.
     pub(super) fn close(&self) {
         self.lock().closed = true;
         self.work.notify_one();
@@ -267,10 +269,10 @@ impl State {
             records: Vec::new(),
             done: Some(done),
         };
-        // After a failure the writer answers everything with it, in order.
+        // After a failure, the writer completes every job with that error, in order.
         if self.failure.is_none() {
             if let Err(error) = self.check(&records) {
-                return Err((error, job.done.take().expect("just put in")));
+                return Err((error, job.done.take().expect("set above")));
             }
             for record in records {
                 if record.kind == Kind::Purge
@@ -287,7 +289,7 @@ impl State {
         Ok(())
     }
 
-    /// Whether all of the records fit, so that an operation happens whole or not at all.
+    /// Validates all records up front, so that an operation is applied completely or not at all.
     fn check(&self, records: &[Record]) -> Result<(), RecordError> {
         let too_large = records
             .iter()
@@ -323,7 +325,7 @@ impl State {
             taken.push(job);
         }
         self.bytes -= bytes;
-        // Behind all entries that it may point at, and so never ahead of the log.
+        // Written after all entries that it may refer to, so it is never ahead of the log.
         if self.jobs.is_empty()
             && let Some(payload) = self.committed.take()
         {
@@ -353,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_committed_position_never_overtakes_the_entries_ahead_of_it() {
+    fn a_commit_position_never_overtakes_its_entries() {
         let shared = Shared::new(LogIndex::new(0));
         let payload = Bytes::from(vec![0; BATCH_BYTES_MAX]);
         for index in 0..2 {
@@ -375,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_committed_position_alone_is_taken_after_a_moment() {
+    fn a_lone_commit_position_is_taken_after_a_delay() {
         let shared = Shared::new(LogIndex::new(0));
         shared.save_committed(Bytes::from_static(b"c"));
         assert_eq!(kinds(&shared.take().unwrap()), [Kind::Committed]);

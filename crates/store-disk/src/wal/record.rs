@@ -1,42 +1,40 @@
-//! One record of the log and its bytes on disk.
-//!
-//! Owns the record's framing and both checksums. Never decides what records mean together.
+//! The on-disk format of one log record.
 //!
 //! ```text
 //! header crc32 u32 | payload crc32 u32 | payload bytes u32 | kind u8 | flags u8 | zero u16
 //! batch u64 | !index u64 | payload | zeros up to a multiple of 8       integers little endian
 //! ```
 //!
-//! The index is stored inverted, so that no aligned part of a header is ever all zeros: where one
-//! is, it was not written.
+//! The index is stored inverted, so no aligned part of a header is ever all zeros, and zeros mean
+//! unwritten space.
 //!
-//! The header's checksum also covers the segment's random salt and the record's own offset, and
-//! through the payload's checksum the payload. So bytes are a record only where they were written:
-//! neither the remains of an older file nor a copy of a log inside a value can be taken for one.
+//! The header checksum also covers the segment's random salt, the record's offset and the payload
+//! checksum. A record is therefore valid only where it was written: neither stale data from an
+//! older file nor a copy of a log inside a value can be mistaken for one.
 
 use bytes::Bytes;
 
 pub(super) const HEADER_BYTES: usize = 32;
 
-/// Records begin at multiples of this, so that a search for them needs to look only there.
+/// Records start at multiples of this, so a scan needs to check only those offsets.
 pub(super) const ALIGNMENT: usize = 8;
 
 const ENDS_BATCH: u8 = 1;
 
-/// What a record says.
+/// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// The first record of each segment: what all earlier ones amount to.
+    /// The first record of each segment: a summary of all earlier records.
     Head = 1,
     /// A log entry at `index`.
     Entry = 2,
     /// The vote.
     Vote = 3,
-    /// The committed position.
+    /// The commit position.
     Committed = 4,
-    /// Entries from `index` on are gone.
+    /// Removes the entries from `index` on.
     Truncate = 5,
-    /// Entries up to and including `index` are gone; the payload names the last of them.
+    /// Removes the entries up to and including `index`. The payload is the id of the last one.
     Purge = 6,
 }
 
@@ -54,7 +52,7 @@ impl Kind {
     }
 }
 
-/// One step of the log's history.
+/// One change to the log.
 #[derive(Debug, Clone)]
 pub(super) struct Record {
     pub(super) kind: Kind,
@@ -62,19 +60,19 @@ pub(super) struct Record {
     pub(super) payload: Bytes,
 }
 
-/// Where a record lies; part of its checksum.
+/// A record's position, which its checksum covers.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Position {
     pub(super) salt: u64,
     pub(super) offset: u64,
 }
 
-/// What stands ahead of a payload.
+/// The header that precedes a payload.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Header {
     pub(super) kind: Kind,
     pub(super) index: u64,
-    /// The batch that this record was written with: one write, one sync, all or nothing.
+    /// The batch that the record belongs to. A batch is one write and one sync, and is atomic.
     pub(super) batch: u64,
     pub(super) ends_batch: bool,
     pub(super) payload_bytes: u32,
@@ -82,7 +80,8 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Reads a header. `None`: these bytes were not written as a header at this place.
+    /// Decodes a header, or returns `None` if these bytes were not written as a header at
+    /// `position`.
     pub(super) fn decode(bytes: &[u8; HEADER_BYTES], position: Position) -> Option<Self> {
         let kind = Kind::from_byte(bytes[12])?;
         if bytes[13] & !ENDS_BATCH != 0 || u32_at(bytes, 0) != header_checksum(bytes, position) {
@@ -105,7 +104,7 @@ impl Header {
     }
 }
 
-/// The bytes that a record with this payload takes on disk.
+/// The size on disk of a record with this payload size.
 pub(super) fn stored_bytes(payload_bytes: usize) -> u64 {
     (HEADER_BYTES + payload_bytes).next_multiple_of(ALIGNMENT) as u64
 }
@@ -118,7 +117,8 @@ pub(super) fn encode(
     ends: bool,
     position: Position,
 ) {
-    let length = u32::try_from(record.payload.len()).expect("payloads are limited when accepted");
+    let length =
+        u32::try_from(record.payload.len()).expect("payload sizes are validated on submission");
     let mut header = [0; HEADER_BYTES];
     header[4..8].copy_from_slice(&crc32fast::hash(&record.payload).to_le_bytes());
     header[8..12].copy_from_slice(&length.to_le_bytes());
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_one_only_where_it_was_written() {
+    fn a_record_is_valid_only_where_it_was_written() {
         let bytes = encoded();
         assert!(
             Header::decode(
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_of_a_header_is_noticed() {
+    fn detects_every_bit_flip_in_a_header() {
         let good = encoded();
         for at in 0..HEADER_BYTES * 8 {
             let mut bad = good.clone();

@@ -1,9 +1,8 @@
-//! Reads the log back after a start.
+//! Replays the log at startup.
 //!
-//! Owns the decision what of it stands: every complete batch. What a crash left of the batch that
-//! was being written was never reported as durable: it is wiped. Anything else that is unreadable
-//! was durable once, so the log is refused: to go on without it could break promises made to
-//! other nodes.
+//! Every complete batch is kept. A batch that a crash interrupted was never acknowledged, so it is
+//! wiped. Anything else that is unreadable was once durable, so the log is rejected: continuing
+//! without it could lose entries or votes that other members rely on.
 
 use std::fs::File;
 use std::io;
@@ -21,10 +20,10 @@ use super::summary::Summary;
 use super::writer::ActiveSegment;
 use super::{TornTail, WalError};
 
-/// Zeros are written in pieces of this size.
+/// The size of each write of zeros.
 const WIPE_BYTES: usize = 64 * 1024;
 
-/// A log read back.
+/// A recovered log.
 pub(super) struct Recovery {
     pub(super) log_index: LogIndex,
     pub(super) active: ActiveSegment,
@@ -33,7 +32,7 @@ pub(super) struct Recovery {
     pub(super) torn: Option<TornTail>,
 }
 
-/// Where a segment's complete batches end, and where reading it did.
+/// Where a segment's complete batches end, and where the scan stopped.
 struct SegmentEnd {
     segment: Arc<Segment>,
     complete: u64,
@@ -47,7 +46,7 @@ struct Replay {
     batch: u64,
 }
 
-/// Reads the log in `dir`. `None`: there is none.
+/// Recovers the log in `dir`, or returns `None` if there are no segments.
 pub(super) fn recover(dir: &Path, cache_bytes_max: usize) -> Result<Option<Recovery>, WalError> {
     let found = segment::list(dir).map_err(io_error("list", dir))?;
     let mut replayed: Option<(Replay, SegmentEnd)> = None;
@@ -98,13 +97,13 @@ pub(super) fn recover(dir: &Path, cache_bytes_max: usize) -> Result<Option<Recov
     }))
 }
 
-/// What a segment's first record says.
+/// A segment's head record.
 struct Head {
     summary: Summary,
     batch: u64,
 }
 
-/// Reads the head of a segment, and where its second record begins.
+/// Reads a segment's head record, and returns the offset of the second record.
 fn read_head(segment: &Segment) -> Result<(Head, u64), WalError> {
     let fail = io_error("read", &segment.path);
     let mut scanner = Scanner::new(segment, FIRST_RECORD).map_err(&fail)?;
@@ -118,14 +117,14 @@ fn read_head(segment: &Segment) -> Result<(Head, u64), WalError> {
             })
             .map_err(|error| WalError::corrupt(&segment.path, FIRST_RECORD, error.to_string())),
         _ => {
-            let reason = "the state at the segment's head is unreadable".to_owned();
+            let reason = "the segment's head record is unreadable".to_owned();
             Err(WalError::corrupt(&segment.path, FIRST_RECORD, reason))
         }
     }?;
     Ok((head, scanner.offset))
 }
 
-/// A segment is begun only when all before it is durable, so nothing may be missing in between.
+/// A segment is created only when everything before it is durable, so there must be no gap.
 fn check_sequence(
     replay: &Replay,
     last: &SegmentEnd,
@@ -134,12 +133,12 @@ fn check_sequence(
 ) -> Result<(), WalError> {
     let expected = last.segment.number + 1;
     if next.number != expected {
-        let reason = format!("segment {expected:x}, which goes before it, is missing");
+        let reason = format!("the preceding segment {expected:x} is missing");
         return Err(WalError::corrupt(&next.path, 0, reason));
     }
     if head.batch != replay.batch {
         let reason = format!(
-            "the record is unreadable, although {:x} follows",
+            "the record is unreadable, although segment {:x} follows",
             next.number
         );
         return Err(WalError::corrupt(
@@ -149,7 +148,7 @@ fn check_sequence(
         ));
     }
     if head.summary != *replay.log_index.summary() {
-        let reason = "the state at the segment's head differs from the records before it";
+        let reason = "the segment's head record does not match the preceding records";
         return Err(WalError::corrupt(
             &next.path,
             FIRST_RECORD,
@@ -160,7 +159,7 @@ fn check_sequence(
 }
 
 impl Replay {
-    /// Takes in the batches of a segment from `position` on, each whole or not at all.
+    /// Applies a segment's complete batches from `position` on.
     fn read(&mut self, segment: Arc<Segment>, position: u64) -> Result<SegmentEnd, WalError> {
         let fail = io_error("read", &segment.path);
         let mut scanner = Scanner::new(&segment, position).map_err(&fail)?;
@@ -180,7 +179,7 @@ impl Replay {
                 break Stop::out_of_order(offset);
             }
             let payload = match header.kind {
-                // Entries are read when they are asked for.
+                // Entry payloads are read on demand.
                 Kind::Entry => Bytes::new(),
                 _ => Bytes::copy_from_slice(payload),
             };
@@ -236,8 +235,8 @@ impl Replay {
     }
 }
 
-/// Wipes a torn tail, and makes durable what was read: it may not have been, if the process died
-/// between its write and its sync, and from now on it counts as such.
+/// Wipes a torn tail and syncs the segment. If the process died between a write and its sync, the
+/// recovered records are not durable yet, but from now on they are relied on.
 fn repair_tail(end: &SegmentEnd) -> Result<Option<TornTail>, WalError> {
     let SegmentEnd {
         segment,
@@ -248,7 +247,7 @@ fn repair_tail(end: &SegmentEnd) -> Result<Option<TornTail>, WalError> {
     let mut torn = None;
     if dirty_to > complete {
         if !scan::is_torn(segment, *stop).map_err(io_error("read", &segment.path))? {
-            let reason = "the record is whole and does not match its checksum".to_owned();
+            let reason = "the record is complete but its checksum does not match".to_owned();
             return Err(WalError::corrupt(&segment.path, stop.offset, reason));
         }
         wipe(&segment.file, *complete, *dirty_to).map_err(io_error("wipe", &segment.path))?;
@@ -259,7 +258,7 @@ fn repair_tail(end: &SegmentEnd) -> Result<Option<TornTail>, WalError> {
         };
         tracing::warn!(
             path = %tail.path.display(), offset = tail.offset, bytes = tail.bytes,
-            "discarded a write that a crash cut short; it had not been reported as done"
+            "discarded a torn write at the end of the log; it had not been acknowledged"
         );
         torn = Some(tail);
     }

@@ -1,7 +1,4 @@
-//! Reads a segment from front to back, and judges what lies behind its last readable record.
-//!
-//! Owns the distinction between a torn tail and damage, as far as one file tells. Never changes
-//! anything.
+//! Scans a segment's records, and distinguishes a torn tail from corruption. Read-only.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -12,7 +9,7 @@ use super::segment::Segment;
 
 const READ_BYTES: usize = 256 * 1024;
 
-/// The unit that a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
 
 pub(super) struct Scanner<'a> {
@@ -23,7 +20,7 @@ pub(super) struct Scanner<'a> {
     payload: Vec<u8>,
 }
 
-/// The next thing in a segment.
+/// The result of reading one record.
 pub(super) enum Step<'a> {
     Record {
         header: Header,
@@ -33,16 +30,16 @@ pub(super) enum Step<'a> {
     Unreadable(Stop),
 }
 
-/// Where a scan could not go on.
+/// Where a scan stopped.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stop {
     pub(super) offset: u64,
-    /// The bytes that would have to be there for the record to be readable.
+    /// The length of the unreadable record, as far as it is known.
     span: u64,
 }
 
 impl Stop {
-    /// Of a record that is readable by itself but not the one that belongs here.
+    /// A stop at a record that is valid but out of sequence.
     pub(super) fn out_of_order(offset: u64) -> Self {
         Self {
             offset,
@@ -110,14 +107,14 @@ impl<'a> Scanner<'a> {
 /// What follows the last complete batch of a segment.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Tail {
-    /// From here on there are only zeros.
+    /// Everything from this offset on is zero.
     pub(super) dirty_to: u64,
-    /// A record of a batch that was begun after the unreadable one had been synced.
+    /// The offset of a record from a later batch, which proves that the unreadable one was synced.
     pub(super) later: Option<u64>,
 }
 
-/// Looks for anything from `from` on that is not zero, above all records of batches later than
-/// `batch`, the one that a crash may have torn.
+/// Searches from `from` on for nonzero bytes, and for records of batches after `batch`, the one
+/// that a crash may have torn.
 pub(super) fn inspect_tail(segment: &Segment, from: u64, batch: u64) -> io::Result<Tail> {
     let mut tail = Tail {
         dirty_to: from,
@@ -127,14 +124,14 @@ pub(super) fn inspect_tail(segment: &Segment, from: u64, batch: u64) -> io::Resu
     let zeros = vec![0; window.len()];
     let mut at = from;
     while at < segment.length {
-        // Steps over the preallocated blocks that were never written.
+        // Skip preallocated blocks that were never written.
         let data = next_data(&segment.file, at, segment.length);
         at = at.max(data / ALIGNMENT as u64 * ALIGNMENT as u64);
         let remaining = segment.length.saturating_sub(at).min(window.len() as u64);
         let window = &mut window[..usize::try_from(remaining).map_err(io::Error::other)?];
         segment.file.read_exact_at(window, at)?;
-        // Most of a segment was written with nothing but zeros yet; a comparison at once costs a
-        // start far less than a look at each unit.
+        // Most of a segment is still zeros. Comparing a whole window at once makes startup much
+        // faster than checking each aligned offset.
         if *window == zeros[..window.len()] {
             at += READ_BYTES as u64;
             continue;
@@ -159,9 +156,9 @@ pub(super) fn inspect_tail(segment: &Segment, from: u64, batch: u64) -> io::Resu
     Ok(tail)
 }
 
-/// Whether a crash explains the unreadable record: a part of it that the disk writes at once is
-/// still the zeros that were there before. Otherwise it was written whole and changed since.
-/// (etcd tells torn entries the same way: `isTornEntry` in its `wal/decoder.go`.)
+/// Whether a crash explains the unreadable record: one of its sectors is still all zeros. Otherwise
+/// it was written completely and changed later. etcd uses the same test (`isTornEntry` in
+/// `wal/decoder.go`).
 pub(super) fn is_torn(segment: &Segment, stop: Stop) -> io::Result<bool> {
     let mut bytes = vec![0; usize::try_from(stop.span).map_err(io::Error::other)?];
     segment.file.read_exact_at(&mut bytes, stop.offset)?;
@@ -171,12 +168,12 @@ pub(super) fn is_torn(segment: &Segment, stop: Stop) -> io::Result<bool> {
     Ok(is_zero(head) || rest.chunks(SECTOR_BYTES as usize).any(is_zero))
 }
 
-/// The next offset, from `at` on, where the file system keeps anything but a hole.
+/// The first offset from `at` on that is not in a hole.
 fn next_data(file: &File, at: u64, length: u64) -> u64 {
     match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(at)) {
         Ok(offset) => offset,
         Err(rustix::io::Errno::NXIO) => length,
-        // Not every file system can tell; then everything is read.
+        // Not every file system reports holes. Read everything then.
         Err(_) => at,
     }
 }

@@ -1,7 +1,6 @@
-//! One file of the log.
+//! One segment file of the log: its name, header and preallocation.
 //!
-//! Owns its name, its header and its preallocation. A segment appears under its final name only
-//! when its header, its first record and its length are durable, so it is never half made.
+//! A segment gets its final name only when its header, first record and length are durable.
 //!
 //! ```text
 //! "SKEINWAL" | version u32 | crc32 u32 | number u64 | salt u64 | length u64 | zeros to 64
@@ -26,7 +25,7 @@ const MAGIC: &[u8; 8] = b"SKEINWAL";
 const VERSION: u32 = 1;
 const EXTENSION: &str = "wal";
 
-/// An open segment. Reads need no lock and stay possible after the file was removed.
+/// An open segment. Reads need no lock, and still work after the file is deleted.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) number: u64,
@@ -34,13 +33,13 @@ pub(super) struct Segment {
     pub(super) file: File,
     /// Random for each file; see [`record`].
     pub(super) salt: u64,
-    /// The file's length in bytes, fixed for life.
+    /// The file's length in bytes. It never changes.
     pub(super) length: u64,
-    /// The index at which the log went on when this segment began.
+    /// The log's next index when this segment was created.
     pub(super) start_index: u64,
 }
 
-/// What a new segment starts with.
+/// The initial contents of a new segment.
 pub(super) struct SegmentStart {
     number: u64,
     start_index: u64,
@@ -50,7 +49,7 @@ pub(super) struct SegmentStart {
 }
 
 impl SegmentStart {
-    /// Of the segment that goes on from this outline.
+    /// For a segment that continues from `summary`.
     pub(super) fn new(number: u64, summary: &Summary, batch: u64) -> Self {
         Self {
             number,
@@ -60,14 +59,14 @@ impl SegmentStart {
         }
     }
 
-    /// Where the second record goes.
+    /// The offset of the second record.
     pub(super) fn position(&self) -> u64 {
         FIRST_RECORD + record::stored_bytes(self.head.payload.len())
     }
 }
 
 impl Segment {
-    /// Makes a segment and returns once it is durable.
+    /// Creates a segment and returns once it is durable.
     pub(super) fn create(
         dir: &Path,
         start: &SegmentStart,
@@ -83,7 +82,7 @@ impl Segment {
             .truncate(true)
             .open(&temp)?;
         if let Err(error) = space::reserve(&file, length) {
-            // What there was of it may help others. Who finds the file removes it, too.
+            // Free any space that was allocated. If this fails, the next open removes the file.
             let _ = fs::remove_file(&temp);
             return Err(error);
         }
@@ -96,7 +95,7 @@ impl Segment {
         record::encode(&mut bytes, &start.head, start.batch, true, position);
         disk.write_all_at(&file, &bytes, 0)?;
         disk.sync_data(&file)?;
-        // Once per file, and beyond `fdatasync`: the length is relied upon after a crash.
+        // A full fsync, once per file: recovery relies on the file's length.
         file.sync_all()?;
         durable::publish(&temp, &path)?;
         let SegmentStart {
@@ -114,7 +113,7 @@ impl Segment {
         })
     }
 
-    /// Opens a segment and checks its header and length. `opens_at` is not known yet.
+    /// Opens a segment and verifies its header and length. `start_index` is not known yet.
     pub(super) fn open(path: PathBuf, number: u64) -> Result<Self, WalError> {
         let fail = |source| WalError::Io {
             action: "open",
@@ -126,10 +125,10 @@ impl Segment {
             .write(true)
             .open(&path)
             .map_err(fail)?;
-        // Not what the page cache remembers of a write that failed, but what the disk kept. Advice
-        // only: it may be ignored, as on a file system in memory.
+        // Evict the page cache, which may still hold data from a failed write. This is only advice,
+        // and an in-memory file system ignores it.
         if let Err(error) = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed) {
-            tracing::debug!(%error, "the log is read from the page cache");
+            tracing::debug!(%error, "reading the log from the page cache");
         }
         let actual = file.metadata().map_err(fail)?.len();
         let corrupt = |offset, reason: String| WalError::corrupt(&path, offset, reason);
@@ -145,16 +144,13 @@ impl Segment {
             u64::from_le_bytes(
                 found[at..at + 8]
                     .try_into()
-                    .expect("eight bytes of the header"),
+                    .expect("the slice has eight bytes"),
             )
         };
         let version = u32::from_le_bytes(found[8..12].try_into().expect("four bytes"));
         let (salt, length) = (u64_at(24), u64_at(32));
         if &found[..8] != MAGIC || found[12..16] != checksum(&found).to_le_bytes() {
-            return Err(corrupt(
-                0,
-                "the file's header does not match its checksum".to_owned(),
-            ));
+            return Err(corrupt(0, "segment header checksum mismatch".to_owned()));
         }
         if version > VERSION {
             return Err(WalError::Newer {
@@ -164,14 +160,17 @@ impl Segment {
             });
         }
         if u64_at(16) != number {
-            let reason = format!("the header is of segment {:x}, not {number:x}", u64_at(16));
+            let reason = format!(
+                "the header belongs to segment {:x}, not {number:x}",
+                u64_at(16)
+            );
             return Err(corrupt(0, reason));
         }
-        // The length was durable before the first record, so no crash can shorten the file.
+        // The length was durable before the first record, so a crash cannot shorten the file.
         if actual < length {
             return Err(corrupt(
                 actual,
-                format!("the file was cut: {length} bytes were made"),
+                format!("the file is truncated: expected {length} bytes"),
             ));
         }
         Ok(Self {
@@ -184,7 +183,7 @@ impl Segment {
         })
     }
 
-    /// The part of a record's checksum that binds it to this place.
+    /// The position that a record at `offset` includes in its checksum.
     pub(super) fn position(&self, offset: u64) -> Position {
         Position {
             salt: self.salt,
@@ -193,7 +192,7 @@ impl Segment {
     }
 }
 
-/// The segments in a folder, oldest first. What a crash left half made is removed.
+/// Lists the segments in `dir`, oldest first, and removes temporary files.
 pub(super) fn list(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -1,7 +1,7 @@
-//! What a run of records amounts to, the entries' bytes aside.
+//! The state that a sequence of records produces, apart from the entries' payloads.
 //!
-//! Owns the rules by which records change the log. The handle, the writer and the recovery all
-//! apply the same ones, so they cannot disagree. Never touches a file.
+//! The handle, the writer and recovery all apply records through this module, so they cannot
+//! disagree.
 
 use bincode::{Decode, Encode};
 use bytes::Bytes;
@@ -14,16 +14,16 @@ pub(super) const HEAD_FORMAT: Format = Format {
     version: 1,
 };
 
-/// Up to where the log was purged.
+/// The last purged entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Purged {
     /// The last purged index.
     pub index: u64,
-    /// What the caller named that entry by.
+    /// The caller's id for that entry.
     pub id: Bytes,
 }
 
-/// The log in outline: the entries `first..next` and what is saved beside them.
+/// The log's bounds, `first..next`, and the metadata saved with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) first: u64,
@@ -33,16 +33,16 @@ pub(super) struct Summary {
     pub(super) committed: Option<Bytes>,
 }
 
-/// A record that cannot follow the ones before it.
+/// A record that is invalid after the preceding ones.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RecordError {
-    #[error("entry {found} cannot follow entry {}; entries come without a gap", .expected.wrapping_sub(1))]
+    #[error("entry {found} cannot follow entry {}; entries must be contiguous", .expected.wrapping_sub(1))]
     Gap { expected: u64, found: u64 },
-    #[error("{0} bytes are more than a record may have, {max}; split them", max = super::ENTRY_BYTES_MAX)]
+    #[error("a record of {0} bytes exceeds the limit of {max}; split it", max = super::ENTRY_BYTES_MAX)]
     TooLarge(usize),
-    #[error("the state at a segment's head differs from the records before it")]
+    #[error("the segment's head record does not match the preceding records")]
     Head,
-    #[error("the state at a segment's head is unreadable: {0}")]
+    #[error("the segment's head record is unreadable: {0}")]
     Unreadable(#[from] CodecError),
 }
 
@@ -61,7 +61,8 @@ impl Summary {
         self.first == self.next
     }
 
-    /// Whether an entry with this index may be appended. The very first one may have any index.
+    /// Checks that an entry with this index may be appended. The very first entry may have any
+    /// index.
     pub(super) fn check_entry(&self, index: u64) -> Result<(), RecordError> {
         let any_index = self.is_empty() && self.purged.is_none();
         if index != u64::MAX && (any_index || index == self.next) {
@@ -73,7 +74,7 @@ impl Summary {
         })
     }
 
-    /// Takes one record into account.
+    /// Applies one record.
     pub(super) fn apply(&mut self, record: &Record) -> Result<(), RecordError> {
         match record.kind {
             Kind::Entry => {
@@ -106,7 +107,7 @@ impl Summary {
                 index,
                 id: id.clone(),
             });
-            // Beyond the end too: after a snapshot is installed, the log goes on behind it.
+            // This may be past the end: after a snapshot is installed, the log continues after it.
             self.first = self.first.max(index.saturating_add(1));
             self.next = self.next.max(self.first);
         }
@@ -137,7 +138,10 @@ impl Summary {
     pub(super) fn from_head(payload: &[u8]) -> Result<Self, CodecError> {
         let head: HeadRecord = codec::decode(HEAD_FORMAT, payload)?;
         if head.first > head.next {
-            let reason = format!("entry {} is after {}, the next one", head.first, head.next);
+            let reason = format!(
+                "the first index {} is after the next index {}",
+                head.first, head.next
+            );
             return Err(CodecError::Malformed(reason));
         }
         Ok(Self {
@@ -188,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_beyond_the_end_empties_the_log_and_fixes_where_it_goes_on() {
+    fn a_purge_past_the_end_empties_the_log_and_sets_the_next_index() {
         let mut log = summary(&[(Kind::Entry, 0), (Kind::Entry, 1), (Kind::Purge, 9)]);
         assert_eq!((log.first, log.next), (10, 10));
         assert!(log.apply(&record(Kind::Entry, 2)).is_err());
@@ -210,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_restores_the_outline() {
+    fn a_head_record_restores_the_summary() {
         let log = summary(&[(Kind::Entry, 0), (Kind::Vote, 4), (Kind::Purge, 9)]);
         assert_eq!(Summary::from_head(&log.to_head().payload), Ok(log.clone()));
         let mut other = log.clone();
@@ -220,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_whose_entries_end_before_they_begin_is_none() {
+    fn rejects_a_head_record_with_inverted_bounds() {
         let (first, next) = (2, 1);
         let head = Summary {
             first,

@@ -1,4 +1,4 @@
-//! What the log keeps, through restarts, crashes, damage and failing disks.
+//! Tests of the log across restarts, crashes, corruption and disk failures.
 
 use std::fs::{self, File};
 use std::io;
@@ -68,7 +68,7 @@ impl Log {
         Self::open(temp, options)
     }
 
-    /// Ends the log, and returns what is left of it on disk.
+    /// Closes the log and returns its directory.
     fn close(self) -> tempfile::TempDir {
         drop(self.wal);
         self.temp
@@ -122,14 +122,16 @@ fn entries(indices: Range<u64>, text: &str) -> Vec<(u64, Bytes)> {
         .collect()
 }
 
-/// Runs an operation and waits for its answer.
+/// Runs an operation and waits for its result.
 fn wait(operation: impl FnOnce(Done)) -> io::Result<()> {
     let (sender, receiver) = mpsc::channel();
     operation(Box::new(move |outcome| sender.send(outcome).unwrap()));
-    receiver.recv_timeout(TIMEOUT).expect("an answer in time")
+    receiver
+        .recv_timeout(TIMEOUT)
+        .expect("the operation completes in time")
 }
 
-/// An answer that nobody waits for.
+/// A callback that ignores the result.
 fn ignored() -> Done {
     Box::new(drop)
 }

@@ -1,9 +1,9 @@
-//! The thread that writes the log.
+//! The log's writer thread, which implements group commit.
 //!
-//! Owns the newest segment. Takes what queued, writes it, syncs it, then answers everybody, in
-//! order (group commit). A batch is on stable storage before the next one is begun: recovery tells
-//! a torn tail from damage by that. Never goes on after an error: what a failed sync left behind
-//! is unknown, and a second one would report success without it.
+//! It takes the queued operations, writes and syncs them, then runs their callbacks in order. Each
+//! batch is durable before the next starts; recovery relies on that to distinguish a torn tail from
+//! corruption. The writer never continues after an error, because the state after a failed sync is
+//! unknown and a second sync would falsely report success.
 
 use std::io;
 use std::panic::{self, AssertUnwindSafe};
@@ -24,19 +24,19 @@ use crate::data_dir::DataDir;
 use crate::file::durable;
 use crate::panics::describe;
 
-/// How far ahead of the records zeros are written. Preallocated blocks that were never written
-/// cost their first sync a change of metadata; this pays for many of them at once.
+/// How far zeros are written ahead of the records. The first sync of a preallocated block also
+/// updates file metadata, and this pays that cost for many blocks at once.
 const ZEROS_AHEAD: usize = 128 * 1024;
 
-/// What the buffer may keep of its size between batches, in bytes.
+/// The buffer capacity that is retained between batches, in bytes.
 const BUFFER_KEPT: usize = 256 * 1024;
 
 /// The segment that is being written.
 pub(super) struct ActiveSegment {
     pub(super) segment: Arc<Segment>,
-    /// Where the next record goes; only zeros follow.
+    /// The offset of the next record. Only zeros follow.
     pub(super) position: u64,
-    /// Up to where zeros were written.
+    /// The offset up to which zeros have been written.
     pub(super) zeroed_to: u64,
 }
 
@@ -45,7 +45,7 @@ pub(super) struct Writer {
     pub(super) dir: PathBuf,
     pub(super) options: WalOptions,
     pub(super) active: ActiveSegment,
-    /// Of all that was written; the ledger's own is ahead of it.
+    /// Covers the written records only. The index's summary is ahead of it.
     pub(super) summary: Summary,
     /// Number of the next batch.
     pub(super) batch: u64,
@@ -55,7 +55,7 @@ pub(super) struct Writer {
 }
 
 impl ActiveSegment {
-    /// Makes a segment with room for at least one record of this size.
+    /// Creates a segment that can hold at least one record of `record_bytes`.
     pub(super) fn create(
         dir: &Path,
         options: &WalOptions,
@@ -83,7 +83,7 @@ impl Writer {
         let mut failure: Option<Failure> = None;
         while let Some(jobs) = self.shared.take() {
             if failure.is_none() {
-                // A panic is a fault of ours, yet callers must not wait for answers for ever.
+                // A panic is a bug, but callers must not wait forever because of it.
                 let outcome = panic::catch_unwind(AssertUnwindSafe(|| self.write(&jobs)))
                     .unwrap_or_else(|panic| Err(io::Error::other(describe(&*panic))));
                 if let Err(error) = outcome {
@@ -98,7 +98,7 @@ impl Writer {
                     .as_ref()
                     .map_or(Ok(()), |failure| Err(failure.to_error()));
                 if let Err(panic) = panic::catch_unwind(AssertUnwindSafe(|| done(outcome))) {
-                    tracing::error!(panic = describe(&*panic), "a caller of the log panicked");
+                    tracing::error!(panic = describe(&*panic), "a log callback panicked");
                 }
             }
         }
@@ -132,7 +132,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes one batch durable; it fits into the active segment.
+    /// Writes and syncs one batch, which must fit in the active segment.
     fn commit(&mut self, batch: &[&Queued]) -> io::Result<()> {
         let start = self.active.position;
         let segment = Arc::clone(&self.active.segment);
@@ -170,7 +170,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the buffer behind the last record, and syncs it.
+    /// Writes the buffer after the last record, and syncs it.
     fn write_buffer(&mut self, records: usize) -> io::Result<()> {
         let disk = &*self.options.disk;
         let file = &self.active.segment.file;
@@ -201,7 +201,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Goes on in a new segment with room for a record of this size.
+    /// Switches to a new segment that can hold a record of `record_bytes`.
     fn rotate(&mut self, record_bytes: u64) -> io::Result<()> {
         let number = self.active.segment.number + 1;
         let start = SegmentStart::new(number, &self.summary, self.batch);
@@ -214,7 +214,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes the segments that a durable purge left without an entry, oldest first.
+    /// Deletes the segments whose entries are all durably purged, oldest first.
     pub(super) fn remove_purged(&self) -> io::Result<()> {
         let Some(purged) = &self.summary.purged else {
             return Ok(());
@@ -228,7 +228,8 @@ impl Writer {
             let Some(segment) = segment else {
                 return Ok(());
             };
-            // Each durably before the next: a gap in the numbers must always mean a loss.
+            // Each deletion is durable before the next, so a gap in the numbers always means data
+            // loss.
             durable::remove_file(&segment.path)?;
             tracing::debug!(path = %segment.path.display(), "removed a purged segment");
         }

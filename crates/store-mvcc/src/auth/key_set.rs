@@ -1,7 +1,6 @@
-//! A set of keys, as ranges that do not touch.
+//! A set of keys, stored as disjoint spans.
 //!
-//! Owns the merging: however permissions overlap, a set is the least number of spans, so that a
-//! question costs one look-up. Never knows whose they are.
+//! Overlapping and adjacent ranges are merged, so a membership test is one lookup.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,24 +9,24 @@ use bytes::Bytes;
 
 use crate::{KeyRange, RangeEnd};
 
-/// Where a span ends; those that never do are the last in order.
+/// The end of a span. `Never` sorts last.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SpanEnd {
     Before(Bytes),
     Never,
 }
 
-/// Spans by their first key; between two of them is a key that is in neither.
+/// Spans by start key. No two spans overlap or touch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct KeySet {
     spans: BTreeMap<Bytes, SpanEnd>,
 }
 
-/// The keys of `range` from a first one on; `None` when there are none.
+/// Converts `range` to a half-open span, or `None` if it is empty.
 fn span(range: &KeyRange) -> Option<(Bytes, SpanEnd)> {
     let start = range.start().clone();
     match range.end() {
-        // The least key above it.
+        // The smallest key after `start`.
         RangeEnd::Only => {
             let end = [&start[..], &[0]].concat().into();
             Some((start, SpanEnd::Before(end)))
@@ -66,7 +65,7 @@ impl KeySet {
         self.spans.insert(start, end);
     }
 
-    /// Where the span ends that `key` is in.
+    /// The end of the span that contains `key`.
     fn end_of(&self, key: &[u8]) -> Option<&SpanEnd> {
         let below = (Bound::Unbounded, Bound::Included(key));
         let (_, end) = self.spans.range::<[u8], _>(below).next_back()?;
@@ -78,7 +77,7 @@ impl KeySet {
     }
 }
 
-/// Where the furthest span ends that `key` is in; `None` if it is in none of the sets.
+/// The furthest end of any span that contains `key`, or `None` if no set contains it.
 pub(super) fn covered_until<'a>(
     sets: impl Iterator<Item = &'a KeySet>,
     key: &[u8],
@@ -86,8 +85,7 @@ pub(super) fn covered_until<'a>(
     sets.filter_map(|set| set.end_of(key)).max()
 }
 
-/// Whether every key of `range` is in some of the sets. An empty range is asked about as if it were
-/// its first key.
+/// Whether every key in `range` is in one of the sets. An empty range is treated as its start key.
 pub(super) fn cover<'a>(sets: impl Iterator<Item = &'a KeySet> + Clone, range: &KeyRange) -> bool {
     let only_start = || span(&KeyRange::key(range.start().clone()));
     let Some((mut at, end)) = span(range).or_else(only_start) else {
@@ -97,7 +95,7 @@ pub(super) fn cover<'a>(sets: impl Iterator<Item = &'a KeySet> + Clone, range: &
         match covered_until(sets.clone(), &at) {
             None => return false,
             Some(reached) if *reached >= end => return true,
-            // Further than before, so this ends.
+            // `next` is greater than `at`, so the loop terminates.
             Some(SpanEnd::Before(next)) => at = next.clone(),
             Some(SpanEnd::Never) => return true,
         }
@@ -125,7 +123,7 @@ mod tests {
         (key(), end).prop_map(|(key, end)| KeyRange::from_etcd(key, end))
     }
 
-    /// All keys that anything above can tell apart, and more.
+    /// Enough keys to distinguish any two of the generated ranges.
     fn keys() -> Vec<Vec<u8>> {
         let letters = [0, b'a', b'b', 0xff];
         let mut keys = vec![Vec::new()];
@@ -144,7 +142,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_set_holds_what_some_range_holds(ranges in prop::collection::vec(range(), 0..8)) {
+        fn a_set_contains_exactly_the_keys_of_its_ranges(ranges in prop::collection::vec(range(), 0..8)) {
             let mut set = KeySet::default();
             ranges.iter().for_each(|range| set.add(range));
             for key in keys() {
@@ -168,8 +166,7 @@ mod tests {
                 ranges.iter().for_each(|range| set.add(range));
                 set
             });
-            // The least key that is missing, if one is, is the first that is asked for, or the end
-            // of some range.
+            // The smallest uncovered key, if any, is the requested start or the end of some range.
             let ends = first.iter().chain(&second).filter_map(span);
             let ends = ends.filter_map(|(_, end)| match end {
                 SpanEnd::Before(key) => Some(key),
@@ -186,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_touch_become_one() {
+    fn merges_adjacent_ranges() {
         let range = |key: &'static str, end: &'static str| {
             KeyRange::from_etcd(key.as_bytes().into(), end.as_bytes().into())
         };

@@ -1,26 +1,25 @@
-//! Changes of users, roles and of auth itself.
+//! Changes to users, roles and the auth switch.
 //!
-//! Owns what etcd allows and in which order it looks. A change that is refused changes nothing.
-//! Who may ask for one is in `checks`.
+//! The rules, and the order in which they are checked, are etcd's. A rejected change has no effect.
 
 use super::{Auth, AuthError, Permission, ROOT, Role, TokenKey, User};
 use crate::{KeyRange, RangeEnd};
 
-/// A change of users, roles, or of whether they count.
+/// A change to users or roles, or enabling or disabling auth.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthOp {
-    /// From now on callers are asked who they are. Does nothing if they are already.
+    /// Enables authentication. Does nothing if it is already enabled.
     Enable {
-        /// What tokens are sealed with from now on.
+        /// The key that seals tokens from now on.
         key: TokenKey,
     },
-    /// From now on nobody is asked. Does nothing if nobody is.
+    /// Disables authentication. Does nothing if it is already disabled.
     Disable,
     /// Adds a user without roles.
     AddUser {
         /// Its name.
         name: String,
-        /// The hash of its password; `None`: it has none.
+        /// The password hash, or `None` for a user without a password.
         hash: Option<PasswordHash>,
     },
     /// Removes a user.
@@ -28,21 +27,21 @@ pub enum AuthOp {
         /// Its name.
         name: String,
     },
-    /// Sets a user's password; one that has none keeps none.
+    /// Changes a user's password. A user without a password stays without one.
     ChangePassword {
         /// The user.
         name: String,
         /// The hash of the password.
         hash: PasswordHash,
     },
-    /// Gives a role to a user. Does nothing if it has it.
+    /// Grants a role to a user. Does nothing if the user already has it.
     GrantRole {
         /// The user.
         user: String,
         /// The role; `root` need not exist.
         role: String,
     },
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     RevokeRole {
         /// The user.
         user: String,
@@ -54,19 +53,19 @@ pub enum AuthOp {
         /// Its name.
         name: String,
     },
-    /// Removes a role, also from those who have it.
+    /// Deletes a role, and revokes it from all users.
     DeleteRole {
         /// Its name.
         name: String,
     },
-    /// Gives a permission to a role, in place of one for the very same range.
+    /// Grants a permission to a role, replacing any permission for exactly the same range.
     GrantPermission {
         /// The role.
         role: String,
         /// The permission.
         permission: Permission,
     },
-    /// Takes the permission for the very same range from a role.
+    /// Revokes a role's permission for exactly this range.
     RevokePermission {
         /// The role.
         role: String,
@@ -75,7 +74,7 @@ pub enum AuthOp {
     },
 }
 
-/// The hash of a password. Not shown.
+/// A password hash. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PasswordHash(pub String);
 
@@ -86,7 +85,7 @@ impl std::fmt::Debug for PasswordHash {
 }
 
 impl AuthOp {
-    /// Whether it could take more memory than there was taken.
+    /// Whether the change could increase memory use.
     pub(crate) fn could_grow(&self) -> bool {
         match self {
             Self::AddUser { .. }
@@ -105,7 +104,7 @@ impl AuthOp {
 }
 
 impl Auth {
-    /// Makes a change.
+    /// Applies a change.
     pub(crate) fn change(&mut self, op: &AuthOp) -> Result<(), AuthError> {
         match op {
             AuthOp::Enable { key } => self.enable(*key),
@@ -148,7 +147,7 @@ impl Auth {
         if !root.roles.contains(ROOT) {
             return Err(AuthError::RootRoleMissing);
         }
-        // Not a change of its own to etcd's clients, who read the revision.
+        // As in etcd, enabling auth does not increment the revision, which clients can read.
         self.token_key = Some(key);
         Ok(())
     }
@@ -163,7 +162,7 @@ impl Auth {
         self.revision += 1;
         let user = User {
             password_hash: hash.map(|hash| hash.0.clone()),
-            // One of the same name may have had tokens.
+            // A deleted user with the same name may have had tokens.
             tokens_from: self.revision,
             ..User::default()
         };
@@ -265,7 +264,7 @@ impl Auth {
     }
 }
 
-/// The permission of a range that holds no key, or of no key, says nothing.
+/// Rejects an empty key or an empty range.
 fn check_range(range: &KeyRange) -> Result<(), AuthError> {
     let empty = matches!(range.end(), RangeEnd::Before(end) if end <= range.start());
     if range.start().is_empty() || empty {

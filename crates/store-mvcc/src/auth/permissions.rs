@@ -1,8 +1,6 @@
-//! What a caller may do.
+//! Resolves a caller's permissions and checks them against key ranges.
 //!
-//! Owns the rights that each command and each read needs. Apply asks here, on the state that the
-//! command would change, so that no right can be taken away between question and deed. Never looks
-//! at a token: whoever made a [`Caller`] did.
+//! Tokens and certificates are not checked here: the code that creates a [`Caller`] has done that.
 
 use bytes::Bytes;
 
@@ -11,20 +9,20 @@ use super::{Auth, AuthError, ROOT, Role, User};
 use crate::lease::Leases;
 use crate::{Command, Image, KeyRange, Op, PutOp, TxnOp};
 
-/// In whose name something is asked for.
+/// The identity that a request runs as.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Caller {
-    /// A client that did not say who it is.
+    /// An unauthenticated client.
     #[default]
     Anonymous,
-    /// A client that proved to be a user.
+    /// An authenticated user.
     User {
         /// The user's name.
         name: String,
-        /// The auth revision when that was proved by the password.
+        /// The auth revision at which the password was verified.
         revision: u64,
     },
-    /// The mesh itself, looking after its store.
+    /// Skein itself, maintaining the store.
     Internal,
 }
 
@@ -39,14 +37,14 @@ impl Caller {
     }
 }
 
-/// What somebody may do.
+/// What a caller is allowed to do.
 pub(super) enum Privileges<'a> {
     All,
     OfUser(&'a Auth, &'a User),
 }
 
 impl Auth {
-    /// What the caller may do at all.
+    /// Resolves the caller's privileges.
     pub(super) fn privileges(&self, caller: &Caller) -> Result<Privileges<'_>, AuthError> {
         if !self.is_enabled() {
             return Ok(Privileges::All);
@@ -66,34 +64,34 @@ impl Auth {
         Ok(Privileges::OfUser(self, user))
     }
 
-    /// Whether the caller is somebody, if that is asked.
+    /// Checks that the caller is authenticated, if auth is enabled.
     ///
     /// # Errors
-    /// [`AuthError::UserEmpty`] and [`AuthError::InvalidToken`].
+    /// [`AuthError::UserEmpty`] or [`AuthError::InvalidToken`].
     pub fn check_user(&self, caller: &Caller) -> Result<(), AuthError> {
         self.privileges(caller).map(drop)
     }
 
-    /// Whether the caller may do everything.
+    /// Checks that the caller has all permissions.
     ///
     /// # Errors
-    /// As [`Auth::check_user`], and [`AuthError::Denied`].
+    /// Those of [`Auth::check_user`], or [`AuthError::Denied`].
     pub fn check_root(&self, caller: &Caller) -> Result<(), AuthError> {
         self.privileges(caller)?.require_all()
     }
 
-    /// Whether the caller may read all keys of a range.
+    /// Checks that the caller may read every key in `range`.
     ///
     /// # Errors
-    /// As [`Auth::check_root`].
+    /// See [`Auth::check_root`].
     pub fn check_read(&self, caller: &Caller, range: &KeyRange) -> Result<(), AuthError> {
         self.privileges(caller)?.require_read(range)
     }
 
-    /// Whether the caller may know what a user may do: it is that user, or root.
+    /// Checks that the caller may view `user`: it must be that user, or have the root role.
     ///
     /// # Errors
-    /// As [`Auth::check_root`].
+    /// See [`Auth::check_root`].
     pub fn check_see_user(&self, caller: &Caller, user: &str) -> Result<(), AuthError> {
         let is_self = matches!(caller, Caller::User { name, .. } if name == user);
         let privileges = self.privileges(caller)?;
@@ -104,10 +102,10 @@ impl Auth {
         }
     }
 
-    /// Whether the caller may know what a role may do: it has it, or is root.
+    /// Checks that the caller may view `role`: it must have that role, or the root role.
     ///
     /// # Errors
-    /// As [`Auth::check_root`].
+    /// See [`Auth::check_root`].
     pub fn check_see_role(&self, caller: &Caller, role: &str) -> Result<(), AuthError> {
         match self.privileges(caller)? {
             Privileges::OfUser(_, user) if user.roles.contains(role) => Ok(()),
@@ -144,8 +142,8 @@ impl Privileges<'_> {
         }
     }
 
-    /// The same of all keys that hang on a lease. Asks once for each span that they are in: there may be a million of
-    /// them, and each put of one more asks.
+    /// Checks every key attached to a lease, with one lookup per permitted span instead of per key:
+    /// a lease can have a million keys, and this runs for each put that attaches another.
     pub(super) fn cover_lease(
         &self,
         keys: fn(&Role) -> &KeySet,
@@ -169,13 +167,14 @@ impl Privileges<'_> {
 }
 
 impl Image {
-    /// Whether the caller may have `command` done.
+    /// Checks that the caller may run `command`.
     ///
     /// # Errors
-    /// Why not: it is nobody, it is not who it was, or it lacks a right.
+    /// The caller is anonymous, has a stale token, or lacks a permission.
     pub fn check_command(&self, caller: &Caller, command: &Command) -> Result<(), AuthError> {
         match command {
-            // Made by members only; keep-alives, for clients who were asked who they are.
+            // Only members propose these. The clients behind a keep-alive are already
+            // authenticated.
             Command::Tick(_) | Command::KeepAlive(_) => return Ok(()),
             _ => {}
         }
@@ -195,10 +194,10 @@ impl Image {
         }
     }
 
-    /// Whether the caller may read all keys that hang on a lease.
+    /// Checks that the caller may read every key attached to a lease.
     ///
     /// # Errors
-    /// As [`Auth::check_root`].
+    /// See [`Auth::check_root`].
     pub fn check_lease_read(&self, caller: &Caller, lease: i64) -> Result<(), AuthError> {
         let privileges = self.auth().privileges(caller)?;
         privileges.cover_lease(|role| &role.readable, &self.leases, lease)
@@ -210,7 +209,7 @@ impl Image {
         if put.prev_kv {
             privileges.require_read(&key)?;
         }
-        // Who could not end the lease must not hang a key on it.
+        // A caller that may not revoke the lease may not attach a key to it.
         self.check_lease_writes(privileges, put.lease)
     }
 
@@ -218,7 +217,7 @@ impl Image {
         privileges.cover_lease(|role| &role.writable, &self.leases, lease)
     }
 
-    /// Both branches count, whichever would be taken.
+    /// Checks both branches, regardless of which one would run.
     fn check_txn(&self, privileges: &Privileges<'_>, txn: &TxnOp) -> Result<(), AuthError> {
         for compare in &txn.compares {
             privileges.require_read(&compare.range)?;

@@ -1,4 +1,4 @@
-//! Changes in etcd's order of refusals, and who may do what at which moment.
+//! Tests of auth changes against etcd's behavior, and of permission checks.
 
 use std::cell::Cell;
 
@@ -60,7 +60,7 @@ const ENABLE: AuthOp = AuthOp::Enable {
     key: TokenKey([1; 32]),
 };
 
-/// A user `u`, who may read `r/`, write `w/` and both `b/`; `root`; and auth is on.
+/// Auth is enabled, with `root` and a user `u` that can read `r/`, write `w/`, and do both on `b/`.
 fn machine() -> Machine {
     let mut machine = Machine::new();
     for op in [
@@ -122,7 +122,7 @@ fn compare(range: KeyRange) -> TxnOp {
     }
 }
 
-/// Everything that is asked by key, with what `u` is answered.
+/// Every kind of command that names keys, and whether `u` may run it.
 fn by_key() -> Vec<(Command, bool)> {
     let range = |range| Op::Range(RangeOp::new(range));
     let deep = |op: Op| {
@@ -168,7 +168,7 @@ fn by_key() -> Vec<(Command, bool)> {
 }
 
 #[test]
-fn changes_are_refused_as_etcd_refuses_them_and_counted_as_it_counts() {
+fn errors_and_revisions_match_etcd() {
     use AuthError::*;
     let mut machine = Machine::new();
     let delete_role = |name: &str| AuthOp::DeleteRole {
@@ -187,7 +187,7 @@ fn changes_are_refused_as_etcd_refuses_them_and_counted_as_it_counts() {
     };
     let inverted = KeyRange::from_etcd("b".into(), "a".into());
     let (read, write) = (Access::Read, Access::Write);
-    // Each with what comes of it, and the auth revision afterwards.
+    // Each operation, its result, and the auth revision after it.
     for (op, result, revision) in [
         (ENABLE, Err(RootUserMissing), 1),
         (AuthOp::Disable, Ok(()), 1),
@@ -235,11 +235,11 @@ fn changes_are_refused_as_etcd_refuses_them_and_counted_as_it_counts() {
         assert_eq!(machine.image().auth().revision(), revision, "{op:?}");
     }
     let empty = machine.image();
-    assert_eq!(empty.auth().resident_bytes(), 0, "all is gone again");
+    assert_eq!(empty.auth().resident_bytes(), 0, "everything was removed");
 }
 
 #[test]
-fn a_role_that_is_deleted_is_nobodys() {
+fn deleting_a_role_revokes_it_from_users() {
     let mut machine = machine();
     let name = "some".to_owned();
     change(&mut machine, AuthOp::DeleteRole { name }).unwrap();
@@ -253,7 +253,7 @@ fn a_role_that_is_deleted_is_nobodys() {
 }
 
 #[test]
-fn every_key_of_every_branch_is_judged() {
+fn checks_every_key_in_every_branch() {
     let machine = machine();
     let image = machine.image();
     let (plain, root) = (user(&machine, "u"), user(&machine, "root"));
@@ -278,7 +278,7 @@ fn every_key_of_every_branch_is_judged() {
 }
 
 #[test]
-fn what_names_no_key_is_roots_or_anybodys() {
+fn commands_without_keys_need_root_or_any_user() {
     let machine = machine();
     let image = machine.image();
     let (plain, root) = (user(&machine, "u"), user(&machine, "root"));
@@ -308,7 +308,7 @@ fn what_names_no_key_is_roots_or_anybodys() {
         let anonymous = image.check_command(&Caller::Anonymous, &command);
         assert_eq!(anonymous, Err(AuthError::UserEmpty), "{command:?}");
     }
-    // The clock of leases goes on, and keep-alives of many callers are one command.
+    // The lease clock must keep advancing, and one keep-alive command combines many callers.
     for command in [
         Command::Tick(TickOp::default()),
         Command::KeepAlive(KeepAliveOp::default()),
@@ -318,7 +318,7 @@ fn what_names_no_key_is_roots_or_anybodys() {
 }
 
 #[test]
-fn a_lease_is_as_closed_as_its_keys() {
+fn a_lease_requires_permissions_for_its_keys() {
     let mut machine = machine();
     let lease = 7;
     let op = GrantOp {
@@ -354,7 +354,7 @@ fn a_lease_is_as_closed_as_its_keys() {
     assert_eq!(by(&plain, Command::Revoke { lease }), denied);
     by(&root, Command::Delete(delete(key("r/1"), false))).unwrap();
     let read = machine.image().check_lease_read(&plain, lease);
-    assert_eq!(read, Err(AuthError::Denied), "w/1 can be written only");
+    assert_eq!(read, Err(AuthError::Denied), "w/1 is write-only");
     let mut by_plain = |command| {
         machine.apply(&Proposal {
             caller: plain.clone(),
@@ -374,7 +374,7 @@ fn counted(role: &Role) -> &KeySet {
 }
 
 #[test]
-fn all_keys_of_a_lease_in_one_span_are_one_question() {
+fn lease_keys_in_one_span_need_one_lookup() {
     let mut machine = machine();
     let (id, ttl, age_ms) = (7, 60, 0);
     let mut done = |command| machine.apply(&Proposal::internal(command)).result.unwrap();
@@ -393,7 +393,7 @@ fn all_keys_of_a_lease_in_one_span_are_one_question() {
 }
 
 #[test]
-fn a_right_that_was_taken_away_is_gone_when_the_command_comes() {
+fn permissions_are_checked_again_at_apply() {
     let mut machine = machine();
     let caller = user(&machine, "u");
     let command = Command::Put(put("w/1", false));
@@ -410,7 +410,7 @@ fn a_right_that_was_taken_away_is_gone_when_the_command_comes() {
     change(&mut machine, grant("u", "some")).unwrap();
     assert!(
         machine.apply(&proposal).result.is_ok(),
-        "the token still counts"
+        "the token is still valid"
     );
 
     let name = "u".to_owned();
@@ -430,12 +430,12 @@ fn a_right_that_was_taken_away_is_gone_when_the_command_comes() {
     assert_eq!(
         outcome.result,
         Err(AuthError::InvalidToken.into()),
-        "another u"
+        "a different user with the same name"
     );
 }
 
 #[test]
-fn everybody_may_see_themselves_and_root_sees_all() {
+fn users_can_view_themselves_and_root_can_view_all() {
     let machine = machine();
     let image = machine.image();
     let (plain, root) = (user(&machine, "u"), user(&machine, "root"));
@@ -456,7 +456,7 @@ fn everybody_may_see_themselves_and_root_sees_all() {
 }
 
 #[test]
-fn secrets_are_not_shown() {
+fn debug_output_omits_secrets() {
     let machine = machine();
     let shown = format!("{:?}", machine.image().auth());
     assert!(

@@ -1,110 +1,108 @@
-//! What the store answers.
-//!
-//! Owns the shapes, which mirror etcd's responses without their headers.
+//! The results of commands. They mirror etcd's responses, without the headers.
 
 use model::ConfigRevision;
 
 use crate::{CommandError, SharedKeyValue};
 
-/// What became of a proposal.
+/// The result of applying a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// The newest revision after it.
+    /// The store's revision afterwards.
     pub revision: i64,
-    /// The count of accepted config changes after it.
+    /// The config revision afterwards.
     pub config_revision: ConfigRevision,
-    /// The answer; on an error nothing changed.
+    /// The response, or the error if nothing changed.
     pub result: Result<Response, CommandError>,
 }
 
-/// The answer to a command or to one operation of a transaction.
+/// The response to a command, or to one operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    /// To a range, within a transaction.
+    /// A range within a transaction.
     Range(RangeResult),
-    /// To a put.
+    /// A put.
     Put(PutResult),
-    /// To a delete.
+    /// A delete.
     Delete(DeleteResult),
-    /// To a transaction.
+    /// A transaction.
     Txn(TxnResult),
-    /// To a compaction.
+    /// A compaction.
     Compact,
-    /// To a change of the cluster version.
+    /// A cluster version change.
     SetClusterVersion,
-    /// To a grant.
+    /// A lease grant.
     Grant(GrantResult),
-    /// To a revocation.
+    /// A lease revocation.
     Revoke,
-    /// To a keep-alive.
+    /// A keep-alive.
     KeepAlive(KeepAliveResult),
-    /// To a tick.
+    /// A lease clock tick.
     Tick(TickResult),
-    /// To a change of users and roles.
+    /// A change to users and roles.
     Auth,
 }
 
-/// What a range found.
+/// The result of a range.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RangeResult {
-    /// The rows, sorted as asked.
+    /// The key-values, in the requested order.
     pub kvs: Vec<SharedKeyValue>,
-    /// Whether the limit cut rows off.
+    /// Whether the limit excluded any key-values.
     pub more: bool,
-    /// How many keys are in the range, whatever the limit and the revision filters.
+    /// The number of keys in the range, ignoring the limit and the revision filters.
     pub count: usize,
 }
 
-/// What a put replaced.
+/// The result of a put.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PutResult {
-    /// The row that was replaced, if one was and it was asked for.
+    /// The previous key-value, if there was one and it was requested.
     pub prev: Option<SharedKeyValue>,
 }
 
-/// What a delete removed.
+/// The result of a delete.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeleteResult {
-    /// How many keys.
+    /// The number of deleted keys.
     pub deleted: usize,
-    /// The rows, by key, if they were asked for.
+    /// The deleted key-values, ordered by key, if they were requested.
     pub prev: Vec<SharedKeyValue>,
 }
 
-/// What a transaction did.
+/// The result of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TxnResult {
-    /// Whether its compares held, so that its `success` was done.
+    /// Whether the compares were true, so that `success` ran.
     pub succeeded: bool,
     /// One response for each operation of the branch that was taken.
     pub responses: Vec<Response>,
 }
 
-/// The lease that was made.
+/// The result of a lease grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct GrantResult {
-    /// Its name.
+    /// The lease id.
     pub id: i64,
-    /// The seconds that it lives without a keep-alive.
+    /// The TTL in seconds.
     pub ttl: i64,
 }
 
-/// What became of the leases to be kept alive.
+/// The result of a keep-alive.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeepAliveResult {
-    /// The seconds that each lives from now on, in the order of the request; 0 if there is none.
+    /// Each lease's TTL in seconds, in request order, or 0 if the lease does not exist.
     pub ttls: Vec<i64>,
 }
 
-/// What a tick did.
+/// The result of a tick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TickResult {
-    /// Whether the lease clock was where the tick goes on from, so that its time counted.
+    /// Whether the lease clock was at the tick's starting reading, so that the tick advanced it.
     pub moved: bool,
-    /// The reading of the lease clock after it.
+    /// The lease clock afterwards.
     pub clock_ms: u64,
-    /// How many leases ended.
+    /// The number of leases that expired.
     pub expired: usize,
-    /// Whether further ones are over, and wait for the next tick.
+    /// Whether more expired leases are waiting for the next tick.
     pub more: bool,
 }

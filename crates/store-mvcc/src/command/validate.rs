@@ -1,17 +1,17 @@
-//! What is wrong with a request on its own, whatever the store holds.
+//! Stateless validation of requests, following etcd: empty keys, conflicting options, the number of
+//! operations, and duplicate keys.
 //!
-//! Owns etcd's checks of a request's form: keys, contradicting options, the number of operations,
-//! keys written twice. A server runs them before it proposes, with its limit; apply runs them
-//! again without one, so that no log entry can make a state that these rules exclude.
+//! The server validates with its operation limit before it proposes. Apply validates again without
+//! a limit, so that no log entry can produce a state that breaks these rules.
 
 use crate::command::write_set::WriteSet;
 use crate::{Command, CommandError, DeleteOp, KeyRange, Op, PutOp, RangeOp, TxnOp};
 
-/// The usual limit of operations in one list of a transaction (etcd's default).
+/// The default limit on operations in one list of a transaction, as in etcd.
 pub const TXN_OPS_MAX: usize = 128;
 
 impl Command {
-    /// Checks the command's form; `ops_max` is the limit for transactions, as in [`TxnOp::validate`].
+    /// Validates the command. `ops_max` limits transactions; see [`TxnOp::validate`].
     pub fn validate(&self, ops_max: usize) -> Result<(), CommandError> {
         match self {
             Self::Put(put) => put.validate(),
@@ -29,21 +29,21 @@ impl Command {
 }
 
 impl RangeOp {
-    /// Checks the request's form.
+    /// Checks that the key is not empty.
     pub fn validate(&self) -> Result<(), CommandError> {
         validate_key(&self.range)
     }
 }
 
 impl DeleteOp {
-    /// Checks the request's form.
+    /// Checks that the key is not empty.
     pub fn validate(&self) -> Result<(), CommandError> {
         validate_key(&self.range)
     }
 }
 
 impl PutOp {
-    /// Checks the request's form.
+    /// Checks that the key is not empty and that the options do not conflict.
     pub fn validate(&self) -> Result<(), CommandError> {
         if self.key.is_empty() {
             return Err(CommandError::EmptyKey);
@@ -59,8 +59,8 @@ impl PutOp {
 }
 
 impl TxnOp {
-    /// Checks the request's form. `ops_max` limits the compares and each branch; a transaction
-    /// within it has what its parent's longest list left over, which limits the depth as well.
+    /// Validates the transaction. `ops_max` limits the compares and each branch. A nested
+    /// transaction gets what its parent's longest list leaves over, which also limits the depth.
     pub fn validate(&self, ops_max: usize) -> Result<(), CommandError> {
         self.validate_ops(ops_max, ops_max)?;
         for branch in [&self.success, &self.failure] {

@@ -1,10 +1,11 @@
-//! The keys that a list of operations writes, to find one that is written twice.
+//! Detects a transaction that writes the same key twice.
 //!
-//! Owns the rule that a transaction writes a key at most once: two puts of one key, or a put within
-//! a delete, are refused in any order and at any depth; deletes may overlap, as only the first
-//! finds anything. The branches of one nested transaction exclude each other, so only each of them
-//! is held against the rest. (etcd has the same rule, but misses a delete after a put in sibling
-//! transactions and a delete without an end; here every key changes once per revision, always.)
+//! Two puts of one key, or a put within a deleted range, are rejected in any order and at any
+//! depth. Deletes may overlap, because only the first finds anything. The two branches of a nested
+//! transaction are mutually exclusive, so they are not checked against each other.
+//!
+//! etcd has the same rule, but misses a delete after a put in sibling transactions, and an
+//! unbounded delete. Here a key always changes at most once per revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,7 @@ pub(crate) struct WriteSet<'a> {
     deletes: BTreeMap<Boundary<'a>, Boundary<'a>>,
 }
 
-/// A place between keys.
+/// A position between keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Boundary<'a> {
     At(&'a [u8], Side),
@@ -36,7 +37,7 @@ enum Side {
 }
 
 impl<'a> WriteSet<'a> {
-    /// What `ops` write, whichever branches their nested transactions take.
+    /// The keys that `ops` can write, in any branch.
     pub(crate) fn of(ops: &'a [Op]) -> Result<Self, DuplicateKey> {
         let mut all = Self::default();
         for op in ops {
@@ -60,7 +61,7 @@ impl<'a> WriteSet<'a> {
         Ok(all)
     }
 
-    /// Whether a transaction that does both writes a key twice. The cost follows `other`.
+    /// Whether running both sets would write a key twice. The cost is proportional to `other`.
     fn conflicts(&self, other: &Self) -> bool {
         other
             .puts
@@ -95,7 +96,7 @@ impl<'a> WriteSet<'a> {
             .is_some_and(|put| Boundary::At(put, Side::Before) < end)
     }
 
-    /// Adds a span to the deletes, merging it with those that it meets.
+    /// Adds a span to the deletes, merging it with any that it overlaps or touches.
     fn cover(&mut self, (mut start, mut end): (Boundary<'a>, Boundary<'a>)) {
         if start >= end {
             return;

@@ -1,8 +1,7 @@
-//! An image as a stream of rows, and back.
+//! Converts an image to a stream of key-values, and rebuilds it from one.
 //!
-//! Owns the order of the stream and the checks of a rebuild. The stream begins with the *base*: the
-//! rows older than all kept history that can still be read, in any order; then come the rows of the
-//! history, as they were written.
+//! The stream starts with the *base*: the versions that are older than the history but still
+//! readable, in any order. The versions in the history follow, in write order.
 
 use crc32fast::Hasher;
 
@@ -10,13 +9,13 @@ use crate::image::edit::Edit;
 use crate::{Auth, Image, ImageMeta, Lease, RebuildError, SharedKeyValue};
 
 impl Image {
-    /// All rows that this image holds, current and past: the base first, then the history in the
-    /// order of writing. The order is the same for equal images.
+    /// All versions in this image, current and past: the base, then the history in write order.
+    /// Equal images produce the same order.
     pub fn key_values(&self) -> impl Iterator<Item = &SharedKeyValue> {
         self.base().chain(self.written())
     }
 
-    /// The rows that are older than all kept history.
+    /// The versions that are older than the history.
     fn base(&self) -> impl Iterator<Item = &SharedKeyValue> {
         let start = self.meta.history_start();
         let in_base = move |kv: &&SharedKeyValue| kv.mod_revision < start;
@@ -25,17 +24,17 @@ impl Image {
         self.live.values().chain(replaced).filter(in_base)
     }
 
-    /// The rows that the history wrote, in that order.
+    /// The versions in the history, in write order.
     fn written(&self) -> impl Iterator<Item = &SharedKeyValue> {
         let changes = self.history.iter().flat_map(|changes| &changes.events);
         changes.map(|change| &change.kv)
     }
 
-    /// A checksum of all rows up to `revision`, equal on members with the same history, whatever they
-    /// wrote since. Takes the room of a few numbers for each row of the base meanwhile.
+    /// A checksum of all versions up to `revision`. It is equal on members with the same history,
+    /// regardless of later writes. Temporarily allocates a few words per base version.
     pub fn hash(&self, revision: i64) -> u32 {
         let is_included = |kv: &&SharedKeyValue| kv.mod_revision <= revision;
-        // Where a row is found in the base changes when a later write replaces it.
+        // A version's position in the base changes when a later write replaces it.
         let mut base: Vec<&SharedKeyValue> = self.base().filter(is_included).collect();
         base.sort_by_cached_key(|kv| kv.id());
         let mut hasher = Hasher::new();
@@ -51,16 +50,16 @@ impl Image {
         hasher.finalize()
     }
 
-    /// The same rows and leases with other users and roles.
+    /// The same image with a different auth state.
     #[must_use]
     pub fn with_auth(self, auth: Auth) -> Self {
         Self { auth, ..self }
     }
 
-    /// Rebuilds an image from its counters, its [`Image::rows`] and its [`Image::leases`].
+    /// Rebuilds an image from its metadata, [`Image::key_values`] and [`Image::leases`].
     ///
     /// # Errors
-    /// The rows are not those of an image with these counters.
+    /// The input does not form an image with this metadata.
     pub fn from_key_values<R: Into<SharedKeyValue>>(
         meta: ImageMeta,
         kvs: impl IntoIterator<Item = R>,
@@ -77,18 +76,18 @@ impl Image {
     }
 }
 
-/// Rebuilds an [`Image`] row by row, for rows that arrive in pieces.
+/// Rebuilds an [`Image`] incrementally from a stream of key-values.
 #[derive(Debug)]
 pub struct ImageBuilder {
     meta: ImageMeta,
-    /// Its revision is the last one that is whole.
+    /// Its revision is the last complete one.
     image: Image,
-    /// The rows of the revision after it.
+    /// The key-values of the next revision.
     pending: Vec<SharedKeyValue>,
 }
 
 impl ImageBuilder {
-    /// Begins an image with these counters.
+    /// Starts an image with this metadata.
     pub fn new(meta: ImageMeta) -> Self {
         let mut image = Image::default();
         image.meta.compact_revision = meta.compact_revision;
@@ -100,10 +99,10 @@ impl ImageBuilder {
         }
     }
 
-    /// Takes the next row of the stream.
+    /// Adds the next key-value of the stream.
     ///
     /// # Errors
-    /// The row cannot come here.
+    /// The key-value is out of order, or a revision is missing.
     pub fn push(&mut self, kv: impl Into<SharedKeyValue>) -> Result<(), RebuildError> {
         let kv = kv.into();
         let misplaced = RebuildError::OutOfOrder {
@@ -137,10 +136,10 @@ impl ImageBuilder {
         Ok(())
     }
 
-    /// Takes a lease; leases come in any order, before, among or after the rows.
+    /// Adds a lease. Leases may come in any order, and at any point in the stream.
     ///
     /// # Errors
-    /// There cannot be such a lease.
+    /// The id is 0 or a duplicate.
     pub fn push_lease(&mut self, lease: Lease) -> Result<(), RebuildError> {
         let leases = &mut self.image.leases;
         if lease.id == 0 || leases.get(lease.id).is_some() {
@@ -150,15 +149,15 @@ impl ImageBuilder {
         Ok(())
     }
 
-    /// Takes the users and roles; without them there are none.
+    /// Sets the auth state. The default has no users or roles.
     pub fn set_auth(&mut self, auth: Auth) {
         self.image.auth = auth;
     }
 
-    /// The image.
+    /// Returns the image.
     ///
     /// # Errors
-    /// Rows or leases are missing.
+    /// Revisions or leases are missing.
     pub fn finish(mut self) -> Result<Image, RebuildError> {
         self.close_revision();
         let complete = self.image.meta.revision == self.meta.revision
@@ -197,7 +196,7 @@ impl ImageBuilder {
 }
 
 impl PartialEq for Image {
-    /// Whether both hold the same rows, current and past, leases and users, under the same counters.
+    /// Compares the metadata, all current and past versions, the leases and the auth state.
     fn eq(&self, other: &Self) -> bool {
         self.meta == other.meta
             && self.resident_bytes == other.resident_bytes

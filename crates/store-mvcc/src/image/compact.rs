@@ -1,8 +1,8 @@
-//! Forgetting history.
+//! Compaction of the history.
 //!
-//! Owns what compaction removes: every version that was replaced at or before the compact
-//! revision, and every grave and milestone up to there. The changes *of* the compact revision stay, without what
-//! they replaced, so that a watch can begin there. The cost follows what is removed.
+//! It removes every version that was replaced at or before the compact revision, and the tombstones
+//! and milestones up to it. The events *of* the compact revision are kept, without their previous
+//! values, so that a watch can start there. The cost is proportional to what is removed.
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use crate::image::KeyAt;
 use crate::{Changes, CommandError, Compacted, Image};
 
 impl Image {
-    /// Makes `to` the oldest revision that can be read. Compacting in steps ends in the same image
-    /// as compacting at once.
+    /// Makes `to` the oldest readable revision. Compacting in steps gives the same image as
+    /// compacting at once.
     ///
     /// # Errors
-    /// `to` is not above the compact revision, or in the future.
+    /// `to` is not above the compact revision, or is in the future.
     pub(crate) fn compact(&mut self, to: i64) -> Result<(), CommandError> {
         if to <= self.meta.compact_revision {
             let compact_revision = self.meta.compact_revision;
@@ -55,7 +55,7 @@ impl Image {
         Ok(())
     }
 
-    /// Gives up the versions that `changes` replaced, its graves and its milestones.
+    /// Drops the versions that `changes` replaced, and its tombstone and milestone index entries.
     fn drop_replaced(&mut self, changes: &Changes) {
         for change in &changes.events {
             if let Some(prev) = &change.prev {

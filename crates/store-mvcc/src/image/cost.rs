@@ -1,14 +1,13 @@
-//! Which reads and commands take so long that others should not wait behind them.
+//! Estimates which reads and commands are too expensive to run on a shared async thread.
 //!
-//! Owns the estimate: it counts the rows that would be looked at, and stops where they are too many. Never does the
-//! work, and never knows who waits.
+//! The estimate counts the keys that would be scanned, and stops when the budget is exceeded.
 
 use crate::{Command, Image, KeyRange, Lease, Op, RangeEnd, RangeOp, TxnOp};
 
-/// Looking at more rows than this takes a millisecond and more.
+/// Scanning more keys than this takes a millisecond or longer.
 pub const SCAN_BUDGET: usize = 2_000;
 
-/// How many more rows may be looked at after something; `None`: it had too many.
+/// The number of keys that may still be scanned, or `None` if the budget is exceeded.
 type Budget = Option<usize>;
 
 fn charge<T>(budget: usize, kvs: impl Iterator<Item = T>) -> Budget {
@@ -16,18 +15,18 @@ fn charge<T>(budget: usize, kvs: impl Iterator<Item = T>) -> Budget {
 }
 
 impl Image {
-    /// Whether [`Image::range`] would look at so many rows that others should not wait for it. Looks
-    /// at a part of them only.
+    /// Whether [`Image::range`] would scan more than [`SCAN_BUDGET`] keys. Stops counting at the
+    /// budget.
     pub fn is_expensive(&self, op: &RangeOp) -> bool {
         self.charge_range(SCAN_BUDGET, op).is_none()
     }
 
-    /// The same of [`Image::read_txn`].
+    /// Like [`Image::is_expensive`], for [`Image::read_txn`].
     pub fn is_expensive_txn(&self, txn: &TxnOp) -> bool {
         self.charge_txn(SCAN_BUDGET, txn).is_none()
     }
 
-    /// The same of going through all of [`Image::changes_since`].
+    /// Like [`Image::is_expensive`], for iterating over all of [`Image::changes_since`].
     pub fn is_expensive_since(&self, from_revision: i64) -> bool {
         let changes = self.changes_since(from_revision).into_iter().flatten();
         charge(SCAN_BUDGET, changes.flat_map(|changes| &changes.events)).is_none()
@@ -60,7 +59,7 @@ impl Image {
 
     fn charge_keys(&self, budget: usize, range: &KeyRange) -> Budget {
         match range.end() {
-            // The most frequent range: it is not worth a look-up.
+            // The most common range, and not worth a lookup.
             RangeEnd::Only => budget.checked_sub(1),
             _ => charge(budget, self.live(range)),
         }
@@ -69,13 +68,13 @@ impl Image {
     fn charge_range(&self, budget: usize, op: &RangeOp) -> Budget {
         let is_past = op.revision > 0 && op.revision != self.meta.revision;
         match op.range.end() {
-            // The past is put together from the history.
+            // A historical range is reconstructed from the history.
             RangeEnd::Before(_) | RangeEnd::Unbounded if is_past => None,
             _ => self.charge_keys(budget, &op.range),
         }
     }
 
-    /// Both branches count, whichever would be taken.
+    /// Counts both branches, regardless of which one would run.
     fn charge_txn(&self, budget: usize, txn: &TxnOp) -> Budget {
         let mut compares = txn.compares.iter();
         let left = compares.try_fold(budget, |left, compare| {
@@ -100,10 +99,10 @@ mod tests {
 
     fn apply(machine: &mut Machine, command: Command) {
         let outcome = machine.apply(&Proposal::internal(command));
-        outcome.result.expect("nothing here is refused");
+        outcome.result.expect("the command is valid");
     }
 
-    /// Lease 1 has one key too many, lease 2 has one.
+    /// Lease 1 has one key more than the budget, and lease 2 has one key.
     fn machine() -> Machine {
         let mut machine = Machine::new();
         for id in [1, 2] {
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_long_by_the_rows_that_it_looks_at() {
+    fn a_command_is_charged_for_the_keys_it_scans() {
         let machine = machine();
         let many = || KeyRange::prefix("many/");
         let few = || KeyRange::prefix("many/1");
@@ -157,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_is_long_by_all_that_it_looks_at() {
+    fn a_transaction_is_charged_for_all_compares_and_branches() {
         let image = machine().image();
         let compare = |range| Compare {
             range,

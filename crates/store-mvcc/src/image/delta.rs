@@ -1,18 +1,18 @@
-//! What became of an image's rows since an older image: what a copy on disk has to write.
+//! The difference between two images, which is what the backend has to write.
 //!
-//! Owns the comparison. Its cost follows the changes, unless compaction went beyond the older
-//! image, when all rows are looked at.
+//! The cost is proportional to the changes, unless compaction has passed the older image, in which
+//! case all key-values are compared.
 
 use crate::{Image, ImageMeta, KeyValueId, SharedKeyValue};
 
-/// The way from one image's rows to a later one's.
+/// The changes from one image's key-values to a later image's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delta {
-    /// The later image's counters.
+    /// The later image's metadata.
     pub meta: ImageMeta,
-    /// The rows that only the later image has, as they were written.
+    /// The key-values that only the later image has, in write order.
     pub added: Vec<SharedKeyValue>,
-    /// The rows that only the older image has.
+    /// The key-values that only the older image has.
     pub removed: Vec<KeyValueId>,
 }
 
@@ -44,7 +44,7 @@ impl Image {
         changes.map(|change| change.kv.clone()).collect()
     }
 
-    /// The rows of this image that a compaction to `compact_revision` takes.
+    /// The key-values that a compaction to `compact_revision` removes from this image.
     fn removed_until(&self, compact_revision: i64) -> Vec<KeyValueId> {
         let mut removed = Vec::new();
         for changes in self

@@ -1,8 +1,7 @@
-//! One revision in the making.
+//! Applies the puts and deletes of one revision to an image.
 //!
-//! Owns how puts and deletes change an image. The image's rows change at once, its revision on
-//! `commit`; an edit that changed nothing makes no revision. Never fails: what can be refused was
-//! refused before the edit began.
+//! Key-values change immediately, and the revision on `commit`. An edit without changes creates no
+//! revision. Edits cannot fail, because commands are validated first.
 
 use std::slice;
 use std::sync::Arc;
@@ -18,10 +17,10 @@ use crate::{
     RangeResult, Response, SharedKeyValue, TxnOp, TxnResult,
 };
 
-/// One revision in the making.
+/// A revision being built.
 pub(crate) struct Edit<'a> {
     image: &'a mut Image,
-    /// The revision that this becomes.
+    /// The revision that `commit` creates.
     revision: i64,
     events: SmallVec<[KeyEvent; 1]>,
 }
@@ -36,7 +35,7 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// Makes the changes a revision, if there are any.
+    /// Creates the revision, unless nothing changed.
     pub(crate) fn commit(self) {
         if self.events.is_empty() {
             return;
@@ -121,12 +120,12 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// Does the branch of `txn` that `path` chose; `path` has one entry for each transaction on
-    /// the way, outermost first, in the order of the operations.
+    /// Runs the branch of `txn` that `path` selects. `path` has one entry per transaction,
+    /// outermost first, in operation order.
     pub(crate) fn txn(&mut self, txn: &TxnOp, path: &mut slice::Iter<'_, bool>) -> TxnResult {
         let succeeded = *path
             .next()
-            .expect("the path was made by walking this same transaction");
+            .expect("the path was planned from this transaction");
         let ops = if succeeded {
             &txn.success
         } else {
@@ -144,8 +143,9 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// Makes `row` its key's current version. One at or below the compact revision (which only a
-    /// rebuild sees) gets neither grave nor milestone: nobody can read what it replaced.
+    /// Makes `kv` the current version of its key. At or below the compact revision, which only
+    /// happens in a rebuild, it is not indexed as a tombstone or milestone, because earlier
+    /// versions are unreadable.
     pub(crate) fn replace(&mut self, kv: SharedKeyValue) {
         let image = &mut *self.image;
         image.resident_bytes += kv.resident_bytes();
@@ -176,6 +176,6 @@ impl<'a> Edit<'a> {
     }
 
     fn next_sub(&self) -> u32 {
-        u32::try_from(self.events.len()).expect("memory ends long before 4 G changes in a revision")
+        u32::try_from(self.events.len()).expect("a revision has fewer than 2^32 events")
     }
 }

@@ -1,13 +1,13 @@
-//! What a command would do to the room that the current rows take.
+//! Estimates whether a command could increase the memory used by live keys, for the storage quota.
 //!
-//! Owns the estimate, from above: whichever branch a transaction takes, it takes no more. Never
-//! refuses: what the room is, is a setting of each node.
+//! The estimate is an upper bound over all branches. The quota itself is a per-node setting and is
+//! not enforced here.
 
 use crate::{Command, Image, KeyValue, Op, PutOp, TxnOp};
 
 impl Image {
-    /// Whether `command` could make the rows that exist take more memory than now. History is not
-    /// counted: compaction takes it. Within a transaction a delete does not make up for a put.
+    /// Whether `command` could increase the memory used by live keys. History is not counted,
+    /// because compaction reclaims it. In a transaction, a delete does not offset a put.
     pub fn could_grow(&self, command: &Command) -> bool {
         match command {
             Command::Put(put) => self.put_growth(put) > 0,
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_could_take_more_room_grows() {
+    fn only_commands_that_could_use_more_memory_grow() {
         let mut machine = Machine::new();
         machine.apply(&Proposal::new(Command::Put(put("a", "four"))));
         let image = machine.image();

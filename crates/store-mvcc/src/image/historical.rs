@@ -1,9 +1,9 @@
-//! Reading the store as of an older revision.
+//! Reads at an earlier revision.
 //!
-//! Owns the walk from a key's newer version to the one that was valid then. Each version's change
-//! in the history names the version before it, so no index of all versions has to be kept: the walk
-//! begins at the current row, or at the tombstone of a key that existed then and is gone, and where it
-//! meets a milestone it goes on from the oldest one that is newer than what it looks for.
+//! Each event in the history points to the previous version of its key, so no index of all versions
+//! is needed. A read walks back from the live key-value, or from the tombstone of a key that has
+//! since been deleted. At a milestone it skips to the oldest milestone that is newer than the
+//! target revision.
 
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -14,18 +14,18 @@ use crate::image::KeyAt;
 use crate::image::cost::SCAN_BUDGET;
 use crate::{Image, KeyEvent, KeyRange, KeyValue, RangeEnd, SharedKeyValue};
 
-/// An image's rows as of the revision `at`, which must not be compacted.
+/// An image's key-values at revision `at`, which must not be compacted.
 #[derive(Clone, Copy)]
 pub(crate) struct HistoricalView<'a> {
     image: &'a Image,
-    /// The changes of the revision that is in the making, which the history does not have yet.
+    /// The events of the revision being built, which are not in the history yet.
     pending: &'a [KeyEvent],
     at: i64,
 }
 
 impl Image {
-    /// The rows as of `at`. `pending` are the changes since the newest revision that are already in
-    /// `live` and `graves`.
+    /// A view at revision `at`. `pending` holds the uncommitted events that are already reflected
+    /// in `live` and `tombstones`.
     pub(crate) fn view_at<'a>(&'a self, at: i64, pending: &'a [KeyEvent]) -> HistoricalView<'a> {
         HistoricalView {
             image: self,
@@ -34,10 +34,11 @@ impl Image {
         }
     }
 
-    /// Whether surely no key of `range` changed at the revision `from` or later. Asks the keys, of which it looks at no
-    /// more than the history has revisions since: with more of them it is not sure.
+    /// Whether it is certain that no key in `range` changed at or after revision `from`. Checks at
+    /// most as many keys as there are revisions since `from`, and returns `false` if there are
+    /// more.
     pub fn is_unchanged_since(&self, range: &KeyRange, from: i64) -> bool {
-        // Tombstones up to there have no grave.
+        // Tombstones up to the compact revision are not indexed.
         if from <= self.compact_revision() {
             return false;
         }
@@ -52,14 +53,14 @@ impl Image {
 }
 
 impl<'a> HistoricalView<'a> {
-    /// The rows of `range`, by key.
+    /// The key-values in `range`, ordered by key.
     pub(crate) fn kvs(
         self,
         range: &KeyRange,
     ) -> impl Iterator<Item = &'a SharedKeyValue> + use<'a> {
         let mut surviving = self.surviving(range).peekable();
         let mut deleted = self.deleted(range).peekable();
-        // At most one incarnation of a key existed then, so the two never have the same key.
+        // At most one generation of a key existed at `at`, so the two iterators share no key.
         std::iter::from_fn(move || match (surviving.peek(), deleted.peek()) {
             (Some(left), Some(right)) => match left.key.cmp(&right.key) {
                 Ordering::Less | Ordering::Equal => surviving.next(),
@@ -70,7 +71,7 @@ impl<'a> HistoricalView<'a> {
         })
     }
 
-    /// The rows of the keys that exist now and did then, without a delete in between.
+    /// The keys that existed at `at` and have not been deleted since.
     fn surviving(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> + use<'a> {
         let kvs = range
             .bounds()
@@ -80,22 +81,22 @@ impl<'a> HistoricalView<'a> {
             .filter_map(move |(_, kv)| self.version_of(kv))
     }
 
-    /// The rows of the keys that existed then and were deleted since.
+    /// The keys that existed at `at` and have been deleted since.
     fn deleted(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> + use<'a> {
         self.tombstones(range)
             .filter(move |tombstone| tombstone.mod_revision > self.at)
             .filter_map(move |tombstone| self.version_of(self.before(tombstone)?))
     }
 
-    /// The tombstones that are looked at for that. Of each key these are the first since then, as later ones end what
-    /// did not exist then, and perhaps one of before.
+    /// The tombstones to examine. For each key, that is the first one after `at`, and possibly an
+    /// earlier one. Later ones end generations that did not exist at `at`.
     fn tombstones(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> + use<'a> {
         let tombstones = &self.image.tombstones;
         let (start, end) = tombstone_bounds(range, self.at + 1);
         let mut rest = tombstones.range((start, end.clone())).peekable();
         std::iter::from_fn(move || {
             let (tombstone_key, tombstone) = rest.next()?;
-            // A lock may have thousands of graves: those that say nothing are passed over at once.
+            // A lock key can have thousands of tombstones, so skip the irrelevant ones in one step.
             if rest
                 .peek()
                 .is_some_and(|(next, _)| next.key == tombstone_key.key)
@@ -112,7 +113,7 @@ impl<'a> HistoricalView<'a> {
         })
     }
 
-    /// The version that was valid then, of the incarnation that `newer` belongs to.
+    /// The version that was current at `at`, in the same generation as `newer`.
     fn version_of(self, newer: &'a SharedKeyValue) -> Option<&'a SharedKeyValue> {
         if newer.create_revision > self.at {
             return None;
@@ -121,7 +122,7 @@ impl<'a> HistoricalView<'a> {
         last.filter(|kv| kv.mod_revision <= self.at)
     }
 
-    /// The versions that are looked at for that, from `newer` on.
+    /// The versions visited on the walk back from `newer`.
     fn versions(self, newer: &'a SharedKeyValue) -> impl Iterator<Item = &'a SharedKeyValue> {
         std::iter::successors(Some(newer), move |&kv| {
             if kv.mod_revision <= self.at {
@@ -136,7 +137,7 @@ impl<'a> HistoricalView<'a> {
         })
     }
 
-    /// The first milestone since then of a key that has one.
+    /// The key's first milestone after `at`.
     fn first_milestone(self, key: &Bytes) -> Option<&'a SharedKeyValue> {
         let first = KeyAt {
             key: key.clone(),
@@ -146,7 +147,7 @@ impl<'a> HistoricalView<'a> {
         Some(kv)
     }
 
-    /// The version that `row` replaced.
+    /// The version that `kv` replaced.
     fn before(self, kv: &KeyValue) -> Option<&'a SharedKeyValue> {
         let events = if kv.mod_revision > self.image.revision() {
             self.pending
@@ -157,7 +158,8 @@ impl<'a> HistoricalView<'a> {
     }
 }
 
-/// Where the tombstones of `range` are found; those of its first key from a revision on.
+/// The index bounds for the tombstones in `range`. For the first key, they start at revision
+/// `from`.
 fn tombstone_bounds(range: &KeyRange, from: i64) -> (Bound<KeyAt>, Bound<KeyAt>) {
     let key_at = |key: &Bytes, revision| KeyAt {
         key: key.clone(),
@@ -166,7 +168,7 @@ fn tombstone_bounds(range: &KeyRange, from: i64) -> (Bound<KeyAt>, Bound<KeyAt>)
     let start = key_at(range.start(), from);
     let end = match range.end() {
         RangeEnd::Only => Bound::Included(key_at(range.start(), i64::MAX)),
-        // An inverted range is empty, but a tree refuses inverted bounds.
+        // An inverted range is empty, but a tree rejects inverted bounds.
         RangeEnd::Before(end) => Bound::Excluded(key_at(end, i64::MIN).max(start.clone())),
         RangeEnd::Unbounded => Bound::Unbounded,
     };
@@ -191,18 +193,18 @@ mod tests {
             .revision
     }
 
-    /// The revisions of the rows of `range` as of `revision`.
+    /// The mod revisions of the keys in `range` at `revision`.
     fn read(image: &Image, range: KeyRange, revision: i64) -> Vec<i64> {
         let op = RangeOp {
             revision,
             ..RangeOp::new(range)
         };
-        let kvs = image.range(&op).expect("it can be read").kvs;
+        let kvs = image.range(&op).expect("the revision is readable").kvs;
         kvs.iter().map(|kv| kv.mod_revision).collect()
     }
 
     #[test]
-    fn a_hot_key_is_read_anywhere_in_the_past_from_a_version_nearby() {
+    fn reads_any_version_of_a_hot_key_in_bounded_steps() {
         let mut machine = Machine::new();
         put(&mut machine, "hot");
         delete(&mut machine, "hot");
@@ -230,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_key_that_is_deleted_all_the_time_one_tombstone_counts() {
+    fn skips_irrelevant_tombstones_of_a_frequently_deleted_key() {
         let mut machine = Machine::new();
         let keys = ["a", "lock", "z"];
         let mut lifetimes = Vec::new();
@@ -253,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_quiet_after_its_last_change() {
+    fn a_range_is_unchanged_after_its_last_write() {
         let mut machine = Machine::new();
         put(&mut machine, "a");
         let deleted = delete(&mut machine, "a");
@@ -274,20 +276,20 @@ mod tests {
         assert!(!unchanged(&machine, "o", written + 1));
         let compact = Command::Compact { revision: deleted };
         machine.apply(&Proposal::new(compact)).result.unwrap();
-        // Its grave is gone.
+        // The tombstone is no longer indexed.
         assert!(!unchanged(&machine, "a", deleted));
         assert!(unchanged(&machine, "a", deleted + 1));
     }
 
     #[test]
-    fn a_range_is_not_quiet_however_many_keys_come_before_the_one_that_changed() {
+    fn detects_a_change_after_any_number_of_unchanged_keys() {
         for others in [1, SCAN_BUDGET + 1] {
             let mut machine = Machine::new();
             for key in 0..others {
                 put(&mut machine, format!("p/a{key}"));
             }
             let seen = machine.image().revision();
-            // There are as many revisions to read as keys to ask.
+            // Make the number of revisions equal to the number of keys to check.
             for _ in 1..others {
                 put(&mut machine, "other");
             }

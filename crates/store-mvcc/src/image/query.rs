@@ -1,7 +1,5 @@
-//! The options of a range: limit, revision filters, sorting, keys only, count only.
-//!
-//! Owns their meaning, which is etcd's, including what it says when they are combined. Never
-//! decides which rows are visible: it is handed those.
+//! Applies a range's options to the visible keys: limit, revision filters, sorting, keys only and
+//! count only. Their meaning, also in combination, is etcd's.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -10,7 +8,7 @@ use bytes::Bytes;
 
 use crate::{KeyValue, RangeOp, RangeResult, SharedKeyValue, SortOrder, SortTarget};
 
-/// Answers `op` from the visible rows of its range, which come by key.
+/// Evaluates `op` over the visible key-values of its range, which must be ordered by key.
 pub(crate) fn run<'a>(
     op: &RangeOp,
     visible: impl Iterator<Item = &'a SharedKeyValue>,
@@ -41,8 +39,8 @@ pub(crate) fn run<'a>(
     RangeResult { kvs, more, count }
 }
 
-/// How many rows to collect: all if sorting or filters may still choose among them, else one above
-/// the limit, which tells whether there are more.
+/// How many key-values to collect: all of them if they are sorted or filtered, otherwise one more
+/// than the limit, to detect whether there are more.
 fn fetch_limit(op: &RangeOp) -> usize {
     let sorted = match op.order {
         None | Some((_, SortOrder::None) | (SortTarget::Key, SortOrder::Ascend)) => false,

@@ -1,15 +1,14 @@
-//! The version that a mesh agrees on.
+//! Applies cluster version changes.
 //!
-//! Owns which steps it can take. Never judges whether the members can take it: whoever proposes
-//! the step knows what they run.
+//! This only checks that the transition is valid. The proposer checks that the members support it.
 
 use crate::{AgreedVersion, CommandError, Image, SetVersionOp};
 
 impl Image {
-    /// Takes the step that `op` asks for. A step that is repeated does nothing.
+    /// Applies `op`. Repeating a change does nothing.
     ///
     /// # Errors
-    /// The step does not begin at the current version: somebody else was faster.
+    /// The change cannot follow the current version, because another change was applied first.
     pub(crate) fn set_version(&mut self, op: SetVersionOp) -> Result<(), CommandError> {
         let now = self.cluster_version();
         let downgrading = self.meta.version.is_some_and(|agreed| agreed.downgrade);
@@ -55,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_up_and_not_down() {
+    fn the_version_can_be_raised_but_not_lowered() {
         let mut machine = Machine::new();
         assert_eq!(machine.image().meta().version, None);
         assert_eq!(machine.image().cluster_version(), Version::FIRST);
@@ -67,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_downgrade_is_one_step_and_holds() {
+    fn a_downgrade_is_one_minor_version_and_pins_it() {
         let mut machine = Machine::new();
         assert!(step(&mut machine, 3, false));
         assert!(!step(&mut machine, 1, true), "two at once");
@@ -75,15 +74,15 @@ mod tests {
         assert!(step(&mut machine, 2, true), "a repeated step");
         assert!(
             !step(&mut machine, 3, false),
-            "a rise that was proposed before"
+            "an upgrade proposed before the downgrade"
         );
         assert!(!step(&mut machine, 1, true), "one downgrade at a time");
-        assert!(step(&mut machine, 2, false), "it ends");
+        assert!(step(&mut machine, 2, false), "the downgrade ends");
         assert!(step(&mut machine, 3, false));
     }
 
     #[test]
-    fn it_survives_a_rebuild() {
+    fn the_version_survives_a_rebuild() {
         let mut machine = Machine::new();
         assert!(step(&mut machine, 2, false));
         assert!(step(&mut machine, 1, true));

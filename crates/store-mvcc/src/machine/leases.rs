@@ -1,9 +1,9 @@
-//! What the commands of leases do to an image.
+//! Applies lease commands: grant, keep-alive, revoke and tick.
 //!
-//! Owns the lease clock, which only the log moves: while nobody commits a tick it stands still, so
-//! no lease ends because nobody led, and a new leader goes on from where the log stands. No time
-//! counts twice, as a tick names the reading that it goes on from. Never reads a clock: how much
-//! time went by is in the commands, and is bounded here.
+//! The lease clock advances only through the log. Without committed ticks it is paused, so no lease
+//! expires while there is no leader, and a new leader continues from the log. A tick names the
+//! reading that it starts from, so no time is counted twice. The elapsed time comes from the
+//! commands, never from a system clock, and is capped here.
 
 use bytes::Bytes;
 
@@ -13,20 +13,21 @@ use crate::{
     TickOp, TickResult,
 };
 
-/// The most milliseconds by which one command moves or outruns the lease clock. What a leader
-/// measures beyond it (it was paused, say) is lost: leases then end late, never early.
+/// The most that one command can advance or run ahead of the lease clock, in milliseconds. Any
+/// excess, for example after the leader was paused, is dropped, so leases expire late but never
+/// early.
 pub const LEASE_STEP_MAX_MS: u64 = 1_000;
 
-/// The longest time to live, in seconds, as in etcd. Longer ones are refused.
+/// The maximum TTL in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
-/// The most leases that one tick ends, and the number of keys after which it ends no further one.
-/// The rest is left to the next tick, so that no tick holds up the writes behind it for long.
+/// The maximum number of leases that one tick expires. The rest wait for the next tick, so that a
+/// tick does not delay the writes behind it for long.
 pub const TICK_LEASES_MAX: usize = 1_000;
 const TICK_KEYS: usize = 10_000;
 
 impl GrantOp {
-    /// Checks the request's form.
+    /// Checks that the TTL is within the limit.
     pub fn validate(&self) -> Result<(), CommandError> {
         if self.ttl > LEASE_TTL_MAX {
             Err(CommandError::LeaseTtlTooLarge)
@@ -37,13 +38,13 @@ impl GrantOp {
 }
 
 impl Lease {
-    /// The milliseconds that are left when the lease clock stands at `clock_ms`.
+    /// The milliseconds remaining when the lease clock reads `clock_ms`.
     pub fn remaining_ms(&self, clock_ms: u64) -> u64 {
         self.expires_at_ms.saturating_sub(clock_ms)
     }
 
     pub(crate) fn renewed_at(self, now_ms: u64) -> Self {
-        // No lease is shorter than a second, whoever proposed it.
+        // A lease lasts at least one second, whatever was proposed.
         let millis = u64::try_from(self.ttl).unwrap_or(0).max(1) * 1_000;
         Self {
             expires_at_ms: now_ms.saturating_add(millis),
@@ -58,27 +59,27 @@ impl Image {
         self.leases.get(id)
     }
 
-    /// All leases, the next to end first.
+    /// All leases, earliest expiry first.
     pub fn leases(&self) -> impl Iterator<Item = &Lease> {
         self.leases.by_expiry()
     }
 
-    /// How many leases there are.
+    /// The number of leases.
     pub fn lease_count(&self) -> usize {
         self.leases.len()
     }
 
-    /// The lease that ends next.
+    /// The lease that expires next.
     pub fn first_lease_to_expire(&self) -> Option<&Lease> {
         self.leases.first_to_expire()
     }
 
-    /// The keys that hang on the lease `id`, in order.
+    /// The keys attached to the lease `id`, in order.
     pub fn lease_keys(&self, id: i64) -> impl Iterator<Item = &Bytes> {
         self.leases.keys(id)
     }
 
-    /// What became of the leases since `older`, an earlier state of this same store.
+    /// The lease changes since `older`, an earlier state of the same store.
     pub fn leases_since(&self, older: &Self) -> LeaseDelta {
         self.leases.delta_since(&older.leases)
     }
@@ -147,13 +148,13 @@ impl Image {
         (first.expires_at_ms <= self.meta.lease_clock_ms).then_some(first.id)
     }
 
-    /// The time of a command whose proposer read the clock so long ago.
+    /// The lease clock time of a command whose proposer read the clock `age_ms` ago.
     fn lease_now(&self, age_ms: u64) -> u64 {
         let clock = self.meta.lease_clock_ms;
         clock.saturating_add(age_ms.min(LEASE_STEP_MAX_MS))
     }
 
-    /// Deletes the keys of a lease, as one revision, and forgets it. Returns how many they were.
+    /// Deletes a lease and its keys, in one revision. Returns the number of keys.
     fn remove_lease(&mut self, id: i64) -> usize {
         let keys: Vec<Bytes> = self.lease_keys(id).cloned().collect();
         let mut edit = Edit::begin(self);

@@ -1,4 +1,4 @@
-//! Random commands over a few short keys, so that they meet each other all the time.
+//! Random commands over a few short keys, so that they collide often.
 
 use bytes::Bytes;
 use model::{ConfigRevision, Version};
@@ -12,7 +12,7 @@ use store_mvcc::{
     TxnOp,
 };
 
-/// One of so many versions of a key is a milestone, from which its past is read.
+/// The milestone interval of the historical read index.
 const MILESTONE: usize = 64;
 
 /// Revisions that a history reaches, and a few that it does not.
@@ -20,13 +20,14 @@ pub(crate) fn revisions() -> impl Strategy<Value = i64> {
     prop_oneof![3 => -2..30_i64, 1 => 30..160_i64]
 }
 
-/// Up to `len` proposals; some begin with keys of which the next versions are milestones.
+/// Up to `len` proposals. Some histories start with keys that are close to their next milestone.
 pub(crate) fn history(len: usize) -> impl Strategy<Value = Vec<Proposal>> {
     let before = prop_oneof![3 => Just(Vec::new()), 1 => Just(two_lives())];
     (before, vec(proposal(), 0..len)).prop_map(|(before, after)| [before, after].concat())
 }
 
-/// A life that has a milestone, its end, and one that is about to have one.
+/// One generation of keys that reaches a milestone and is deleted, then one that is just short of
+/// it.
 fn two_lives() -> Vec<Proposal> {
     let keys = ["a", "ab", "b", "c"];
     let puts = keys.map(|key| Op::Put(PutOp::new(key, "1")));
@@ -41,7 +42,7 @@ fn two_lives() -> Vec<Proposal> {
     commands.concat().into_iter().map(Proposal::new).collect()
 }
 
-/// Any range, in the past too.
+/// Any range, including historical ones.
 pub(crate) fn range() -> impl Strategy<Value = RangeOp> {
     let revision = prop_oneof![2 => Just(0), 3 => revisions()];
     let bound = || prop_oneof![5 => Just(0), 1 => revisions()];
@@ -145,7 +146,7 @@ fn keep_alive() -> impl Strategy<Value = KeepAliveOp> {
 }
 
 fn tick() -> impl Strategy<Value = TickOp> {
-    // Readings that the clock has at its beginning or comes to.
+    // Readings that the clock starts at or is likely to reach.
     let from = select(vec![0, 0, 500, 1_000, 1_000, 1_500, 2_000, 3_000]);
     (from, millis()).prop_map(|(from_ms, advance_ms)| TickOp {
         from_ms,
@@ -154,12 +155,12 @@ fn tick() -> impl Strategy<Value = TickOp> {
     })
 }
 
-/// Few, so that they are granted again after they ended; -1 and `i64::MAX` are ids as others.
+/// Few ids, so that they are reused after expiry. -1 and `i64::MAX` are ordinary ids.
 fn lease() -> impl Strategy<Value = i64> {
     prop_oneof![1 => Just(0), 20 => 1..4_i64, 1 => Just(-1), 1 => Just(i64::MAX)]
 }
 
-/// Around the most that counts.
+/// Values around the step limit.
 fn millis() -> impl Strategy<Value = u64> {
     select(vec![0, 1, 499, 500, 1_000, 1_001, u64::MAX])
 }

@@ -1,4 +1,4 @@
-//! The reference: a list of all states and of all changes, and the rules written down plainly.
+//! The reference model: a list of all states and changes, with the rules written out plainly.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,20 +14,20 @@ use store_mvcc::{
 
 type State = BTreeMap<Bytes, SharedKeyValue>;
 
-/// Every state that ever was. Index = revision; 0 and 1 are empty.
+/// Every state, indexed by revision. States 0 and 1 are empty.
 pub(crate) struct Model {
     states: Vec<State>,
     changes: Vec<Vec<SharedKeyValue>>,
     compact_revision: i64,
     config_revision: u64,
-    /// The minor version, and whether it is held.
+    /// The minor version, and whether it is pinned.
     version: (u16, bool),
-    /// Time to live and end of each lease.
+    /// The TTL and expiry of each lease.
     leases: BTreeMap<i64, (i64, u64)>,
     clock_ms: u64,
 }
 
-/// A revision in the making.
+/// A revision being built.
 struct Draft<'a> {
     model: &'a Model,
     state: State,
@@ -59,7 +59,7 @@ impl Model {
         self.clock_ms
     }
 
-    /// The leases, the next to end first, and the keys of each.
+    /// The leases, earliest expiry first, with their keys.
     pub(crate) fn leases(&self) -> Vec<(Lease, Vec<Bytes>)> {
         let lease = |(&id, &(ttl, expires_at_ms)): (&i64, &(i64, u64))| {
             let lease = Lease {
@@ -173,7 +173,7 @@ impl Model {
             Command::Put(put) => Op::Put(put.clone()),
             Command::Delete(delete) => Op::Delete(delete.clone()),
             Command::Txn(txn) => Op::Txn(Box::new(txn.clone())),
-            _ => unreachable!("it was answered above"),
+            _ => unreachable!("handled above"),
         };
         check_form(&op)?;
         if let Op::Txn(txn) = &op {
@@ -196,7 +196,7 @@ impl Model {
         Ok(response)
     }
 
-    /// Makes the changes a revision, if there are any.
+    /// Creates a revision, unless nothing changed.
     fn keep(&mut self, state: State, changed: Vec<SharedKeyValue>) {
         if !changed.is_empty() {
             let config = |kv: &SharedKeyValue| kv.key.starts_with(CONFIG_PREFIX.as_bytes());

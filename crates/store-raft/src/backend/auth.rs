@@ -1,7 +1,7 @@
-//! Users and roles among the applied rows on disk.
+//! Stores the auth state in the backend.
 //!
-//! Owns the one row that holds them all: they change seldom, and go out in the same batch as the
-//! position that they are of. Never split: what is not changed is not written.
+//! Users and roles change rarely, so they share one key, which is written only when they change and
+//! in the same batch as the applied position.
 
 use bytes::Bytes;
 use prost::Message;
@@ -10,20 +10,19 @@ use store_mvcc::{Auth, Image};
 
 use crate::convert::auth::{auth_from_pb, auth_to_pb};
 
-/// The row's key: after all rows of keys, ahead of all pages of leases.
+/// Sorts after all MVCC keys and before all lease pages.
 const KEY: &[u8] = &[0xfe];
 
-/// Whether this is the key of the row.
 pub(crate) fn is_key(key: &[u8]) -> bool {
     key == KEY
 }
 
-/// The row, if there ever was a user or a role.
+/// Encodes the auth state, unless it is the default.
 pub(crate) fn encode(image: &Image) -> Option<(Bytes, Bytes)> {
     encode_if_changed(&Image::default(), image)
 }
 
-/// The row, if it changed from one image to a later one.
+/// Encodes the auth state if it differs between the two images.
 pub(crate) fn encode_if_changed(from: &Image, to: &Image) -> Option<(Bytes, Bytes)> {
     let changed = from.auth() != to.auth();
     changed.then(|| {
@@ -32,7 +31,6 @@ pub(crate) fn encode_if_changed(from: &Image, to: &Image) -> Option<(Bytes, Byte
     })
 }
 
-/// What the row holds. The error says what is wrong with it.
 pub(crate) fn read(value: Bytes) -> Result<Auth, String> {
     let state = pb::AuthState::decode(value).map_err(|error| error.to_string())?;
     auth_from_pb(state).map_err(|error| error.to_string())

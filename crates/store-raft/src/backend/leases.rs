@@ -1,10 +1,9 @@
-//! Leases among the applied rows on disk.
+//! Stores leases in the backend, as pages of changes.
 //!
-//! Owns the pages. Thousands of keep-alives a second must not be thousands of rows, so what changed
-//! between two writes is one page, and later pages override earlier ones. When all pages together
-//! have grown to several times what they tell, everything is told anew and they are dropped. Pages
-//! go out in the same batch as the rows and the position, so they always hold the leases of that
-//! very position.
+//! Thousands of keep-alives per second must not cause thousands of backend writes, so all lease
+//! changes between two writes form one page, and later pages override earlier ones. When the pages
+//! grow to several times the number of leases, they are rewritten. Pages are written in the same
+//! batch as the applied position, so they always match it.
 
 use std::collections::BTreeMap;
 
@@ -15,25 +14,25 @@ use store_mvcc::{Image, Lease};
 
 use crate::convert::leases::{LEASES_PER_PAGE, leases_from_pb, leases_to_pb};
 
-/// The first byte of a page's key. Rows are keyed by revisions, which are positive, so that theirs
-/// is below 0x80.
+/// The first byte of a page's key. MVCC keys start with a positive revision, so their first byte is
+/// below 0x80.
 const PAGE_PREFIX: u8 = 0xff;
 
-/// Pages are told anew once they hold so many times the leases that there are, and some more.
+/// Pages are rewritten when they hold more than `GROWTH` entries per lease, plus `GROWTH_FREE`.
 const GROWTH: usize = 3;
 const GROWTH_FREE: usize = LEASES_PER_PAGE;
 
-/// The pages that are in the rows, once what is queued is written.
+/// The pages in the backend, including queued writes.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct LeasePages {
     first: u64,
     /// One after the last.
     next: u64,
-    /// How many leases they tell of, the same ones several times.
+    /// The total number of entries in the pages. A lease can appear several times.
     entries: usize,
 }
 
-/// What of the leases has to be written.
+/// The backend changes that update the pages.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct PageChanges {
     pub(crate) puts: Vec<(Bytes, Bytes)>,
@@ -41,12 +40,12 @@ pub(crate) struct PageChanges {
 }
 
 impl LeasePages {
-    /// Whether a row with this key is a page.
+    /// Whether `key` is the key of a page.
     pub(crate) fn is_page(key: &[u8]) -> bool {
         key.first() == Some(&PAGE_PREFIX)
     }
 
-    /// The way from one image's leases to a later one's.
+    /// The page changes from one image's leases to a later image's.
     pub(crate) fn update(&mut self, from: &Image, to: &Image) -> PageChanges {
         let delta = to.leases_since(from);
         let entries = delta.renewed.len() + delta.removed.len();
@@ -62,7 +61,7 @@ impl LeasePages {
         }
     }
 
-    /// All of an image's leases, in place of all pages there are.
+    /// Replaces all pages with the leases of `image`.
     pub(crate) fn rewrite(&mut self, image: &Image) -> PageChanges {
         let deletes = (self.first..self.next).map(key).collect();
         (self.first, self.entries) = (self.next, 0);
@@ -86,7 +85,7 @@ fn key(number: u64) -> Bytes {
     [&[PAGE_PREFIX][..], &number.to_be_bytes()].concat().into()
 }
 
-/// Pages as they are read back, in the order of their keys.
+/// Reads pages back, in key order.
 #[derive(Debug, Default)]
 pub(crate) struct PageReader {
     pages: LeasePages,
@@ -94,13 +93,13 @@ pub(crate) struct PageReader {
 }
 
 impl PageReader {
-    /// Takes the next page. The error says what is wrong with it.
+    /// Applies the next page.
     pub(crate) fn push(&mut self, key: &[u8], value: Bytes) -> Result<(), String> {
         let number = key.get(1..).and_then(|number| number.try_into().ok());
         let number = number.map(u64::from_be_bytes);
         let is_first = self.pages == LeasePages::default();
         let number = number.filter(|number| is_first || *number == self.pages.next);
-        let number = number.ok_or("a page of leases is missing")?;
+        let number = number.ok_or("a lease page is missing")?;
         let page = pb::LeasePage::decode(value).map_err(|error| error.to_string())?;
         let leases = leases_from_pb(&page).map_err(|error| error.to_string())?;
         if is_first {
@@ -116,7 +115,7 @@ impl PageReader {
         Ok(())
     }
 
-    /// The leases, and the pages that they were told in.
+    /// Returns the leases, and the pages that they were read from.
     pub(crate) fn finish(self) -> (impl Iterator<Item = Lease>, LeasePages) {
         (self.leases.into_values(), self.pages)
     }
@@ -130,12 +129,12 @@ mod tests {
 
     use super::*;
 
-    /// What is on the disk.
+    /// The backend's contents.
     type Disk = BTreeMap<Bytes, Bytes>;
 
     fn write(disk: &mut Disk, changes: PageChanges) {
         for key in changes.deletes {
-            disk.remove(&key).expect("it deletes what is there");
+            disk.remove(&key).expect("a deleted page exists");
         }
         for (key, value) in changes.puts {
             assert!(
@@ -178,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_hold_the_leases_of_every_step_and_stay_few() {
+    fn pages_match_the_leases_at_every_step_and_stay_bounded() {
         let mut machine = Machine::new();
         for id in 1..=1_000 {
             grant(&mut machine, id);
@@ -203,12 +202,12 @@ mod tests {
             write(&mut disk, pages.update(&written, &image));
             let (leases, found) = read(&disk).unwrap();
             assert!(leases.iter().eq(image.leases()), "step {step}");
-            assert_eq!(found, pages, "a restart goes on with the same pages");
+            assert_eq!(found, pages, "a restart continues with the same pages");
             let total: usize = disk.values().map(Bytes::len).sum();
             assert!(total < 40 * (3 * 1_000 + 4_096), "{total} bytes");
             written = image;
         }
-        assert!(pages.first > 0, "they were told anew");
+        assert!(pages.first > 0, "the pages were rewritten");
     }
 
     #[test]
@@ -223,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_is_lost_or_damaged_shows() {
+    fn detects_a_missing_or_corrupt_page() {
         let mut machine = Machine::new();
         let (mut disk, mut pages) = (Disk::new(), LeasePages::default());
         for id in 1..=3 {

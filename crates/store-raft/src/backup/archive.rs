@@ -1,7 +1,6 @@
-//! Archives: the state of a store as one file that leaves its node, and back.
+//! Archives: the store's state as one file, for `skein snapshot save` and `restore`.
 //!
-//! Owns what an archive says about itself, and sending one while the store goes on. Never keeps
-//! one, and never holds a write up: what is sent is an image.
+//! An archive is produced from an image, so it never blocks writes.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -21,50 +20,53 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{Store, convert, snapshot};
 
-/// Bytes of a piece that is sent.
+/// The size of each streamed chunk.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// Pieces that wait for the receiver.
+/// How many chunks are buffered for the receiver.
 const CHUNKS_BUFFERED: usize = 2;
 
-/// What an archive says about itself, and what checking it tells.
+/// An archive's metadata, size and checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchiveInfo {
-    /// The binary that wrote it, as it calls itself.
+    /// The version of the binary that wrote it.
     pub written_by: String,
-    /// When, by that node's clock.
+    /// When it was taken, by that node's clock.
     pub taken: SystemTime,
-    /// The mesh that it is of.
+    /// The mesh that it was taken from.
     pub mesh_id: Option<MeshId>,
-    /// The node that it is from.
+    /// The node that it was taken from.
     pub node_id: NodeId,
-    /// The last log entry that it holds; 0 for none.
+    /// The last log index that it includes, or 0 for none.
     pub index: u64,
     /// The length of the file.
     pub bytes: u64,
-    /// The checksum over everything.
+    /// The file's SHA-256 checksum.
     pub sha256: [u8; 32],
 }
 
-/// Why a file cannot be read as an archive.
+/// An error from reading an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveReadError {
-    /// The file itself.
+    /// The file is unreadable or corrupt, or is not an archive.
     #[error(transparent)]
     File(#[from] ArchiveError),
-    /// Whole, and of a mesh that knew more than this binary.
-    #[error("it is of a mesh of version {needs}, and this is version {local}; run version {needs}")]
+    /// The archive is intact, but its cluster version is newer than this binary.
+    #[error(
+        "the snapshot has cluster version {needs}, but this is version {local}; run version \
+         {needs}"
+    )]
     Newer {
-        /// The mesh's version.
+        /// The archive's cluster version.
         needs: Version,
-        /// This binary's.
+        /// This binary's version.
         local: Version,
     },
 }
 
-/// Reads a whole archive, and checks every byte of it. Blocks.
+/// Reads and verifies an entire archive. Blocks.
 ///
 /// # Errors
-/// [`ArchiveReadError`] says what is wrong, and where.
+/// [`ArchiveReadError`], with the location of any corruption.
 pub fn read_archive(path: &Path) -> Result<(ArchiveInfo, Image), ArchiveReadError> {
     let archive = Archive::open(path)?;
     let contents = archive.snapshot();
@@ -90,7 +92,7 @@ pub fn read_archive(path: &Path) -> Result<(ArchiveInfo, Image), ArchiveReadErro
     Ok((info, image))
 }
 
-/// An archive that is ready to be sent or written: nothing of it is made before.
+/// An archive that is ready to be streamed or written. Its bytes are produced on demand.
 #[derive(Debug, Clone)]
 pub struct PendingArchive {
     image: Image,
@@ -100,12 +102,12 @@ pub struct PendingArchive {
 }
 
 impl Store {
-    /// This node's newest state as an archive.
+    /// Prepares an archive of this member's latest state.
     pub async fn archive(&self) -> PendingArchive {
         let state = self.state();
         let (mesh, node) = (self.mesh_id(), self.id());
         let taken = SystemTime::now();
-        // Measuring a large store takes a moment.
+        // Computing the size of a large store takes a while.
         let measured = tokio::task::spawn_blocking(move || {
             let index = state.applied_index();
             lifecycle::run_low_priority(|| {
@@ -147,7 +149,7 @@ impl PendingArchive {
         }
     }
 
-    /// The revision that it is of.
+    /// The store revision in the archive.
     pub fn revision(&self) -> i64 {
         self.image.revision()
     }
@@ -157,18 +159,18 @@ impl PendingArchive {
         self.bytes
     }
 
-    /// Writes all of it. Blocks.
+    /// Writes the archive to `out`. Blocks.
     ///
     /// # Errors
-    /// What `out` reports.
+    /// An error from `out`.
     pub fn write<W: Write>(&self, out: W) -> io::Result<W> {
         let mut writer = ArchiveWriter::begin(out, self.index, &self.meta)?;
         snapshot::write_records(&self.image, &mut writer)?;
         writer.finish()
     }
 
-    /// Its bytes, made as they are taken. Ends early, which the length shows, when nothing was
-    /// taken for as long as `stall`: the state is held in memory until then.
+    /// Streams the archive. If the receiver takes nothing for `stall`, the stream ends short of
+    /// [`Self::bytes`], which releases the image.
     pub fn chunks(self, stall: Duration) -> BoxStream<'static, Bytes> {
         ReceiverStream::new(self.send(stall)).boxed()
     }
@@ -183,16 +185,16 @@ impl PendingArchive {
                 stall,
                 chunk: Vec::with_capacity(CHUNK_BYTES),
             };
-            // A large store keeps a core busy for long, which those who write shall not feel.
+            // A large store keeps a core busy for a long time, which must not slow down writes.
             if let Err(error) = lifecycle::run_low_priority(|| self.write(out)) {
-                tracing::info!(%error, "a snapshot was not taken to its end");
+                tracing::info!(%error, "a snapshot download ended early");
             }
         });
         receiver
     }
 }
 
-/// Hands what is written to a receiver, piece by piece.
+/// Sends written bytes to a channel, in chunks.
 struct ChunkWriter {
     chunks: mpsc::Sender<Bytes>,
     runtime: Handle,
@@ -250,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_sent_is_what_is_written_and_is_read_back() {
+    async fn streamed_and_written_archives_match_and_round_trip() {
         let outgoing = pending_archive(3);
         let written = outgoing.write(Vec::new()).unwrap();
         assert_eq!(written.len() as u64, outgoing.bytes());
@@ -270,15 +272,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_that_takes_nothing_gets_less_than_was_told() {
+    async fn a_stalled_reader_gets_a_truncated_stream() {
         let outgoing = pending_archive(4);
         let bytes = outgoing.bytes();
         let mut chunks = outgoing.send(Duration::from_millis(5));
         let first = chunks.recv().await.unwrap();
-        // The writer gives up by itself; then there is only what was on its way.
+        // The writer times out, and only the buffered chunks remain.
         let deadline = std::time::Instant::now() + Duration::from_secs(60);
         while !chunks.is_closed() {
-            assert!(std::time::Instant::now() < deadline, "it never gives up");
+            assert!(
+                std::time::Instant::now() < deadline,
+                "the writer did not time out"
+            );
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         let rest: Vec<Bytes> = ReceiverStream::new(chunks).collect().await;
@@ -287,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_a_newer_mesh_are_not_guessed_at() {
+    fn rejects_an_archive_with_a_newer_cluster_version() {
         let own = Version::CURRENT;
         let newer = Version {
             minor: own.minor + 1,

@@ -1,11 +1,9 @@
-//! The way back after the loss of a quorum: what one node has left becomes a new mesh.
+//! `skein recover`: forces a new store cluster from one surviving member after quorum is lost, like
+//! etcd's `--force-new-cluster`. The operator decides that quorum is lost.
 //!
-//! Owns the look at a stopped node's disk, and the replacement of what is on it. Never decides that
-//! a quorum is lost: that is the caller, and a person.
-//!
-//! All of the log counts, also entries that the node never heard to be committed: any of them may
-//! have been acknowledged through the others. So nothing that was acknowledged and is on this disk
-//! is lost; writes whose outcome nobody knew may turn out to have happened.
+//! The whole log is applied, including entries that this member never saw committed, because any of
+//! them may have been acknowledged through other members. No acknowledged write on this disk is
+//! lost, and writes with an unknown outcome may take effect.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,25 +28,25 @@ use crate::status::{Member, members};
 use crate::store::{StartError, open_snapshots};
 use crate::types::Entry;
 
-/// How long what was opened may take to end before the disk is changed.
+/// How long to wait for the log and the backend to release the data directory.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Entries that are read at one time.
+/// How many entries are read at a time.
 const READ_ENTRIES: u64 = 1_000;
 
-/// Why a disk cannot be recovered from.
+/// An error from recovering a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// The directory cannot be opened; nothing was changed.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// There is nothing to recover.
-    #[error("{0} holds no member of a mesh; there is nothing to recover")]
+    #[error("{0} does not belong to a member of a mesh; there is nothing to recover")]
     NoMember(PathBuf),
-    /// All that could tell is damaged.
+    /// The log, the backend and the snapshots are all unusable.
     #[error(
-        "nothing in {path} can be used: the log is damaged ({reason}), and so are rows and snapshots, or there \
-         are none; make the mesh from a file: `skein snapshot restore`"
+        "nothing in {path} is usable: the log is corrupt ({reason}), and the backend and \
+         snapshots are corrupt or missing; restore a backup with `skein snapshot restore`"
     )]
     Lost {
         /// The data directory.
@@ -56,63 +54,64 @@ pub enum RecoverError {
         /// What is wrong with the log.
         reason: String,
     },
-    /// Log or state cannot be read.
+    /// The log or the state cannot be read.
     #[error(transparent)]
     State(#[from] StartError),
-    /// The new state cannot be written. The old one still stands.
+    /// The new state cannot be written. The old one is unchanged.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The content was not exchanged to the end.
+    /// Replacing the directory's contents did not complete.
     #[error(transparent)]
     Swap(#[from] StagingError),
-    /// Something else still holds the directory.
+    /// The directory is still open elsewhere in this process.
     #[error("{0} is still in use within this process; nothing was changed, try again")]
     Busy(PathBuf),
 }
 
-/// What a stopped node has on its disk.
+/// The state in a stopped member's data directory.
 #[derive(Debug)]
 pub struct SurvivingState {
     data: DataDir,
     image: Image,
-    /// The node.
+    /// The member's id.
     pub node_id: NodeId,
-    /// Its mesh.
+    /// Its mesh id.
     pub mesh_id: MeshId,
-    /// The last entry in its log, and its term.
+    /// The index and term of the last entry in its log.
     pub last: (u64, u64),
-    /// The last entry that it knew to be committed; 0 for none.
+    /// The last index that it knew to be committed, or 0 for none.
     pub committed: u64,
     /// The entries after that one.
     pub uncommitted: Vec<UncommittedEntry>,
-    /// Who voted, as far as the log tells.
+    /// The voters, according to the log.
     pub voters: Arc<[Member]>,
-    /// Who only followed.
+    /// The learners, according to the log.
     pub learners: Arc<[Member]>,
-    /// What is wrong with the log, if it cannot be used: then all of this is of rows and snapshots
-    /// alone, and this node does not start by itself.
+    /// Why the log is unusable, if it is. The other fields then come from the backend and snapshots
+    /// only, and the node cannot start normally.
     pub log_error: Option<String>,
-    /// An exchange was interrupted and is finished now: the folder with what was there before it.
+    /// If an interrupted replacement was just completed, the subdirectory with the previous
+    /// contents.
     pub resumed: Option<String>,
 }
 
-/// An entry that the node does not know to be committed.
+/// A log entry that the member does not know to be committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UncommittedEntry {
-    /// Its place in the log.
+    /// Its log index.
     pub index: u64,
     /// The term of the leader that wrote it.
     pub term: u64,
-    /// How many writes it holds; 0 for Raft's own.
+    /// The number of proposals in it, or 0 for a blank or membership entry.
     pub writes: usize,
 }
 
 impl SurvivingState {
-    /// Looks at a stopped node's data directory, and goes on with an exchange in it that was
-    /// interrupted. Blocks.
+    /// Reads a stopped member's data directory, first completing any interrupted replacement.
+    /// Blocks.
     ///
     /// # Errors
-    /// [`RecoverError`]; the node runs, or what it has cannot be used.
+    /// The node is running, or its data is unusable.
     pub fn open(path: &Path) -> Result<Self, RecoverError> {
         let resumed = DataDir::finish_replacement(path)?;
         if !path.join("identity").exists() {
@@ -135,21 +134,21 @@ impl SurvivingState {
         }
     }
 
-    /// The state, all of the log applied.
+    /// The state with the whole log applied.
     pub fn image(&self) -> &Image {
         &self.image
     }
 
-    /// Replaces the users and roles of the state that [`SurvivingState::force_new_cluster`] writes.
+    /// Replaces the users and roles in the state that [`Self::force_new_cluster`] writes.
     pub fn set_auth(&mut self, auth: Auth) {
         self.image = self.image.clone().with_auth(auth);
     }
 
-    /// Makes the directory that of the only node of a new mesh, with all that is left. What was in
-    /// it goes to the folder `keep` in it. Blocks.
+    /// Turns the directory into that of the only member of a new mesh, with the surviving state.
+    /// The old contents are moved to the subdirectory `backup_dir`. Blocks.
     ///
     /// # Errors
-    /// [`RecoverError`]. Before the exchange begins, the old content stands.
+    /// [`RecoverError`]. Until the swap starts, the old contents are unchanged.
     pub fn force_new_cluster(self, backup_dir: &str) -> Result<NewCluster, RecoverError> {
         let replacement = self.data.replacement_dir();
         let replacement = replacement.map_err(|error| RecoverError::Restore(error.into()))?;
@@ -173,7 +172,7 @@ fn read(data: &DataDir, mesh_id: MeshId) -> Result<SurvivingState, StartError> {
         Err(error) => return Err(error.into()),
     };
     let snapshots = open_snapshots(data)?;
-    // Whoever gave up an earlier look must not have cost the rows, which may be all that is left.
+    // An interrupted earlier attempt must not cost the backend, which may be the last copy.
     Backend::allow_open_retry(data)?;
     let recovered = recovery::recover(data, &snapshots, opened.as_ref().ok())?;
     let applied = recovered.state.applied_index();
@@ -205,7 +204,8 @@ fn read(data: &DataDir, mesh_id: MeshId) -> Result<SurvivingState, StartError> {
     })
 }
 
-/// Applies all that the log has beyond `state`. Then: what is known to be committed, and what is not.
+/// Applies all log entries after `state`. Also returns the known commit index and the entries after
+/// it.
 fn replay(
     state: State,
     wal: Wal,
@@ -215,7 +215,7 @@ fn replay(
     let published = Published::new(&state);
     let mut log = LogStore::new(wal, snapshots.clone());
     let raft = |error: std::io::Error| StartError::Raft(error.to_string());
-    // Nothing of it waits: it is all in memory.
+    // The future is always ready, because the position is in memory.
     let committed = log.read_committed().now_or_never();
     let committed = committed.transpose().map_err(raft)?.flatten();
     let committed = committed.map_or(0, |id| id.index).max(applied);
@@ -224,7 +224,7 @@ fn replay(
     let mut uncommitted = Vec::new();
     let end = log.last_index().unwrap_or(applied);
     let mut next = applied + 1;
-    // The very first entry is at 0.
+    // The very first entry has index 0.
     if machine.state().applied.is_none() {
         next = 0;
     }

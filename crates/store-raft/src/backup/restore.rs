@@ -1,7 +1,6 @@
-//! A new mesh of one node, made from a state: from an archive, or from what a node has left.
+//! Creates a new single-member mesh from an archive or from a surviving member's state.
 //!
-//! Owns what such a mesh begins with. Never keeps a member, a vote or a node id of the old mesh, so
-//! that nothing of the two can ever be taken for each other.
+//! No member, vote or node id of the old mesh is kept, so the two can never be confused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,45 +18,46 @@ use crate::snapshot;
 use crate::state_machine::check_version;
 use crate::types::{LeaderId, MemberInfo, Membership, SnapshotMeta, StoredMembership};
 
-/// Tells of a restoring to a later revision, and is what that revision wrote.
+/// The key that records a restore with a revision bump. It is the write that creates the new
+/// revision.
 const RESTORED_KEY: &str = "/skein/restored";
 
-/// Why there is no new mesh.
+/// An error from creating a new mesh.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The archive cannot be used. Nothing was changed.
     #[error(transparent)]
     Archive(#[from] ArchiveReadError),
-    /// Another version of the binary is needed. Nothing was changed.
+    /// The state needs another version of the binary. Nothing was changed.
     #[error("{0}")]
     Version(String),
-    /// The directory cannot be made.
+    /// The data directory cannot be created.
     #[error(transparent)]
     Directory(#[from] StagingError),
-    /// The disk refused in between.
-    #[error("cannot write the state: {0}; see to the disk, and do it again")]
+    /// A write failed.
+    #[error("failed to write the state: {0}; check the disk, then try again")]
     Io(#[from] io::Error),
-    /// The new directory refused what it was given.
+    /// The mesh id cannot be saved.
     #[error(transparent)]
     Save(#[from] store_disk::SaveError),
 }
 
-/// A mesh that was made.
+/// The ids of a newly created mesh.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewCluster {
-    /// The new mesh.
+    /// The new mesh id.
     pub mesh_id: MeshId,
-    /// Its only node.
+    /// The id of its only member.
     pub node_id: NodeId,
 }
 
-/// Makes `data_dir`, which is absent or empty, the data directory of the only node of a new mesh,
-/// with the state in an archive. Blocks.
+/// Restores an archive into `data_dir`, which must be absent or empty, as the only member of a new
+/// mesh. Blocks.
 ///
-/// With `bump`, the mesh begins so many revisions after the archive's, without its history: who
-/// saw what was written after the archive then never meets a revision that he knows with another
-/// content, and who watches from before is told that history is compacted. `add` puts into the directory what
-/// belongs there besides; until it is done, no node starts on it.
+/// With `bump`, the mesh starts that many revisions after the archive's, with its history
+/// compacted. A client that saw later writes then never sees a known revision with different
+/// contents, and older watches get a compaction error. `add` writes any other files; no node can
+/// start on the directory until it returns.
 ///
 /// # Errors
 /// [`RestoreError`].
@@ -70,7 +70,7 @@ pub fn restore(
     restore_with(archive, data_dir, bump, |image| image, add)
 }
 
-/// As [`restore`], with the archive's state changed by `edit` first.
+/// Like [`restore`], but passes the archive's state through `edit` first.
 ///
 /// # Errors
 /// [`RestoreError`].
@@ -93,8 +93,8 @@ pub fn restore_with(
     Ok((created, info, image))
 }
 
-/// The current rows alone, at a later revision. That one must have written something: it is the key
-/// that tells of the restoring.
+/// The live keys at a later revision, without history. Every revision needs a write, so this one
+/// writes [`RESTORED_KEY`].
 fn bumped(image: &Image, bump: NonZeroU32) -> Result<Image, RestoreError> {
     let before = image.meta();
     let revision = before.revision.saturating_add(i64::from(bump.get()));
@@ -118,11 +118,11 @@ fn bumped(image: &Image, bump: NonZeroU32) -> Result<Image, RestoreError> {
     let leases = image.leases().copied();
     let bumped = Image::from_key_values(meta, kvs, leases);
     let bumped = bumped.map_err(|error| RestoreError::from(io::Error::other(error)))?;
-    // Who was asked before is asked in the new mesh, too.
+    // Authentication stays in effect in the new mesh.
     Ok(bumped.with_auth(image.auth().clone()))
 }
 
-/// Makes `data_dir` that of the only node of a new mesh, whose state is `image`, of log entry
+/// Creates `data_dir` for the only member of a new mesh, with `image` as the state at log index
 /// `index`. Blocks.
 pub(crate) fn create_cluster(
     image: &Image,
@@ -149,9 +149,9 @@ pub(crate) fn create_cluster(
     Ok(NewCluster { mesh_id, node_id })
 }
 
-/// Where the log of the new mesh begins: after an entry that nobody led, as the first entry of
-/// every mesh, and that made the node its only voter. Its name and addresses are recorded when it
-/// starts, as those of a node that moved.
+/// The start of the new log: an entry without a leader, like the first entry of any cluster, that
+/// makes `node` the only voter. Its name and addresses are recorded when it starts, as for a node
+/// that moved.
 fn first_meta(node: NodeId, mesh_id: MeshId, index: u64) -> SnapshotMeta {
     let leader = LeaderId {
         term: 0,

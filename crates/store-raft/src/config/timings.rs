@@ -1,6 +1,4 @@
-//! How long members wait for each other.
-//!
-//! Owns the defaults, their reasons, and the timeouts that are derived from them. Never reads a clock.
+//! Heartbeat, election and request timeouts, and their defaults.
 
 use std::time::Duration;
 
@@ -10,10 +8,10 @@ const HEARTBEATS_PER_ELECTION_MIN: u32 = 5;
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(50);
 /// Raft's timers count whole milliseconds.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(1);
-/// What a request gets on top of two election timeouts.
+/// The request timeout is two election timeouts plus this.
 const REQUEST_MARGIN: Duration = Duration::from_secs(3);
 
-/// The times of elections and requests.
+/// The store's heartbeat, election and request timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timings {
     /// The interval between a leader's heartbeats. A response may take longer than this.
@@ -91,16 +89,17 @@ impl Timings {
     }
 }
 
-/// Two election timeouts, and no less than by default: quick elections do not make requests quicker.
+/// Two election timeouts, but at least the default: fast elections do not make requests faster.
 fn two_elections(election_timeout: Duration) -> Duration {
     election_timeout.max(Timings::ELECTION_TIMEOUT) * 2
 }
 
 impl Default for Timings {
-    /// 100 ms heartbeats, a 1 s election timeout and 5 s for a request.
+    /// 100 ms heartbeats, a 1 s election timeout and a 5 s request timeout.
     ///
-    /// A leader that vanished with its host is replaced within 2 s; one whose process died, in a
-    /// fraction of that (see `pulse`). Round trips of 350 ms and fsyncs of 400 ms are tolerated.
+    /// A leader whose host vanished is replaced within 2 s, and one whose process died in a
+    /// fraction of that (see `election::failover`). Round trips of 350 ms and fsyncs of 400 ms are
+    /// tolerated.
     fn default() -> Self {
         Self::new(Self::HEARTBEAT_INTERVAL, Self::ELECTION_TIMEOUT).expect("the defaults are valid")
     }

@@ -1,6 +1,4 @@
-//! Callers, changes of users and roles, and these themselves, to and from protobuf.
-//!
-//! Owns the mapping in both directions. Never fills in a change of an unknown kind.
+//! Converts callers, auth changes and the auth state to and from protobuf.
 
 use bytes::Bytes;
 use store_api::authpb;
@@ -80,10 +78,7 @@ pub(super) fn change_from_pb(change: pb::AuthChange) -> Result<AuthOp, ConvertEr
         permission_from_pb(permission.ok_or(ConvertError::Unknown("permission"))?)
     };
     Ok(
-        match change
-            .change
-            .ok_or(ConvertError::Unknown("change of users"))?
-        {
+        match change.change.ok_or(ConvertError::Unknown("auth change"))? {
             Change::Enable(key) => AuthOp::Enable {
                 key: token_key(&key)?,
             },
@@ -113,7 +108,7 @@ pub(super) fn change_from_pb(change: pb::AuthChange) -> Result<AuthOp, ConvertEr
     )
 }
 
-/// A permission as etcd's clients see it.
+/// Encodes a permission for etcd clients.
 pub fn permission_to_pb(permission: &Permission) -> authpb::Permission {
     use authpb::permission::Type;
     let kind = match permission.access {
@@ -139,15 +134,15 @@ pub fn permission_from_pb(permission: authpb::Permission) -> Result<Permission, 
         Ok(Type::Read) => Access::Read,
         Ok(Type::Write) => Access::Write,
         Ok(Type::Readwrite) => Access::ReadWrite,
-        Err(_) => return Err(ConvertError::Unknown("type of permission")),
+        Err(_) => return Err(ConvertError::Unknown("permission type")),
     };
-    // Copies, so that the state does not pin the message that it came in.
+    // Copy, so that the state does not pin the request's buffer.
     let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
     let range = KeyRange::from_etcd(copy(&permission.key), copy(&permission.range_end));
     Ok(Permission { access, range })
 }
 
-/// All users and roles.
+/// Encodes all users and roles.
 pub(crate) fn auth_to_pb(auth: &Auth) -> pb::AuthState {
     let user = |(name, user): (&str, &User)| pb::AuthUser {
         name: name.to_owned(),

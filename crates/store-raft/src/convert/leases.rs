@@ -1,14 +1,13 @@
-//! The commands of leases, and leases themselves, to and from protobuf.
+//! Converts lease commands and leases to and from protobuf.
 //!
-//! Owns the packed form: a keep-alive costs eight bytes of log, and a page of leases has no message
-//! for each.
+//! The encoding is packed: a keep-alive costs eight bytes of log per lease, and a page of leases
+//! uses parallel lists instead of one message per lease.
 
 use store_api::skeinpb as pb;
 use store_mvcc::{GrantOp, KeepAliveOp, Lease, TickOp};
 
 use super::ConvertError;
 
-/// The most leases that are written in one page.
 pub(crate) const LEASES_PER_PAGE: usize = 4_096;
 
 pub(super) fn grant_to_pb(op: GrantOp) -> pb::LeaseGrant {
@@ -59,7 +58,7 @@ pub(super) fn tick_from_pb(request: pb::LeaseTick) -> TickOp {
     }
 }
 
-/// Leases that are there, and ids of those that are no more.
+/// Encodes a page of existing leases and the ids of removed ones.
 pub(crate) fn leases_to_pb(leases: &[Lease], ended: &[i64]) -> pb::LeasePage {
     pb::LeasePage {
         ids: leases.iter().map(|lease| lease.id).collect(),
@@ -69,11 +68,11 @@ pub(crate) fn leases_to_pb(leases: &[Lease], ended: &[i64]) -> pb::LeasePage {
     }
 }
 
-/// The leases of a page that are there.
+/// Decodes the existing leases in a page.
 pub(crate) fn leases_from_pb(page: &pb::LeasePage) -> Result<Vec<Lease>, ConvertError> {
     let count = page.ids.len();
     if (page.ttls.len(), page.expires_at_ms.len()) != (count, count) {
-        return Err(ConvertError::Unknown("part of a lease"));
+        return Err(ConvertError::Unknown("lease field"));
     }
     let parts = page.ids.iter().zip(&page.ttls).zip(&page.expires_at_ms);
     let lease = |((&id, &ttl), &expires_at_ms): ((&i64, &i64), &u64)| Lease {

@@ -1,4 +1,4 @@
-//! Round trips, and refusals of what this version does not know.
+//! Tests of protobuf round trips and of rejecting unknown values.
 
 use prost::Message;
 use store_mvcc::{
@@ -95,7 +95,7 @@ fn every_change_of_users() -> impl Iterator<Item = AuthOp> {
 }
 
 #[test]
-fn proposals_survive_the_wire() {
+fn proposals_round_trip() {
     let commands = [
         Command::Put(PutOp::new("k", "v")),
         Command::Delete(DeleteOp::new(KeyRange::all())),
@@ -145,8 +145,8 @@ fn proposals_survive_the_wire() {
 }
 
 #[test]
-fn a_command_of_a_newer_version_is_an_error() {
-    // Field 14 does not exist here: it decodes as a proposal without a command.
+fn rejects_a_command_from_a_newer_version() {
+    // Field 14 is unknown, so this decodes as a proposal without a command.
     let newer = pb::Proposal::decode(&b"\x72\x03abc"[..]).unwrap();
     assert_eq!(
         proposal_from_pb(newer),
@@ -178,7 +178,7 @@ fn unknown_kinds_inside_a_transaction_are_errors() {
 }
 
 #[test]
-fn transactions_nest_only_so_deep() {
+fn limits_transaction_depth() {
     let nest = |depth: usize| {
         (1..depth).fold(TxnOp::default(), |inner, _| TxnOp {
             success: vec![Op::Txn(Box::new(inner))],
@@ -194,7 +194,7 @@ fn transactions_nest_only_so_deep() {
 }
 
 #[test]
-fn a_compare_without_a_value_compares_with_nothing() {
+fn a_missing_compare_operand_defaults_to_zero() {
     let compare = etcd::Compare {
         target: 2,
         key: "k".into(),
@@ -239,7 +239,7 @@ fn a_page_of_leases_whose_lists_differ_in_length_is_an_error() {
 }
 
 #[test]
-fn users_and_roles_survive_a_round_trip_and_damage_shows() {
+fn auth_state_round_trips_and_rejects_a_bad_key() {
     let permission = |key: &'static str, access| Permission {
         access,
         range: KeyRange::prefix(key),

@@ -1,8 +1,9 @@
-//! A log whose end is known.
+//! Pins the digests that a fixed log produces.
 //!
-//! Members of two builds apply the same entries: where one of them decides otherwise, they part ways and take each
-//! other for damaged. So whoever finds another digest here ties his change to the version that the mesh agreed on. (If
-//! it is the form of digests that changed, the new ones are written here beside the new `FORM`.)
+//! Members with different builds apply the same entries. If one build behaves differently, the
+//! states diverge and the corruption check fails. A change that alters these digests must therefore
+//! be gated on the cluster version. If only the digest format changed, record the new digests here
+//! along with the new `FORMAT`.
 
 use model::{CONFIG_PREFIX, ConfigRevision, Version};
 use store_mvcc::{
@@ -15,10 +16,10 @@ use super::digest::Digest;
 use crate::state_machine::State;
 
 #[test]
-fn a_log_comes_to_the_same_end_in_every_build() {
+fn a_fixed_log_produces_the_same_state_in_every_build() {
     let mut machine = Machine::new();
     let phases = [leases, transactions, compares, config, permissions, history];
-    // One for each, so that the first one that differs tells where to look.
+    // One digest per phase, so that the first mismatch shows where to look.
     let digests = phases.map(|phase| {
         phase(&mut machine);
         let state = State {
@@ -40,7 +41,7 @@ fn a_log_comes_to_the_same_end_in_every_build() {
     );
 }
 
-/// Applies what is done, or refused.
+/// Applies a proposal, and checks whether it succeeds.
 fn apply(machine: &mut Machine, succeeds: bool, proposal: Proposal) {
     let result = machine.apply(&proposal).result;
     assert_eq!(
@@ -90,7 +91,7 @@ fn tick(machine: &mut Machine, advance_ms: u64) {
     accepted(machine, Command::Tick(tick));
 }
 
-/// How far the clock moves, and how many leases and keys end at once.
+/// How far the clock advances, and how many leases and keys expire in one tick.
 fn leases(machine: &mut Machine) {
     tick(machine, 5_000);
     for (lease, keys) in [(1, 0..9_999), (2, 9_999..10_000), (3, 10_000..10_001)] {
@@ -112,7 +113,7 @@ fn leases(machine: &mut Machine) {
     rejected(machine, Command::Revoke { lease: 2_000 });
 }
 
-/// Which of them write a key twice, and what the others leave.
+/// Which transactions are rejected for duplicate keys, and what the others write.
 fn transactions(machine: &mut Machine) {
     let put = |key: &'static str| Op::Put(put(key));
     let delete = |key, end| Op::Delete(delete(key, end));
@@ -143,7 +144,7 @@ fn transactions(machine: &mut Machine) {
     rejected(machine, Command::Put(PutOp { key, ..kept }));
 }
 
-/// Which branch each compare takes, of a key that is there, one that is not, and two.
+/// Which branch each compare selects, for an existing key, a missing key and a range.
 fn compares(machine: &mut Machine) {
     let written = machine.image().get(b"c").unwrap().mod_revision;
     let targets = [
@@ -181,7 +182,7 @@ fn compares(machine: &mut Machine) {
     }
 }
 
-/// What is refused without the right guard, and the versions that the mesh goes through.
+/// The config guard, and cluster version changes.
 fn config(machine: &mut Machine) {
     let config = || Command::Put(put(format!("{CONFIG_PREFIX}clusters/a")));
     rejected(machine, config());
@@ -205,7 +206,7 @@ fn config(machine: &mut Machine) {
     }
 }
 
-/// Who may write what.
+/// Permission checks.
 fn permissions(machine: &mut Machine) {
     let hash = || PasswordHash("hash".to_owned());
     let add = |name: &str| AuthOp::AddUser {
@@ -266,7 +267,7 @@ fn permissions(machine: &mut Machine) {
     accepted(machine, Command::Auth(AuthOp::Disable));
 }
 
-/// What compaction leaves.
+/// Compaction.
 fn history(machine: &mut Machine) {
     let newest = |machine: &Machine| machine.image().revision();
     for _ in 0..200 {

@@ -1,10 +1,12 @@
-//! What a state comes to in a few bytes, to compare members by.
+//! Digests of the applied state, which the corruption check compares.
 //!
-//! Owns the form of the digest, and the pace at which it is made: the state is an image, so nothing
-//! waits for it, and most of a core is left to others. It covers all that a snapshot has: keys with
-//! their history, leases, users, counters, members, the place in the log. What an image keeps beside
-//! that only to find things faster shows once it has led to a wrong row. Counted sizes are left out:
-//! they depend on the build, and members of two builds must not take each other for damaged.
+//! A digest covers everything in a snapshot: keys with their history, leases, users, counters,
+//! membership and the log position. Derived indexes are not covered, so corruption in one is
+//! detected once it has produced a wrong key-value. Memory accounting is excluded, because it
+//! depends on the build, and members with different builds must agree.
+//!
+//! A digest is computed from an image, so it blocks nothing, and it is throttled to a fraction of a
+//! core.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -20,18 +22,18 @@ use tokio::sync::watch;
 use crate::state_machine::State;
 use crate::{snapshot, wire};
 
-/// How the digest is made. A new number whenever equal states come to other digests.
+/// The digest format. Increment it whenever the same state would produce a different digest.
 const FORMAT: u32 = 1;
 
-/// After so many bytes the walk over a state rests,
+/// The computation pauses after this many bytes.
 const STRIDE_BYTES: usize = 2 << 20;
-/// for so many times as long as they took: a fifth of a core.
+/// Each pause is this multiple of the time just spent, which limits it to a fifth of a core.
 const PAUSE_FACTOR: u32 = 4;
 
-/// Digests that are kept for those who ask.
+/// How many recent digests are kept for the leader to request.
 const RETAINED: usize = 4;
 
-/// The digest of a state as of one entry.
+/// The digest of the state at one log index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Digest {
     pub(crate) index: u64,
@@ -47,7 +49,8 @@ impl fmt::Display for Digest {
 }
 
 impl Digest {
-    /// Walks over `state`. `rest` is called now and then, and may give up. Blocks.
+    /// Computes the digest of `state`. `pause` is called periodically, and can abort with an error.
+    /// Blocks.
     pub(crate) fn of(state: &State, pause: impl FnMut() -> io::Result<()>) -> io::Result<Self> {
         let mut sum = DigestWriter {
             crc: Hasher::new(),
@@ -65,7 +68,7 @@ impl Digest {
         })
     }
 
-    /// Whether digests of this form can be compared here.
+    /// Whether this build can compare digests of this format.
     pub(crate) fn has_known_format(&self) -> bool {
         self.format == FORMAT
     }
@@ -74,7 +77,7 @@ impl Digest {
 struct DigestWriter<F> {
     crc: Hasher,
     length: u64,
-    /// Bytes since the last rest.
+    /// Bytes since the last pause.
     stride: usize,
     pause: F,
 }
@@ -96,11 +99,11 @@ impl<F: FnMut() -> io::Result<()>> Write for DigestWriter<F> {
     }
 }
 
-/// The newest digests of this member. Clones share them.
+/// A cloneable handle to this member's most recent digests.
 #[derive(Clone)]
 pub(crate) struct Digests {
-    /// Each with the count of installed states that it was made at: one that is of a state that was
-    /// replaced meanwhile says nothing.
+    /// Each with the [`State::generation`] that it was computed in. Digests of a replaced state are
+    /// ignored.
     recent: Arc<watch::Sender<VecDeque<(u64, Digest)>>>,
     states: watch::Receiver<State>,
 }
@@ -116,7 +119,7 @@ impl Digests {
         self.states.borrow().clone()
     }
 
-    /// The digest as of entry `index`, if this member has it.
+    /// The digest at log index `index`, if this member has it.
     pub(crate) fn at(&self, index: u64) -> Option<Digest> {
         let now = self.states.borrow().generation;
         let kept = self.recent.borrow();
@@ -125,8 +128,8 @@ impl Digests {
         found.map(|(_, digest)| *digest)
     }
 
-    /// The same, once there is one. `None`: there will be none, for a snapshot or another member's state took
-    /// this one beyond that entry.
+    /// Waits for the digest at `index`. Returns `None` if a snapshot or a repair moved this member
+    /// past that index.
     pub(crate) async fn wait_for(&self, index: u64) -> Option<Digest> {
         let (mut recent, mut states) = (self.recent.subscribe(), self.states.clone());
         loop {
@@ -156,13 +159,13 @@ impl Digests {
     }
 }
 
-/// Makes a digest at each checkpoint; runs until the store is gone.
+/// Computes a digest at each checkpoint. Runs until the store is dropped.
 pub(crate) async fn run(checkpoints: watch::Sender<Option<State>>, digests: Digests) {
     let mut receiver = checkpoints.subscribe();
-    // A walk ends with this task.
+    // Aborts a running computation when this task ends.
     let alive = Arc::new(());
     while receiver.changed().await.is_ok() {
-        // Taken out: a state that lies here keeps old rows in memory.
+        // Take the state out of the channel, where it would keep old versions in memory.
         let mut taken = None;
         checkpoints.send_if_modified(|newest| {
             taken = newest.take();
@@ -180,7 +183,7 @@ fn compute_paced(state: &State, alive: &Weak<()>) -> io::Result<Digest> {
     let mut started = Instant::now();
     Digest::of(state, || {
         if alive.strong_count() == 0 {
-            // Anything but an interruption, which a writer's caller tries again.
+            // Any kind but `Interrupted`, which `write_all` retries.
             return Err(io::ErrorKind::BrokenPipe.into());
         }
         thread::sleep(started.elapsed() * PAUSE_FACTOR);
@@ -218,29 +221,30 @@ mod tests {
     }
 
     #[test]
-    fn equal_states_have_equal_digests_however_they_came_about() {
+    fn equal_states_have_equal_digests() {
         let image = machine("v").image();
         let rebuilt =
             Image::from_key_values(image.meta(), image.key_values().cloned(), []).unwrap();
         assert_eq!(digest(image), digest(rebuilt));
     }
 
-    /// Another text here takes a new `FORM`: else members of two builds take each other for damaged.
+    /// If this digest changes, increment `FORMAT`, or members with different builds will report
+    /// each other as corrupt.
     #[test]
-    fn a_form_says_the_same_of_a_state_in_every_build() {
+    fn the_digest_is_stable_across_builds() {
         let text = digest(machine("v").image()).to_string();
         assert_eq!((FORMAT, text.as_str()), (1, "e5883250 of 57 bytes"));
     }
 
     #[test]
-    fn every_part_of_a_state_counts() {
+    fn the_digest_covers_every_part_of_the_state() {
         let mut seen = vec![digest(Image::default()), digest(machine("v").image())];
         let mut note = |machine: &Machine| {
             let digest = digest(machine.image());
             assert!(!seen.contains(&digest), "after {} others", seen.len());
             seen.push(digest);
         };
-        // Only the past differs.
+        // Only the history differs.
         note(&machine("w"));
         let mut machine = machine("v");
         let (id, ttl, age_ms) = (7, 60, 0);
@@ -261,20 +265,20 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_that_will_never_be_is_not_waited_for() {
+    fn does_not_wait_for_a_skipped_checkpoint() {
         let states = watch::Sender::new(State::empty());
         let digests = Digests::new(states.subscribe());
         let mut waits = pin!(digests.wait_for(7));
-        assert_eq!(waits.as_mut().now_or_never(), None, "it may come");
-        // As of an entry before, so it is made again on the way there.
+        assert_eq!(waits.as_mut().now_or_never(), None, "still pending");
+        // The state was replaced at an earlier index, so the checkpoint will still be applied.
         states.send_modify(|state| state.base_index = 6);
-        assert_eq!(waits.as_mut().now_or_never(), None, "it may come");
+        assert_eq!(waits.as_mut().now_or_never(), None, "still pending");
         states.send_modify(|state| state.base_index = 7);
         assert_eq!(waits.now_or_never(), Some(None));
     }
 
     #[test]
-    fn a_walk_whose_store_is_gone_ends() {
+    fn the_computation_aborts_when_the_store_is_dropped() {
         let mut machine = Machine::new();
         let value = vec![b'x'; STRIDE_BYTES];
         let put = PutOp {

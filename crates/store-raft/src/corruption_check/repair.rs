@@ -1,9 +1,9 @@
-//! How a damaged member gets a sound state.
+//! Repairs a member whose state is corrupt.
 //!
-//! Owns the order: it stands for nothing any more, gives leadership away, takes the leader's newest
-//! state as a snapshot, applies to it what its own log has beyond, and only then answers again. Log,
-//! vote and the process go on meanwhile. It does not try its own snapshot first: that may have been
-//! written from the same damage.
+//! The member stops campaigning, transfers leadership, fetches the leader's latest state as a
+//! snapshot, replays its own log on top, and only then serves requests again. The log, the vote and
+//! the process keep running. Its own snapshots are not used, because they may contain the same
+//! corruption.
 
 use std::future::ready;
 use std::io::{self, Write};
@@ -30,18 +30,17 @@ use crate::transport::PeerClients;
 use crate::types::{LogId, VoteId};
 use crate::wire;
 
-/// The pause after an attempt that failed; it doubles,
+/// The delay after a failed attempt. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// up to this.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// How long leadership may take to move, and entries to arrive.
+/// How long to wait for leadership to move, or for entries to arrive.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes of one piece of a state.
+/// The size of each chunk of a streamed state.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// Pieces that wait for the network.
+/// How many chunks are buffered for the network.
 const CHUNKS_BUFFERED: usize = 4;
 
-/// Heals this member whenever it is damaged.
+/// The task that repairs this member whenever it is marked corrupt.
 pub(crate) struct Repair {
     pub(crate) raft: Raft,
     pub(crate) clients: PeerClients,
@@ -62,27 +61,30 @@ impl Repair {
             self.allow_campaigning(false);
             let mut backoff = BACKOFF_MIN;
             while let Err(reason) = self.attempt().await {
-                tracing::warn!(reason, "this damaged member is not healed yet");
+                tracing::warn!(reason, "failed to repair this member's state; retrying");
                 self.back_off(backoff).await;
                 backoff = (backoff * 2).min(BACKOFF_MAX);
             }
             self.allow_campaigning(true);
-            tracing::warn!("this member is healed: it has the leader's state, and answers again");
+            tracing::warn!(
+                "this member was repaired with the leader's state and is serving requests again"
+            );
         }
     }
 
-    /// Whether this member may lead.
+    /// Allows or prevents campaigning.
     fn allow_campaigning(&self, may_lead: bool) {
         let metrics = self.raft.metrics();
         let members = metrics.borrow_watched().membership_config.clone();
-        // Who votes alone has nobody to give way to; it leads, and answers nothing.
+        // A sole voter has no successor, so it stays leader, but serves no requests.
         let may_lead =
             (may_lead || members.voter_ids().count() <= 1) && !self.liveness.is_retired();
         self.liveness.set_suspended(!may_lead);
         self.raft.runtime_config().elect(may_lead);
     }
 
-    /// Waits before the next attempt, but not when this member has just come to lead: others wait then.
+    /// Waits before the next attempt, but stops early if this member becomes leader, because
+    /// requests stall until it steps down.
     async fn back_off(&self, pause: Duration) {
         let mut status = self.status.clone();
         if status.borrow().role == Role::Leader {
@@ -107,7 +109,7 @@ impl Repair {
         });
         replaced.await.map_err(|fatal| fatal.to_string())??;
         self.ensure_good_snapshot(index).await?;
-        // From now on the log must reach the snapshots.
+        // From now on, recovery requires the log to extend to the snapshots.
         let synced = self.log.barrier().await;
         synced.map_err(|error| error.to_string())?;
         self.monitor
@@ -116,7 +118,8 @@ impl Repair {
             .map_err(|error| error.to_string())
     }
 
-    /// Sees to it that the newest snapshot here is a sound one. That of entry `index` is.
+    /// Ensures that the newest local snapshot is not corrupt. The one at `index` is known to be
+    /// good.
     async fn ensure_good_snapshot(&self, index: u64) -> Result<(), String> {
         if self
             .snapshots
@@ -134,7 +137,7 @@ impl Repair {
         written.map_err(|error| error.to_string())
     }
 
-    /// The leader, once it is not this member.
+    /// Returns the leader, after transferring leadership if this member has it.
     async fn wait_for_other_leader(&self) -> Result<Member, String> {
         let mut status = self.status.clone();
         let leads = |status: &RaftStatus| status.role == Role::Leader;
@@ -148,8 +151,8 @@ impl Repair {
             Ok(Err(closed)) => return Err(closed.to_string()),
             Err(_) => None,
         };
-        // Perhaps nobody else has all entries that a leader needs. This one leads then for as long as it
-        // takes to hand them over, and answers nothing meanwhile.
+        // If there is no leader, this may be the only member with a complete log. Let it win the
+        // election and replicate its entries. It serves no requests in the meantime.
         self.allow_campaigning(is_leader.is_none());
         if is_leader == Some(true) {
             self.step_down().await?;
@@ -160,7 +163,7 @@ impl Repair {
             Duration::ZERO
         };
         let found = timeout(wait, status.wait_for(other)).await;
-        let found = found.map_err(|_| "no other member leads".to_owned())?;
+        let found = found.map_err(|_| "no other member is the leader".to_owned())?;
         let status = found.map_err(|closed| closed.to_string())?;
         let leader = status
             .leader
@@ -168,7 +171,7 @@ impl Repair {
             .and_then(|leader| status.member(leader.id));
         leader
             .cloned()
-            .ok_or_else(|| "the leader is no member".to_owned())
+            .ok_or_else(|| "the leader is not a member".to_owned())
     }
 
     async fn step_down(&self) -> Result<(), String> {
@@ -180,12 +183,13 @@ impl Repair {
                 .max_by_key(|(_, matched)| *matched)
                 .map(|(id, _)| *id)
         };
-        let to = to.ok_or_else(|| "nobody else can lead".to_owned())?;
+        let to =
+            to.ok_or_else(|| "there is no other voter to transfer leadership to".to_owned())?;
         let requested = self.raft.trigger().transfer_leader(to).await;
         requested.map_err(|fatal| fatal.to_string())
     }
 
-    /// Takes the leader's state, as a snapshot that this member keeps.
+    /// Fetches the leader's state, and keeps it as a local snapshot.
     async fn fetch(&self, leader: &Member) -> Result<State, String> {
         let message = |status: tonic::Status| status.message().to_owned();
         let (mut client, address) = self.clients.connect(leader)?;
@@ -194,7 +198,8 @@ impl Repair {
         let received = snapshot::receive(chunks, &self.snapshots, |_: &VoteId| {}).await;
         let (_, received) = received.map_err(message)?;
         self.wait_applied(received.meta.last_log_id).await?;
-        // What this log will never hold must not be found beside it after a crash.
+        // Make truncations durable, so that conflicting entries cannot reappear next to the
+        // snapshot after a crash.
         self.log
             .barrier()
             .await
@@ -207,18 +212,18 @@ impl Repair {
         read.map_err(|error: io::Error| error.to_string())
     }
 
-    /// Waits until this member has applied that entry, too. Beside a log that still has another one there, a
-    /// snapshot of it would keep the store from opening after a crash.
+    /// Waits until this member has applied `last` too. If the log still had a conflicting entry at
+    /// that index, the snapshot would prevent the store from opening after a crash.
     async fn wait_applied(&self, last: Option<LogId>) -> Result<(), String> {
         let index = last.map_or(0, |id| id.index);
         let mut applied = self.published.applied.subscribe();
         let reached = timeout(STEP_TIMEOUT, applied.wait_for(|applied| *applied >= index)).await;
-        let reached = reached.map_err(|_| format!("entry {index} did not arrive"))?;
+        let reached = reached.map_err(|_| format!("timed out waiting for entry {index}"))?;
         reached.map(drop).map_err(|closed| closed.to_string())
     }
 }
 
-/// The messages that carry `state`, as a snapshot's: head, blocks, and an end with their checksum.
+/// Streams `state` in the snapshot transfer format: a head, blocks, and an end with the checksum.
 pub(crate) fn chunks(
     vote: &VoteId,
     state: State,
@@ -234,13 +239,13 @@ pub(crate) fn chunks(
             chunk: BytesMut::new(),
             checksum: Checksum::default(),
         };
-        // The receiver went away: then nothing is left to do.
+        // Fails only when the receiver is gone, and then there is nothing left to do.
         let _ = out.send(head, &state);
     });
     tokio_stream::wrappers::ReceiverStream::new(receiver).boxed()
 }
 
-/// Hands what is written to the network, piece by piece.
+/// Sends written bytes to the network, in chunks.
 struct ChunkWriter {
     chunks: mpsc::Sender<pb::SnapshotChunk>,
     chunk: BytesMut,

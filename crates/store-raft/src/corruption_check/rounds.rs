@@ -1,9 +1,9 @@
-//! The comparison of the members' states, by whoever leads.
+//! The leader's side of the corruption check.
 //!
-//! Owns the rounds: a checkpoint goes through the log, every member makes its digest at that very
-//! entry, however far behind it is, and the leader asks all of them. Who differs from a majority of
-//! the voters is told so, the leader itself among them. Without a majority nobody is judged. A member
-//! that does not answer in time is only slow.
+//! In each round, a checkpoint entry goes through the log. Every member computes its digest at
+//! exactly that entry, however far behind it is, and the leader collects them. Each member,
+//! including the leader, is then sent the majority's digest. Without a majority, no member is
+//! marked corrupt, and neither is a member that responds late.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,26 +26,26 @@ use crate::transport::PeerClients;
 use crate::types::{EncodedBatch, Reply};
 use crate::wire;
 
-/// How long a round waits for digests. A large state takes its time, and so does one who lags.
+/// How long a round waits for digests. A large state or a lagging member takes time.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a member may take to hear what came out.
+/// The timeout for sending the result to a member.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// After a round that found something the next one follows so soon: to see that all is well again.
-/// It takes twice as long each time, up to the usual time.
+/// After a mismatch, the next round follows this soon to verify the repair. The delay doubles each
+/// time, up to the normal interval.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Why a member has no digest.
-pub(crate) const PAST_CHECKPOINT: &str = "a snapshot took this member beyond that entry";
+/// The error for a member that skipped the checkpoint.
+pub(crate) const PAST_CHECKPOINT: &str = "a snapshot moved this member past that entry";
 
 /// Longer than any process runs.
 const NEVER: Duration = Duration::from_secs(1 << 32);
 
-/// What digests amount to.
+/// The result of comparing digests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
-    /// Nothing contradicts, and too few have answered to say more.
+    /// No digests differ, but too few members have responded.
     Inconclusive,
-    /// A majority of the voters has this one.
+    /// A majority of the voters has this digest.
     Majority(Digest),
     /// Members differ, and no majority agrees.
     NoMajority,
@@ -64,19 +64,19 @@ fn tally(voters: &BTreeSet<NodeId>, digests: &BTreeMap<NodeId, Digest>) -> Verdi
     }
 }
 
-/// The rounds.
+/// The task that runs corruption check rounds.
 pub(crate) struct CheckRounds {
     pub(crate) raft: Raft,
     pub(crate) clients: PeerClients,
     pub(crate) status: watch::Receiver<RaftStatus>,
     pub(crate) monitor: Arc<IntegrityMonitor>,
-    /// `None`: only when asked.
+    /// `None` runs a round only when triggered.
     pub(crate) interval: Option<Duration>,
     pub(crate) trigger: Arc<Notify>,
 }
 
 impl CheckRounds {
-    /// Runs until its task is aborted; acts only while this node leads.
+    /// Runs until its task is aborted. Only acts while this node is the leader.
     pub(crate) async fn run(self) {
         let interval = self.interval.unwrap_or(NEVER);
         let first_recheck = RECHECK_INTERVAL.min(interval);
@@ -92,7 +92,7 @@ impl CheckRounds {
                 None => Ok(false),
             };
             let found = found.unwrap_or_else(|reason| {
-                tracing::debug!(reason, "the members' states were not compared");
+                tracing::debug!(reason, "skipped the corruption check");
                 false
             });
             wait = if found { recheck } else { interval };
@@ -104,7 +104,7 @@ impl CheckRounds {
         }
     }
 
-    /// Whom to compare, if it is for this node to do.
+    /// The current status, if this node should run a round now.
     fn status_if_due(&self) -> Option<RaftStatus> {
         let status = self.status.borrow().clone();
         let leads = status.role == Role::Leader && status.quorum;
@@ -112,7 +112,7 @@ impl CheckRounds {
         (compares && !self.monitor.is_corrupt()).then_some(status)
     }
 
-    /// One comparison. Says whether any two members differed.
+    /// Runs one round. Returns whether any two members differed.
     async fn round(&self, status: &RaftStatus) -> Result<bool, String> {
         let index = self.checkpoint().await?;
         let deadline = Instant::now() + ROUND_TIMEOUT;
@@ -128,7 +128,11 @@ impl CheckRounds {
             match response {
                 Ok(digest) => digests.insert(member.id, digest),
                 Err(reason) => {
-                    tracing::debug!(member = member.name, reason, "a member told no digest");
+                    tracing::debug!(
+                        member = member.name,
+                        reason,
+                        "failed to get a member's digest"
+                    );
                     continue;
                 }
             };
@@ -139,7 +143,7 @@ impl CheckRounds {
                 for member in due {
                     if digests[&member.id] != digest {
                         let name = &member.name;
-                        tracing::error!(name, index, "a member's state is damaged: it is told so");
+                        tracing::error!(name, index, "a member's state is corrupt; notifying it");
                     }
                     self.report_majority(member, digest).await;
                 }
@@ -156,12 +160,12 @@ impl CheckRounds {
             index,
             members = digests.len(),
             ?verdict,
-            "compared the states"
+            "completed the corruption check"
         );
         Ok(different.len() > 1)
     }
 
-    /// Puts a checkpoint into the log; its entry is applied here when this returns.
+    /// Appends a checkpoint entry, and returns its index once it is applied here.
     async fn checkpoint(&self) -> Result<u64, String> {
         let batch = pb::Batch {
             checkpoint: true,
@@ -172,9 +176,9 @@ impl CheckRounds {
         let reply = Reply::new(move |result| drop(sender.send(result)));
         let proposed = self.raft.client_write_ff(batch, Some(reply)).await;
         proposed.map_err(|fatal| fatal.to_string())?;
-        let timed_out = |_| "no quorum answered".to_owned();
+        let timed_out = |_| "no quorum responded".to_owned();
         let response = timeout(ROUND_TIMEOUT, response).await.map_err(timed_out)?;
-        let written = response.map_err(|_| "raft stopped".to_owned())?;
+        let written = response.map_err(|_| "raft has stopped".to_owned())?;
         Ok(written.map_err(|error| error.to_string())?.log_id.index)
     }
 
@@ -189,7 +193,7 @@ impl CheckRounds {
         let reply = reply.map_err(|status| status.message().to_owned())?;
         let digest = wire::digest_from_pb(reply.into_inner().digest);
         let usable = digest.filter(|digest| digest.index == index && digest.has_known_format());
-        usable.ok_or_else(|| "its digest is of another form".to_owned())
+        usable.ok_or_else(|| "the digest has an unknown format".to_owned())
     }
 
     fn raft_id(&self) -> NodeId {
@@ -218,20 +222,20 @@ impl CheckRounds {
             let verdict = Some(verdict);
             let request = address.request(pb::JudgeStateRequest { verdict });
             let sent = timeout(REPORT_TIMEOUT, client.judge_state(request)).await;
-            let sent = sent.map_err(|_| "no answer".to_owned())?;
+            let sent = sent.map_err(|_| "timed out".to_owned())?;
             sent.map_err(|status| status.message().to_owned())
         };
         if let Err(reason) = send.await {
             tracing::warn!(
                 member = member.name,
                 reason,
-                "not told how the states compare"
+                "failed to send the corruption check result to a member"
             );
         }
     }
 }
 
-/// What differs, in words.
+/// The message that lists each member's digest when there is no majority.
 fn no_majority_message(
     status: &RaftStatus,
     digests: &BTreeMap<NodeId, Digest>,
@@ -243,9 +247,9 @@ fn no_majority_message(
     });
     let named: Vec<String> = named.collect();
     format!(
-        "the members' applied states differ as of log entry {index} ({}) and no majority of the \
-         voters agrees, so none is healed: bring back members that are down, or find out which one \
-         is right (operations.md, \"Members whose states differ\")",
+        "the members' applied states differ at log entry {index} ({}) and no majority of the \
+         voters agrees, so no member is repaired: bring back members that are down, or find out \
+         which state is correct (operations.md, \"Members whose states differ\")",
         named.join(", ")
     )
 }
@@ -271,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_of_the_voters_is_right() {
+    fn a_majority_of_the_voters_decides() {
         assert_eq!(verdict(3, &[(1, 5), (2, 5), (3, 5)]), Some(Ok(5)));
         assert_eq!(verdict(3, &[(1, 5), (2, 6), (3, 6)]), Some(Ok(6)));
         assert_eq!(verdict(3, &[(2, 6), (3, 6)]), Some(Ok(6)), "one is down");
@@ -279,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn without_one_nobody_is() {
+    fn differing_digests_without_a_majority_decide_nothing() {
         assert_eq!(verdict(3, &[(1, 5), (2, 6)]), Some(Err(())));
         assert_eq!(verdict(3, &[(1, 5), (2, 6), (3, 7)]), Some(Err(())));
         assert_eq!(verdict(2, &[(1, 5), (2, 6)]), Some(Err(())));
@@ -287,14 +291,14 @@ mod tests {
     }
 
     #[test]
-    fn too_few_answers_say_nothing() {
+    fn too_few_digests_are_inconclusive() {
         assert_eq!(verdict(3, &[]), None);
         assert_eq!(verdict(3, &[(1, 5)]), None);
         assert_eq!(verdict(5, &[(1, 5), (2, 5)]), None);
     }
 
     #[test]
-    fn learners_are_judged_and_judge_nobody() {
+    fn learners_are_checked_but_do_not_count_toward_a_majority() {
         assert_eq!(verdict(1, &[(1, 5), (8, 6), (9, 6)]), Some(Ok(5)));
         assert_eq!(verdict(3, &[(1, 5), (8, 5), (9, 5)]), None);
         assert_eq!(verdict(3, &[(1, 5), (8, 6)]), Some(Err(())));

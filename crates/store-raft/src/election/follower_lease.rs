@@ -1,9 +1,9 @@
-//! How long a follower stays loyal to its leader.
+//! The follower's lease: after hearing from its leader, it rejects candidates for one election
+//! timeout (Raft dissertation, 4.2.3).
 //!
-//! Owns that rule in openraft's place. openraft waits for its lease and then for an election timeout, and the
-//! lease cannot be shorter than the timeout: a vanished leader would be replaced after more than twice the
-//! configured time. So its lease is switched off on followers, and candidates are refused here instead, for one
-//! election timeout after the leader's last call (Raft dissertation, 4.2.3). Never grants a vote.
+//! This replaces openraft's lease. openraft waits for its lease and then for an election timeout,
+//! and the lease cannot be shorter than the timeout, so replacing a vanished leader would take more
+//! than twice the configured time.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use crate::Raft;
 use crate::election::leader_liveness::LeaderLiveness;
 use crate::types::Types;
 
-/// Switches openraft's lease off for each leader that node `me` follows. Runs until its task is aborted.
+/// Disables openraft's lease for each leader that `me` follows. Runs until its task is aborted.
 pub(crate) async fn disable_builtin(raft: Raft, me: NodeId) {
     let mut server = raft.server_metrics();
     loop {
         let vote = server.borrow_and_update().vote;
         let leader = vote.leader_id.node_id;
         if vote.committed && leader != me {
-            // On a node that is not its target, a transfer does nothing but end the lease for this vote.
+            // On a node other than its target, a transfer only ends the lease for this vote.
             let request = TransferLeaderRequest::new(vote, leader, None);
             if raft.handle_transfer_leader(request).await.is_err() {
                 break;
@@ -36,7 +36,7 @@ pub(crate) async fn disable_builtin(raft: Raft, me: NodeId) {
     std::future::pending::<()>().await;
 }
 
-/// The refusal of a vote or pre-vote request, if this node's leader has called within `lease`.
+/// Returns a rejection of the vote or pre-vote request if the leader was heard from within `lease`.
 pub(crate) fn reject_vote(
     raft: &Raft,
     liveness: &LeaderLiveness,

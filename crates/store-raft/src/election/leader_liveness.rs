@@ -1,9 +1,4 @@
-//! Whether the leader still lives, as far as this node can tell.
-//!
-//! Owns the time of the leader's last call and the watch for its sudden death. A killed process is
-//! seen at once: its connections are reset and its port refuses new ones. openraft alone would wait
-//! for an election timeout. Never acts on silence alone: a host that vanished answers nothing, and
-//! the election timeout decides.
+//! Tracks when this node last heard from its leader, and whether it may campaign.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -24,20 +19,22 @@ use crate::log::LogStore;
 use crate::transport::Links;
 use crate::types::{LeaderId, VoteId};
 
-/// For so long heirs of a dead leader stand again; openraft's own elections come before.
+/// For how many heartbeat intervals after a leader's death the election is retried here. openraft's
+/// own election timeout applies after that.
 const HEARTBEATS_CONTESTED: u32 = 30;
 
-/// When which leader was last heard of, by this process: what a disk tells of a leader is old.
+/// What this process has heard from leaders. The leader recorded on disk does not count, as it may
+/// be stale.
 pub(crate) struct LeaderLiveness {
     last_contact: Mutex<Option<(LeaderId, Instant)>>,
     /// The leader whose last heartbeat reported that it has lost its quorum.
     without_quorum: Mutex<Option<LeaderId>>,
     disconnected: Notify,
-    /// This node is no member any more: it stands for nothing.
+    /// This node was removed from the store cluster, and never campaigns again.
     retired: AtomicBool,
-    /// It is a member that must not lead now.
+    /// This node is a member, but must not become leader for now.
     suspended: AtomicBool,
-    /// Up to which entry the first leader that called had committed by then.
+    /// The commit index reported by the first leader that made contact.
     first_commit: watch::Sender<Option<u64>>,
 }
 
@@ -53,19 +50,19 @@ impl LeaderLiveness {
         }
     }
 
-    /// A leader told up to which entry it has committed. Only the first one's word is kept.
+    /// Records a leader's commit index. Only the first is kept.
     pub(crate) fn record_commit(&self, index: u64) {
         if self.first_commit.borrow().is_none() {
             self.first_commit.send_replace(Some(index));
         }
     }
 
-    /// Up to which entry the first leader that this process heard had committed by then.
+    /// The commit index reported by the first leader that this process heard from.
     pub(crate) fn first_commit(&self) -> watch::Receiver<Option<u64>> {
         self.first_commit.subscribe()
     }
 
-    /// A leader called. The call of one that was succeeded meanwhile is no sign of life.
+    /// Records contact from a leader, unless it has already been superseded.
     pub(crate) fn record_contact(&self, leader: LeaderId) {
         let mut last_contact = self
             .last_contact
@@ -96,22 +93,21 @@ impl LeaderLiveness {
             == Some(leader)
     }
 
-    /// A connection from the leader broke.
+    /// Signals that a connection from the leader was lost.
     pub(crate) fn connection_broke(&self) {
         self.disconnected.notify_one();
     }
 
-    /// From now on this node takes over from nobody.
+    /// Permanently stops this node from taking over leadership.
     pub(crate) fn retire(&self) {
         self.retired.store(true, Ordering::Relaxed);
     }
 
-    /// Whether this node is to take over from nobody, ever again.
     pub(crate) fn is_retired(&self) -> bool {
         self.retired.load(Ordering::Relaxed)
     }
 
-    /// Whether this node is to take over from nobody for now.
+    /// Temporarily stops this node from taking over leadership, or allows it again.
     pub(crate) fn set_suspended(&self, suspended: bool) {
         self.suspended.store(suspended, Ordering::Relaxed);
     }
@@ -120,7 +116,7 @@ impl LeaderLiveness {
         !self.is_retired() && !self.suspended.load(Ordering::Relaxed)
     }
 
-    /// How long ago this leader called. `None` if it never did, or if another one did since.
+    /// The time since `leader` made contact, or `None` if it never did or a newer leader has since.
     pub(crate) fn silence(&self, leader: LeaderId) -> Option<Duration> {
         let last_contact = *self
             .last_contact
@@ -132,17 +128,17 @@ impl LeaderLiveness {
     }
 }
 
-/// A leader that this node follows.
+/// The leader that this node follows.
 struct FollowedLeader {
     vote: VoteId,
     peer_addr: String,
-    /// How long ago it called.
+    /// The time since it last made contact.
     silence: Duration,
-    /// Places in the line of those who may succeed: 0 goes first.
+    /// This node's position among the possible successors. Rank 0 campaigns first.
     rank: u32,
 }
 
-/// Takes over from a leader whose process died.
+/// The task that takes over from a leader whose process has died.
 pub(crate) struct Failover {
     pub(crate) me: NodeId,
     pub(crate) raft: Raft,
@@ -155,9 +151,9 @@ pub(crate) struct Failover {
 impl Failover {
     /// Runs until its task is aborted.
     pub(crate) async fn run(self) {
-        // Heartbeats that fail to come are a reason to look, three of them.
+        // Probe the leader after three missed heartbeats.
         let suspect_after = self.timings.heartbeat * 3;
-        // This node's place in line, and until when to look after a succession.
+        // This node's rank, and until when to retry an unresolved election.
         let (mut rank, mut contested_until) = (0, Instant::now());
         loop {
             let broke = tokio::select! {
@@ -177,8 +173,8 @@ impl Failover {
         }
     }
 
-    /// The leader, if this process heard it and is one of those who could take its place. A node
-    /// that has just started finds an old leader on its disk, and must wait like everybody else.
+    /// The leader, if this process has heard from it and could succeed it. A node that has just
+    /// started only knows a stale leader from its disk, and must wait for the election timeout.
     fn followed(&self) -> Option<FollowedLeader> {
         if !self.liveness.may_lead() {
             return None;
@@ -201,19 +197,20 @@ impl Failover {
         })
     }
 
-    /// Whether nothing listens where the leader did, on a host that answers.
+    /// Whether the leader's host is up but refuses connections to its peer port.
     async fn is_dead(&self, peer_addr: &str) -> bool {
         let connect = TcpStream::connect(peer_addr);
         let connected = tokio::time::timeout(self.timings.election_min / 2, connect).await;
         matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
     }
 
-    /// Stands for election as if the dead leader had handed over: voters then do not wait for its
-    /// lease. That is safe, because only ReadIndex reads rely on leadership, never a lease; and it
-    /// is no worse than any election if the leader should live after all. One heir after the other,
-    /// so that votes do not split.
+    /// Campaigns as if the dead leader had transferred leadership, so that voters do not wait for
+    /// its lease. This is safe because reads use ReadIndex and never a lease, and if the leader is
+    /// alive after all, it is just another election. Successors go in rank order to avoid split
+    /// votes.
     async fn take_over(&self, dead: FollowedLeader) {
-        // More than a heartbeat's silence, too: one whose port only refuses us still leads.
+        // Also require more than one heartbeat interval of silence: a leader that only refuses new
+        // connections is still the leader.
         let delay =
             self.timings.heartbeat * 3 / 2 + self.timings.heartbeat.saturating_mul(dead.rank);
         tokio::time::sleep(delay.saturating_sub(dead.silence)).await;
@@ -222,20 +219,20 @@ impl Failover {
         if made_contact || now.vote != dead.vote || !self.is_dead(&dead.peer_addr).await {
             return;
         }
-        tracing::info!(leader = %dead.vote.leader_id.node_id, "the leader's process is gone: standing for election");
+        tracing::info!(leader = %dead.vote.leader_id.node_id, "the leader's process is gone; starting an election");
         let request = TransferLeaderRequest::new(dead.vote, self.me, None);
         match self.raft.handle_transfer_leader(request).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::debug!(%error, "not standing for election after all"),
-            Err(fatal) => tracing::debug!(%fatal, "not standing for election: raft stopped"),
+            Ok(Err(error)) => tracing::debug!(%error, "cancelled the election"),
+            Err(fatal) => tracing::debug!(%fatal, "cancelled the election: raft has stopped"),
         }
-        // Time for the election before looking again.
+        // Let the election finish before checking again.
         tokio::time::sleep(self.timings.heartbeat).await;
     }
 
-    /// Where heirs stood at once and none has won, stands again. An heir that lacks entries may have
-    /// spoiled the term for the one that has them. This time the others are asked first whether they
-    /// would agree, so whoever cannot win disturbs nobody.
+    /// Campaigns again if successors campaigned at once and none won. One with a shorter log may
+    /// have taken the term from one with a complete log. This attempt uses pre-vote, so a member
+    /// that cannot win disrupts nothing.
     async fn retry_election(&self, rank: u32) {
         let newest = || self.raft.metrics().borrow_watched().vote;
         let split = newest();
@@ -249,7 +246,7 @@ impl Failover {
         if newest() == split && !self.links.awaits_votes() && self.liveness.may_lead() {
             tracing::debug!(
                 term = split.leader_id.term,
-                "no heir has won: asking for votes again"
+                "no successor won the election; campaigning again"
             );
             // Fails only when raft has stopped.
             let _ = self.raft.trigger().elect(true).await;
@@ -262,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_word_on_what_is_committed_stands() {
+    fn keeps_the_first_reported_commit_index() {
         let liveness = LeaderLiveness::new();
         assert_eq!(*liveness.first_commit().borrow(), None);
         liveness.record_commit(7);
@@ -278,16 +275,16 @@ mod tests {
     }
 
     #[test]
-    fn only_the_newest_leader_that_called_is_heard_of() {
+    fn tracks_only_the_newest_leader() {
         let liveness = LeaderLiveness::new();
-        // As after a start, whatever the disk says.
+        // After a start, no leader is known, whatever is on disk.
         assert_eq!(liveness.silence(leader(3, 1)), None);
         liveness.record_contact(leader(3, 1));
         assert!(liveness.silence(leader(3, 1)).is_some());
         assert_eq!(liveness.silence(leader(4, 1)), None, "it never led term 4");
         liveness.record_contact(leader(4, 2));
         assert_eq!(liveness.silence(leader(3, 1)), None);
-        // One that does not know yet goes on calling.
+        // A deposed leader that has not noticed keeps sending.
         liveness.record_contact(leader(3, 1));
         assert_eq!(liveness.silence(leader(3, 1)), None);
         assert!(liveness.silence(leader(4, 2)).is_some());

@@ -1,4 +1,4 @@
-//! openraft's own suite for log and state machine, and what it does not look at.
+//! openraft's storage test suite, and cases that it does not cover.
 
 use model::Version;
 use openraft::StorageError;
@@ -59,7 +59,7 @@ async fn append(log: &mut LogStore, entries: Vec<Entry>) {
 }
 
 #[tokio::test]
-async fn what_follows_the_older_snapshot_is_kept() {
+async fn keeps_the_entries_after_the_older_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open(dir.path()).unwrap();
     let mut log = open(&data);
@@ -75,20 +75,20 @@ async fn what_follows_the_older_snapshot_is_kept() {
         meta.last_log_id = Some(blank(1, index).log_id);
         snapshot::write(&log.snapshots, &meta, &store_mvcc::Image::default()).unwrap();
         if index == 5 {
-            assert_eq!(purged(&mut log, 3).await, None, "there is but one");
+            assert_eq!(purged(&mut log, 3).await, None, "only one snapshot");
         }
     }
     assert_eq!(purged(&mut log, 4).await, Some(4));
     assert_eq!(purged(&mut log, 8).await, Some(5));
     assert_eq!(purged(&mut log, 10).await, Some(5));
     assert_eq!(log.read(6..21, usize::MAX).unwrap().len(), 15);
-    // A snapshot of the leader's, far ahead: the log goes on after it.
+    // A snapshot from the leader that is far ahead: the log continues after it.
     assert_eq!(purged(&mut log, 30).await, Some(30));
     append(&mut log, vec![blank(2, 31)]).await;
 }
 
 #[tokio::test]
-async fn what_is_durable_is_known_and_survives() {
+async fn tracks_the_durable_index_across_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open(dir.path()).unwrap();
     let mut log = open(&data);
@@ -117,7 +117,7 @@ async fn what_is_durable_is_known_and_survives() {
 }
 
 #[test]
-fn an_append_from_before_a_truncation_does_not_count_for_what_follows() {
+fn ignores_an_append_that_completes_after_a_truncation() {
     let durable = DurableIndex::default();
     let before = durable.epoch();
     durable.truncated(3);
@@ -145,7 +145,8 @@ async fn an_entry_of_an_unknown_kind_is_an_error_not_a_gap() {
     assert!(error.to_string().contains("unknown kind"), "{error}");
 }
 
-/// A crash between the two leaves a snapshot ahead of the log, and that is no loss.
+/// A crash between installing the snapshot and purging leaves it ahead of the log. That is not data
+/// loss.
 #[tokio::test]
 async fn a_log_may_end_before_a_snapshot_that_was_announced_in_it() {
     let dir = tempfile::tempdir().unwrap();
@@ -162,7 +163,7 @@ async fn a_log_may_end_before_a_snapshot_that_was_announced_in_it() {
     let mut log = open(&data);
     assert_eq!(truncated_at(&log.wal, 9).unwrap(), None);
     assert_eq!(truncated_at(&log.wal, 10).unwrap(), Some(5));
-    // Should it never have come to count, nothing that is missing is asked for.
+    // If the snapshot was never installed, no missing entries are requested.
     assert_eq!(log.read_committed().await.unwrap(), None);
     log.purge(blank(2, 9).log_id).await.unwrap();
     log.barrier().await.unwrap();

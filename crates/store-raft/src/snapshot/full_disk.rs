@@ -1,8 +1,7 @@
-//! What is done about a full disk.
+//! Retries snapshot writes while the disk is full.
 //!
-//! Owns the patience. A snapshot can wait: the log has room of its own, so the store goes on meanwhile, and
-//! an error would stop it. A log without room for its next file stops the store, which can be
-//! started anew when there is some. Never makes room.
+//! An error would stop the store, but a snapshot can wait: the log's space is preallocated, so the
+//! store keeps running in the meantime.
 
 use std::future::Future;
 use std::io;
@@ -15,15 +14,16 @@ use crate::config::StoreConfig;
 use crate::status::Role;
 use crate::store::Store;
 
-/// Between two attempts to write a snapshot to a full disk.
+/// The interval between attempts to write a snapshot to a full disk.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Between two looks whether there is room for the log.
+/// The interval between checks for free disk space.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The log needs one file at once, and another before long.
+/// The log needs one segment immediately and another soon after.
 const SEGMENTS_NEEDED: u64 = 2;
 
 impl Store {
-    /// Returns when this store has stopped because its log found no room; for ever while it has not.
+    /// Resolves when the store has stopped because the disk is too full for the log, and never
+    /// otherwise.
     pub async fn stopped_by_full_disk(&self) {
         let mut status = self.status_watch();
         let stopped = status.wait_for(|status| status.role == Role::Stopped);
@@ -35,19 +35,19 @@ impl Store {
 }
 
 impl StoreConfig {
-    /// Whether a store that is started so would find room for its log.
+    /// Whether the disk has enough free space for the log of a store with these settings.
     pub async fn has_disk_space(&self) -> bool {
         let (data, bytes) = (self.data.clone(), SEGMENTS_NEEDED * self.wal.segment_bytes);
         let checked = tokio::task::spawn_blocking(move || data.has_space(bytes)).await;
         checked
             .unwrap_or_else(|join_error| Err(io::Error::other(join_error)))
             .unwrap_or_else(|error| {
-                tracing::warn!(%error, "cannot tell whether the disk has room");
+                tracing::warn!(%error, "failed to check for free disk space");
                 false
             })
     }
 
-    /// Waits until it would.
+    /// Waits until [`Self::has_disk_space`] is true.
     pub async fn wait_for_disk_space(&self) {
         while !self.has_disk_space().await {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -55,7 +55,7 @@ impl StoreConfig {
     }
 }
 
-/// Tries until there is room on the disk. Gives up when the store is gone.
+/// Retries `attempt` until the disk has space. Gives up when the store is dropped.
 pub(crate) async fn retry_while_full<T, F: Future<Output = io::Result<T>>>(
     pause: Duration,
     mut store: watch::Receiver<u64>,
@@ -66,7 +66,7 @@ pub(crate) async fn retry_while_full<T, F: Future<Output = io::Result<T>>>(
             Err(error) if is_disk_full(&error) => error,
             result => return result,
         };
-        tracing::error!(%error, "no room for a snapshot, and the log grows until there is: make room");
+        tracing::error!(%error, "not enough disk space for a snapshot; the log keeps growing until space is freed");
         let gone = async { while store.changed().await.is_ok() {} };
         if tokio::time::timeout(pause, gone).await.is_ok() {
             return Err(error);
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_full_disk_is_waited_out_and_other_faults_are_not() {
+    async fn retries_on_a_full_disk_but_not_on_other_errors() {
         let pause = Duration::from_millis(1);
         let running = watch::Sender::new(0);
         let mut attempts = 0;
@@ -98,7 +98,7 @@ mod tests {
         let error = retry_while_full(pause, running.subscribe(), failed).await;
         assert_eq!(error.unwrap_err().kind(), io::ErrorKind::InvalidData);
 
-        // Nobody is left to need it.
+        // The store is gone, so the snapshot is no longer needed.
         let stopped = running.subscribe();
         drop(running);
         let full = || std::future::ready(Err::<(), _>(io::ErrorKind::StorageFull.into()));

@@ -1,4 +1,4 @@
-//! Images survive their snapshot, and damage is told.
+//! Tests of snapshot round trips, corruption and transfer.
 
 use store_disk::DataDir;
 use store_mvcc::{AuthOp, Command, DeleteOp, GrantOp, KeyRange, Machine, Proposal, PutOp, TickOp};
@@ -24,7 +24,7 @@ fn image() -> Image {
         Command::Delete(DeleteOp::new(KeyRange::key("k3"))),
     );
     apply(&mut machine, Command::Compact { revision: 30 });
-    // More leases than fit into one page, and keys that hang on some.
+    // More leases than fit in one page, some with keys attached.
     for id in 1..=5_000 {
         let (ttl, age_ms) = (60, 0);
         apply(&mut machine, Command::Grant(GrantOp { id, ttl, age_ms }));
@@ -49,7 +49,7 @@ fn image() -> Image {
 }
 
 #[test]
-fn an_image_survives_its_snapshot() {
+fn an_image_round_trips_through_a_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(&DataDir::open(dir.path()).unwrap()).unwrap();
     for image in [image(), Image::default()] {
@@ -61,7 +61,7 @@ fn an_image_survives_its_snapshot() {
 }
 
 #[test]
-fn records_that_are_cut_off_or_unknown_are_damage() {
+fn rejects_truncated_and_unknown_records() {
     let dir = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(&DataDir::open(dir.path()).unwrap()).unwrap();
     let head = pb::SnapshotRecord {
@@ -121,7 +121,7 @@ async fn sent(store: &SnapshotStore, image: &Image) -> Vec<Result<pb::SnapshotCh
     chunks.map(Ok).collect().await
 }
 
-/// The files in the folder of the snapshots, by length.
+/// The sizes of the files in the snapshot directory.
 fn files(dir: &tempfile::TempDir) -> Vec<u64> {
     let entries = std::fs::read_dir(dir.path().join("snapshots")).unwrap();
     let lengths = entries.map(|entry| entry.unwrap().metadata().unwrap().len());
@@ -129,7 +129,7 @@ fn files(dir: &tempfile::TempDir) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn a_received_snapshot_is_all_on_disk_before_raft_hears_of_it() {
+async fn a_received_snapshot_is_complete_on_disk_before_it_is_installed() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let open = |at: usize| SnapshotStore::open(&DataDir::open(dirs[at].path()).unwrap()).unwrap();
     let (leader, follower) = (open(0), open(1));
@@ -137,7 +137,7 @@ async fn a_received_snapshot_is_all_on_disk_before_raft_hears_of_it() {
     let (_, received) = receive(futures_util::stream::iter(chunks), &follower, |_| {})
         .await
         .unwrap();
-    assert!(follower.newest().is_none(), "it does not count yet");
+    assert!(follower.newest().is_none(), "it is not published yet");
     let whole = leader.newest().unwrap().path().metadata().unwrap().len();
     assert_eq!(files(&dirs[1]), [whole]);
     let kept = persist(&follower, received.snapshot).unwrap();
@@ -146,12 +146,12 @@ async fn a_received_snapshot_is_all_on_disk_before_raft_hears_of_it() {
 }
 
 #[tokio::test]
-async fn a_snapshot_for_which_there_is_no_room_is_answered_and_leaves_nothing() {
+async fn a_full_disk_delays_the_response_and_leaves_no_file() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let open = |at: usize| SnapshotStore::open(&DataDir::open(dirs[at].path()).unwrap()).unwrap();
     let (leader, follower) = (open(0), open(1));
     let mut cut = sent(&leader, &image()).await;
-    // The disk that is always full stands where the first file will be written.
+    // Point the first temporary file at a device that is always full.
     let first = dirs[1].path().join("snapshots/0000000000000000.0.tmp");
     std::os::unix::fs::symlink("/dev/full", &first).unwrap();
     let mut refused = Box::pin(receive(
@@ -159,12 +159,15 @@ async fn a_snapshot_for_which_there_is_no_room_is_answered_and_leaves_nothing() 
         &follower,
         |_| {},
     ));
-    // The answer is held back; whoever waited for it no longer leaves nothing behind.
+    // The response is delayed, and cancelling the call leaves no file behind.
     let early = tokio::time::timeout(std::time::Duration::ZERO, &mut refused).await;
-    assert!(early.is_err(), "answered at once, and sent again at once");
+    assert!(
+        early.is_err(),
+        "an immediate error would cause an immediate retry"
+    );
     drop(refused);
     assert_eq!(files(&dirs[1]), [0_u64; 0]);
-    // So does one that ends early.
+    // A truncated transfer leaves no file either.
     cut.pop();
     let error = receive(futures_util::stream::iter(cut), &follower, |_| {}).await;
     assert_eq!(error.err().unwrap().code(), tonic::Code::DataLoss);

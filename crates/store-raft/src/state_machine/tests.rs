@@ -1,4 +1,4 @@
-//! Apply publishes before it answers, and stops at what it does not know.
+//! Tests of applying entries, snapshots, state replacement and version checks.
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -48,7 +48,7 @@ async fn apply(machine: &mut StateMachine, entries: Vec<Entry>) -> io::Result<()
 }
 
 #[tokio::test]
-async fn proposals_of_one_entry_are_revisions_of_their_own() {
+async fn each_proposal_in_an_entry_gets_its_own_revision() {
     let (_dir, mut machine) = machine();
     let batch = pb::Batch {
         proposals: vec![put("a"), put("b")],
@@ -62,8 +62,8 @@ async fn proposals_of_one_entry_are_revisions_of_their_own() {
     assert_eq!(*machine.published.applied.borrow(), 2);
 }
 
-/// How often another task of the only thread runs before the first piece is published, which is of so many entries
-/// with so many transactions of so many puts.
+/// How often another task on the only thread is polled before the first image is published, when
+/// applying `entries` entries of `txns` transactions with `puts` puts each.
 async fn other_task_polls(entries: u64, txns: usize, puts: usize) -> usize {
     let (_dir, mut machine) = machine();
     let put = |key: usize| Op::Put(PutOp::new(key.to_string(), ""));
@@ -93,7 +93,7 @@ async fn other_task_polls(entries: u64, txns: usize, puts: usize) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn others_go_on_beside_much_that_is_applied_at_once() {
+async fn an_expensive_apply_does_not_starve_other_tasks() {
     assert!(other_task_polls(50, 1, 3_000).await > 0);
     assert!(other_task_polls(1, 1_000, 100).await > 0);
     assert!(other_task_polls(50, 1, 1_500).await > 0);
@@ -101,7 +101,7 @@ async fn others_go_on_beside_much_that_is_applied_at_once() {
 }
 
 #[tokio::test]
-async fn others_have_their_turn_after_each_piece() {
+async fn apply_yields_after_each_chunk() {
     let (_dir, mut machine) = machine();
     let applied = machine.published.applied.subscribe();
     let last = 10 * APPLY_ENTRIES as u64;
@@ -120,7 +120,7 @@ async fn others_have_their_turn_after_each_piece() {
 }
 
 #[tokio::test]
-async fn lease_time_of_another_term_counts_nothing() {
+async fn ignores_lease_time_measured_in_another_term() {
     let (_dir, mut machine) = machine();
     let tick = |from_ms, term| {
         let op = TickOp {
@@ -161,7 +161,7 @@ async fn an_unknown_command_stops_apply_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn an_entry_for_newer_nodes_stops_apply_though_it_can_be_read() {
+async fn an_entry_that_requires_a_newer_version_stops_apply() {
     let (_dir, mut machine) = machine();
     let mut batch = pb::Batch {
         proposals: vec![put("a")],
@@ -175,14 +175,14 @@ async fn an_entry_for_newer_nodes_stops_apply_though_it_can_be_read() {
         .unwrap_err();
     assert_eq!(
         error.to_string(),
-        "log entry 2 cannot be applied (it needs version 0.2 or newer); this node runs version \
-         0.1: run version 0.2, it goes on from here"
+        "failed to apply log entry 2 (it needs version 0.2 or newer); this node runs version \
+         0.1: run version 0.2 to continue from this entry"
     );
     assert_eq!(machine.state().applied_index(), 1);
 }
 
 #[tokio::test]
-async fn a_snapshot_carries_members_and_place() {
+async fn a_snapshot_transfers_the_state_and_applied_index() {
     let (_dir, mut machine) = machine();
     let batch = pb::Batch {
         proposals: vec![put("a")],
@@ -206,7 +206,7 @@ async fn a_snapshot_carries_members_and_place() {
             }
             writer
         }
-        SnapshotFile::Received(_) => unreachable!("a built snapshot is whole"),
+        SnapshotFile::Received(_) => unreachable!("a built snapshot is published"),
     };
     assert!(other.snapshots.newest().is_none());
     other
@@ -219,7 +219,7 @@ async fn a_snapshot_carries_members_and_place() {
 }
 
 #[tokio::test]
-async fn another_state_replaces_this_one_and_the_log_does_the_rest() {
+async fn replaces_the_state_and_replays_the_log_on_it() {
     let (_dir, mut healthy) = machine();
     let batch = |key| pb::Batch {
         proposals: vec![put(key)],
@@ -237,7 +237,7 @@ async fn another_state_replaces_this_one_and_the_log_does_the_rest() {
     let marked = healthy.published.checkpoints.borrow().clone().unwrap();
     assert_eq!((marked.applied_index(), marked.image.len()), (newest, 4));
 
-    // The other one applied something else, and has the same log.
+    // This member has the same log, but applied something different.
     let (_dir, mut corrupt) = machine();
     let wrong = vec![entry(1, &batch("x")), entry(2, &batch("b"))];
     apply(&mut corrupt, wrong).await.unwrap();
@@ -264,7 +264,7 @@ async fn another_state_replaces_this_one_and_the_log_does_the_rest() {
     assert!(published == healthy.state().image);
 }
 
-/// The entry at which the mesh's version becomes 0.`minor`.
+/// An entry that sets the cluster version to 0.`minor`.
 fn version_entry(index: u64, minor: u16, downgrade: bool) -> Entry {
     let version = Version { major: 0, minor };
     let step = Command::SetClusterVersion(SetVersionOp { version, downgrade });
@@ -285,10 +285,11 @@ async fn logged(machine: &mut StateMachine, entries: &[Entry]) {
     machine.log.barrier().await.unwrap();
 }
 
-const TOO_OLD: &str = "this node runs version 0.1, and the mesh is at version 0.2: run version 0.2 or the one after it";
+const TOO_OLD: &str = "this node runs version 0.1, but the cluster version is 0.2: run version 0.2 or the \
+     next minor version";
 
 #[tokio::test]
-async fn a_version_that_the_log_leaves_again_stops_nobody() {
+async fn tolerates_a_newer_cluster_version_that_the_log_later_reverts() {
     let batch = pb::Batch {
         proposals: vec![put("a")],
         ..pb::Batch::default()
@@ -310,7 +311,7 @@ async fn a_version_that_the_log_leaves_again_stops_nobody() {
         .unwrap();
     assert_eq!(machine.state().image.cluster_version(), Version::FIRST);
 
-    // So it is for a node that starts with a state from in between.
+    // The same holds for a node that starts from a state in between.
     let (published, snapshots) = (machine.published, machine.snapshots);
     let log = machine.log;
     let start = |log| {
@@ -318,7 +319,7 @@ async fn a_version_that_the_log_leaves_again_stops_nobody() {
         StateMachine::new(Version::FIRST, newer.clone(), published, snapshots, log)
     };
     let mut machine = start(log).unwrap();
-    // The leader had another entry where the way back was.
+    // The leader overwrites the downgrade with other entries.
     let replaced = vec![entry(2, &batch), entry(3, &batch)];
     let stopped = apply(&mut machine, replaced).await.unwrap_err();
     assert_eq!(stopped.to_string(), TOO_OLD);
@@ -327,14 +328,13 @@ async fn a_version_that_the_log_leaves_again_stops_nobody() {
     match start(other.log) {
         Err(StartError::Version(text)) => assert_eq!(text, TOO_OLD),
         Err(other) => panic!("{other}"),
-        Ok(_) => panic!("it starts"),
+        Ok(_) => panic!("the start must fail"),
     }
 }
 
-/// A snapshot of a damaged state that is written while another member's takes its place would be what the next start
-/// begins with.
+/// If a snapshot of the corrupt state were written during a repair, the next start would load it.
 #[tokio::test]
-async fn a_snapshot_is_never_of_a_state_that_was_replaced() {
+async fn never_snapshots_a_state_that_was_replaced() {
     let (_dir, mut machine) = machine();
     let batch = |key| pb::Batch {
         proposals: vec![put(key)],
@@ -354,7 +354,7 @@ async fn a_snapshot_is_never_of_a_state_that_was_replaced() {
     machine.replace(healthy.clone()).unwrap();
     let built = builder.build_snapshot().await.unwrap();
     let SnapshotFile::Published(built) = built.snapshot else {
-        panic!("it is written here");
+        panic!("a built snapshot is published");
     };
     assert_eq!(State::from_snapshot(&built).unwrap().image, healthy.image);
 }

@@ -1,23 +1,24 @@
-//! Images from just before compactions, for those who hand out changes.
+//! Keeps the images from just before compactions, for watchers.
 //!
-//! Owns them until they are taken. Several entries are applied before an image is published: if one of them is a
-//! compaction, what came with the others is in no image that anybody saw, and whoever watches would be told that
-//! his history is gone though he was up to date.
+//! Several entries are applied before an image is published. If one of them is a compaction, the
+//! events of the others appear in no published image, and an up-to-date watcher would get a
+//! compaction error.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use store_mvcc::Image;
 
-/// So many wait at most; of more, the oldest goes. Each keeps what its compaction removed.
+/// The maximum number of retained images; the oldest is dropped first. Each pins what its
+/// compaction removed.
 const RETAINED_MAX: usize = 8;
 
-/// The way from the state machine to whoever hands out changes. A clone is another handle.
+/// A cloneable queue of pre-compaction images, from the state machine to the watchers.
 #[derive(Debug, Clone, Default)]
 pub struct Uncompacted(Arc<Mutex<VecDeque<Image>>>);
 
 impl Uncompacted {
-    /// Keeps the image that is about to be compacted up to `revision`, if that will be done.
+    /// Retains `image`, which is about to be compacted to `revision`, if that compaction is valid.
     pub fn keep(&self, image: Image, revision: i64) {
         if revision <= image.compact_revision() || revision > image.revision() {
             return;
@@ -29,7 +30,7 @@ impl Uncompacted {
         kept.push_back(image);
     }
 
-    /// Those of revisions up to this one, which must be published, the oldest first.
+    /// Takes the images up to `revision`, which must be published, oldest first.
     pub fn take(&self, revision: i64) -> Vec<Image> {
         let mut kept = self.lock();
         let due = kept.iter().take_while(|image| image.revision() <= revision);

@@ -1,7 +1,7 @@
-//! Whether a node's version goes with the mesh's.
+//! Checks that this binary's version is compatible with the cluster version.
 //!
-//! Owns the verdict, and the look ahead: a state on the disk may be from before the mesh came to the
-//! version that it has now.
+//! The state on disk may predate the current cluster version, so the check also looks ahead in the
+//! log.
 
 use std::io;
 
@@ -16,10 +16,10 @@ use crate::convert;
 use crate::log::LogStore;
 use crate::store::StartError;
 
-/// A node's version does not go with the mesh's.
+/// This binary's version is incompatible with the cluster version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this node runs version {local}, and the mesh is at version {cluster}: {}",
+    "this node runs version {local}, but the cluster version is {cluster}: {}",
     remedy(*.local, *.cluster)
 )]
 pub(crate) struct VersionMismatch {
@@ -33,7 +33,7 @@ impl From<VersionMismatch> for io::Error {
     }
 }
 
-/// Why a store with that fault does not start.
+/// Converts an error from the compatibility check at startup.
 pub(super) fn start_error(error: io::Error) -> StartError {
     match error.downcast::<VersionMismatch>() {
         Ok(mismatch) => StartError::Version(mismatch.to_string()),
@@ -43,14 +43,14 @@ pub(super) fn start_error(error: io::Error) -> StartError {
 
 fn remedy(local: Version, cluster: Version) -> String {
     if local < cluster {
-        format!("run version {cluster} or the one after it")
+        format!("run version {cluster} or the next minor version")
     } else {
-        "upgrade every node by one minor version at a time, this one too".to_owned()
+        "upgrade every node, including this one, one minor version at a time".to_owned()
     }
 }
 
-/// Whether a node of version `own` can go on from `image`. Before the members agreed on a version,
-/// nobody knows better.
+/// Checks that version `local` can continue from `image`. Any version can until a cluster version
+/// is set.
 pub(crate) fn check_version(local: Version, image: &Image) -> Result<(), VersionMismatch> {
     match image.meta().version {
         Some(agreed) if !local.is_compatible_with(agreed.version) => Err(VersionMismatch {
@@ -61,14 +61,14 @@ pub(crate) fn check_version(local: Version, image: &Image) -> Result<(), Version
     }
 }
 
-/// The first entry after `state` with which the mesh is at a version that `own` goes with, as far as
-/// this node's log reaches. Blocks.
+/// The first index after `state` in the local log at which the cluster version is compatible with
+/// `local`. Blocks.
 pub(super) fn first_compatible_index(
     local: Version,
     state: &State,
     log: &LogStore,
 ) -> io::Result<Option<u64>> {
-    // Only the steps of the version are taken in it.
+    // A scratch machine that only receives version changes.
     let mut machine = Machine::from_image(state.image.clone());
     let end = log.last_index().map_or(0, |last| last + 1);
     let mut next = state.applied_index() + 1;
@@ -90,7 +90,8 @@ pub(super) fn first_compatible_index(
     Ok(None)
 }
 
-/// What an entry does to the version. What cannot be read is none of it: applying it will tell.
+/// The version changes in an entry. Undecodable data is ignored here, and reported when it is
+/// applied.
 fn version_changes(payload: Payload) -> impl Iterator<Item = Proposal> {
     let batch = match payload {
         EntryPayload::Normal(batch) => pb::Batch::decode(batch.0).ok(),

@@ -1,45 +1,43 @@
-//! What a store did since it started, in numbers.
-//!
-//! Owns the counting. Names no metric system: whoever exports them reads a snapshot.
+//! The store's counters, independent of any metrics library.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use store_disk::{SYNC_TIMES, WalCounters};
 
-/// Totals since the start; each only grows.
+/// Monotonic totals since the store started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Proposals that went into entries.
+    /// Proposals that were put into log entries.
     pub proposals: u64,
-    /// Entries that they went into.
+    /// Log entries that those proposals were batched into.
     pub entries: u64,
-    /// Linearizable reads that asked for a round.
+    /// Linearizable reads that needed a ReadIndex round.
     pub reads: u64,
-    /// Rounds that served them.
+    /// ReadIndex rounds.
     pub read_rounds: u64,
-    /// Proposals that got no outcome: not proposed, or not known.
+    /// Proposals that were not proposed, or whose outcome is unknown.
     pub failed: u64,
-    /// How often another leader was heard of than before.
+    /// Leader changes seen by this member.
     pub leader_changes: u64,
 }
 
-/// How long making the log durable took, since the start.
+/// The histogram of the log's fsync latency since the store started.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct SyncTimes(pub(crate) WalCounters);
 
 impl SyncTimes {
-    /// How many times it was done.
+    /// The number of syncs.
     pub fn count(&self) -> u64 {
         self.0.syncs
     }
 
-    /// How long all of them took together, in seconds.
+    /// Their total duration in seconds.
     pub fn seconds(&self) -> f64 {
         Duration::from_nanos(self.0.sync_nanos).as_secs_f64()
     }
 
-    /// Upper bounds in seconds, and how many took no longer and longer than the bound before.
+    /// Each bucket's upper bound in seconds, and its own count (not a cumulative one).
     pub fn buckets(&self) -> Vec<(f64, u64)> {
         let bounds = (0..SYNC_TIMES - 1).map(|n| Duration::from_millis(1 << n).as_secs_f64());
         let bounds = bounds.chain(std::iter::once(f64::INFINITY));

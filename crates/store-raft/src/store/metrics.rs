@@ -1,6 +1,4 @@
-//! The settings of a store and the measurements of its network and disk.
-//!
-//! Owns the accessors. Measures nothing itself.
+//! Accessors for the store's timings and its network and disk statistics.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +20,7 @@ impl Store {
         self.inner.links.stats()
     }
 
-    /// How long each write of applied changes to the rows on disk took.
+    /// The backend's commit latency.
     pub fn commit_times(&self) -> Histogram {
         self.inner.commit_times.snapshot()
     }

@@ -1,6 +1,4 @@
-//! The tasks of a store, wired.
-//!
-//! Owns which part knows which. Decides nothing.
+//! Wires up and spawns the store's background tasks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +28,7 @@ use crate::transport::acks::LeaderAcks;
 use crate::transport::identity::LocalIdentity;
 use crate::transport::{Links, PeerClients, probes};
 
-/// What the tasks of a store share.
+/// The components that the tasks are built from.
 pub(super) struct Components {
     pub(super) version: Version,
     pub(super) peer_tls: Option<Dialer>,
@@ -48,7 +46,7 @@ pub(super) struct Components {
 }
 
 impl Components {
-    /// Starts the tasks.
+    /// Spawns the tasks and returns the store.
     pub(super) fn start_tasks(self, recovery: recovery::Recovery, tasks: Tasks) -> Store {
         let liveness = Arc::new(LeaderLiveness::new());
         let counters = Arc::new(AtomicCounters::default());
@@ -118,7 +116,7 @@ impl Components {
         Store { inner }
     }
 
-    /// Keeps the status up to date.
+    /// Spawns the task that keeps the status up to date.
     fn spawn_status(
         &self,
         recovery: recovery::Recovery,
@@ -146,7 +144,7 @@ impl Components {
         status_watch
     }
 
-    /// Has this member take over from a leader that died.
+    /// Spawns the tasks for the follower's lease, peer probes and failover.
     fn spawn_election(
         &self,
         status: &watch::Receiver<RaftStatus>,
@@ -170,8 +168,7 @@ impl Components {
         tasks.spawn("leader watch", failover.run());
     }
 
-    /// Has the members compare their states, and heals this one. Returns what to ask for a
-    /// comparison with.
+    /// Spawns the digest, check and repair tasks. Returns the trigger for an immediate check.
     fn spawn_corruption_check(
         &self,
         status: &watch::Receiver<RaftStatus>,
@@ -202,7 +199,7 @@ impl Components {
             published: self.published.clone(),
             log: self.log.clone(),
         };
-        tasks.spawn("healing", repair.run());
+        tasks.spawn("state repair", repair.run());
         trigger
     }
 }

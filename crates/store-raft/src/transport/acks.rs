@@ -1,8 +1,9 @@
-//! Since when this node is known to lead: what the members' answers to its appends say of that.
+//! Tracks followers' acknowledgements, to confirm leadership for linearizable reads.
 //!
-//! Owns when the request of each member's newest answer was sent. openraft keeps such times, too, but takes one answer
-//! for that to every request which ends at the same entry. With several on their way, one that a member has not seen
-//! yet would count, and an answer that was late could pass for a new one.
+//! For each member, this records when its latest acknowledged request was sent. openraft tracks
+//! that too, but it credits one response to every request that ends at the same entry. With several
+//! in flight, a request that the member has not seen would count, and a late response could pass
+//! for a new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,20 +15,20 @@ use tokio::time::Instant;
 /// Metadata on the heartbeats of a leader that has lost its quorum. Skein 0.1 ignores it.
 pub(crate) const NO_QUORUM_KEY: &str = "skein-no-quorum";
 
-/// The newest answer of one member.
+/// A member's latest acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Ack {
-    /// The leader's term, when it asked.
+    /// The leader's term when it sent the request.
     term: u64,
-    /// When it asked: the member answered after that.
+    /// When the request was sent. The member responded after that.
     sent_at: Instant,
 }
 
-/// The answers to one node.
+/// The acknowledgements that this node has received as leader.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderAcks {
     acks: watch::Sender<BTreeMap<NodeId, Ack>>,
-    /// The term that this node leads without a quorum; 0 for none.
+    /// The term in which this node is leader without a quorum, or 0 for none.
     quorum_lost_in: AtomicU64,
 }
 
@@ -43,7 +44,8 @@ impl LeaderAcks {
         self.quorum_lost_in.load(Ordering::Relaxed) == term
     }
 
-    /// Hears that a member took this node for the leader of `term`, when it answered a request of that time.
+    /// Records that `member` accepted this node as the leader of `term`, in a request sent at
+    /// `sent_at`.
     pub(crate) fn record_ack(&self, member: NodeId, term: u64, sent_at: Instant) {
         let ack = Ack { term, sent_at };
         self.acks.send_modify(|acks| {
@@ -52,8 +54,8 @@ impl LeaderAcks {
         });
     }
 
-    /// Waits until a quorum of each of these sets of voters took node `me` for the leader of `term`, at a time after
-    /// `since`. Nobody else can have led a later term before that.
+    /// Waits until a quorum of each voter set has accepted `me` as the leader of `term` in a
+    /// request sent at or after `since`. No other node can have led a later term before then.
     pub(crate) async fn confirmed(
         &self,
         me: NodeId,
@@ -72,7 +74,7 @@ impl LeaderAcks {
             };
             voters.iter().all(agree)
         });
-        confirmed.await.expect("its sender is here");
+        confirmed.await.expect("`self` holds the sender");
     }
 }
 
@@ -85,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quorum_of_old_and_new_voters_has_to_answer_in_this_term_and_since_then() {
+    fn requires_recent_acks_in_this_term_from_old_and_new_quorums() {
         let acks = LeaderAcks::default();
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
         let (before, since) = (Instant::now(), Instant::now() + Duration::from_millis(1));
@@ -94,18 +96,21 @@ mod tests {
             confirmed.now_or_never().is_some()
         };
         let (old, both) = ([ids(&[1, 2, 3])], [ids(&[1, 2, 3]), ids(&[1, 4, 5])]);
-        assert!(confirmed(&[ids(&[1])]), "who votes alone");
+        assert!(confirmed(&[ids(&[1])]), "a sole voter");
         acks.record_ack(NodeId(2), 7, before);
         acks.record_ack(NodeId(3), 6, since);
-        assert!(!confirmed(&old), "one is old, one of another term");
+        assert!(
+            !confirmed(&old),
+            "one ack is too old, and one is from another term"
+        );
         acks.record_ack(NodeId(3), 7, since);
-        // An older one that comes late changes nothing.
+        // An older ack that arrives late changes nothing.
         acks.record_ack(NodeId(3), 7, before);
         assert!(confirmed(&old));
         assert!(!confirmed(&both));
         acks.record_ack(NodeId(4), 7, since);
         assert!(confirmed(&both));
-        // A leader that votes no more does not count itself.
+        // A leader that is no longer a voter does not count itself.
         assert!(!confirmed(&[ids(&[2, 3, 5])]) && confirmed(&[ids(&[3, 4, 5])]));
     }
 }

@@ -1,8 +1,9 @@
-//! Where each member is called: at the address that it tells by gossip, else at the recorded one.
+//! The peer address of each member: the one from gossip if known, otherwise the one in the
+//! membership.
 //!
-//! Owns both. A member that moved is called at its new address before that is recorded, so that even
-//! a mesh all of whose members moved at once can elect who records it. Never judges an address: each
-//! call names the node that it is meant for, so a wrong one reaches nobody.
+//! A member that moved is reachable before its new address is committed, so a leader can be elected
+//! even if all members moved at once. A wrong address is harmless, because every call names its
+//! target node.
 
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
@@ -22,19 +23,19 @@ struct Known {
 }
 
 impl Addresses {
-    /// Takes over what the newest membership records.
+    /// Replaces the addresses from the membership.
     pub(crate) fn record(&self, recorded: BTreeMap<NodeId, String>) {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         known.recorded = recorded;
     }
 
-    /// Takes over what the living tell. Nobody else is called elsewhere than recorded.
+    /// Replaces the addresses that live members advertise through gossip.
     pub(crate) fn set_gossiped(&self, gossiped: BTreeMap<NodeId, String>) {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         known.gossiped = gossiped;
     }
 
-    /// Where to call this node, if that is known.
+    /// The node's current address, if known.
     pub(crate) fn of(&self, id: NodeId) -> Option<String> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         let gossiped = known.gossiped.get(&id);
@@ -51,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn the_living_are_called_where_they_say_and_the_others_where_it_is_recorded() {
+    fn prefers_the_gossiped_address_to_the_recorded_one() {
         let addresses = Addresses::default();
         assert_eq!(addresses.of(NodeId(1)), None);
         addresses.record(at("old:1"));

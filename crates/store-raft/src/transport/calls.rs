@@ -1,7 +1,6 @@
-//! Calls to other members that are not openraft's.
+//! Clients for the peer calls that are not part of Raft: the corruption check and repair.
 //!
-//! Owns the way to a member: where it is now, and how it is called. A connection lasts for one call:
-//! these are rare. Never sets a deadline: the caller knows how long its answer may take.
+//! These calls are rare, so each gets a new connection. The caller sets the timeout.
 
 use std::sync::Arc;
 
@@ -12,7 +11,7 @@ use super::Links;
 use crate::status::Member;
 use crate::transport::identity::PeerMetadata;
 
-/// Calls from one node. Clones share everything.
+/// Creates clients for other members.
 #[derive(Clone)]
 pub(crate) struct PeerClients {
     links: Arc<Links>,
@@ -23,10 +22,10 @@ impl PeerClients {
         Self { links }
     }
 
-    /// A client of a member's peer port, and what its requests are addressed with.
+    /// Returns a client for the member's peer port, and the metadata for its requests.
     ///
     /// # Errors
-    /// What is wrong with its address, or that this node is of no mesh.
+    /// The member's address is invalid, or this node has not joined a mesh.
     pub(crate) fn connect(
         &self,
         member: &Member,
@@ -35,7 +34,7 @@ impl PeerClients {
             .links
             .identity
             .mesh()
-            .ok_or("this node is of no mesh")?;
+            .ok_or("this node has not joined a mesh")?;
         let current = self.links.addresses.of(member.id);
         let peer_addr = current.unwrap_or_else(|| member.peer_addr.clone());
         let client = self.links.connect(&peer_addr)?;

@@ -1,7 +1,7 @@
-//! Connections to one member.
+//! Opens connections to other members.
 //!
-//! Owns how they are opened and kept. Purposes have connections of their own, so that a heartbeat
-//! or a vote never waits behind a megabyte of entries or a snapshot.
+//! Each purpose has its own connection, so that a heartbeat or a vote never waits behind a megabyte
+//! of entries or a snapshot.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::config::timings::Timings;
 
-/// The largest message between members. Entries are cut far below it; one entry never reaches it.
+/// The maximum size of a peer message. Batches of entries, and any single entry, are far smaller.
 pub(crate) const RAFT_MESSAGE_MAX: usize = 32 * 1024 * 1024;
 
-/// A silent connection is pinged after this time.
+/// An idle connection is pinged after this time.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Large enough for a full pipeline to be in flight.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
@@ -33,15 +33,15 @@ pub(super) enum Purpose {
     Snapshot,
 }
 
-/// A client that connects when it is first used, and again when the connection broke. A host name is
-/// resolved for each connection, and with TLS the certificate is checked against it.
+/// Creates a client that connects on first use and reconnects after a failure. A host name is
+/// resolved for each connection, and with TLS the certificate is verified against it.
 pub(super) fn connect(
     peer_addr: &str,
     tls: Option<&Dialer>,
     timings: &Timings,
 ) -> Result<RaftClient<Channel>, String> {
     let endpoint = Endpoint::from_shared(format!("http://{peer_addr}"))
-        .map_err(|error| format!("`{peer_addr}` is not an address: {error}; use HOST:PORT"))?
+        .map_err(|error| format!("invalid address `{peer_addr}`: {error}; use HOST:PORT"))?
         .connect_timeout(timings.call())
         .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)

@@ -1,12 +1,14 @@
 //! Heartbeats whose responses may take longer than the heartbeat interval.
 //!
-//! openraft sends one heartbeat at a time and abandons it after one interval, so on a slow link, or with a
-//! follower that waits for its disk, it would never see a response. Here each heartbeat is a task of its
-//! own, and one whose response is late is credited with the response that has just arrived for an earlier one.
+//! openraft sends one heartbeat at a time and abandons it after one interval, so on a slow link, or
+//! with a follower that waits for its disk, it would never see a response. Here each heartbeat is a
+//! separate task, and one whose response is late is credited with the response that has just
+//! arrived for an earlier one.
 //!
-//! openraft then counts a follower as active from when its response arrived, as etcd does. That only decides
-//! whether the leader goes on accepting proposals. Commits never depend on heartbeats, and linearizable
-//! reads are confirmed by `leadership`, which knows when each request was really sent.
+//! openraft then counts a follower as active from when its response arrived, as etcd does. That
+//! only decides whether the leader keeps accepting proposals. Commits never depend on heartbeats,
+//! and linearizable reads are confirmed by [`super::acks`], which knows when each request was
+//! really sent.
 
 use std::future::Future;
 use std::time::Duration;
@@ -18,15 +20,16 @@ use tokio::time::{Instant, timeout_at};
 use super::{CallResult, unreachable};
 use crate::types::{LogId, Types};
 
-/// Heartbeats to one member that may outlive their interval. Further ones are cancelled at its end.
+/// How many heartbeats to one member may outlive their interval. Further ones are cancelled when it
+/// ends.
 const IN_FLIGHT_MAX: usize = 64;
 
-/// A response that arrived more than this many intervals ago says nothing about the follower now.
+/// A response that arrived more than this many intervals ago is stale.
 const FRESH_INTERVALS: u32 = 3;
 
 type Response = AppendEntriesResponse<Types>;
 
-/// A heartbeat that has ended.
+/// A completed heartbeat.
 struct Finished {
     /// The entry that the follower was expected to have.
     previous: Option<LogId>,
@@ -67,7 +70,7 @@ impl Heartbeats {
             }
             match finished.result {
                 Ok(higher @ Response::HigherVote(_)) => return Ok(higher),
-                // openraft would take it for a conflict at this heartbeat's entry.
+                // openraft would mistake it for a conflict at this heartbeat's entry.
                 Ok(Response::Conflict) if finished.previous != previous => {}
                 Ok(response) if finished.at.elapsed() < interval * FRESH_INTERVALS => {
                     earlier = Some(response);

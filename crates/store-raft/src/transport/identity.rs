@@ -1,7 +1,6 @@
-//! Which mesh this node belongs to, and the check that every call between nodes carries.
+//! This node's id and mesh id, and the metadata that addresses every peer call.
 //!
-//! Owns the mesh id once it is known, and the two metadata keys. Never lets a node of another mesh,
-//! or a call meant for another node, reach Raft.
+//! A call from another mesh, or for another node, never reaches Raft.
 
 use std::sync::OnceLock;
 
@@ -12,14 +11,14 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
 /// The caller's mesh, 16 hex digits.
 const MESH_KEY: &str = "skein-mesh-id";
-/// The node that the caller means, 16 hex digits.
+/// The target's node id, 16 hex digits.
 const TARGET_KEY: &str = "skein-target-node-id";
 
-/// This node's place: its own id, and its mesh's once it has one.
+/// This node's id, and its mesh id once it has one.
 pub(crate) struct LocalIdentity {
     node: NodeId,
     data: DataDir,
-    /// What `data` holds, without its lock.
+    /// A lock-free copy of the mesh id in `data`.
     mesh: OnceLock<MeshId>,
 }
 
@@ -41,7 +40,7 @@ impl LocalIdentity {
         self.mesh.get().copied()
     }
 
-    /// Becomes a node of `mesh`, durably; a node never changes its mesh. Blocks once in a life.
+    /// Durably and permanently joins `mesh`. Blocks, but only the first time.
     pub(crate) fn adopt(&self, mesh: MeshId) -> Result<(), SaveError> {
         if self.mesh.get() == Some(&mesh) {
             return Ok(());
@@ -51,8 +50,8 @@ impl LocalIdentity {
         Ok(())
     }
 
-    /// Checks a call's metadata. A node without a mesh takes the mesh of the first call that names
-    /// its id: only a mesh that was asked to admit it can know that id, as it was minted at random.
+    /// Checks a call's metadata. A node without a mesh adopts the mesh of the first call addressed
+    /// to its id: the id is random, so only a mesh that it asked to join can know it.
     pub(crate) fn check(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let target: NodeId = parse(metadata, TARGET_KEY)?;
         if target != self.node {
@@ -89,7 +88,7 @@ impl PeerMetadata {
         }
     }
 
-    /// Wraps `message` for the node.
+    /// Wraps `message` in a request addressed to the node.
     pub(crate) fn request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.metadata_mut().insert(MESH_KEY, self.mesh.clone());
@@ -112,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_takes_the_first_mesh_that_names_it_and_no_other() {
+    fn adopts_the_first_mesh_that_addresses_it_and_no_other() {
         let dir = tempfile::tempdir().unwrap();
         let data = DataDir::open(dir.path()).unwrap();
         let me = data.identity().node_id;

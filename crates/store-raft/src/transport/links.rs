@@ -1,8 +1,7 @@
-//! What this node knows of its link to each other member.
+//! The control connection and traffic counters for each other member.
 //!
-//! Owns the control connections and the traffic counters. A control connection carries heartbeats,
-//! votes, leadership transfers and probes. It is shared and kept open, so that a vote does not spend
-//! its timeout on TCP and TLS handshakes. Never retries a call.
+//! A control connection carries heartbeats, votes, leadership transfers and probes. It is shared
+//! and kept open, so that a vote does not spend its timeout on TCP and TLS handshakes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -22,7 +21,7 @@ use crate::config::timings::Timings;
 use crate::transport::addresses::Addresses;
 use crate::transport::identity::LocalIdentity;
 
-/// The end of the first bucket of round-trip times, as in etcd.
+/// The upper bound of the first round-trip time bucket, as in etcd.
 const ROUND_TRIP_BUCKET: Duration = Duration::from_micros(100);
 
 /// The Raft traffic between this node and one other member, since the start.
@@ -34,7 +33,7 @@ pub struct PeerStats {
     pub received_bytes: u64,
     /// Calls to it that failed or timed out.
     pub sent_failures: u64,
-    /// Its streams of entries and its snapshots that broke off.
+    /// Its append streams and snapshot transfers that failed.
     pub received_failures: u64,
     /// Whether it responded to the last probe; `None` if this node does not probe it.
     pub active: Option<bool>,
@@ -107,7 +106,7 @@ impl Links {
         }
     }
 
-    /// A client with a connection of its own.
+    /// A client with its own connection.
     pub(super) fn connect(&self, peer_addr: &str) -> Result<RaftClient<Channel>, String> {
         connection::connect(peer_addr, self.tls.as_ref(), &self.timings)
     }
@@ -192,7 +191,7 @@ impl Links {
         }
     }
 
-    /// Forgets the state of the links to all members but these, which are the ones that are probed.
+    /// Resets the probe state and closes the control connection of every member not in `probed`.
     pub(super) fn keep_probed(&self, probed: &BTreeSet<NodeId>) {
         for (id, link) in self.lock().iter_mut() {
             if !probed.contains(id) && link.stats.active.take().is_some() {

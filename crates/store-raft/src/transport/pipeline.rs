@@ -1,7 +1,7 @@
-//! Appends on one stream, several unanswered at a time.
+//! Pipelined append requests on one stream.
 //!
-//! Owns the window and the deadline of each answer, and ends the stream of a member for which the log would have to
-//! be kept too long. Never reorders: the n-th answer is the n-th request's.
+//! Responses arrive in request order. The stream ends when a response times out, or when the member
+//! is so slow that the log cannot be kept for it.
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
@@ -16,15 +16,17 @@ use super::{CallResult, Peer, malformed, unreachable};
 use crate::types::Types;
 use crate::wire;
 
-/// Requests without an answer. Few on purpose: what queues meanwhile makes the next one larger.
+/// The pipeline's window. It is small on purpose: entries that queue up make the next request
+/// larger.
 const APPENDS_IN_FLIGHT: usize = 4;
 
-/// How long one response may take, in call timeouts. It waits for the follower's disk, so it is far above any round
-/// trip; a vanished host is found by keep-alive, a dead process by its reset.
+/// The timeout of one response, in call timeouts. A response waits for the follower's disk, so this
+/// is far above any round trip. Keep-alives detect a vanished host, and a reset detects a dead
+/// process.
 const RESPONSE_TIMEOUTS: u32 = 5;
 
 impl Peer {
-    /// Opens the stream, once there is something to send. Its answers end with the first that is an error.
+    /// Opens the stream once there is something to send. The responses end after the first error.
     pub(super) async fn pipeline<S>(
         &mut self,
         mut input: S,
@@ -32,22 +34,24 @@ impl Peer {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        // openraft pauses here after failures. Who refuses the stream itself would else be asked again at once, for ever.
+        // openraft's back-off delays this first request. Without waiting for it, a member that
+        // rejects the stream would be retried in a tight loop.
         let Some(first) = input.next().await else {
             return Ok(stream::empty().boxed());
         };
         let term = first.vote.leader_id.term;
         let mut client = self.client()?;
         let peer: &Self = self;
-        // A sent request puts its time into the channel, its answer takes it out: full is the
-        // window.
+        // Each request puts its send time into this channel and its response takes it out, so the
+        // channel's capacity is the window.
         let (sent, in_flight) = mpsc::channel(APPENDS_IN_FLIGHT);
         let requests = stream::iter([first]).chain(input);
         let (links, target) = (peer.links.clone(), peer.target);
         let requests = requests.then(move |request| {
             let (sent, links) = (sent.clone(), links.clone());
             async move {
-                // Fails only when nobody reads answers any more, and then nobody sends either.
+                // Fails only when the responses are no longer read, and then the stream is closed
+                // too.
                 let _ = sent.send(Instant::now()).await;
                 let request = wire::append_to_pb(request);
                 links.sent(target, &request);
@@ -69,7 +73,7 @@ impl Peer {
         let responses = stream::unfold(Some(state), |state| async move {
             let mut state = state?;
             let response = state.next().await?;
-            // openraft does not look past an error, and the follower does not answer past one.
+            // openraft ignores responses after an error, and the follower sends none.
             let keep_reading = matches!(response, Ok(Ok(_)));
             Some((response, keep_reading.then_some(state)))
         });
@@ -77,14 +81,14 @@ impl Peer {
     }
 }
 
-/// The answers to come.
+/// The response side of the stream.
 struct Responses<'p> {
     peer: &'p Peer,
-    /// Of the leader that asks.
+    /// The leader's term.
     term: u64,
     responses: Streaming<pb::AppendEntriesReply>,
     in_flight: mpsc::Receiver<Instant>,
-    /// When the oldest unanswered request was sent, once looked at.
+    /// The send time of the oldest pending request, once it has been taken from `in_flight`.
     oldest: Option<Instant>,
 }
 
@@ -111,7 +115,7 @@ impl Responses<'_> {
         }
     }
 
-    /// Reads the answer to a request of that time.
+    /// Handles the response to a request sent at `sent_at`.
     fn on_response(
         &self,
         reply: pb::AppendEntriesReply,
@@ -125,9 +129,11 @@ impl Responses<'_> {
             self.peer.acks.record_ack(target, self.term, sent_at);
         }
         match &response {
-            // openraft keeps what a stream still has to send. Without one it sends a snapshot instead.
+            // openraft keeps the entries that a stream has yet to send. Without a stream, it sends
+            // a snapshot.
             Ok(Some(stored)) if self.peer.retention.is_abandoned(stored.index + 1) => {
-                let reason = format!("{target} is too slow for the log: it gets a snapshot");
+                let reason =
+                    format!("{target} is too far behind the log and will be sent a snapshot");
                 Err(unreachable(reason))
             }
             _ => Ok(response),
@@ -160,8 +166,8 @@ mod tests {
     use crate::transport::identity::{LocalIdentity, PeerMetadata};
 
     #[tokio::test]
-    async fn nobody_is_called_before_there_is_something_to_say() {
-        // Nobody is there, so a call fails at once.
+    async fn does_not_connect_before_there_is_a_request() {
+        // Nothing listens on this port, so a call would fail immediately.
         let nobody = "127.0.0.1:1";
         let dir = tempfile::tempdir().unwrap();
         let identity = LocalIdentity::new(store_disk::DataDir::open(dir.path()).unwrap());
@@ -182,7 +188,7 @@ mod tests {
         let opened = tokio::time::timeout(Duration::from_millis(300), peer.pipeline(pausing));
         assert!(
             opened.await.is_err(),
-            "it did not wait for the pause to end"
+            "the pipeline did not wait for the first request"
         );
     }
 }

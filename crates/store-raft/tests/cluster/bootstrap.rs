@@ -1,4 +1,4 @@
-//! Forming, reading, writing, changing members.
+//! Tests of bootstrapping, reads, writes and membership changes.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -18,7 +18,7 @@ async fn three_nodes_write_and_read_everywhere() {
     let leader = mesh.leader().await;
     let outcome = mesh.node(leader).put("a", "1").await.unwrap();
     assert_eq!(outcome.revision, 2);
-    // Who has the answer finds its effect.
+    // The write is visible as soon as it is acknowledged.
     assert_eq!(mesh.node(leader).value("a").as_deref(), Some("1"));
 
     // A follower's linearizable read: the leader's index, then its own image.
@@ -46,7 +46,7 @@ async fn three_nodes_write_and_read_everywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_founder_may_initialize_and_they_end_in_one_mesh() {
+async fn a_node_can_be_initialized_only_once() {
     let mut mesh = Mesh::form(1, Options::default()).await;
     let again = mesh
         .node(0)
@@ -57,7 +57,7 @@ async fn every_founder_may_initialize_and_they_end_in_one_mesh() {
         matches!(again, Err(MembershipError::AlreadyFormed(_))),
         "{again:?}"
     );
-    // A node of one mesh is never founded into another.
+    // A node of one mesh can never be initialized into another.
     let index = mesh.add().await;
     let other = &mesh.node(index).store;
     other
@@ -74,14 +74,14 @@ async fn every_founder_may_initialize_and_they_end_in_one_mesh() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_founders_agree() {
+async fn concurrent_initialization_forms_one_cluster() {
     let mesh = Mesh::unformed(3, Options::default()).await;
     let members: Vec<_> = mesh.running().map(crate::harness::Node::member).collect();
     let founding = mesh
         .running()
         .map(|node| node.store.initialize(members.clone(), MESH));
     for founded in futures_util::future::join_all(founding).await {
-        // Whoever is late was founded by another.
+        // A late node has already been initialized by another.
         assert!(matches!(
             founded,
             Ok(()) | Err(MembershipError::AlreadyFormed(_))
@@ -114,9 +114,9 @@ async fn proposals_share_entries() {
     assert!(entries < 100, "{entries} entries for 400 proposals");
 }
 
-/// Whoever waits for another leader is not woken by each write; whoever asks is told of each.
+/// Writes do not wake status subscribers, but a direct status query reflects them.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_is_no_news_of_the_status() {
+async fn writes_do_not_notify_status_subscribers() {
     let mesh = Mesh::form(1, Options::default()).await;
     let store = &mesh.node(0).store;
     mesh.put("first", "v").await;
@@ -127,7 +127,7 @@ async fn a_write_is_no_news_of_the_status() {
     for n in 0..50 {
         mesh.put(&format!("k{n}"), "v").await;
     }
-    until("the status tells of the writes", async || {
+    until("the status to reflect the writes", async || {
         (store.status().applied >= before + 50).then_some(())
     })
     .await;
@@ -135,7 +135,7 @@ async fn a_write_is_no_news_of_the_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn too_large_a_proposal_is_not_proposed() {
+async fn rejects_an_oversized_proposal() {
     let mesh = Mesh::form(1, Options::default()).await;
     let put = Command::Put(PutOp::new("k", vec![0; PROPOSAL_BYTES_MAX]));
     let refused = mesh.node(0).store.propose(&Proposal::new(put)).await;
@@ -197,7 +197,7 @@ async fn a_node_with_an_empty_disk_replaces_its_predecessor() {
     assert!(status.voters.contains(&member));
     assert_eq!((status.voters.len(), status.member(lost_id)), (3, None));
     mesh.node(new).has("a", "1").await;
-    // The mesh id reached the newcomer, and its vote counts: another may die now.
+    // The new member received the mesh id and its vote counts, so another member can fail now.
     assert_eq!(mesh.node(new).store.mesh_id(), Some(MESH));
     let old = (0..3).find(|index| *index != lost && id_of(mesh.node(*index)) != id_of(leader));
     mesh.kill(old.unwrap());
@@ -206,7 +206,7 @@ async fn a_node_with_an_empty_disk_replaces_its_predecessor() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_newcomer_has_caught_up_when_it_holds_what_was_there_before_it() {
+async fn a_new_member_is_caught_up_once_it_has_all_earlier_writes() {
     let mut mesh = Mesh::form(1, Options::default()).await;
     for n in 0..200 {
         mesh.put(&format!("k{n}"), "v").await;
@@ -215,7 +215,7 @@ async fn a_newcomer_has_caught_up_when_it_holds_what_was_there_before_it() {
     let store = &mesh.node(new).store;
     let mut caught_up = Box::pin(store.caught_up());
     let early = tokio::time::timeout(Duration::ZERO, &mut caught_up).await;
-    assert!(early.is_err(), "it has heard of nobody");
+    assert!(early.is_err(), "it has not heard from a leader");
     let member = mesh.node(new).member();
     mesh.leader_node()
         .await
@@ -225,13 +225,13 @@ async fn a_newcomer_has_caught_up_when_it_holds_what_was_there_before_it() {
         .unwrap();
     tokio::time::timeout(TIMEOUT, caught_up).await.unwrap();
     assert!((0..200).all(|n| store.image().get(format!("k{n}").as_bytes()).is_some()));
-    // Who leads has nobody to wait for.
+    // A leader is caught up immediately.
     let led = mesh.node(0).store.caught_up();
     tokio::time::timeout(TIMEOUT, led).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_hangs_up_ends_the_streams_of_others_and_no_sooner() {
+async fn close_streams_ends_open_append_streams() {
     let mesh = Mesh::form(1, Options::default()).await;
     let node = mesh.node(0);
     let mut client = RaftClient::connect(format!("http://{}", node.addr))
@@ -285,7 +285,7 @@ async fn leadership_moves_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_leader_hands_over() {
+async fn a_removed_leader_steps_down() {
     let mesh = Mesh::form(3, Options::default()).await;
     let first = mesh.leader().await;
     let gone = id_of(mesh.node(first));
@@ -335,7 +335,7 @@ async fn a_call_from_another_mesh_or_for_another_node_does_not_reach_raft() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_voter_is_called_at_its_new_address_once_that_is_recorded() {
+async fn a_voter_is_reached_at_its_new_address_once_that_is_recorded() {
     let mut mesh = Mesh::form(3, Options::default()).await;
     mesh.put("a", "1").await;
     let moved = (mesh.leader().await + 1) % 3;
@@ -359,7 +359,7 @@ async fn a_voter_is_called_at_its_new_address_once_that_is_recorded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_all_moved_find_each_other_where_they_are_told_to_be() {
+async fn members_that_all_moved_find_each_other_through_gossiped_addresses() {
     let mut mesh = Mesh::form(3, Options::default()).await;
     mesh.put("a", "1").await;
     for index in 0..3 {
@@ -378,7 +378,7 @@ async fn members_that_all_moved_find_each_other_where_they_are_told_to_be() {
     mesh.put("b", "2").await;
     mesh.settle().await;
     for node in mesh.running() {
-        let leader = node.store.status().leader.expect("it is heard");
+        let leader = node.store.status().leader.expect("the leader is known");
         assert_eq!(Some(&leader.peer_addr), addresses.get(&leader.id));
     }
 }

@@ -1,4 +1,4 @@
-//! Nodes die and return at random while clients write: no promise is broken.
+//! Kills and restarts nodes while clients write, and checks every reported outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use crate::harness::{Mesh, Options};
 const WRITERS: usize = 6;
 const KILLS: usize = 8;
 
-/// What a client was told about a key that it wrote once.
+/// The outcomes that a client saw. It writes each key once.
 #[derive(Default)]
 struct Outcomes {
     written: Vec<String>,
@@ -22,7 +22,7 @@ struct Outcomes {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_acknowledged_stays_and_what_was_surely_not_proposed_never_appears() {
+async fn acknowledged_writes_survive_and_rejected_writes_never_appear() {
     let request = Some(Duration::from_millis(700));
     let mut mesh = Mesh::form(
         3,
@@ -41,7 +41,7 @@ async fn what_is_acknowledged_stays_and_what_was_surely_not_proposed_never_appea
     for kill in 0..KILLS {
         *stores.write().await = mesh.running().map(|node| node.store.clone()).collect();
         tokio::time::sleep(Duration::from_millis(400)).await;
-        // The leader more often than not, and now and then two at once.
+        // Usually the leader, and sometimes two nodes at once.
         let mut victims = vec![if kill % 3 == 2 {
             kill % 3
         } else {
@@ -79,15 +79,15 @@ async fn what_is_acknowledged_stays_and_what_was_surely_not_proposed_never_appea
             .written
             .iter()
             .find(|key| image.get(key.as_bytes()).is_none());
-        assert_eq!(lost, None, "acknowledged, and lost");
+        assert_eq!(lost, None, "an acknowledged write was lost");
         let ghost = outcomes
             .not_proposed
             .iter()
             .find(|key| image.get(key.as_bytes()).is_some());
-        assert_eq!(ghost, None, "said not to be proposed, and there");
+        assert_eq!(ghost, None, "a rejected write was applied");
     }
     println!(
-        "{written} written, {not_proposed} surely not, {} keys",
+        "{written} written, {not_proposed} not proposed, {} keys",
         image.len()
     );
     assert!(written > KILLS && not_proposed > 0);

@@ -1,4 +1,4 @@
-//! What compactions leave to those who hand out changes.
+//! Tests of the pre-compaction images that are kept for watchers.
 
 use store_mvcc::{Command, Proposal};
 

@@ -1,4 +1,4 @@
-//! Members whose applied state is not what the log makes: found, taken out, healed.
+//! Tests of the corruption check: detection, isolation and repair of a diverged member.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +27,7 @@ async fn data_of(mesh: &Mesh, index: usize) -> DataDir {
     .await
 }
 
-/// Changes one value in what a member has applied, behind all checksums, and restarts it.
+/// Changes one value in a member's backend, with valid checksums, and restarts the member.
 async fn corrupt(mesh: &mut Mesh, index: usize, key: &str, value: &'static str) {
     for _ in 0..50 {
         mesh.kill(index);
@@ -39,16 +39,16 @@ async fn corrupt(mesh: &mut Mesh, index: usize, key: &str, value: &'static str) 
             mesh.settle().await;
             return;
         }
-        // Time to write the rows.
+        // Give the member time to write its backend.
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    panic!("the rows never came to have {key}");
+    panic!("{key} never reached the backend");
 }
 
 fn change_stored_value(data: DataDir, key: &str, value: &'static str) -> bool {
     let (backend, loaded) = Backend::open(&data).unwrap();
     let found = loaded.kvs.iter().find_map(|(id, row)| {
-        // Revisions: leases and users have other keys.
+        // Only MVCC keys: lease pages and the auth state have higher prefixes.
         let row = (id[0] < 0x80).then(|| pb::Row::decode(row.clone()).unwrap())?;
         let found = row.kv.as_ref().is_some_and(|kv| kv.key == key);
         found.then(|| (id.clone(), row))
@@ -66,7 +66,7 @@ fn change_stored_value(data: DataDir, key: &str, value: &'static str) -> bool {
     true
 }
 
-/// Has whoever leads compare, until `done`.
+/// Triggers corruption checks on the leader until `done`.
 async fn check_until(mesh: &Mesh, what: &str, done: impl Fn(&Mesh) -> bool) {
     until(what, async || {
         mesh.leader_node().await.store.check_corruption();
@@ -95,11 +95,11 @@ fn assert_images_equal(mesh: &Mesh) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_follower_is_found_and_healed_while_writes_go_on() {
+async fn a_corrupt_follower_is_detected_and_repaired_during_writes() {
     let mut mesh = cluster_with_keys(Options::default()).await;
     let index = (mesh.leader().await + 1) % 3;
     corrupt(&mut mesh, index, "k3", "wrong").await;
-    // A node that was just started may not have told its own yet.
+    // Ask the leader: a node that has just started may not report its term yet.
     let term = mesh.leader_node().await.store.status().term;
     let mesh = Arc::new(mesh);
     let done = Arc::new(AtomicBool::new(false));
@@ -114,7 +114,7 @@ async fn a_damaged_follower_is_found_and_healed_while_writes_go_on() {
             count
         }
     });
-    check_until(&mesh, "the heal", |mesh| repairs(mesh)[index] > 0).await;
+    check_until(&mesh, "the repair", |mesh| repairs(mesh)[index] > 0).await;
     let since = mesh.node(index).store.status().applied;
     check_until(&mesh, "all to agree", |mesh| all_agree(mesh, since)).await;
     done.store(true, Ordering::Relaxed);
@@ -126,9 +126,9 @@ async fn a_damaged_follower_is_found_and_healed_while_writes_go_on() {
     assert_eq!(repairs(&mesh).iter().sum::<u64>(), 1, "only that one, once");
     let status = mesh.node(index).store.status();
     assert!(status.fatal.is_none() && status.term == term, "{status:?}");
-    assert_eq!(status.purged, 0, "its log is what it was");
+    assert_eq!(status.purged, 0, "its log is unchanged");
 
-    // What it starts from next time is sound, too.
+    // The repair also survives a restart.
     let mut mesh = Arc::into_inner(mesh).unwrap();
     mesh.kill(index);
     mesh.restart(index).await;
@@ -140,7 +140,7 @@ async fn a_damaged_follower_is_found_and_healed_while_writes_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_leader_hands_over_and_is_healed() {
+async fn a_corrupt_leader_transfers_leadership_and_is_repaired() {
     let mut mesh = cluster_with_keys(Options::default()).await;
     let index = mesh.leader().await;
     corrupt(&mut mesh, index, "k3", "wrong").await;
@@ -153,7 +153,7 @@ async fn a_damaged_leader_hands_over_and_is_healed() {
     .await;
     let led = mesh.node(index).store.status().term;
     mesh.node(index).store.check_corruption();
-    until("the heal", async || {
+    until("the repair", async || {
         (repairs(&mesh)[index] > 0).then_some(())
     })
     .await;
@@ -167,7 +167,7 @@ async fn a_damaged_leader_hands_over_and_is_healed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_majority_it_is_said_and_nobody_is_healed() {
+async fn without_a_majority_an_alarm_is_raised_and_nothing_is_repaired() {
     let mut mesh = cluster_with_keys(Options::default()).await;
     let leader = mesh.leader().await;
     let (index, away) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -205,7 +205,7 @@ async fn without_a_majority_it_is_said_and_nobody_is_healed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_states_of_three_are_nobodys_fault() {
+async fn three_different_states_mark_no_member_corrupt() {
     let mut mesh = cluster_with_keys(Options::default()).await;
     corrupt(&mut mesh, 0, "k3", "wrong").await;
     corrupt(&mut mesh, 1, "k3", "odd").await;
@@ -219,7 +219,7 @@ async fn three_states_of_three_are_nobodys_fault() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_lags_is_not_taken_for_damaged() {
+async fn a_lagging_member_is_not_marked_corrupt() {
     let snapshots = SnapshotLimits {
         every_entries: 100,
         keep_entries: 10,
@@ -249,7 +249,7 @@ async fn one_that_lags_is_not_taken_for_damaged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_does_not_forget_the_damage() {
+async fn the_corruption_marker_survives_a_restart() {
     let mut mesh = cluster_with_keys(Options::default()).await;
     for index in 0..3 {
         mesh.kill(index);
@@ -258,22 +258,22 @@ async fn a_restart_does_not_forget_the_damage() {
         .save(&data_of(&mesh, 0).await)
         .unwrap();
     mesh.restart(0).await;
-    // Nobody else is there to heal it.
+    // No other member is up to repair it.
     let damaged = &mesh.node(0).store;
     let text = damaged.corruption().unwrap();
     assert!(text.contains("before the restart"), "{text}");
     mesh.restart(1).await;
     mesh.restart(2).await;
-    until("the heal", async || (repairs(&mesh)[0] > 0).then_some(())).await;
+    until("the repair", async || (repairs(&mesh)[0] > 0).then_some(())).await;
     let leader = mesh.leader().await;
-    assert_ne!(leader, 0, "it stood for nothing before");
+    assert_ne!(leader, 0, "it did not campaign while corrupt");
     mesh.put("on", "we go").await;
     mesh.settle().await;
     assert_images_equal(&mesh);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_leader_takes_no_proposal_and_no_read() {
+async fn a_corrupt_leader_rejects_proposals_and_reads() {
     let mut mesh = Mesh::form(1, Options::default()).await;
     mesh.put("a", "1").await;
     mesh.kill(0);
@@ -281,7 +281,7 @@ async fn a_damaged_leader_takes_no_proposal_and_no_read() {
         .save(&data_of(&mesh, 0).await)
         .unwrap();
     mesh.restart(0).await;
-    // The only voter leads, whatever becomes of its state: openraft asks nobody then.
+    // A sole voter becomes leader without an election, whatever its state.
     let node = mesh.node(0);
     until("it to lead", async || {
         (node.store.status().role == Role::Leader).then_some(())
@@ -293,9 +293,9 @@ async fn a_damaged_leader_takes_no_proposal_and_no_read() {
     assert_eq!(refused, ReadError::NotLeader { leader: None });
 }
 
-/// The leader is gone for good, and the only one whose log has all that was acknowledged is damaged.
+/// The leader is permanently gone, and the only member with every acknowledged entry is corrupt.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_member_leads_where_nobody_else_can_and_is_healed_then() {
+async fn a_corrupt_member_leads_if_no_other_can_and_is_then_repaired() {
     let mut mesh = cluster_with_keys(Options::default()).await;
     let leader = mesh.leader().await;
     let (index, behind) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -309,7 +309,7 @@ async fn a_damaged_member_leads_where_nobody_else_can_and_is_healed_then() {
         .unwrap();
     mesh.restart(index).await;
     mesh.restart(behind).await;
-    until("the heal", async || {
+    until("the repair", async || {
         let integrity = mesh.node(index).store.integrity();
         let count = integrity.borrow().repairs;
         (count > 0).then_some(())
@@ -322,9 +322,10 @@ async fn a_damaged_member_leads_where_nobody_else_can_and_is_healed_then() {
     assert_eq!(mesh.node(index).value("late").as_deref(), Some("v"));
 }
 
-/// What it would send may be the damage itself, and whoever got it would be what this member is healed from.
+/// Its snapshot may contain the corruption, and the receiver would then be the source of its
+/// repair.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_member_that_leads_sends_nobody_its_state() {
+async fn a_corrupt_leader_sends_no_snapshot() {
     let options = Options::with_frequent_snapshots();
     let mut mesh = cluster_with_keys(options).await;
     let leader = mesh.leader().await;
@@ -349,14 +350,14 @@ async fn a_damaged_member_that_leads_sends_nobody_its_state() {
         (mesh.node(index).store.status().role == Role::Leader).then_some(())
     })
     .await;
-    // It would take a moment.
+    // Long enough for a snapshot to have been sent.
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(mesh.node(behind).value("late"), None);
     assert!(mesh.node(index).store.corruption().is_some());
 
-    // The other one has it all, and is sound.
+    // The old leader has a complete and correct state.
     mesh.restart(leader).await;
-    until("the heal", async || {
+    until("the repair", async || {
         (repairs(&mesh)[index] > 0).then_some(())
     })
     .await;

@@ -1,4 +1,4 @@
-//! What comes late, or slowly, between a leader and its followers.
+//! Tests of delayed and throttled messages between a leader and its followers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,8 @@ use store_raft::{ReadError, Role, SnapshotLimits};
 use crate::harness::{Mesh, Options, TIMEOUT, until};
 use crate::relay::{Flow, Relay};
 
-/// Puts a wire between the leader and each other node. Returns the leader's place, and theirs with the wires.
+/// Routes the leader's traffic to each follower through a relay. Returns the leader's index, and
+/// each follower's index with its relay.
 async fn add_relays(mesh: &Mesh) -> (usize, Vec<(usize, Relay)>) {
     let leader = mesh.leader().await;
     let (mut relays, mut addresses) = (Vec::new(), BTreeMap::new());
@@ -22,10 +23,10 @@ async fn add_relays(mesh: &Mesh) -> (usize, Vec<(usize, Relay)>) {
     (leader, relays)
 }
 
-/// A leader was cut off just when its followers had answered. They follow another one by the time that these answers
-/// get through: then they say nothing of who leads.
+/// A leader is partitioned just after its followers respond. By the time those responses arrive,
+/// the followers have elected another leader, so the responses must not confirm a read.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_was_succeeded_answers_no_read_after_old_answers_from_its_followers() {
+async fn stale_responses_do_not_let_a_deposed_leader_serve_reads() {
     let election = Some([Duration::from_millis(600), Duration::from_millis(900)]);
     let options = Options {
         election,
@@ -34,7 +35,7 @@ async fn a_leader_that_was_succeeded_answers_no_read_after_old_answers_from_its_
     };
     let mut mesh = Mesh::form(3, options).await;
     let (old, relays) = add_relays(&mesh).await;
-    // Its connections go over the wires from now on.
+    // Make the leader reconnect through the relays.
     for &(index, _) in &relays {
         mesh.nodes[index].as_mut().unwrap().drop_connections().await;
     }
@@ -54,13 +55,13 @@ async fn a_leader_that_was_succeeded_answers_no_read_after_old_answers_from_its_
         (has(*one) && has(*other)).then_some(())
     });
     tokio::select! {
-        _ = mesh.node(old).put("k", "2") => panic!("nobody answered"),
+        _ = mesh.node(old).put("k", "2") => panic!("the responses are held"),
         () = stored => {}
     }
     for relay in [first, second] {
         relay.requests.send_replace(Flow::Held);
     }
-    // Nor may it hear of its successor.
+    // It must not hear from its successor either.
     let nowhere = BTreeMap::from([(mesh.node(old).store.id(), "127.0.0.1:1".to_owned())]);
     for index in [*one, *other] {
         mesh.node(index)
@@ -85,19 +86,17 @@ async fn a_leader_that_was_succeeded_answers_no_read_after_old_answers_from_its_
         (store.counters().read_rounds > rounds).then_some(())
     })
     .await;
-    // One old answer commits the entry, of which the other follower is then told …
+    // One stale response commits the entry, and the leader sends the new commit index to the other
+    // follower.
     first.responses.send_replace(Flow::Free);
-    until("that to be on its way", async || {
+    until("the commit index to be in flight", async || {
         (store.status().committed > before && second.held() >= 2).then_some(())
     })
     .await;
-    // … and only then comes that one's old answer.
+    // Only then does that follower's stale response arrive.
     second.responses.send_replace(Flow::Free);
     let read = read.await.unwrap();
-    assert!(
-        read.is_err(),
-        "{read:?} does not have what its successor wrote"
-    );
+    assert!(read.is_err(), "{read:?} misses the successor's write");
 }
 
 /// Late responses to heartbeats keep a leader in office, but must not confirm a read that began after them.
@@ -146,7 +145,7 @@ async fn responses_to_earlier_heartbeats_confirm_no_read() {
     assert!(matches!(read, Err(ReadError::TimedOut(_))), "{read:?}");
 }
 
-/// What openraft keeps for a follower that takes it slowly would fill the leader's disk.
+/// The log that openraft keeps for a slow follower would fill the leader's disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_is_purged_though_a_follower_is_slow() {
     let snapshots = SnapshotLimits {
@@ -161,7 +160,7 @@ async fn the_log_is_purged_though_a_follower_is_slow() {
     let mut mesh = Mesh::form(3, options).await;
     let (leader, relays) = add_relays(&mesh).await;
     let (slow, relay) = &relays[0];
-    // Slower than the writes, and yet in time with each answer: one that is late would end the stream.
+    // Slower than the writes, but each response is still in time. A late one would end the stream.
     relay
         .requests
         .send_replace(Flow::Slow(Duration::from_millis(5)));

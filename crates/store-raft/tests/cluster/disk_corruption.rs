@@ -1,7 +1,9 @@
-//! A node's disk, cut and flipped: a store opens with all that was acknowledged, or not at all.
+//! Truncates and flips bits in a node's files. The store must open with every acknowledged write,
+//! or not at all.
 //!
-//! What is opened here is what a node opens, up to Raft itself: log, snapshots and rows, and the log
-//! replayed. `SKEIN_CORRUPTIONS=5000` tries so many flips, and every cut, instead of some.
+//! The tests open everything that a node does short of Raft itself: the log, snapshots and backend,
+//! with the log replayed. `SKEIN_CORRUPTIONS=5000` tries that many flips and every truncation
+//! point, instead of a sample.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -16,25 +18,26 @@ use tempfile::TempDir;
 
 use crate::harness::{Mesh, Options, until};
 
-/// So many cuts are tried by one thread: opening a store is mostly waiting.
+/// How many truncation points one thread tries. Opening a store is mostly waiting.
 const CUTS_IN_A_ROW: usize = 256;
 
-/// How many flips are tried, and which cuts: each so many bytes.
+/// The number of flips to try, and the distance between truncation points in bytes.
 fn extent() -> (u64, usize) {
     let wanted = std::env::var("SKEIN_CORRUPTIONS").ok();
     wanted.map_or((150, 37), |wanted| (wanted.parse().expect("a number"), 1))
 }
 
-/// What a node left, and what it had acknowledged by which entry.
+/// A node's data directory, and the image that it had acknowledged at each index.
 struct History {
     dir: TempDir,
     steps: Vec<(u64, Image)>,
-    /// Up to here, rows and snapshots tell.
+    /// The last index in the backend or a snapshot.
     persisted: u64,
 }
 
 impl History {
-    /// Of a node that was stopped in order. `late`: writes after its rows were last written.
+    /// Records a node that is shut down gracefully. `late` is the number of writes that its backend
+    /// lacks.
     async fn new(late: usize) -> Self {
         let options = Options::with_frequent_snapshots();
         let mut mesh = Mesh::form(1, options).await;
@@ -79,7 +82,7 @@ async fn write(mesh: &Mesh, count: usize, steps: &mut Vec<(u64, Image)>) {
         )
         .await;
         let store = &mesh.node(0).store;
-        // The status may tell of this entry a moment later.
+        // The status may lag behind this entry.
         let index = store.read_index().await.unwrap();
         steps.push((index, store.image()));
     }
@@ -94,10 +97,10 @@ async fn stop(mesh: &mut Mesh) {
     .await;
 }
 
-/// In memory, where there is such a place: each case opens a store of its own.
+/// In memory if possible, because each case opens its own store.
 fn temp_dir() -> TempDir {
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    dir.expect("a folder")
+    dir.expect("a temporary directory")
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -113,7 +116,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// The files of a folder, and of those in it.
+/// The files in a directory, recursively.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -127,7 +130,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// What a node would start from; the error says why it does not start.
+/// The state that a node would start from, or the reason it would not start.
 fn open(dir: &Path) -> Result<Image, String> {
     let left = SurvivingState::open(dir).map_err(|error| error.to_string())?;
     match &left.log_error {
@@ -136,14 +139,14 @@ fn open(dir: &Path) -> Result<Image, String> {
     }
 }
 
-/// What a node says that does not start.
+/// The error from starting a node that must not start.
 async fn start_error(dir: &Path) -> String {
     let data = until("the directory to be free", async || DataDir::open(dir).ok()).await;
     let started = Store::start(StoreConfig::new(data)).await;
-    started.err().expect("it is refused").to_string()
+    started.err().expect("the start fails").to_string()
 }
 
-/// Whether it names the command that helps.
+/// Whether the error names a command that fixes it.
 fn names_remedy(error: &str) -> bool {
     ["--join", "skein recover", "skein snapshot restore"]
         .iter()
@@ -154,7 +157,7 @@ fn same(left: &Image, right: &Image) -> bool {
     left.revision() == right.revision() && left.key_values().eq(right.key_values())
 }
 
-/// A copy of a node's directory, whose log can be cut.
+/// A copy of a node's data directory whose log can be truncated.
 struct TruncatedLog {
     dir: TempDir,
     last: PathBuf,
@@ -170,7 +173,7 @@ impl TruncatedLog {
         Self { dir, last, whole }
     }
 
-    /// The directory where the log's bytes from `cut` on never got to the disk, or were lost.
+    /// Zeroes the log from byte `cut` on, as if the rest had been lost, and returns the directory.
     fn at(&self, cut: usize) -> &Path {
         let mut bytes = self.whole.clone();
         bytes[cut.min(self.whole.len())..].fill(0);
@@ -179,7 +182,7 @@ impl TruncatedLog {
     }
 }
 
-/// Up to which entry the store goes after each of these cuts; `None` where it does not open.
+/// The index that the store recovers to after each truncation, or `None` if it does not open.
 fn reached(past: &History, cuts: &[usize]) -> Vec<Option<u64>> {
     let log = TruncatedLog::new(past);
     let reached = |&cut: &usize| {
@@ -196,14 +199,14 @@ fn reached(past: &History, cuts: &[usize]) -> Vec<Option<u64>> {
     reached
 }
 
-/// Wherever the log is cut, nothing that rows and snapshots tell of is missed silently, and of the rest
-/// there is a whole beginning.
+/// Checks that no truncation silently loses an entry that the backend or a snapshot covers, and
+/// that what remains is a prefix of the history.
 ///
-/// How many cuts lost a tail, and how many were refused.
+/// Returns how many truncations lost a tail, and how many were rejected.
 async fn cut_everywhere(past: &History) -> (usize, usize) {
     let log = TruncatedLog::new(past);
     let used = log.whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-    // A write that a crash cut short ends where a sector does.
+    // A torn write ends at a sector boundary.
     let cuts = (64..=used + 8).filter(|cut| cut % extent().1 == 0 || cut % 512 == 0);
     let cuts: Vec<usize> = cuts.collect();
     let runtime = tokio::runtime::Handle::current();
@@ -236,27 +239,27 @@ async fn cut_everywhere(past: &History) -> (usize, usize) {
         shorter += usize::from(index < end);
         before = index;
     }
-    println!("{used} bytes: {shorter} cuts lost a tail, {refused} were refused");
+    println!("{used} bytes: {shorter} truncations lost a tail, {refused} were rejected");
     (shorter, refused)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_cut_below_what_rows_or_snapshots_tell_is_refused() {
+async fn rejects_a_log_truncated_below_the_persisted_state() {
     let past = History::new(0).await;
     let (shorter, refused) = cut_everywhere(&past).await;
     assert!(shorter == 0 && refused > 100, "{shorter} {refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_cut_above_them_has_a_whole_beginning() {
+async fn a_log_truncated_above_the_persisted_state_keeps_a_prefix() {
     let past = History::new(20).await;
     let (shorter, refused) = cut_everywhere(&past).await;
     assert!(shorter > 3 && refused > 10, "{shorter} {refused}");
 }
 
-/// openraft alone would go on behind the hole, and forget what this node had promised.
+/// openraft alone would continue past the gap, and forget entries that this member acknowledged.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_log_lacks_what_is_applied_does_not_start_and_can_be_recovered() {
+async fn a_node_whose_log_lacks_applied_entries_does_not_start_but_can_be_recovered() {
     let past = History::new(0).await;
     let dir = past.dir.path();
     let last = files(&dir.join("wal")).pop().unwrap();
@@ -266,7 +269,7 @@ async fn a_node_whose_log_lacks_what_is_applied_does_not_start_and_can_be_recove
     fs::write(&last, bytes).unwrap();
     let refused = start_error(dir).await;
     assert!(
-        refused.contains("the log is damaged: it ends at entry"),
+        refused.contains("the log is corrupt: it ends at entry"),
         "{refused}"
     );
     assert!(names_remedy(&refused), "{refused}");
@@ -277,7 +280,7 @@ async fn a_node_whose_log_lacks_what_is_applied_does_not_start_and_can_be_recove
     .await;
     assert!(left.log_error.is_some());
     left.force_new_cluster("kept").unwrap();
-    // What was lost of the log is nothing that the rows lack.
+    // The backend covers everything that the log lost.
     assert!(same(&open(dir).unwrap(), past.last()));
     let config = StoreConfig::new(DataDir::open(dir).unwrap());
     let store = Store::start(config).await.unwrap();
@@ -285,7 +288,7 @@ async fn a_node_whose_log_lacks_what_is_applied_does_not_start_and_can_be_recove
     store.shutdown().await;
 }
 
-/// Sets the last sectors of a log back to zeros, as few as it takes to lose an entry before `newest` unnoticed.
+/// Zeroes as few sectors at the end of the log as it takes to lose revision `newest` undetected.
 fn forget_end(dir: &Path, newest: i64) {
     let last = files(&dir.join("wal")).pop().unwrap();
     let mut bytes = fs::read(&last).unwrap();
@@ -298,13 +301,13 @@ fn forget_end(dir: &Path, newest: i64) {
             return;
         }
     }
-    panic!("any loss is noticed");
+    panic!("every loss was detected");
 }
 
-/// What no check of one disk can tell: it forgot what it had reported as synced, behind all that rows and snapshots
-/// tell of. The leader remembers that this member had it.
+/// The disk loses synced entries that are newer than the backend and the snapshots, which no local
+/// check can detect. The leader remembers that this member had them.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_whose_disk_forgot_the_end_of_its_log_gets_it_again() {
+async fn a_follower_whose_disk_lost_the_end_of_its_log_receives_it_again() {
     let mut mesh = Mesh::form(3, Options::default()).await;
     let follower = (mesh.leader().await + 1) % 3;
     mesh.put("a", "1").await;
@@ -354,7 +357,7 @@ async fn a_follower_whose_disk_forgot_the_end_of_its_log_gets_it_again() {
     );
 }
 
-/// Waits until no snapshot of a node is under way or due, with the options for frequent ones.
+/// Waits until no snapshot is in progress or due, given [`Options::with_frequent_snapshots`].
 async fn no_snapshot_due(mesh: &Mesh, index: usize) {
     until("its newest snapshot", async || {
         let status = mesh.node(index).store.status();
@@ -363,9 +366,9 @@ async fn no_snapshot_due(mesh: &Mesh, index: usize) {
     .await;
 }
 
-/// A sector goes bad under a snapshot that was whole when it was written, and a member needs it.
+/// A snapshot goes bad after it was verified, and another member needs it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_cannot_be_read_any_more_is_replaced_for_whom_it_is_needed() {
+async fn an_unreadable_snapshot_is_replaced_when_a_member_needs_it() {
     let options = Options::with_frequent_snapshots();
     let mut mesh = Mesh::form(3, options).await;
     let leader = mesh.leader().await;
@@ -391,10 +394,10 @@ async fn a_snapshot_that_cannot_be_read_any_more_is_replaced_for_whom_it_is_need
     .await;
 }
 
-/// A log begins after the snapshot that the leader sent. The one before it, which this member wrote itself, helps
-/// nobody then.
+/// The log starts after the snapshot from the leader, so the member's own older snapshot is
+/// useless.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_snapshot_from_the_leader_is_replaced_at_the_next_start() {
+async fn a_corrupt_snapshot_from_the_leader_is_replaced_at_the_next_start() {
     let options = Options::with_frequent_snapshots();
     let mut mesh = Mesh::form(3, options).await;
     let leader = mesh.leader().await;
@@ -428,7 +431,7 @@ async fn a_damaged_snapshot_from_the_leader_is_replaced_at_the_next_start() {
     let newest = File::options().write(true).open(&snapshots[1]).unwrap();
     newest.write_all_at(&[0xff; 8], 100).unwrap();
 
-    // None is due for long.
+    // With the defaults, no snapshot is due for a long time.
     mesh.options = Options::default();
     mesh.restart(index).await;
     mesh.settle().await;
@@ -440,14 +443,14 @@ async fn a_damaged_snapshot_from_the_leader_is_replaced_at_the_next_start() {
 /// Where bits are flipped.
 const AREAS: [&str; 3] = ["wal", "rows", "snapshots"];
 
-/// Flips up to four bits in the files of one area; tells where.
+/// Flips up to four bits in the files of one area, and returns their locations.
 fn flip(dir: &Path, area: &str, random: &mut StdRng) -> String {
     let mut flips = String::new();
     for _ in 0..random.random_range(1..=4) {
         let files = files(&dir.join(area));
         let path = &files[random.random_range(0..files.len())];
         let bytes = fs::read(path).unwrap();
-        // Behind the last byte that was written there is perhaps much that nobody wrote.
+        // Skip the unused space after the last written byte.
         let used = bytes
             .iter()
             .rposition(|byte| *byte != 0)
@@ -466,7 +469,7 @@ fn flip(dir: &Path, area: &str, random: &mut StdRng) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn flipped_bits_are_healed_or_refused_and_never_served() {
+async fn flipped_bits_are_repaired_or_rejected_and_never_served() {
     let past = History::new(20).await;
     let first: u64 = std::env::var("SKEIN_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     let mut refused = 0;

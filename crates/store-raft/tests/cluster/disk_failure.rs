@@ -1,4 +1,4 @@
-//! Disks that fail.
+//! Tests of disk failures.
 
 use std::fs::File;
 use std::io;
@@ -41,7 +41,7 @@ impl Disk for BreakableDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_fails_stops_the_store_and_says_so() {
+async fn a_disk_failure_stops_the_store_and_is_reported() {
     let disk = Arc::new(BreakableDisk::default());
     let options = Options {
         disk: Some(disk.clone()),
@@ -61,11 +61,14 @@ async fn a_disk_that_fails_stops_the_store_and_says_so() {
         ),
         "{refused:?}"
     );
-    let fatal = until("the status to say so", async || node.store.status().fatal).await;
+    let fatal = until("the status to report the error", async || {
+        node.store.status().fatal
+    })
+    .await;
     assert!(fatal.contains("the disk is gone"), "{fatal}");
     assert_eq!(node.store.status().role, Role::Stopped);
     let ended = tokio::time::timeout(TIMEOUT, ended).await;
-    let ended = ended.expect("a task's end is told").unwrap();
+    let ended = ended.expect("the task's exit is reported").unwrap();
     assert_eq!(ended.error, "it returned", "{ended:?}");
     // What was applied can still be read, and no request hangs.
     assert_eq!(node.value("a").as_deref(), Some("1"));
@@ -74,7 +77,7 @@ async fn a_disk_that_fails_stops_the_store_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_orderly_stop_is_no_fault_to_anybody_who_shares_the_store() {
+async fn a_graceful_shutdown_is_not_reported_as_a_failure() {
     let mesh = Mesh::form(1, Options::default()).await;
     let node = mesh.node(0);
     node.put("a", "1").await.unwrap();

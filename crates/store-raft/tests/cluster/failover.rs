@@ -1,4 +1,4 @@
-//! Leaders that die, quorums that are lost.
+//! Tests of leader failure and quorum loss.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use crate::harness::{Mesh, Options, TIMEOUT, id_of, until};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_is_succeeded_and_nothing_acknowledged_is_lost() {
-    // Longer than the test waits: elections of Raft's own are not what succeeds the leader.
+async fn a_killed_leader_is_replaced_without_losing_acknowledged_writes() {
+    // The election timeout is longer than the test, so only fast failover can replace the leader.
     let options = Options {
         election: Some([TIMEOUT * 2, TIMEOUT * 3]),
         ..Options::default()
@@ -44,7 +44,7 @@ async fn a_killed_leader_is_succeeded_and_nothing_acknowledged_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_heir_that_lacks_entries_does_not_keep_the_other_from_succeeding() {
+async fn a_successor_with_a_shorter_log_does_not_block_the_other() {
     let options = Options {
         election: Some([TIMEOUT * 2, TIMEOUT * 3]),
         ..Options::default()
@@ -54,16 +54,16 @@ async fn an_heir_that_lacks_entries_does_not_keep_the_other_from_succeeding() {
     mesh.settle().await;
     let leader = mesh.leader().await;
     let successors = (0..3).filter(|index| *index != leader);
-    // Of two candidates in one term the one with the greater id has precedence.
+    // Of two candidates in one term, the greater id wins.
     let first = successors
         .max_by_key(|index| id_of(mesh.node(*index)))
         .unwrap();
-    // From now on the leader looks for it in vain.
+    // From now on the leader cannot reach it.
     let unreachable = BTreeMap::from([(id_of(mesh.node(first)), "127.0.0.1:1".to_owned())]);
     mesh.node(leader).store.set_gossiped_addresses(unreachable);
     mesh.nodes[first].as_mut().unwrap().drop_connections().await;
-    // After this silence it stands as soon as it finds the leader's process gone, mostly before the
-    // other does.
+    // After this silence it campaigns as soon as it finds the leader's process gone, usually before
+    // the other follower does.
     let silent = Instant::now() + Timings::default().heartbeat * 5;
     while Instant::now() < silent {
         mesh.put("b", "2").await;
@@ -75,7 +75,7 @@ async fn an_heir_that_lacks_entries_does_not_keep_the_other_from_succeeding() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_starts_does_not_succeed_a_leader_that_it_never_heard() {
+async fn a_restarted_node_does_not_fail_over_from_a_leader_it_never_heard() {
     let mut mesh = Mesh::form(3, Options::default()).await;
     mesh.put("a", "1").await;
     mesh.settle().await;
@@ -84,7 +84,7 @@ async fn a_node_that_starts_does_not_succeed_a_leader_that_it_never_heard() {
     for index in 0..3 {
         mesh.kill(index);
     }
-    // Its disk names a leader, whose port refuses. Nobody told this process that it leads.
+    // Its disk names a leader whose port refuses connections, but this process never heard from it.
     mesh.restart(restarted).await;
     let store = &mesh.node(restarted).store;
     until("the members to be known", async || {
@@ -92,11 +92,11 @@ async fn a_node_that_starts_does_not_succeed_a_leader_that_it_never_heard() {
     })
     .await;
     let term = store.status().term;
-    // A takeover comes within a few heartbeats. An election would take longer, and raise no term
-    // before the others agree to it.
+    // Fast failover would come within a few heartbeats. A normal election takes longer, and with
+    // pre-vote it does not raise the term without a quorum.
     let until = Instant::now() + Duration::from_secs(1);
     while Instant::now() < until {
-        assert_eq!(store.status().term, term, "it stood for election at once");
+        assert_eq!(store.status().term, term, "it campaigned immediately");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     mesh.restart(leader).await;
@@ -129,17 +129,17 @@ async fn without_a_quorum_errors_are_clear_and_timely() {
     let read = mesh.node(leader).store.read_barrier().await;
     assert!(matches!(read, Err(ReadError::TimedOut(_))), "{read:?}");
     let alone = &mesh.node(leader).store;
-    until("the status to say so", async || {
+    until("the status to report no quorum", async || {
         (!alone.status().quorum).then_some(())
     })
     .await;
-    // By now openraft refuses before it appends, so the answer is certain.
+    // By now openraft rejects the proposal before appending it, so the outcome is definite.
     let refused = mesh.node(leader).put("c", "3").await;
     assert!(
         matches!(refused, Err(ProposeError::NoQuorum)),
         "{refused:?}"
     );
-    // Serializable reads go on.
+    // Serializable reads still work.
     assert_eq!(mesh.node(leader).value("a").as_deref(), Some("1"));
 
     mesh.restart(others[0]).await;
@@ -165,14 +165,14 @@ async fn a_node_that_returns_does_not_disturb_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_is_not_handed_to_the_dead() {
+async fn leadership_is_not_transferred_to_a_dead_member() {
     let mut mesh = Mesh::form(3, Options::default()).await;
     mesh.put("a", "1").await;
     mesh.settle().await;
     let leader = mesh.leader().await;
     let store = mesh.node(leader).store.clone();
     let mut others = [(leader + 1) % 3, (leader + 2) % 3];
-    // Of two with equal logs the one with the greater id would come first.
+    // With equal logs, the greater id would be preferred.
     others.sort_by_key(|index| mesh.node(*index).store.id());
     let [living, dead] = others;
     mesh.kill(dead);
@@ -181,7 +181,7 @@ async fn leadership_is_not_handed_to_the_dead() {
     })
     .await;
     store.transfer_leadership(None).await.unwrap();
-    until("the living one to lead", async || {
+    until("the live member to become leader", async || {
         (mesh.node(living).store.status().role == Role::Leader).then_some(())
     })
     .await;

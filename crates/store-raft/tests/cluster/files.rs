@@ -1,21 +1,19 @@
-//! The files of a test's node, here and in the tests of `store-server`.
-//!
-//! Owns the moment between a node's end and that of its last thread, which may still write.
+//! Waits for a test node to release its data directory. Also used by the tests of `store-server`.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use store_disk::{DataDir, OpenError};
 
-/// For so long at most: whoever keeps a node's store keeps its files.
+/// The files stay open as long as any handle to the node's store exists, so the wait is bounded.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The data directory of a node. Dropped after the node and before the folder is deleted: what the node wrote
-/// meanwhile would stay behind.
+/// A node's data directory. Drop it after the node and before deleting the directory, or the node's
+/// last threads could still write files that are then left behind.
 pub(crate) struct Files(pub(crate) PathBuf);
 
 impl Drop for Files {
-    /// Waits until nobody has them open.
+    /// Waits until the directory is unlocked.
     fn drop(&mut self) {
         let begin = Instant::now();
         while matches!(DataDir::open(&self.0), Err(OpenError::InUse { .. }))

@@ -1,4 +1,4 @@
-//! Starts, kills and asks nodes.
+//! The test harness: starts, kills and queries nodes.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -21,14 +21,14 @@ use crate::files::Files;
 
 pub(crate) const MESH: MeshId = MeshId(0x5ee);
 
-/// Far above what anything takes on an idle machine; tests run beside others.
+/// Far above what anything takes on an idle machine, because tests run concurrently.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running node.
 pub(crate) struct Node {
     pub(crate) store: Store,
     pub(crate) addr: SocketAddr,
-    /// The store's, and that of its port.
+    /// One for the store and one for its peer port.
     runtimes: Vec<Runtime>,
 }
 
@@ -40,13 +40,13 @@ fn runtime() -> Runtime {
         .unwrap()
 }
 
-/// Answers the other members, until the runtime ends.
+/// Serves the peer port until the runtime is shut down.
 fn serve(store: &Store, listener: std::net::TcpListener) -> Runtime {
     let service = store.peer_service();
     let runtime = runtime();
     runtime.spawn(async move {
         let listener = TcpListener::from_std(listener).unwrap();
-        // Nobody asks it to stop: it goes with the runtime.
+        // Shutdown is never requested: the server ends with the runtime.
         let (_stop, shutdown) = ShutdownTrigger::new();
         let services = Arc::new(Services::default().with(service));
         rpc::serve(listener, Port::plain(Protocols::Http2), services, shutdown).await;
@@ -59,13 +59,13 @@ fn serve(store: &Store, listener: std::net::TcpListener) -> Runtime {
 pub(crate) struct Options {
     pub(crate) snapshots: SnapshotLimits,
     pub(crate) request: Option<Duration>,
-    /// The least and the greatest time that an election waits.
+    /// The minimum and maximum election timeout.
     pub(crate) election: Option<[Duration; 2]>,
     pub(crate) disk: Option<Arc<dyn Disk>>,
 }
 
 impl Options {
-    /// A snapshot every 30 entries, and little log behind it.
+    /// A snapshot every 30 entries, with only a short log retained.
     pub(crate) fn with_frequent_snapshots() -> Self {
         Self {
             snapshots: SnapshotLimits {
@@ -119,7 +119,7 @@ impl Node {
         }
     }
 
-    /// Cuts the connections of those who call this node. They may call again.
+    /// Drops all incoming connections. Peers can reconnect.
     pub(crate) async fn drop_connections(&mut self) {
         self.runtimes.pop().unwrap().shutdown_background();
         let listener = until("the port to be free", async || {
@@ -186,7 +186,7 @@ impl Mesh {
         mesh
     }
 
-    /// Starts `size` nodes that know nothing of each other.
+    /// Starts `size` nodes without forming a cluster.
     pub(crate) async fn unformed(size: usize, options: Options) -> Self {
         let mut mesh = Self {
             nodes: vec![],
@@ -201,7 +201,7 @@ impl Mesh {
         mesh
     }
 
-    /// Starts a node that is no member yet. Returns its place.
+    /// Starts a node that is not a member yet. Returns its index.
     pub(crate) async fn add(&mut self) -> usize {
         let dir = tempfile::tempdir().unwrap();
         let node = Node::start(dir.path(), None, &self.options).await;
@@ -241,7 +241,7 @@ impl Mesh {
         self.nodes[index] = Some(node);
     }
 
-    /// The place of the one node that leads with a quorum, once there is one.
+    /// Waits for a leader with a quorum, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
         until("a leader", async || {
             self.nodes.iter().position(|node| {
@@ -256,7 +256,7 @@ impl Mesh {
         self.node(self.leader().await)
     }
 
-    /// Writes through whoever leads, until it is acknowledged.
+    /// Writes through the current leader, retrying until the write is acknowledged.
     pub(crate) async fn put(&self, key: &str, value: &str) {
         until(&format!("{key} to be written"), async || {
             self.leader_node().await.put(key, value).await.ok()
@@ -280,7 +280,7 @@ pub(crate) fn id_of(node: &Node) -> NodeId {
     node.store.id()
 }
 
-/// Polls until `check` gives something.
+/// Polls until `check` returns a value.
 pub(crate) async fn until<T, F>(what: &str, mut check: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
@@ -290,7 +290,7 @@ where
         if let Some(found) = check().await {
             return found;
         }
-        assert!(begin.elapsed() < TIMEOUT, "waited in vain for {what}");
+        assert!(begin.elapsed() < TIMEOUT, "timed out waiting for {what}");
         sleep(Duration::from_millis(10)).await;
     }
 }

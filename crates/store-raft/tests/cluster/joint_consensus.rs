@@ -1,4 +1,4 @@
-//! Changes of members whose caller goes away, or whose leader does, after the first of the two steps.
+//! Tests of membership changes that are interrupted in the joint configuration.
 
 use std::pin::pin;
 
@@ -8,7 +8,7 @@ use store_raft::{MembershipError, Store};
 
 use crate::harness::{Mesh, Options, id_of, until};
 
-/// Three voters and as many learners as `learners`; who leads comes first.
+/// Three voters and `learners` learners. The leader's id comes first.
 async fn mesh(learners: usize) -> (Mesh, Vec<NodeId>) {
     let mut mesh = Mesh::form(3, Options::default()).await;
     mesh.put("a", "1").await;
@@ -24,9 +24,9 @@ async fn mesh(learners: usize) -> (Mesh, Vec<NodeId>) {
     (mesh, ids)
 }
 
-/// Begins to give `old`'s vote to `new`, and goes away before the second step can be taken.
+/// Starts replacing the voter `old` with `new`, and cancels before the second step.
 async fn interrupted(store: &Store, old: NodeId, new: NodeId) {
-    // One poll hands the first step to Raft; only another one would go on to the second.
+    // One poll submits the first step to Raft. The second step would need another poll.
     assert!(store.replace_voter(old, new).now_or_never().is_none());
     first_step(store).await;
 }
@@ -69,7 +69,7 @@ async fn an_interrupted_change_can_be_finished() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_later_change_keeps_what_an_interrupted_one_began() {
+async fn a_later_change_preserves_an_interrupted_one() {
     let (mesh, ids) = mesh(2).await;
     let store = &mesh.leader_node().await.store;
     interrupted(store, ids[2], ids[3]).await;
@@ -78,12 +78,12 @@ async fn a_later_change_keeps_what_an_interrupted_one_began() {
         (!store.status().joint).then_some(())
     })
     .await;
-    // Neither did the one who had gone come back, nor did the one who had come go.
+    // The removed voter stays removed, and the added voter stays added.
     assert_eq!(voters(store), sorted([ids[0], ids[3], ids[4]]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_that_the_next_leader_can_finish_is_not_told_as_not_made() {
+async fn a_change_that_the_next_leader_can_finish_is_not_reported_as_rejected() {
     let (mesh, ids) = mesh(1).await;
     let store = &mesh.leader_node().await.store;
     let mut change = pin!(store.replace_voter(ids[2], ids[3]));

@@ -1,4 +1,4 @@
-//! Leases on nodes that come back from their disk, and on nodes that get a snapshot.
+//! Tests that leases survive restarts and snapshot transfers.
 
 use store_mvcc::{
     Command, GrantOp, Image, KeepAliveOp, Outcome, Proposal, PutOp, Response, TickOp,
@@ -27,7 +27,7 @@ async fn propose(mesh: &Mesh, command: Command) -> Outcome {
     outcome
 }
 
-/// Grants, renews, revokes, lets time go by and lets some leases end, `rounds` times.
+/// Runs `rounds` rounds of grants, ticks, renewals and revocations, in which some leases expire.
 async fn live(mesh: &Mesh, rounds: i64) {
     for round in 0..rounds {
         for id in round * 10 + 1..=round * 10 + 10 {
@@ -66,12 +66,12 @@ async fn image(mesh: &Mesh, index: usize) -> Image {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_are_the_same_after_every_way_back_from_the_disk() {
+async fn leases_survive_crashes_and_graceful_restarts() {
     let mut mesh = Mesh::form(1, frequent_snapshots()).await;
     live(&mesh, 6).await;
     let before = image(&mesh, 0).await;
     assert!(before.lease_count() > 30, "{}", before.lease_count());
-    assert!(before.lease(5).is_none(), "it ended");
+    assert!(before.lease(5).is_none(), "the lease expired");
 
     mesh.kill(0);
     mesh.restart(0).await;
@@ -80,7 +80,7 @@ async fn leases_are_the_same_after_every_way_back_from_the_disk() {
     restart_gracefully(&mut mesh, last).await;
     assert_eq!(image(&mesh, 0).await, before);
 
-    // What rows said is what they go on from.
+    // The backend is updated incrementally from the state that was loaded.
     live_on(&mesh).await;
     let later = image(&mesh, 0).await;
     let last = mesh.node(0).store.status().applied;
@@ -88,7 +88,7 @@ async fn leases_are_the_same_after_every_way_back_from_the_disk() {
     assert_eq!(image(&mesh, 0).await, later);
 }
 
-/// One more round, on a mesh that had some.
+/// Runs more lease commands after [`live`].
 async fn live_on(mesh: &Mesh) {
     let ids = (1..=60).collect();
     propose(mesh, Command::KeepAlive(KeepAliveOp { ids, age_ms: 7 })).await;
@@ -120,7 +120,7 @@ async fn a_node_far_behind_gets_the_leases_with_the_snapshot() {
     );
     assert_eq!(ours, theirs);
     assert!(ours.lease_count() > 30);
-    // Its rows were made anew from the snapshot, and follow on.
+    // Its backend was rebuilt from the snapshot, and keeps being updated.
     live_on(&mesh).await;
     let later = image(&mesh, behind).await;
     mesh.kill(behind);

@@ -1,4 +1,5 @@
-//! Real nodes in one process, each on a runtime of its own: killing one drops all that it had.
+//! Cluster tests with real nodes in one process. Each node has its own runtime, so killing it drops
+//! all of its tasks and connections.
 
 #[cfg(test)]
 mod bootstrap;

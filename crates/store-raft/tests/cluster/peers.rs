@@ -1,4 +1,4 @@
-//! What a member knows and reports about the others.
+//! Tests of peer addressing, peer statistics and quorum reporting.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +66,7 @@ async fn traffic_and_failures_are_counted_for_each_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_alone_misses_the_leader_cannot_depose_it() {
+async fn an_isolated_follower_cannot_depose_the_leader() {
     let mut mesh = Mesh::form(3, Options::default()).await;
     mesh.put("a", "1").await;
     mesh.settle().await;
@@ -83,7 +83,8 @@ async fn a_follower_that_alone_misses_the_leader_cannot_depose_it() {
         .drop_connections()
         .await;
 
-    // Its log is complete, so only the lease speaks against it. Between followers only votes have a size.
+    // Its log is complete, so only the lease can reject it. Between followers, only votes count as
+    // traffic.
     let (candidate, voter) = (&mesh.node(cut_off).store, id_of(mesh.node(connected)));
     let received = || {
         let stats = candidate.peer_stats();

@@ -1,4 +1,4 @@
-//! A wire from one node to another that can be slow, or hold back what is on it.
+//! TCP relays between nodes that can delay, throttle or hold traffic.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,20 +12,20 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// At most so many bytes go on at a time.
+/// The maximum number of bytes forwarded at a time.
 const CHUNK_BYTES: usize = 4 * 1024;
 
-/// What becomes of the bytes in one direction.
+/// How the bytes in one direction are forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flow {
     Free,
-    /// One piece after each such time.
+    /// One chunk per interval.
     Slow(Duration),
-    /// Kept until it is another.
+    /// Held until the flow changes.
     Held,
 }
 
-/// A port that passes on whatever comes.
+/// A relay whose two directions can be controlled separately.
 pub(crate) struct Relay {
     pub(crate) addr: SocketAddr,
     pub(crate) requests: watch::Sender<Flow>,
@@ -73,7 +73,7 @@ impl Relay {
     }
 }
 
-/// A port that passes everything on after a fixed delay, like a long link.
+/// A relay that forwards everything after a fixed delay, like a long link.
 pub(crate) struct DelayingRelay {
     pub(crate) addr: SocketAddr,
     _connections: JoinSet<()>,

@@ -1,4 +1,4 @@
-//! Nodes that come back from their disk.
+//! Tests of restarting nodes from their data directories.
 
 use std::fs;
 
@@ -103,7 +103,7 @@ async fn a_node_far_behind_gets_a_snapshot() {
         mesh.node(behind).store.image(),
     );
     assert!(ours.key_values().eq(theirs.key_values()));
-    // It keeps the snapshot: started again it needs nobody.
+    // It keeps the snapshot, so it can restart without another transfer.
     assert!(mesh.node(behind).store.status().snapshot > had);
     mesh.kill(behind);
     mesh.restart(behind).await;
@@ -112,7 +112,7 @@ async fn a_node_far_behind_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_that_are_gone_or_damaged_are_rebuilt_from_snapshot_and_log() {
+async fn a_missing_or_corrupt_backend_is_rebuilt_from_the_snapshot_and_log() {
     let mut mesh = Mesh::form(1, frequent_snapshots()).await;
     for n in 0..120 {
         mesh.put(&format!("k{n}"), "v").await;
@@ -122,7 +122,7 @@ async fn rows_that_are_gone_or_damaged_are_rebuilt_from_snapshot_and_log() {
         (mesh.node(0).store.status().snapshot >= 50).then_some(())
     })
     .await;
-    // Nothing lost: the rows are the newest.
+    // After a graceful shutdown, the backend is the newest state.
     let last = mesh.node(0).store.status().applied;
     restart_gracefully(&mut mesh, last).await;
     assert!(mesh.node(0).store.status().recovery.corruption.is_empty());
@@ -165,7 +165,7 @@ async fn rows_that_are_gone_or_damaged_are_rebuilt_from_snapshot_and_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_that_are_older_than_the_snapshot_get_what_they_lack() {
+async fn a_backend_older_than_the_snapshot_catches_up() {
     let mut mesh = Mesh::form(1, frequent_snapshots()).await;
     for n in 0..20 {
         mesh.put(&format!("k{n}"), "old").await;
@@ -211,7 +211,7 @@ async fn rows_that_are_older_than_the_snapshot_get_what_they_lack() {
     );
 }
 
-/// Stops the node in order, which brings its rows to where the log is, and starts it again: there is
+/// Shuts the node down gracefully, which brings its backend up to date, and restarts it with
 /// nothing to replay.
 pub(crate) async fn restart_gracefully(mesh: &mut Mesh, index: u64) {
     mesh.node(0).store.shutdown().await;
@@ -223,7 +223,7 @@ pub(crate) async fn restart_gracefully(mesh: &mut Mesh, index: u64) {
 }
 
 async fn until_free(mesh: &Mesh) {
-    until("the rows to be free", async || {
+    until("the directory to be free", async || {
         store_disk::DataDir::open(mesh.dir(0)).ok()
     })
     .await;

@@ -1,4 +1,4 @@
-//! New meshes from what is left: restored from an archive, recovered from a disk.
+//! Tests of restoring an archive and of recovering from a surviving member.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::files::Files;
 use crate::harness::{Mesh, Node, Options, until};
 
-/// A folder for a node that was, in `old`, and the one that it becomes, in `new`.
+/// A temporary directory with the original node in `old` and the restored node in `new`.
 struct Dirs {
     _files: [Files; 2],
     dir: TempDir,
@@ -29,7 +29,7 @@ impl Dirs {
     }
 }
 
-/// The member that a lone node is after its start, once it leads.
+/// Waits until a single node is the leader.
 async fn leads(node: &Node) {
     until("the only node leads", async || {
         (node.store.status().role == store_raft::Role::Leader).then_some(())
@@ -71,7 +71,7 @@ async fn fill(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_mesh_has_everything_and_writes_on() {
+async fn a_restored_cluster_has_all_data_and_accepts_writes() {
     let temp = Dirs::new();
     let options = Options::default();
     let node = single_node(&temp.path().join("old"), &options).await;
@@ -90,13 +90,13 @@ async fn a_restored_mesh_has_everything_and_writes_on() {
     );
     assert_ne!(made.node_id, id);
     assert_ne!(made.mesh_id, crate::harness::MESH);
-    // A directory that lacks what belongs there is none that a node starts on, and can be made anew.
+    // No node starts on an incomplete directory, and the restore can be repeated.
     let other = temp.path().join("other");
     let full = |_: &Path| Err(std::io::Error::other("full"));
     assert!(restore(&file, &other, None, full).is_err());
     assert!(DataDir::open(&other).is_err());
     restore(&file, &other, None, |_| Ok(())).unwrap();
-    // Not twice into one directory.
+    // A second restore into the same directory fails.
     assert!(restore(&file, &dir, None, |_| Ok(())).is_err());
 
     let node = Node::start(&dir, None, &options).await;
@@ -109,13 +109,13 @@ async fn a_restored_mesh_has_everything_and_writes_on() {
     node.put("after", "1").await.unwrap();
     assert_eq!(node.store.image().revision(), image.revision() + 1);
     drop(node);
-    // It is a node like any other: it comes back with all of it.
+    // It restarts like any other node.
     let node = Node::start(&dir, None, &options).await;
     node.has("after", "1").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_later_revision_has_the_keys_and_no_history() {
+async fn a_revision_bump_keeps_the_keys_and_drops_the_history() {
     let temp = Dirs::new();
     let options = Options::default();
     let node = single_node(&temp.path().join("old"), &options).await;
@@ -135,7 +135,7 @@ async fn a_later_revision_has_the_keys_and_no_history() {
     assert_eq!(restored.revision(), revision);
     assert_eq!(restored.compact_revision(), revision);
     assert!(restored.changes_since(image.revision()).is_err());
-    // All keys, and the one that tells.
+    // All keys, plus the restore marker.
     assert_eq!(restored.len(), image.len() + 1);
     assert!(restored.get(b"/skein/restored").is_some());
     assert_eq!(restored.get(b"key 3"), image.get(b"key 3"));
@@ -148,7 +148,7 @@ async fn a_later_revision_has_the_keys_and_no_history() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_archive_is_refused_before_the_directory_is_touched() {
+async fn a_corrupt_archive_is_rejected_before_the_directory_is_touched() {
     let temp = Dirs::new();
     let node = single_node(&temp.path().join("old"), &Options::default()).await;
     fill(&node).await;
@@ -163,7 +163,7 @@ async fn a_damaged_archive_is_refused_before_the_directory_is_touched() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_log_holds_counts_after_a_recovery() {
+async fn recovery_keeps_everything_in_the_log() {
     let temp = Dirs::new();
     let (options, dir) = (Options::default(), temp.path().join("old"));
     let node = single_node(&dir, &options).await;
@@ -190,7 +190,7 @@ async fn what_the_log_holds_counts_after_a_recovery() {
     assert!(node.store.image().key_values().eq(image.key_values()));
     node.put("after", "1").await.unwrap();
     drop(node);
-    // What was there is there still.
+    // The old contents are preserved.
     let kept = DataDir::open(dir.join("kept")).unwrap();
     assert_eq!(kept.identity().node_id, id);
 }
@@ -207,7 +207,7 @@ async fn a_directory_without_a_member_has_nothing_to_recover() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_entry_that_nobody_confirmed_is_told_and_counts() {
+async fn an_uncommitted_entry_is_reported_and_applied() {
     let options = Options {
         request: Some(std::time::Duration::from_secs(1)),
         ..Options::default()
@@ -219,7 +219,7 @@ async fn an_entry_that_nobody_confirmed_is_told_and_counts() {
     for other in (0..3).filter(|index| *index != leader) {
         mesh.kill(other);
     }
-    // It is in the log here, and nobody is told that it happened.
+    // The entry is in this log, but was never acknowledged.
     let unknown = mesh.node(leader).put("b", "2").await.unwrap_err();
     assert!(
         matches!(unknown, ProposeError::OutcomeUnknown(_)),

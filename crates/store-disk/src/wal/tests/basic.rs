@@ -1,4 +1,4 @@
-//! The log without accidents.
+//! Tests of the log without failures.
 
 use super::*;
 
@@ -29,7 +29,7 @@ fn an_empty_log_is_empty_after_a_restart() {
 }
 
 #[test]
-fn vote_and_committed_survive_the_removal_of_the_segments_they_were_written_to() {
+fn vote_and_commit_position_survive_segment_deletion() {
     let log = Log::new();
     log.vote("v");
     log.wal.save_committed(bytes("c"));
@@ -54,7 +54,7 @@ fn vote_and_committed_survive_the_removal_of_the_segments_they_were_written_to()
 }
 
 #[test]
-fn a_purge_beyond_the_end_empties_the_log_for_good() {
+fn a_purge_past_the_end_empties_the_log_durably() {
     let log = Log::new();
     log.append(0..100, "old");
     log.purge_to(500);
@@ -72,7 +72,7 @@ fn a_purge_beyond_the_end_empties_the_log_for_good() {
 }
 
 #[test]
-fn a_truncation_followed_by_less_is_not_undone_by_a_restart() {
+fn a_truncation_and_a_shorter_append_survive_a_restart() {
     let log = Log::new();
     log.append(0..50, "old");
     log.truncate_after(Some(9));
@@ -86,7 +86,7 @@ fn a_truncation_followed_by_less_is_not_undone_by_a_restart() {
 }
 
 #[test]
-fn a_gap_is_refused_and_changes_nothing() {
+fn rejects_a_gap_and_changes_nothing() {
     let log = Log::new();
     log.append(5..7, "a");
     for bad in [
@@ -102,7 +102,7 @@ fn a_gap_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn an_entry_larger_than_a_segment_gets_one_of_its_own_size() {
+fn an_oversized_entry_gets_a_larger_segment() {
     let log = Log::new();
     let large = Bytes::from(vec![7; 20_000]);
     let (first, last) = (vec![(0, large.clone())], vec![(2, large.clone())]);
@@ -117,7 +117,7 @@ fn an_entry_larger_than_a_segment_gets_one_of_its_own_size() {
 }
 
 #[test]
-fn an_entry_beyond_the_limit_is_refused() {
+fn rejects_an_entry_above_the_limit() {
     let log = Log::new();
     let too_large = vec![(0, Bytes::from(vec![0; ENTRY_BYTES_MAX + 1]))];
     let error = wait(|done| log.wal.append(too_large, done)).unwrap_err();
@@ -134,7 +134,7 @@ fn one_large_append_spans_segments() {
 }
 
 #[test]
-fn the_cache_keeps_to_its_limit_and_reads_go_on_from_the_files() {
+fn the_cache_is_bounded_and_reads_fall_back_to_the_files() {
     let log = Log::new();
     log.append(0..300, "entry");
     assert!(log.wal.shared.lock().log_index.cache_bytes() <= small().cache_bytes);
@@ -170,7 +170,7 @@ fn purging_less_than_before_does_nothing() {
 }
 
 #[test]
-fn committed_is_written_without_another_operation() {
+fn the_commit_position_is_written_without_another_operation() {
     let log = Log::new();
     log.wal.save_committed(bytes("first"));
     log.wal.save_committed(bytes("last"));
@@ -188,7 +188,7 @@ fn the_directory_stays_locked_until_the_log_is_closed() {
 }
 
 #[test]
-fn segment_lengths_out_of_bounds_are_refused() {
+fn rejects_segment_sizes_out_of_range() {
     let temp = tempfile::tempdir().unwrap();
     let data_dir = DataDir::open(temp.path()).unwrap();
     for segment_bytes in [0, 4095, (1 << 30) + 1] {
@@ -205,7 +205,7 @@ fn segment_lengths_out_of_bounds_are_refused() {
 }
 
 #[test]
-fn the_last_handle_may_be_dropped_by_an_answer() {
+fn a_callback_may_drop_the_last_handle() {
     let Log { wal, temp, .. } = Log::new();
     let (sender, receiver) = mpsc::channel();
     let (kept, handle) = (wal.clone(), wal.clone());

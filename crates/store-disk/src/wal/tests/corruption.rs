@@ -1,10 +1,10 @@
-//! What was durable and is not there any more is refused by name, and a torn tail is not.
+//! Recovery rejects corruption of durable data with its location, and accepts a torn tail.
 
 use std::io::Write;
 
 use super::*;
 
-/// What a log held once one of its batches was durable.
+/// The log's state after one batch.
 struct Stage {
     /// Where the batch ends in the segment.
     end: u64,
@@ -18,7 +18,7 @@ impl Stage {
     }
 }
 
-/// A log in one segment, and what it held after each batch.
+/// A single-segment log, and its state after each batch.
 fn staged() -> (tempfile::TempDir, Vec<Stage>) {
     let log = Log::new();
     let mut end =
@@ -59,7 +59,7 @@ fn outcome(temp: tempfile::TempDir) -> Result<(WalState, Vec<(u64, Bytes)>), Wal
     Ok((log.wal.state(), log.read_all()))
 }
 
-/// A log's folder with these bytes as its only segment.
+/// A data directory with these bytes as its only segment.
 fn with_segment(bytes: &[u8]) -> tempfile::TempDir {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join(DIR_NAME);
@@ -86,9 +86,9 @@ fn matches(summary: &Summary, stage: &Stage) -> bool {
         )
 }
 
-/// What a crash leaves of the last writes: nothing from some byte on.
+/// Simulates a crash by zeroing everything from some byte on.
 #[test]
-fn a_tail_torn_at_any_byte_leaves_the_acknowledged_prefix_or_is_refused() {
+fn a_tail_torn_at_any_byte_keeps_the_acknowledged_prefix_or_is_rejected() {
     let (temp, stages) = staged();
     let path = segments(&temp).remove(0);
     let whole = fs::read(&path).unwrap();
@@ -106,7 +106,7 @@ fn a_tail_torn_at_any_byte_leaves_the_acknowledged_prefix_or_is_refused() {
                 let unwritten = torn[expected.at()..].iter().all(|byte| *byte == 0);
                 assert_eq!(clean, unwritten, "cut at {cut}");
             }
-            // Less than a sector is missing, which no disk leaves behind.
+            // Less than a sector is missing, which a crash cannot cause.
             Err(WalError::Corrupt { .. }) if cut % 512 != 0 => rejected += 1,
             Err(error) => panic!("cut at {cut}: {error}"),
         }
@@ -116,7 +116,7 @@ fn a_tail_torn_at_any_byte_leaves_the_acknowledged_prefix_or_is_refused() {
 }
 
 #[test]
-fn a_file_cut_at_any_byte_is_refused() {
+fn rejects_a_file_truncated_at_any_byte() {
     let (temp, stages) = staged();
     let path = segments(&temp).remove(0);
     let whole = fs::read(&path).unwrap();
@@ -131,7 +131,7 @@ fn a_file_cut_at_any_byte_is_refused() {
 }
 
 #[test]
-fn every_flipped_byte_is_refused_with_file_and_offset() {
+fn rejects_every_flipped_byte_with_file_and_offset() {
     let (temp, stages) = staged();
     let path = segments(&temp).remove(0);
     let whole = fs::read(&path).unwrap();
@@ -140,12 +140,12 @@ fn every_flipped_byte_is_refused_with_file_and_offset() {
         let mut flipped = whole.clone();
         flipped[at] ^= 0x41;
         match recover(&flipped) {
-            // Zeros behind a record, for its alignment.
+            // The byte is alignment padding.
             Ok((summary, None)) => {
                 assert_eq!(whole[at], 0, "byte {at}");
                 assert!(matches(&summary, all), "byte {at}");
             }
-            Ok((_, torn)) => panic!("byte {at} was taken for {torn:?}"),
+            Ok((_, torn)) => panic!("byte {at} was mistaken for {torn:?}"),
             Err(error) => {
                 let WalError::Corrupt { path, offset, .. } = &error else {
                     panic!("{error}")
@@ -161,9 +161,9 @@ fn every_flipped_byte_is_refused_with_file_and_offset() {
     }
 }
 
-/// A lost sector is what a crash leaves, but not ahead of batches that were written after a sync.
+/// A crash can lose a sector, but not one that precedes batches written after a sync.
 #[test]
-fn a_sector_lost_ahead_of_later_batches_is_refused() {
+fn rejects_a_lost_sector_before_later_batches() {
     let (temp, stages) = staged();
     let whole = fs::read(segments(&temp).remove(0)).unwrap();
     let last_batch = stages[stages.len() - 2].at();
@@ -182,10 +182,10 @@ fn a_sector_lost_ahead_of_later_batches_is_refused() {
 }
 
 #[test]
-fn a_torn_tail_is_wiped_and_the_log_goes_on() {
+fn wipes_a_torn_tail_and_continues() {
     let (temp, stages) = staged();
     let path = segments(&temp).remove(0);
-    // The last batch but its second half, and junk behind it, as sectors in any order leave it.
+    // Zero the start of the last batch and keep the rest, as out-of-order sector writes would.
     let stage = &stages[stages.len() - 2];
     let file = File::options().write(true).open(&path).unwrap();
     file.write_all_at(&[0; 40], stage.end).unwrap();
@@ -196,7 +196,7 @@ fn a_torn_tail_is_wiped_and_the_log_goes_on() {
     let left = &fs::read(&path).unwrap()[stage.at()..];
     assert!(
         left.iter().all(|byte| *byte == 0),
-        "it must never be read as something newer"
+        "stale bytes must never be read as a newer record"
     );
     log.append(17..18, "n");
     let log = log.reopen();
@@ -205,12 +205,12 @@ fn a_torn_tail_is_wiped_and_the_log_goes_on() {
     let written = fs::read(path).unwrap();
     assert!(
         !written.windows(6).any(|bytes| bytes == b"last-1"),
-        "nothing of it is left"
+        "the torn batch is gone"
     );
 }
 
 #[test]
-fn damage_ahead_of_the_last_segment_is_refused() {
+fn rejects_corruption_before_the_last_segment() {
     let log = Log::new();
     for index in 0..200 {
         log.append(index..index + 1, "some entry");
@@ -220,7 +220,7 @@ fn damage_ahead_of_the_last_segment_is_refused() {
     assert!(paths.len() > 2);
     let whole = fs::read(&paths[1]).unwrap();
     let used = whole.iter().rposition(|byte| *byte != 0).unwrap();
-    // The end of a segment that was left behind long ago, lost as if it had never been written.
+    // Zero the end of an old segment, as if it had never been written.
     let mut shorter = whole.clone();
     shorter[used - 40..].fill(0);
     for bad in [
@@ -238,7 +238,7 @@ fn damage_ahead_of_the_last_segment_is_refused() {
 }
 
 #[test]
-fn a_missing_segment_is_refused() {
+fn rejects_a_missing_segment() {
     for (missing, hint) in [(0, "missing"), (1, "missing"), (usize::MAX, "gone")] {
         let log = Log::new();
         log.append(0..300, "entry");
@@ -257,7 +257,7 @@ fn a_missing_segment_is_refused() {
 }
 
 #[test]
-fn a_purge_whose_removals_a_crash_cut_short_is_finished_at_the_next_start() {
+fn completes_an_interrupted_purge_at_the_next_start() {
     let log = Log::new();
     log.append(0..300, "entry");
     let kept: Vec<_> = log
@@ -268,7 +268,7 @@ fn a_purge_whose_removals_a_crash_cut_short_is_finished_at_the_next_start() {
     log.purge_to(290);
     let left = log.segments();
     let temp = log.close();
-    // The newest of the removed ones is back, as if its removal had not got to the disk.
+    // Restore the newest deleted segment, as if its deletion had not been durable.
     let (old, path) = kept.iter().rfind(|(_, path)| !left.contains(path)).unwrap();
     fs::write(path, old).unwrap();
     let log = Log::open(temp, small()).unwrap();
@@ -277,7 +277,7 @@ fn a_purge_whose_removals_a_crash_cut_short_is_finished_at_the_next_start() {
 }
 
 #[test]
-fn a_half_made_segment_is_removed() {
+fn removes_a_partially_created_segment() {
     let log = Log::new();
     log.append(0..10, "entry");
     let temp = log.close();
@@ -289,7 +289,7 @@ fn a_half_made_segment_is_removed() {
 }
 
 #[test]
-fn a_newer_format_is_told_from_damage() {
+fn distinguishes_a_newer_format_from_corruption() {
     let log = Log::new();
     let temp = log.close();
     let path = segments(&temp).remove(0);
@@ -304,9 +304,9 @@ fn a_newer_format_is_told_from_damage() {
     assert!(matches!(error, WalError::Newer { .. }), "{error}");
 }
 
-/// A client may store a copy of a log in a value; a torn write of it proves nothing.
+/// A client may store a copy of a log in a value. Its records must not look like later batches.
 #[test]
-fn a_copy_of_a_log_inside_a_torn_entry_is_not_taken_for_the_log() {
+fn ignores_a_copy_of_a_log_inside_a_torn_entry() {
     let large = WalOptions {
         segment_bytes: 64 * 1024,
         ..small()
@@ -326,7 +326,7 @@ fn a_copy_of_a_log_inside_a_torn_entry_is_not_taken_for_the_log() {
     let temp = log.close();
     let path = segments(&temp).remove(0);
     let mut torn = fs::read(&path).unwrap();
-    // One of its sectors did not get to the disk.
+    // One of its sectors did not reach the disk.
     let sector = usize::try_from(end).unwrap().next_multiple_of(512) + 512;
     assert!(torn[sector..sector + 512].iter().any(|byte| *byte != 0));
     torn[sector..sector + 512].fill(0);
@@ -337,7 +337,7 @@ fn a_copy_of_a_log_inside_a_torn_entry_is_not_taken_for_the_log() {
 }
 
 #[test]
-fn an_entry_damaged_while_the_log_is_open_is_not_returned() {
+fn does_not_return_an_entry_corrupted_while_the_log_is_open() {
     let log = Log::new();
     log.append(0..50, "entry");
     let path = log.segments().remove(0);

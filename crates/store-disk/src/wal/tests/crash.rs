@@ -1,4 +1,4 @@
-//! Power cuts at any sync, again and again on the same log: what was acknowledged is there.
+//! Repeated power failures at arbitrary syncs never lose an acknowledged operation.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -11,7 +11,7 @@ use super::*;
 #[derive(Debug, Clone)]
 struct Run {
     steps: Vec<Step>,
-    /// The power goes at the sync after these.
+    /// The power fails at the sync after this many.
     syncs: u64,
     seed: u64,
 }
@@ -36,11 +36,11 @@ proptest! {
             let disk = Arc::new(PowerLossDisk::new(run.syncs, run.seed));
             let data_dir = DataDir::open(temp.path()).unwrap();
             let Ok((wal, _)) = Wal::open(&data_dir, on(&disk)) else {
-                // The power went while the first segment was made.
+                // The power failed while the first segment was being created.
                 continue;
             };
             prop_assert!(model.matches(&wal), "{wal:?} is not {model:?}");
-            // Every state that the log went through, in order, and up to which it was promised.
+            // Every state that the log passed through, in order, and the last acknowledged one.
             let mut states = vec![model.clone()];
             let acknowledged = Arc::new(AtomicUsize::new(0));
             for step in &run.steps {

@@ -1,4 +1,4 @@
-//! Disks that count, wait, fail and forget.
+//! Test disks that count, block, fail and lose writes.
 
 use std::collections::HashMap;
 use std::os::fd::AsRawFd;
@@ -9,7 +9,7 @@ use super::*;
 
 const SECTOR: u64 = 512;
 
-/// Counts syncs, and lets each begin only when it is allowed to.
+/// Counts syncs, and blocks them while the gate is closed.
 #[derive(Debug, Default)]
 pub(super) struct GatedDisk {
     state: Mutex<Gate>,
@@ -33,13 +33,16 @@ impl GatedDisk {
         self.state.lock().unwrap().syncs
     }
 
-    /// Waits until the writer stands before the closed gate.
+    /// Waits until the writer is blocked at the gate.
     pub(super) fn await_sync(&self) {
         let state = self.state.lock().unwrap();
         let waited = self
             .changed
             .wait_timeout_while(state, TIMEOUT, |gate| gate.waiting == 0);
-        assert!(!waited.unwrap().1.timed_out(), "no sync came");
+        assert!(
+            !waited.unwrap().1.timed_out(),
+            "timed out waiting for a sync"
+        );
     }
 }
 
@@ -67,7 +70,7 @@ pub(super) enum Fails {
     Sync,
 }
 
-/// Fails one call once, and works again afterwards, as real disks do.
+/// Fails one call and then works again, as real disks do.
 #[derive(Debug)]
 pub(super) struct FailingDisk {
     pub(super) fails: Fails,
@@ -105,8 +108,8 @@ impl Disk for FailingDisk {
 /// Offset and bytes.
 type Write = (u64, Vec<u8>);
 
-/// Keeps what was written in a cache until it is synced. At one sync the power goes: of what was
-/// in the cache, each sector gets to the file or does not, as the seed has it.
+/// Caches writes until they are synced. At a chosen sync the power fails, and the seed decides
+/// which cached sectors reach the file.
 #[derive(Debug)]
 pub(super) struct PowerLossDisk {
     /// By file descriptor.
@@ -169,7 +172,7 @@ impl Disk for PowerLossDisk {
                     at = end;
                 }
             }
-            return Err(io::Error::other("the power went"));
+            return Err(io::Error::other("power failure"));
         }
         self.syncs_left.store(left - 1, Ordering::SeqCst);
         for (offset, bytes) in cached {

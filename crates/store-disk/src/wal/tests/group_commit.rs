@@ -1,4 +1,4 @@
-//! Group commit, the order of answers, and failures that stay.
+//! Tests of group commit, completion order and sticky failures.
 
 use std::sync::Mutex;
 use std::thread;
@@ -7,7 +7,7 @@ use super::disks::{FailingDisk, Fails, GatedDisk};
 use super::*;
 
 #[test]
-fn what_queues_during_a_sync_shares_the_next_one() {
+fn operations_queued_during_a_sync_share_the_next_one() {
     const CALLERS: usize = 64;
     let disk = Arc::new(GatedDisk::default());
     let log = Log::with(on(&disk));
@@ -28,7 +28,7 @@ fn what_queues_during_a_sync_shares_the_next_one() {
     });
     assert!(
         receiver.try_recv().is_err(),
-        "nobody is answered ahead of the sync"
+        "no operation completes before the sync"
     );
     disk.set_closed(false);
     let mut results: Vec<_> = (0..=CALLERS)
@@ -43,12 +43,12 @@ fn what_queues_during_a_sync_shares_the_next_one() {
     assert_eq!(disk.syncs() - before, 2);
     assert_eq!(log.wal.counters().syncs, 2);
     let temp = log.close();
-    assert!(receiver.try_recv().is_err(), "each is answered once");
+    assert!(receiver.try_recv().is_err(), "each callback runs once");
     drop(temp);
 }
 
 #[test]
-fn answers_come_in_the_order_of_the_calls() {
+fn operations_complete_in_call_order() {
     let log = Log::new();
     let order = Arc::new(Mutex::new(Vec::new()));
     let (wal, mut expected) = (&log.wal, Vec::new());
@@ -68,7 +68,7 @@ fn answers_come_in_the_order_of_the_calls() {
 }
 
 #[test]
-fn a_full_queue_holds_callers_up_and_loses_nothing() {
+fn a_full_queue_blocks_callers_and_loses_nothing() {
     let disk = Arc::new(GatedDisk::default());
     let log = Log::with(on(&disk));
     disk.set_closed(true);
@@ -83,26 +83,26 @@ fn a_full_queue_holds_callers_up_and_loses_nothing() {
         let completed = sender.clone();
         wal.append(
             entries(1..2, "held"),
-            Box::new(move |_| completed.send("answered").unwrap()),
+            Box::new(move |_| completed.send("completed").unwrap()),
         );
         sender.send("returned").unwrap();
     });
     assert!(
         receiver.recv_timeout(Duration::from_millis(50)).is_err(),
-        "it must be held up"
+        "the append must block"
     );
     disk.set_closed(false);
     caller.join().unwrap();
     let mut events = [(); 2].map(|()| receiver.recv_timeout(TIMEOUT).unwrap());
     events.sort_unstable();
-    assert_eq!(events, ["answered", "returned"]);
+    assert_eq!(events, ["completed", "returned"]);
     assert_eq!(log.reopen().indices(), [0, 1]);
 }
 
 #[test]
 fn a_failed_call_fails_everything_after_it() {
     for fails in [Fails::Write, Fails::Sync] {
-        // The first of each made the first segment, the second is the vote.
+        // The first write and sync create the segment, and the second save the vote.
         let disk = Arc::new(FailingDisk::new(fails, 2));
         let log = Log::with(on(&disk));
         log.vote("kept");
@@ -110,7 +110,7 @@ fn a_failed_call_fails_everything_after_it() {
         assert!(error.to_string().contains("the cable fell out"), "{error}");
         assert!(error.to_string().contains("restart"), "{error}");
         for _ in 0..3 {
-            // The disk works again, and still nothing counts as done.
+            // The disk works again, but the log still fails every operation.
             assert!(wait(|done| log.wal.append(entries(0..1, "x"), done)).is_err());
             assert!(wait(|done| log.wal.save_vote(bytes("x"), done)).is_err());
             assert!(wait(|done| log.wal.truncate_after(None, done)).is_err());
@@ -125,7 +125,7 @@ fn a_failed_call_fails_everything_after_it() {
 }
 
 #[test]
-fn a_failure_answers_everything_that_was_queued() {
+fn a_failure_completes_every_queued_operation() {
     let disk = Arc::new(FailingDisk::new(Fails::Sync, 40));
     let log = Log::with(on(&disk));
     let (sender, receiver) = mpsc::channel();

@@ -1,4 +1,4 @@
-//! The log against a model, over any sequence of operations and restarts.
+//! Checks the log against a model, over arbitrary sequences of operations and restarts.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
 }
 
 impl Step {
-    /// How many states it takes the log through: an append goes entry by entry.
+    /// The number of intermediate states that the step produces: one per entry for an append.
     pub(super) fn states(&self) -> usize {
         match self {
             Self::Append { count, .. } => usize::try_from(*count).unwrap(),
@@ -38,14 +38,14 @@ impl Step {
     }
 }
 
-/// What the log must hold.
+/// The expected contents of the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Model {
     pub(super) entries: BTreeMap<u64, Bytes>,
     pub(super) purged: Option<Purged>,
     pub(super) vote: Option<Bytes>,
     pub(super) committed: Option<Bytes>,
-    /// Makes every payload another one.
+    /// Makes every payload unique.
     serial: u64,
 }
 
@@ -57,7 +57,7 @@ impl Model {
             .unwrap_or(0)
     }
 
-    /// Performs the step here and on the log; returns every state on the way.
+    /// Applies the step to the model and the log, and returns every intermediate state.
     pub(super) fn run(&mut self, step: &Step, wal: &Wal, done: Done) -> Vec<Self> {
         let mut states = Vec::new();
         match *step {
@@ -119,7 +119,7 @@ impl Model {
         payload.into()
     }
 
-    /// Whether the log is this one; `committed` may be older after a crash.
+    /// Whether the log equals the model. Ignores `committed`, which may be older after a crash.
     pub(super) fn matches(&self, wal: &Wal) -> bool {
         let state = wal.state();
         let entries: BTreeMap<_, _> = wal.read(0..u64::MAX).unwrap().into_iter().collect();

@@ -1,4 +1,4 @@
-//! The checks of a request's form.
+//! Tests of request validation.
 
 use bytes::Bytes;
 
@@ -67,7 +67,7 @@ fn deletes_may_overlap() {
         delete("b", "f"),
         put("d")
     ]));
-    // The last one swallows both of the first.
+    // The last range contains both earlier ones.
     assert!(duplicate(vec![
         delete("b", "c"),
         delete("d", "e"),
@@ -110,7 +110,7 @@ fn nested_writes_count_against_their_siblings_and_parents() {
 }
 
 #[test]
-fn the_longest_list_counts_and_nesting_eats_into_the_limit() {
+fn the_longest_list_counts_and_nesting_reduces_the_limit() {
     let keys = ["a", "b", "c", "d"];
     let puts = |n: usize| keys[..n].iter().map(|key| put(key)).collect::<Vec<_>>();
     let too_many = Err(CommandError::TooManyOps { limit: 3 });
@@ -139,7 +139,7 @@ fn the_longest_list_counts_and_nesting_eats_into_the_limit() {
 }
 
 #[test]
-fn keys_are_never_empty_and_options_never_contradict() {
+fn rejects_empty_keys_and_conflicting_options() {
     let empty = KeyRange::from_etcd(Bytes::new(), Bytes::from("\0"));
     assert_eq!(
         RangeOp::new(empty.clone()).validate(),
@@ -186,7 +186,7 @@ fn keys_are_never_empty_and_options_never_contradict() {
 }
 
 #[test]
-fn thousands_of_deletes_are_checked_in_no_time() {
+fn validating_thousands_of_deletes_is_not_quadratic() {
     // Pairs of disjoint spans with a put between each: quadratic work would take minutes.
     let keys: Vec<Bytes> = (0..60_000_u32)
         .map(|n| Bytes::from(format!("{n:08}")))
