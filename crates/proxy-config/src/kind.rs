@@ -1,6 +1,6 @@
 //! The resource kinds, and the trait that each of them implements.
 //!
-//! To add a kind, implement [`ResourceKind`] for its spec in a module of this folder, and add it to
+//! To add a kind, implement [`ResourceKind`] for its spec in a submodule, and add it to
 //! the `kinds!` list below. Parsing, linking and the JSON Schema then handle it generically.
 
 pub(crate) mod cluster;

@@ -244,24 +244,6 @@ impl HeaderChange {
         }
     }
 
-    /// This mutation with its variables expanded for one request; `None` if it would have no
-    /// effect.
-    pub fn resolved(&self, write_variable: &dyn Fn(&Variable, &mut Vec<u8>)) -> Option<Self> {
-        Some(match self {
-            Self::Remove(name) => Self::Remove(name.clone()),
-            Self::Set(name, template) => match template.resolved(write_variable) {
-                Some(template) => Self::Set(name.clone(), template),
-                None => Self::Remove(name.clone()),
-            },
-            Self::Add(name, template) => {
-                Self::Add(name.clone(), template.resolved(write_variable)?)
-            }
-            Self::AddIfAbsent(name, template) => {
-                Self::AddIfAbsent(name.clone(), template.resolved(write_variable)?)
-            }
-        })
-    }
-
     /// Applies the mutation. `write_variable` appends the value of a variable.
     ///
     /// An empty value is not added. Setting one removes the header, so that a value from the client

@@ -162,17 +162,6 @@ impl HeaderTemplate {
         parts.any(|part| matches!(part, Part::Variable(Variable::ClientCertificate(_))))
     }
 
-    pub(super) fn resolved(
-        &self,
-        write_variable: &dyn Fn(&Variable, &mut Vec<u8>),
-    ) -> Option<Self> {
-        let value = self.value(write_variable)?;
-        Some(Self {
-            text: self.text.clone(),
-            value: Value::Fixed(value),
-        })
-    }
-
     /// The value for one request; `None` where it is empty or too long.
     pub(super) fn value(
         &self,
