@@ -14,7 +14,8 @@ use crate::net::timer::{Progress, Timer, earlier};
 
 /// How long a client may take to stop sending and read its last response.
 pub(super) const LINGER: Duration = Duration::from_secs(2);
-/// During a drain, a connection is closed once it has been idle for this long. A busy one is closed with its next response.
+/// During a drain, a connection is closed once it has been idle for this long. A busy one is closed
+/// with its next response.
 pub(super) const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shuts a connection down, and discards input until the client closes too, or has been sent

@@ -111,7 +111,8 @@ impl OverloadPermit {
         Ok(())
     }
 
-    /// Logs the request that starts with `bytes`, and returns the response. The request need not be complete.
+    /// Logs the request that starts with `bytes`, and returns the response. The request need not be
+    /// complete.
     fn http1_reply(
         &self,
         mut bytes: BytesMut,

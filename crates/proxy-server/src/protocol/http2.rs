@@ -12,7 +12,6 @@ mod frames;
 pub(crate) mod fuzz;
 mod guard;
 pub(crate) mod head;
-mod inbox;
 pub(crate) mod io;
 pub(crate) mod keepalive;
 mod observer;
@@ -21,8 +20,8 @@ pub(crate) mod preface;
 mod token_bucket;
 
 pub(crate) use fields::decoder_limit;
+pub(crate) use guard::inbox::Body;
 pub(crate) use guard::{DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded};
-pub(crate) use inbox::Body;
 pub(crate) use observer::{Rejection, Role};
 pub(crate) use opener::{ResponseLimits, StreamOpener};
 pub(crate) use token_bucket::TokenBucket;

@@ -11,8 +11,7 @@ pub(crate) fn remove_lookalikes(
     headers: &mut HeaderMap,
     is_protected: impl Fn(&HeaderName) -> bool,
 ) {
-    let is_lookalike =
-        |name: &&HeaderName| normalized(name).is_some_and(|read| is_protected(&read));
+    let is_lookalike = |name: &&HeaderName| normalized(name).is_some_and(|it| is_protected(&it));
     let found: Vec<HeaderName> = headers.keys().filter(is_lookalike).cloned().collect();
     for name in found {
         headers.remove(name);

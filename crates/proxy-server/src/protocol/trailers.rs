@@ -15,14 +15,14 @@ pub(crate) enum MessageKind {
 
 /// Removes the trailers that must not be sent over HTTP/2.
 pub(crate) fn without_forbidden(trailers: HeaderMap, kind: MessageKind) -> HeaderMap {
-    let may_pass = |name: &HeaderName| match kind {
+    let is_allowed = |name: &HeaderName| match kind {
         MessageKind::Request => is_allowed_trailer(name),
         MessageKind::Response => !is_framing_field(name),
     };
-    if trailers.keys().all(may_pass) {
+    if trailers.keys().all(is_allowed) {
         return trailers;
     }
-    let fields = trailers.iter().filter(|(name, _)| may_pass(name));
+    let fields = trailers.iter().filter(|(name, _)| is_allowed(name));
     let fields = fields.map(|(name, value)| (name.clone(), value.clone()));
     fields.collect()
 }
@@ -30,8 +30,8 @@ pub(crate) fn without_forbidden(trailers: HeaderMap, kind: MessageKind) -> Heade
 /// Excludes fields that frame, route or authenticate a message, or identify its sender. A recipient
 /// that merged them into the head would see a different message than the one that was checked.
 pub(crate) fn is_allowed_trailer(name: &HeaderName) -> bool {
-    if let Some(read) = normalized(name) {
-        return !is_proxy_controlled(&read) && is_allowed_trailer(&read);
+    if let Some(imitated) = normalized(name) {
+        return !is_proxy_controlled(&imitated) && is_allowed_trailer(&imitated);
     }
     let identifies_sender = matches!(
         *name,

@@ -1,8 +1,9 @@
 //! Passes a body through its filters.
 //!
-//! [`FilteredBody`] is a body source like any other, so the code that uploads and relays bodies does
-//! not know about filters. It reads the next chunk only when the previous one has been consumed,
-//! which preserves back-pressure. Without filters it delegates every call and copies nothing.
+//! [`FilteredBody`] is a body source like any other, so the code that uploads and relays bodies
+//! does not know about filters. It reads the next chunk only when the previous one has been
+//! consumed, which preserves back-pressure. Without filters it delegates every call and copies
+//! nothing.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker, ready};

@@ -19,32 +19,32 @@ const ADDRESS_BYTES_MAX: usize = 48;
 
 /// The result of evaluating the hash policies for a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Affinity {
+pub(super) struct Affinity {
     /// `None` if no policy produced a hash.
-    pub(crate) key: Option<u64>,
+    pub(super) key: Option<u64>,
     /// The `Set-Cookie` value for a newly generated affinity cookie.
-    pub(crate) cookie: Option<HeaderValue>,
+    pub(super) cookie: Option<HeaderValue>,
 }
 
 /// The parts of a request that can be hashed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct HashInput<'a> {
+pub(super) struct HashInput<'a> {
     /// The headers as the client sent them.
-    pub(crate) received: &'a HeaderMap,
+    pub(super) received: &'a HeaderMap,
     /// The headers after filters and header edits.
-    pub(crate) forwarded: &'a HeaderMap,
+    pub(super) forwarded: &'a HeaderMap,
     /// The names that header edits set, even if the value came out empty.
-    pub(crate) overwritten: &'a [&'a str],
+    pub(super) overwritten: &'a [&'a str],
     /// Includes the leading `?`; empty if there is no query.
-    pub(crate) query: &'a str,
+    pub(super) query: &'a str,
     /// The IP address of the downstream peer.
-    pub(crate) peer: &'a str,
-    pub(crate) trusted_hops: u32,
+    pub(super) peer: &'a str,
+    pub(super) trusted_hops: u32,
 }
 
 impl Affinity {
     /// The affinity of a request to `cluster`. It is empty unless the cluster's balancer hashes.
-    pub(crate) fn for_cluster(
+    pub(super) fn for_cluster(
         cluster: &Cluster,
         policies: &[HashPolicy],
         input: &HashInput<'_>,
@@ -73,9 +73,9 @@ impl Affinity {
                     (None, None) => None,
                 },
             };
-            if let Some(found) = policy_hash {
+            if let Some(policy_hash) = policy_hash {
                 let previous = affinity.key.unwrap_or_default();
-                affinity.key = Some(previous.rotate_left(1) ^ found);
+                affinity.key = Some(previous.rotate_left(1) ^ policy_hash);
             }
             if policy.terminal && affinity.key.is_some() {
                 break;
@@ -113,12 +113,11 @@ impl HashInput<'_> {
         // A header that the config removes is hashed as received: the policy cannot mean anything
         // else.
         let is_forwarded = self.forwarded.contains_key(name) || self.overwritten.contains(&name);
-        let values = if is_forwarded {
-            self.forwarded
-        } else {
-            self.received
-        }
-        .get_all(name);
+        let headers = match is_forwarded {
+            true => self.forwarded,
+            false => self.received,
+        };
+        let values = headers.get_all(name);
         let mut values: SmallVec<[&[u8]; 4]> = values.iter().map(HeaderValue::as_bytes).collect();
         if values.is_empty() && name == X_FORWARDED_FOR {
             values.push(self.peer.as_bytes());

@@ -10,13 +10,13 @@ use http::{HeaderMap, HeaderName, header};
 const SCHEMES: [&[u8]; 4] = [b"ntlm", b"nego", b"kerberos", b"credssp"];
 
 /// Whether a request carries credentials of such a scheme.
-pub(crate) fn has_credentials(request: &HeaderMap) -> bool {
+pub(super) fn has_credentials(request: &HeaderMap) -> bool {
     names_scheme(request, &header::AUTHORIZATION)
         || names_scheme(request, &header::PROXY_AUTHORIZATION)
 }
 
 /// Whether a response, of any status, offers or continues such a scheme.
-pub(crate) fn has_challenge(response: &HeaderMap) -> bool {
+pub(super) fn has_challenge(response: &HeaderMap) -> bool {
     names_scheme(response, &header::WWW_AUTHENTICATE)
         || names_scheme(response, &header::PROXY_AUTHENTICATE)
 }

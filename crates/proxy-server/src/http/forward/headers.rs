@@ -43,8 +43,9 @@ pub(super) struct OutgoingHead<'a> {
 impl OutgoingHead<'_> {
     /// Writes the head for an HTTP/1.1 upstream.
     ///
-    /// There is no `Via`. RFC 9110 asks for it, but servers (nginx's `gzip_proxied`) do not compress
-    /// responses to requests that have it, and Envoy, HAProxy and nginx do not add it either.
+    /// There is no `Via`. RFC 9110 asks for it, but servers (nginx's `gzip_proxied`) do not
+    /// compress responses to requests that have it, and Envoy, HAProxy and nginx do not add it
+    /// either.
     pub(super) fn write_http1(&self, out: &mut Vec<u8>) {
         let head = self.head;
         out.extend_from_slice(head.method.as_str().as_bytes());

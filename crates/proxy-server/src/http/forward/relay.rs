@@ -11,7 +11,7 @@ use crate::protocol::message::{BodyError, Step};
 
 /// Why relaying a body failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RelayError {
+pub(super) enum RelayError {
     /// The upstream's connection failed, or its body is malformed.
     Upstream,
     /// The upstream reset the stream.
@@ -31,7 +31,7 @@ impl From<BodyError> for RelayError {
 
 /// Copies a response body. The queued response head is sent together with its first bytes. Returns
 /// the `grpc-status` of the trailers, if any.
-pub(crate) async fn relay(
+pub(super) async fn relay(
     upstream: &mut impl BodySource,
     client: &mut impl BodySink,
     progress: &Progress,
@@ -64,14 +64,14 @@ pub(crate) async fn relay(
 }
 
 /// Waits for more of the body, and fails if the sink closes first.
-pub(crate) async fn wait_for_data(
+pub(super) async fn wait_for_data(
     upstream: &mut impl BodySource,
     client: &mut impl BodySink,
 ) -> Result<(), RelayError> {
-    let mut more = pin!(upstream.fill());
+    let mut filling = pin!(upstream.fill());
     poll_fn(|cx| {
-        if let Poll::Ready(more) = more.as_mut().poll(cx) {
-            return Poll::Ready(more.map_err(RelayError::from));
+        if let Poll::Ready(filled) = filling.as_mut().poll(cx) {
+            return Poll::Ready(filled.map_err(RelayError::from));
         }
         client.poll_closed(cx).map(|()| Err(RelayError::Client))
     })

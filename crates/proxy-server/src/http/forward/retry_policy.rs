@@ -14,7 +14,7 @@ use crate::protocol::message::ResponseHead;
 
 /// How an attempt failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AttemptFailure {
+pub(super) enum AttemptFailure {
     /// Nothing of the request was sent.
     NotSent,
     /// The upstream refused the request without processing it.
@@ -32,14 +32,14 @@ pub(crate) enum AttemptFailure {
 
 /// The properties of a request that decide whether it is safe to retry.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RetrySafety {
-    pub(crate) idempotent: bool,
+pub(super) struct RetrySafety {
+    pub(super) idempotent: bool,
     /// The body can be replayed from its start.
-    pub(crate) body_buffered: bool,
+    pub(super) body_buffered: bool,
 }
 
 /// Whether `policy` asks for a retry after `failure`, and a retry is safe.
-pub(crate) fn should_retry(
+pub(super) fn should_retry(
     policy: &RetryPolicy,
     failure: AttemptFailure,
     request: RetrySafety,
@@ -67,7 +67,7 @@ pub(crate) fn should_retry(
 }
 
 /// The failure that a response amounts to under `policy`, if any.
-pub(crate) fn classify_response(
+pub(super) fn classify_response(
     policy: &RetryPolicy,
     response: &ResponseHead,
 ) -> Option<AttemptFailure> {
@@ -81,7 +81,7 @@ pub(crate) fn classify_response(
 
 /// The response's `Retry-After`, if the policy honours it and it is within the policy's limit. As
 /// in Envoy, dates are ignored.
-pub(crate) fn retry_after(policy: &RetryPolicy, response: &ResponseHead) -> Option<Duration> {
+pub(super) fn retry_after(policy: &RetryPolicy, response: &ResponseHead) -> Option<Duration> {
     let wait_max = policy.retry_after?;
     let value = response.headers.get(header::RETRY_AFTER)?.to_str().ok()?;
     let wait = Duration::from_secs(value.trim().parse().ok()?);
@@ -89,7 +89,7 @@ pub(crate) fn retry_after(policy: &RetryPolicy, response: &ResponseHead) -> Opti
 }
 
 /// RFC 9110, 9.2.2.
-pub(crate) fn is_idempotent(method: &Method) -> bool {
+pub(super) fn is_idempotent(method: &Method) -> bool {
     matches!(
         *method,
         Method::GET | Method::HEAD | Method::PUT | Method::DELETE | Method::OPTIONS | Method::TRACE
@@ -98,7 +98,7 @@ pub(crate) fn is_idempotent(method: &Method) -> bool {
 
 /// The delay before retry number `retry` (from 1). It is uniform below (2^retry − 1) × base, so
 /// that requests that failed together do not retry together.
-pub(crate) fn back_off(policy: BackOff, retry: u32, rng: &mut impl Rng) -> Duration {
+pub(super) fn back_off(policy: BackOff, retry: u32, rng: &mut impl Rng) -> Duration {
     let factor = 2_u32.saturating_pow(retry) - 1;
     let bound = policy.base.saturating_mul(factor).min(policy.max);
     bound.mul_f64(rng.random_range(0.0..1.0))

@@ -14,7 +14,7 @@ const KEEP_ALIVE_MARGIN: Duration = Duration::from_secs(1);
 
 /// Whether an upstream connection can serve another request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UpstreamReuse {
+pub(super) enum UpstreamReuse {
     Yes {
         /// Shortly before the time at which the upstream announced to close it.
         until: Option<Instant>,
@@ -23,7 +23,7 @@ pub(crate) enum UpstreamReuse {
 }
 
 /// Whether the upstream's connection can be reused after a response whose head has just arrived.
-pub(crate) fn reuse_after(response: &ResponseHead, framing: Framing) -> UpstreamReuse {
+pub(super) fn reuse_after(response: &ResponseHead, framing: Framing) -> UpstreamReuse {
     let reusable = response.version == Version::HTTP_11
         && !response.is_repaired
         && framing != Framing::UntilClose
@@ -32,8 +32,8 @@ pub(crate) fn reuse_after(response: &ResponseHead, framing: Framing) -> Upstream
     if !reusable {
         return UpstreamReuse::No;
     }
-    // Counted from the head: the upstream's timer starts when it has written the response, which can
-    // be long before a slow client has read it.
+    // Counted from the head: the upstream's timer starts when it has written the response, which
+    // can be long before a slow client has read it.
     let until = keep_alive_timeout(&response.headers).and_then(|timeout| {
         Instant::now().checked_add(timeout - KEEP_ALIVE_MARGIN.min(timeout / 2))
     });

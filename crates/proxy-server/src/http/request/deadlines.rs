@@ -109,7 +109,8 @@ impl<'a> Deadlines<'a> {
         }
     }
 
-    /// Applies a gRPC call's `grpc-timeout`, which replaces the route's timeout and is capped by it.
+    /// Applies a gRPC call's `grpc-timeout`, which replaces the route's timeout and is capped by
+    /// it.
     pub(super) fn apply_grpc_timeout(&mut self, head: &RequestHead, route: &Route) {
         let Some(requested) = grpc::timeout(&head.headers) else {
             return;

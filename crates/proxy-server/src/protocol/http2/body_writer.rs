@@ -140,7 +140,7 @@ impl BodySink for Http2BodyWriter<'_> {
             return Ok(());
         }
         let stream = self.stream.as_mut().ok_or_else(closed)?;
-        let sent = match trailers.map(|all| without_forbidden(all, self.kind)) {
+        let sent = match trailers.map(|it| without_forbidden(it, self.kind)) {
             Some(trailers) if !trailers.is_empty() => stream.send_trailers(trailers),
             _ => stream.send_data(Bytes::new(), true),
         };

@@ -3,6 +3,8 @@
 //! Owns the pause: `h2` reads for as long as bytes are available and queues what it finds, so the
 //! guard stops it after a batch of frames until the connection's task has emptied those queues.
 
+pub(super) mod inbox;
+
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,7 +15,7 @@ use h2::StreamId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use super::inbox::Inbox;
+use self::inbox::Inbox;
 use super::observer::{Observer, Rejection, Role};
 
 /// `h2`'s budget for short DATA frames, disabled. It ends the connection when it is used up, and
@@ -31,8 +33,8 @@ const BATCH_FRAMES: usize = 256;
 /// The state of a connection that `h2` does not track.
 #[derive(Debug)]
 pub(crate) struct Guard {
-    pub(super) observer: RefCell<Observer>,
-    pub(super) inbox: Inbox,
+    observer: RefCell<Observer>,
+    inbox: Inbox,
     head_bytes_max: usize,
 }
 

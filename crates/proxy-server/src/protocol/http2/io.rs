@@ -14,7 +14,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Versio
 
 use super::body_writer::{Http2BodyWriter, closed};
 use super::fields::{INVALID_NAME, has_invalid_name};
-use super::inbox::{Body, PendingResponse};
+use super::guard::inbox::{Body, PendingResponse};
 use super::opener::{ResponseLimits, StreamOpener};
 use crate::net::timer::Progress;
 use crate::protocol::io::{BodySource, RequestBody, ResponseError, ResponseReader, ResponseWriter};
@@ -98,10 +98,10 @@ impl Http2BodyReader {
             self.trailers = ready!(stream.poll_trailers(cx)).map_err(body_error)?;
             self.trailers.iter_mut().for_each(trim_values);
             self.state = match &self.trailers {
-                Some(all) if stream.is_oversize(all) => {
+                Some(trailers) if stream.is_oversize(trailers) => {
                     ReadState::Rejected("the trailers are too large")
                 }
-                Some(all) if has_invalid_name(all) => ReadState::Rejected(INVALID_NAME),
+                Some(trailers) if has_invalid_name(trailers) => ReadState::Rejected(INVALID_NAME),
                 _ => ReadState::Done,
             };
         }

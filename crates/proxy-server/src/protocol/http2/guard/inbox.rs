@@ -3,7 +3,8 @@
 //! Flow control limits the bytes that wait for a stalled reader, but not the frames: in `h2`'s
 //! queue a frame of one byte takes hundreds. So after each batch of frames, unread data is copied
 //! into one buffer per stream. The window is released only when the reader consumes the data, so
-//! the peer feels the same back-pressure. A reader that keeps up gets `h2`'s buffers without a copy.
+//! the peer feels the same back-pressure. A reader that keeps up gets `h2`'s buffers without a
+//! copy.
 
 use std::cell::{RefCell, RefMut};
 use std::mem;
@@ -17,8 +18,8 @@ use h2::client::ResponseFuture;
 use http::{HeaderMap, Response};
 use slab::Slab;
 
-use super::fields::list_size;
-use super::guard::Guard;
+use super::Guard;
+use crate::protocol::http2::fields::list_size;
 
 /// A backlog is handed out in pieces of this size, so that its window is released gradually.
 const PIECE_BYTES: usize = 16 * 1024;

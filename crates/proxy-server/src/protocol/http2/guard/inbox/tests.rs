@@ -5,9 +5,9 @@ use std::future::poll_fn;
 use http::Request;
 use tokio::io::{AsyncWriteExt as _, duplex};
 
-use super::super::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, encode};
-use super::super::{DATA_FRAME_BUDGET, Guarded, Role};
 use super::*;
+use crate::protocol::http2::frames::{DATA, END_HEADERS, END_STREAM, HEADERS, encode};
+use crate::protocol::http2::{DATA_FRAME_BUDGET, Guarded, Role};
 
 const FRAMES: usize = 60_000;
 const SETTINGS: u8 = 4;
