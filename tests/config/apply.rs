@@ -207,7 +207,7 @@ fn bad_documents(upstream: &Upstream) -> Vec<Bad> {
                 "VirtualHost/shop",
                 "routes[0].to",
                 "`nowhere`",
-                "add a Cluster of this name",
+                "add a Cluster with this name",
             ],
         ),
         bad(
@@ -245,7 +245,7 @@ fn bad_documents(upstream: &Upstream) -> Vec<Bad> {
         bad(
             "a wrong type",
             "kind: Cluster\nname: one\nendpoints: 7\n",
-            &["Cluster/one", "endpoints", "give a list", ".yaml:3:"],
+            &["Cluster/one", "endpoints", "use a list", ".yaml:3:"],
         ),
         bad(
             "two documents for one name",
@@ -312,7 +312,7 @@ fn bad_values(upstream: &Upstream) -> Vec<(&'static str, Bad)> {
         bad(
             "a wrong type",
             &good.replace(&endpoints, "7"),
-            &["Cluster/one", "endpoints", "give a list"],
+            &["Cluster/one", "endpoints", "use a list"],
         ),
         bad(
             "deep nesting",
@@ -540,8 +540,7 @@ fn explain_predicts_the_endpoint_of_a_hash() {
             assert_eq!(predicted.as_str(), Some(served_by), "{header}: {explained}");
             if named.insert(served_by.to_owned()) {
                 let text = mesh.skein(&["explain", path, "-H", &header]).ok().stdout;
-                let line =
-                    format!("the hash leads to {served_by}, unless that cannot be reached\n");
+                let line = format!("the hash selects {served_by}, unless it cannot be reached\n");
                 assert!(text.contains(&line), "{text}");
             }
         }
@@ -557,7 +556,7 @@ fn explain_predicts_the_endpoint_of_a_hash() {
         ),
     ] {
         let text = mesh.skein(&["explain", path]).ok().stdout;
-        let line = format!("no endpoint can be named: {why}");
+        let line = format!("the hashed endpoint is unknown: {why}");
         assert!(text.contains(&line), "{text}");
     }
 }
@@ -617,7 +616,7 @@ fn explain_and_graph_match_the_active_config() {
         "Host: shop.test",
     ];
     let text = mesh.skein(&by_header).ok().stdout;
-    assert!(text.contains("routes[1] takes it"), "{text}");
+    assert!(text.contains("routes[1] matches"), "{text}");
 
     let graph = mesh.skein(&["graph", "-o", "json"]).ok().json();
     let edges = graph["edges"].as_array().unwrap();

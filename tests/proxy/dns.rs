@@ -34,7 +34,7 @@ fn a_dns_endpoint_serves_immediately_and_survives_a_dns_outage() {
         let explained = mesh.nodes[0].skein(&["explain", "http://any:8080/"]);
         explained.ok().stdout
     };
-    let found = format!("{} weight 1, found as shop.test:8000", blue.address);
+    let found = format!("{} weight 1, resolved from shop.test:8000", blue.address);
     assert!(explain(&mesh).contains(&found), "{}", explain(&mesh));
 
     dns.host("shop.test", &[&green.address.ip().to_string()]);

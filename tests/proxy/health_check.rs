@@ -213,7 +213,7 @@ fn explain_shows_an_ejected_endpoint_and_the_reason() {
 
 #[test]
 fn explain_shows_an_endpoint_in_connect_backoff() {
-    assert_explain_marks_dead_endpoint("", "passed by as it could not be reached (");
+    assert_explain_marks_dead_endpoint("", "in backoff after a failed connect (");
 }
 
 /// Asserts that, in a cluster with `field`, `explain` marks a dead endpoint with `marker` once
@@ -260,7 +260,7 @@ fn a_new_endpoint_gets_no_traffic_until_a_probe_passes() {
     wait_verdict(&mesh, old.address, "healthy");
     apply(&[old.address, new.address], "[200]");
     let held = format!(
-        "{} weight 1: unknown, held back until a probe passes",
+        "{} weight 1: unknown, held back until a health check passes",
         new.address
     );
     assert!(explained().contains(&held), "{}", explained());
@@ -278,7 +278,7 @@ fn a_new_endpoint_gets_no_traffic_until_a_probe_passes() {
         explained()
     );
     assert!(
-        !explained().contains("held back until a probe"),
+        !explained().contains("held back until a health check"),
         "{}",
         explained()
     );
