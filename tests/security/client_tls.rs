@@ -408,7 +408,7 @@ fn unusable_tls_files_fail_at_startup() {
         }
     };
     let (cert, key) = ("--client-cert-file", "--client-key-file");
-    refused(2, &[cert, &good.cert], &[cert, key, "give both"]);
+    refused(2, &[cert, &good.cert], &[cert, key, "set both"]);
     refused(
         1,
         &[cert, &good.cert, key, &other.key],

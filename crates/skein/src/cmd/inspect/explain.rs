@@ -127,6 +127,7 @@ mod tests {
         });
         let mut expected = explanation.clone();
         expected["node"] = json!("n2");
+        expected["omitted_routes"] = json!(0);
         let explanation = serde_json::from_value(explanation).unwrap();
         let (text, json) = rendered(&ExplainReport {
             node: "n2".into(),
