@@ -154,7 +154,7 @@ fn a_member_with_a_damaged_disk_recovers_automatically() {
         rows(&mesh.nodes[damaged])["rows"] == before["rows"]
     });
     let log = mesh.nodes[damaged].log();
-    assert!(log.contains("found damage, and recovered"), "{log}");
+    assert!(log.contains("recovered from corruption on disk"), "{log}");
 
     assert!(mesh.nodes[damaged].stop().success());
     flip(&mesh.nodes[damaged], "wal", 500);
@@ -200,7 +200,7 @@ fn a_member_with_a_purged_log_and_damaged_state_rejoins_as_a_new_member() {
     flip(&mesh.nodes[damaged], "snapshots", 500);
     assert_rejoins(&mut mesh, damaged);
     let output = mesh.nodes[damaged].log();
-    assert!(output.contains("neither rows nor a snapshot"), "{output}");
+    assert!(output.contains("there is a gap before the log"), "{output}");
 }
 
 #[test]
@@ -353,7 +353,7 @@ fn recover_asks_for_confirmation_on_a_terminal() {
 
 #[test]
 fn a_backend_older_than_the_log_is_rebuilt_and_logged() {
-    const MESSAGE: &str = "the rows are older than the log";
+    const MESSAGE: &str = "the backend is behind the log";
     let mut mesh = Mesh::start(1);
     fill(&mesh);
     let (kept, aside) = (

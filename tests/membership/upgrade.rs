@@ -87,7 +87,7 @@ fn a_rolling_upgrade_and_downgrade_lose_no_write() {
     // and reports the error.
     assert!(mesh.nodes[0].stop().success());
     mesh.nodes[0].start();
-    let message = format!("this node runs version {NOW}, and the mesh is at version {NEXT}");
+    let message = format!("this node runs version {NOW}, but the cluster version is {NEXT}");
     until("the older build reports the version error", || {
         let own = mesh.nodes[0].status_of("n1");
         own.is_some_and(|own| {

@@ -237,7 +237,7 @@ fn a_damaged_last_known_good_file_is_logged_and_rewritten_from_the_store() {
     let path = file.display().to_string();
     let named = log
         .lines()
-        .any(|line| line.contains("ERROR") && line.contains(&path) && line.contains("damaged"));
+        .any(|line| line.contains("ERROR") && line.contains(&path) && line.contains("corrupt"));
     assert!(named, "{log}");
     // Once the file is repaired, the next start logs no error.
     until("the file is rewritten", || {

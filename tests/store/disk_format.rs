@@ -41,7 +41,7 @@ fn opens_data_directories_of_every_earlier_format() {
         // The last-known-good config, which is served before the store opens, is readable too.
         let serves = log.contains("serving the last-known-good config");
         assert!(
-            serves && !log.contains("found damage"),
+            serves && !log.contains("recovered from corruption"),
             "{archive:?}: {log}"
         );
     }
@@ -64,7 +64,7 @@ fn a_newer_log_format_is_refused_and_left_unchanged() {
     std::fs::write(&path, &newer).unwrap();
 
     node.start();
-    let line = "has format version 2, and this binary reads up to 1; run the newer skein";
+    let line = "has format version 2, but this binary supports up to 1; run the newer skein";
     until("the version error is logged", || node.log().contains(line));
     node.kill();
     assert!(std::fs::read(&path).unwrap() == newer);

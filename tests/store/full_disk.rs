@@ -62,7 +62,7 @@ fn a_full_disk_pauses_the_store_of_that_node_but_not_its_traffic() {
             output.is_some_and(|output| {
                 let detached = output["role"] == "none" && output["state"] == "STALE";
                 let error = output["store_error"].as_str().unwrap_or_default();
-                detached && error.contains("make room")
+                detached && error.contains("free some disk space")
             })
         })
     });

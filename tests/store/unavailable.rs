@@ -151,7 +151,7 @@ fn a_node_with_a_damaged_log_and_no_config_exits() {
     let lines = result.stderr.lines();
     let errors: Vec<_> = lines.filter(|line| line.starts_with("skein: ")).collect();
     assert_eq!(errors.len(), 1, "{}", result.stderr);
-    for part in [&path, "damaged", "`skein recover`"] {
+    for part in [&path, "corrupt", "`skein recover`"] {
         assert!(errors[0].contains(part), "no `{part}` in {}", errors[0]);
     }
 }

@@ -200,7 +200,7 @@ fn status_rejects_invalid_files_and_names_the_damage() {
     for (bytes, code, word) in [
         (&flipped[..], 3, "in block 2, at offset 262"),
         (&bytes[..bytes.len() - 600], 3, "the file"),
-        (b"something else altogether", 3, "no snapshot of Skein"),
+        (b"something else altogether", 3, "not a Skein snapshot"),
         (b"", 3, "empty"),
     ] {
         fs::write(&file, bytes).unwrap();
