@@ -205,6 +205,9 @@ mod tests {
         let path = dir.path().join(FILE);
         file::save(&path, HEADER, &saved).unwrap();
         assert_eq!(load(dir.path()).unwrap(), saved);
+        let text = std::fs::read_to_string(&path).unwrap();
+        let released_format = r#"[{"name":"api.internal:80","found":[],"whole":""}]"#;
+        assert!(text.ends_with(released_format), "{text}");
         std::fs::write(&path, b"skein last-known-names 1 00000000\n[]").unwrap();
         assert!(matches!(load(dir.path()), Err(LoadError::Corrupt { .. })));
     }

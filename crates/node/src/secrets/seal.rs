@@ -346,7 +346,7 @@ mod tests {
         };
         let message = refused(put(&other, &key));
         assert!(
-            message.starts_with("Secret/shop: private_key: it is not the key"),
+            message.starts_with("Secret/shop: private_key: the key does not match"),
             "{message}"
         );
         // Sealed for another Secret, or under another data key.

@@ -15,6 +15,13 @@ use crate::runtime::{control_plane, control_runtime};
 
 const PAGE: &str = include_str!("../../../../../docs/metrics.md");
 
+/// Metrics that are omitted until they have a sample, which needs a peer or a health check.
+const OMITTED_WHILE_EMPTY: [&str; 3] = [
+    "skein_gossip_dropped_total",
+    "skein_gossip_peers",
+    "skein_probe_probes_total",
+];
+
 /// Options that enable the optional metrics: those of scheduled snapshots and of port certificates.
 fn options_with_all_metrics(data_dir: &Path, other_dir: &Path) -> NodeOptions {
     let key = rcgen::KeyPair::generate().unwrap();
@@ -86,12 +93,9 @@ fn the_reference_lists_every_metric_and_aliases_match_their_replacements() {
         assert_eq!(types.get(documented), Some(&kind), "the row of {name}");
         exported.insert(name);
     }
-    // These two families are omitted until they have a sample.
-    let is_lazy =
-        |name: &str| ["skein_probe_probes_total", "skein_gossip_dropped_total"].contains(&name);
     for name in types.keys().chain(aliases.keys()) {
         assert!(
-            exported.contains(*name) || is_lazy(name),
+            exported.contains(*name) || OMITTED_WHILE_EMPTY.contains(name),
             "{name} is not exported"
         );
     }
