@@ -14,10 +14,11 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use self::key_set::KeySet;
-use crate::KeyRange;
+use crate::key_range::KeyRange;
 
 pub use self::ops::{AuthOp, PasswordHash};
 pub use self::permissions::Caller;
+pub(crate) use self::permissions::Privileges;
 
 /// The user that must exist before auth can be enabled, and the role that has all permissions.
 pub(crate) const ROOT: &str = "root";

@@ -4,7 +4,7 @@ use std::mem::size_of;
 
 use smallvec::SmallVec;
 
-use crate::SharedKeyValue;
+use crate::key_value::SharedKeyValue;
 
 /// All events of one revision, in operation order. A key occurs at most once.
 #[derive(Debug, Clone, PartialEq, Eq)]

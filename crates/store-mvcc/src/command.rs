@@ -7,7 +7,8 @@ pub(crate) mod write_set;
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision, Version};
 
-use crate::{AuthOp, Caller, KeyRange};
+use crate::auth::{AuthOp, Caller};
+use crate::key_range::KeyRange;
 
 /// A command with its caller and the config revision that it was validated against.
 #[derive(Debug, Clone, PartialEq, Eq)]

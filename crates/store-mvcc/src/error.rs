@@ -5,7 +5,8 @@
 
 use model::{ConfigRevision, Version};
 
-use crate::AuthError;
+use crate::auth::AuthError;
+use crate::lease::LEASE_TTL_MAX;
 
 /// The reason a command was rejected. Most variants map to an etcd error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +30,7 @@ pub enum CommandError {
     #[error("lease already exists: choose another id, or 0 to generate one")]
     LeaseExists,
     /// The TTL exceeds [`LEASE_TTL_MAX`].
-    #[error("too large lease TTL: use at most {} s", crate::LEASE_TTL_MAX)]
+    #[error("too large lease TTL: use at most {LEASE_TTL_MAX} s")]
     LeaseTtlTooLarge,
     /// A put of a config key has a lease. Config must not expire.
     #[error("a config key cannot have a lease: put it without one")]

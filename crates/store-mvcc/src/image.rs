@@ -15,6 +15,7 @@ pub(crate) mod delta;
 pub(crate) mod edit;
 pub(crate) mod growth;
 pub(crate) mod historical;
+mod leases;
 pub(crate) mod query;
 
 use std::sync::Arc;
@@ -23,21 +24,20 @@ use bytes::Bytes;
 use imbl::{OrdMap, Vector};
 use model::{ConfigRevision, Version};
 
+use crate::auth::Auth;
+use crate::changes::Changes;
+use crate::command::RangeOp;
+use crate::command::response::RangeResult;
+use crate::error::{CommandError, Compacted};
+use crate::key_range::{KeyRange, RangeEnd};
+use crate::key_value::{KeyValue, SharedKeyValue};
 use crate::lease::Leases;
-use crate::{
-    Auth, Changes, CommandError, Compacted, KeyRange, KeyValue, RangeEnd, RangeOp, RangeResult,
-    SharedKeyValue,
-};
 
 /// The revision of an empty store, as etcd counts: the first write makes revision 2.
 const FIRST_REVISION: i64 = 1;
 
 /// The compact revision of a store that was never compacted, as etcd counts.
 const NEVER_COMPACTED: i64 = -1;
-
-/// Every nth version of a key is indexed as a milestone. A historical read takes fewer than n steps
-/// on either side of one.
-pub(crate) const MILESTONE_INTERVAL: i64 = 64;
 
 /// An immutable MVCC view of the store. Cloning takes constant time, and readers never block
 /// writers.

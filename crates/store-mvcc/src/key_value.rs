@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::image::MILESTONE_INTERVAL;
+/// Every nth version of a key is indexed as a milestone. A historical read takes fewer than n steps
+/// on either side of one.
+pub(crate) const MILESTONE_INTERVAL: i64 = 64;
 
 /// A key-value shared by the history, the live keys and readers.
 pub type SharedKeyValue = Arc<KeyValue>;

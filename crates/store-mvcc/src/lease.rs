@@ -9,6 +9,9 @@ use bytes::Bytes;
 use imbl::ordset::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
+/// The maximum TTL in seconds, as in etcd.
+pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
+
 /// The memory accounted to a lease: its two index entries, plus tree overhead.
 const LEASE_BYTES: u64 = (2 * size_of::<Lease>() + size_of::<i64>() + 64) as u64;
 
@@ -28,6 +31,22 @@ pub struct Lease {
     pub id: i64,
     /// The granted TTL in seconds, which each keep-alive restores.
     pub ttl: i64,
+}
+
+impl Lease {
+    /// The milliseconds remaining when the lease clock reads `clock_ms`.
+    pub fn remaining_ms(&self, clock_ms: u64) -> u64 {
+        self.expires_at_ms.saturating_sub(clock_ms)
+    }
+
+    pub(crate) fn renewed_at(self, now_ms: u64) -> Self {
+        // A lease lasts at least one second, whatever was proposed.
+        let millis = u64::try_from(self.ttl).unwrap_or(0).max(1) * 1_000;
+        Self {
+            expires_at_ms: now_ms.saturating_add(millis),
+            ..self
+        }
+    }
 }
 
 /// The changes to an image's leases since an older image.

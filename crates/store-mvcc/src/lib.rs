@@ -36,6 +36,6 @@ pub use image::delta::Delta;
 pub use image::{AgreedVersion, Image, ImageMeta};
 pub use key_range::{KeyRange, RangeEnd};
 pub use key_value::{KeyValue, KeyValueId, SharedKeyValue};
-pub use lease::{Lease, LeaseDelta};
+pub use lease::{LEASE_TTL_MAX, Lease, LeaseDelta};
 pub use machine::Machine;
-pub use machine::leases::{LEASE_STEP_MAX_MS, LEASE_TTL_MAX, TICK_LEASES_MAX};
+pub use machine::leases::{LEASE_STEP_MAX_MS, TICK_LEASES_MAX};

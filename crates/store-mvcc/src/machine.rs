@@ -3,16 +3,20 @@
 //! A proposal is checked in this order: permissions, config guard, validation, current state. A
 //! rejected command changes nothing, and no command blocks or fails halfway.
 
+mod authorize;
 pub(crate) mod cluster_version;
 pub(crate) mod leases;
 
 use model::CONFIG_PREFIX;
 
-use crate::image::edit::Edit;
-use crate::{
-    Command, CommandError, Compare, CompareResult, CompareTarget, Image, KeyValue, Op, Outcome,
-    Proposal, PutOp, Response, TxnOp, TxnResult, touches_config,
+use crate::command::response::{Outcome, Response, TxnResult};
+use crate::command::{
+    Command, Compare, CompareResult, CompareTarget, Op, Proposal, PutOp, TxnOp, touches_config,
 };
+use crate::error::CommandError;
+use crate::image::Image;
+use crate::image::edit::Edit;
+use crate::key_value::KeyValue;
 
 /// The state machine. It applies the log's proposals in order.
 #[derive(Debug, Clone, Default)]

@@ -96,24 +96,24 @@ fn versions_increase_and_restart_after_a_delete() {
 fn a_put_returns_the_previous_value_only_on_request() {
     let mut machine = Machine::new();
     put(&mut machine, "a", "1");
-    let asked = PutOp {
+    let with_prev = PutOp {
         prev_kv: true,
         ..PutOp::new("a", "2")
     };
     let Ok(Response::Put(PutResult { prev: Some(prev) })) =
-        apply(&mut machine, Command::Put(asked.clone())).result
+        apply(&mut machine, Command::Put(with_prev.clone())).result
     else {
         panic!("expected a previous key-value")
     };
     assert_eq!(&prev.value[..], b"1");
     let other = PutOp {
         key: "b".into(),
-        ..asked
+        ..with_prev
     };
     let fresh = apply(&mut machine, Command::Put(other)).result;
     assert_eq!(fresh, Ok(Response::Put(PutResult { prev: None })));
-    let unasked = apply(&mut machine, Command::Put(PutOp::new("a", "3"))).result;
-    assert_eq!(unasked, Ok(Response::Put(PutResult { prev: None })));
+    let without_prev = apply(&mut machine, Command::Put(PutOp::new("a", "3"))).result;
+    assert_eq!(without_prev, Ok(Response::Put(PutResult { prev: None })));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::{KeyRange, RangeEnd};
+use crate::key_range::{KeyRange, RangeEnd};
 
 /// The end of a span. `Never` sorts last.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

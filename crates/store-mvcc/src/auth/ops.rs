@@ -3,7 +3,7 @@
 //! The rules, and the order in which they are checked, are etcd's. A rejected change has no effect.
 
 use super::{Auth, AuthError, Permission, ROOT, Role, TokenKey, User};
-use crate::{KeyRange, RangeEnd};
+use crate::key_range::{KeyRange, RangeEnd};
 
 /// A change to users or roles, or enabling or disabling auth.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::key_set::{KeySet, SpanEnd, cover, covered_until};
 use super::{Auth, AuthError, ROOT, Role, User};
+use crate::key_range::KeyRange;
 use crate::lease::Leases;
-use crate::{Command, Image, KeyRange, Op, PutOp, TxnOp};
 
 /// The identity that a request runs as.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -38,14 +38,14 @@ impl Caller {
 }
 
 /// What a caller is allowed to do.
-pub(super) enum Privileges<'a> {
+pub(crate) enum Privileges<'a> {
     All,
     OfUser(&'a Auth, &'a User),
 }
 
 impl Auth {
     /// Resolves the caller's privileges.
-    pub(super) fn privileges(&self, caller: &Caller) -> Result<Privileges<'_>, AuthError> {
+    pub(crate) fn privileges(&self, caller: &Caller) -> Result<Privileges<'_>, AuthError> {
         if !self.is_enabled() {
             return Ok(Privileges::All);
         }
@@ -115,19 +115,27 @@ impl Auth {
 }
 
 impl Privileges<'_> {
-    fn require_all(&self) -> Result<(), AuthError> {
+    pub(crate) fn require_all(&self) -> Result<(), AuthError> {
         match self {
             Self::All => Ok(()),
             Self::OfUser(..) => Err(AuthError::Denied),
         }
     }
 
-    fn require_read(&self, range: &KeyRange) -> Result<(), AuthError> {
+    pub(crate) fn require_read(&self, range: &KeyRange) -> Result<(), AuthError> {
         self.cover(|role| &role.readable, range)
     }
 
-    fn require_write(&self, range: &KeyRange) -> Result<(), AuthError> {
+    pub(crate) fn require_write(&self, range: &KeyRange) -> Result<(), AuthError> {
         self.cover(|role| &role.writable, range)
+    }
+
+    pub(crate) fn require_lease_read(&self, leases: &Leases, lease: i64) -> Result<(), AuthError> {
+        self.cover_lease(|role| &role.readable, leases, lease)
+    }
+
+    pub(crate) fn require_lease_write(&self, leases: &Leases, lease: i64) -> Result<(), AuthError> {
+        self.cover_lease(|role| &role.writable, leases, lease)
     }
 
     fn cover(&self, keys: fn(&Role) -> &KeySet, range: &KeyRange) -> Result<(), AuthError> {
@@ -164,83 +172,4 @@ impl Privileges<'_> {
         }
         Ok(())
     }
-}
-
-impl Image {
-    /// Checks that the caller may run `command`.
-    ///
-    /// # Errors
-    /// The caller is anonymous, has a stale token, or lacks a permission.
-    pub fn check_command(&self, caller: &Caller, command: &Command) -> Result<(), AuthError> {
-        match command {
-            // Only members propose these. The clients behind a keep-alive are already
-            // authenticated.
-            Command::Tick(_) | Command::KeepAlive(_) => return Ok(()),
-            _ => {}
-        }
-        let privileges = self.auth().privileges(caller)?;
-        if matches!(privileges, Privileges::All) {
-            return Ok(());
-        }
-        match command {
-            Command::Put(put) => self.check_put(&privileges, put),
-            Command::Delete(delete) => check_delete(&privileges, delete.prev_kv, &delete.range),
-            Command::Txn(txn) => self.check_txn(&privileges, txn),
-            Command::Revoke { lease } => self.check_lease_writes(&privileges, *lease),
-            Command::Grant(_) | Command::KeepAlive(_) | Command::Tick(_) => Ok(()),
-            Command::Compact { .. } | Command::SetClusterVersion(_) | Command::Auth(_) => {
-                privileges.require_all()
-            }
-        }
-    }
-
-    /// Checks that the caller may read every key attached to a lease.
-    ///
-    /// # Errors
-    /// See [`Auth::check_root`].
-    pub fn check_lease_read(&self, caller: &Caller, lease: i64) -> Result<(), AuthError> {
-        let privileges = self.auth().privileges(caller)?;
-        privileges.cover_lease(|role| &role.readable, &self.leases, lease)
-    }
-
-    fn check_put(&self, privileges: &Privileges<'_>, put: &PutOp) -> Result<(), AuthError> {
-        let key = KeyRange::key(put.key.clone());
-        privileges.require_write(&key)?;
-        if put.prev_kv {
-            privileges.require_read(&key)?;
-        }
-        // A caller that may not revoke the lease may not attach a key to it.
-        self.check_lease_writes(privileges, put.lease)
-    }
-
-    fn check_lease_writes(&self, privileges: &Privileges<'_>, lease: i64) -> Result<(), AuthError> {
-        privileges.cover_lease(|role| &role.writable, &self.leases, lease)
-    }
-
-    /// Checks both branches, regardless of which one would run.
-    fn check_txn(&self, privileges: &Privileges<'_>, txn: &TxnOp) -> Result<(), AuthError> {
-        for compare in &txn.compares {
-            privileges.require_read(&compare.range)?;
-        }
-        for op in txn.success.iter().chain(&txn.failure) {
-            match op {
-                Op::Range(range) => privileges.require_read(&range.range)?,
-                Op::Put(put) => self.check_put(privileges, put)?,
-                Op::Delete(delete) => check_delete(privileges, delete.prev_kv, &delete.range)?,
-                Op::Txn(inner) => self.check_txn(privileges, inner)?,
-            }
-        }
-        Ok(())
-    }
-}
-
-fn check_delete(
-    privileges: &Privileges<'_>,
-    prev_kv: bool,
-    range: &KeyRange,
-) -> Result<(), AuthError> {
-    if prev_kv {
-        privileges.require_read(range)?;
-    }
-    privileges.require_write(range)
 }

@@ -2,7 +2,8 @@
 
 use model::ConfigRevision;
 
-use crate::{CommandError, SharedKeyValue};
+use crate::error::CommandError;
+use crate::key_value::SharedKeyValue;
 
 /// The result of applying a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,10 @@
 //! a limit, so that no log entry can produce a state that breaks these rules.
 
 use crate::command::write_set::WriteSet;
-use crate::{Command, CommandError, DeleteOp, KeyRange, Op, PutOp, RangeOp, TxnOp};
+use crate::command::{Command, DeleteOp, GrantOp, Op, PutOp, RangeOp, TxnOp};
+use crate::error::CommandError;
+use crate::key_range::KeyRange;
+use crate::lease::LEASE_TTL_MAX;
 
 /// The default limit on operations in one list of a transaction, as in etcd.
 pub const TXN_OPS_MAX: usize = 128;
@@ -55,6 +58,17 @@ impl PutOp {
             return Err(CommandError::LeaseProvided);
         }
         Ok(())
+    }
+}
+
+impl GrantOp {
+    /// Checks that the TTL is within the limit.
+    pub fn validate(&self) -> Result<(), CommandError> {
+        if self.ttl > LEASE_TTL_MAX {
+            Err(CommandError::LeaseTtlTooLarge)
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -9,7 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{KeyRange, Op, RangeEnd};
+use crate::command::Op;
+use crate::key_range::{KeyRange, RangeEnd};
 
 /// Some key is written twice.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,6 +22,12 @@ pub(crate) struct WriteSet<'a> {
     puts: BTreeSet<&'a [u8]>,
     /// Disjoint, by start.
     deletes: BTreeMap<Boundary<'a>, Boundary<'a>>,
+}
+
+/// The keys between two boundaries.
+struct Span<'a> {
+    start: Boundary<'a>,
+    end: Boundary<'a>,
 }
 
 /// A position between keys.
@@ -75,7 +82,9 @@ impl<'a> WriteSet<'a> {
 
     fn add(&mut self, other: Self) {
         self.puts.extend(other.puts);
-        other.deletes.into_iter().for_each(|span| self.cover(span));
+        for (start, end) in other.deletes {
+            self.cover(Span { start, end });
+        }
     }
 
     fn deletes(&self, key: &'a [u8]) -> bool {
@@ -97,7 +106,8 @@ impl<'a> WriteSet<'a> {
     }
 
     /// Adds a span to the deletes, merging it with any that it overlaps or touches.
-    fn cover(&mut self, (mut start, mut end): (Boundary<'a>, Boundary<'a>)) {
+    fn cover(&mut self, span: Span<'a>) {
+        let Span { mut start, mut end } = span;
         if start >= end {
             return;
         }
@@ -112,12 +122,15 @@ impl<'a> WriteSet<'a> {
     }
 }
 
-fn span(range: &KeyRange) -> (Boundary<'_>, Boundary<'_>) {
+fn span(range: &KeyRange) -> Span<'_> {
     let start = &range.start()[..];
     let end = match range.end() {
         RangeEnd::Only => Boundary::At(start, Side::After),
         RangeEnd::Before(end) => Boundary::At(end, Side::Before),
         RangeEnd::Unbounded => Boundary::End,
     };
-    (Boundary::At(start, Side::Before), end)
+    Span {
+        start: Boundary::At(start, Side::Before),
+        end,
+    }
 }

@@ -5,8 +5,12 @@
 
 use crc32fast::Hasher;
 
+use crate::auth::Auth;
+use crate::error::RebuildError;
 use crate::image::edit::Edit;
-use crate::{Auth, Image, ImageMeta, Lease, RebuildError, SharedKeyValue};
+use crate::image::{Image, ImageMeta};
+use crate::key_value::SharedKeyValue;
+use crate::lease::Lease;
 
 impl Image {
     /// All versions in this image, current and past: the base, then the history in write order.

@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
-use crate::image::KeyAt;
-use crate::{Changes, CommandError, Compacted, Image};
+use crate::changes::Changes;
+use crate::error::{CommandError, Compacted};
+use crate::image::{Image, KeyAt};
 
 impl Image {
     /// Makes `to` the oldest readable revision. Compacting in steps gives the same image as

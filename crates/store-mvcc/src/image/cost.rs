@@ -2,7 +2,10 @@
 //!
 //! The estimate counts the keys that would be scanned, and stops when the budget is exceeded.
 
-use crate::{Command, Image, KeyRange, Lease, Op, RangeEnd, RangeOp, TxnOp};
+use crate::command::{Command, Op, RangeOp, TxnOp};
+use crate::image::Image;
+use crate::key_range::{KeyRange, RangeEnd};
+use crate::lease::Lease;
 
 /// Scanning more keys than this takes a millisecond or longer.
 pub const SCAN_BUDGET: usize = 2_000;

@@ -3,7 +3,8 @@
 //! The cost is proportional to the changes, unless compaction has passed the older image, in which
 //! case all key-values are compared.
 
-use crate::{Image, ImageMeta, KeyValueId, SharedKeyValue};
+use crate::image::{Image, ImageMeta};
+use crate::key_value::{KeyValueId, SharedKeyValue};
 
 /// The changes from one image's key-values to a later image's.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +51,7 @@ impl Image {
         for changes in self
             .history
             .iter()
-            .take_while(|it| it.revision <= compact_revision)
+            .take_while(|changes| changes.revision <= compact_revision)
         {
             for change in &changes.events {
                 removed.extend(change.prev.iter().map(|prev| prev.id()));

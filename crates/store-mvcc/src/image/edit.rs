@@ -10,12 +10,11 @@ use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision};
 use smallvec::SmallVec;
 
-use crate::image::KeyAt;
-use crate::image::query;
-use crate::{
-    Changes, DeleteOp, DeleteResult, Image, KeyEvent, KeyValue, Op, PutOp, PutResult, RangeOp,
-    RangeResult, Response, SharedKeyValue, TxnOp, TxnResult,
-};
+use crate::changes::{Changes, KeyEvent};
+use crate::command::response::{DeleteResult, PutResult, RangeResult, Response, TxnResult};
+use crate::command::{DeleteOp, Op, PutOp, RangeOp, TxnOp};
+use crate::image::{Image, KeyAt, query};
+use crate::key_value::{KeyValue, SharedKeyValue};
 
 /// A revision being built.
 pub(crate) struct Edit<'a> {

@@ -3,7 +3,9 @@
 //! The estimate is an upper bound over all branches. The quota itself is a per-node setting and is
 //! not enforced here.
 
-use crate::{Command, Image, KeyValue, Op, PutOp, TxnOp};
+use crate::command::{Command, Op, PutOp, TxnOp};
+use crate::image::Image;
+use crate::key_value::KeyValue;
 
 impl Image {
     /// Whether `command` could increase the memory used by live keys. History is not counted,

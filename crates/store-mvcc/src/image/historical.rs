@@ -10,9 +10,11 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::image::KeyAt;
+use crate::changes::KeyEvent;
 use crate::image::cost::SCAN_BUDGET;
-use crate::{Image, KeyEvent, KeyRange, KeyValue, RangeEnd, SharedKeyValue};
+use crate::image::{Image, KeyAt};
+use crate::key_range::{KeyRange, RangeEnd};
+use crate::key_value::{KeyValue, SharedKeyValue};
 
 /// An image's key-values at revision `at`, which must not be compacted.
 #[derive(Clone, Copy)]
@@ -178,7 +180,7 @@ fn tombstone_bounds(range: &KeyRange, from: i64) -> (Bound<KeyAt>, Bound<KeyAt>)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image::MILESTONE_INTERVAL;
+    use crate::key_value::MILESTONE_INTERVAL;
     use crate::{Command, DeleteOp, Machine, Proposal, PutOp, RangeOp};
 
     fn put(machine: &mut Machine, key: impl Into<Bytes>) -> i64 {

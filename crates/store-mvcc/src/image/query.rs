@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::{KeyValue, RangeOp, RangeResult, SharedKeyValue, SortOrder, SortTarget};
+use crate::command::response::RangeResult;
+use crate::command::{RangeOp, SortOrder, SortTarget};
+use crate::key_value::{KeyValue, SharedKeyValue};
 
 /// Evaluates `op` over the visible key-values of its range, which must be ordered by key.
 pub(crate) fn run<'a>(

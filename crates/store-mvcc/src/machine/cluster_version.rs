@@ -2,7 +2,9 @@
 //!
 //! This only checks that the transition is valid. The proposer checks that the members support it.
 
-use crate::{AgreedVersion, CommandError, Image, SetVersionOp};
+use crate::command::SetVersionOp;
+use crate::error::CommandError;
+use crate::image::{AgreedVersion, Image};
 
 impl Image {
     /// Applies `op`. Repeating a change does nothing.

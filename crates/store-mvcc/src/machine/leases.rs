@@ -7,83 +7,25 @@
 
 use bytes::Bytes;
 
+use crate::command::response::{GrantResult, KeepAliveResult, TickResult};
+use crate::command::{GrantOp, KeepAliveOp, TickOp};
+use crate::error::CommandError;
+use crate::image::Image;
 use crate::image::edit::Edit;
-use crate::{
-    CommandError, GrantOp, GrantResult, Image, KeepAliveOp, KeepAliveResult, Lease, LeaseDelta,
-    TickOp, TickResult,
-};
+use crate::lease::Lease;
 
 /// The most that one command can advance or run ahead of the lease clock, in milliseconds. Any
 /// excess, for example after the leader was paused, is dropped, so leases expire late but never
 /// early.
 pub const LEASE_STEP_MAX_MS: u64 = 1_000;
 
-/// The maximum TTL in seconds, as in etcd.
-pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
-
 /// The maximum number of leases that one tick expires. The rest wait for the next tick, so that a
 /// tick does not delay the writes behind it for long.
 pub const TICK_LEASES_MAX: usize = 1_000;
+/// A tick expires no further lease once it has deleted this many keys.
 const TICK_KEYS: usize = 10_000;
 
-impl GrantOp {
-    /// Checks that the TTL is within the limit.
-    pub fn validate(&self) -> Result<(), CommandError> {
-        if self.ttl > LEASE_TTL_MAX {
-            Err(CommandError::LeaseTtlTooLarge)
-        } else {
-            Ok(())
-        }
-    }
-}
-
-impl Lease {
-    /// The milliseconds remaining when the lease clock reads `clock_ms`.
-    pub fn remaining_ms(&self, clock_ms: u64) -> u64 {
-        self.expires_at_ms.saturating_sub(clock_ms)
-    }
-
-    pub(crate) fn renewed_at(self, now_ms: u64) -> Self {
-        // A lease lasts at least one second, whatever was proposed.
-        let millis = u64::try_from(self.ttl).unwrap_or(0).max(1) * 1_000;
-        Self {
-            expires_at_ms: now_ms.saturating_add(millis),
-            ..self
-        }
-    }
-}
-
 impl Image {
-    /// The lease `id`.
-    pub fn lease(&self, id: i64) -> Option<&Lease> {
-        self.leases.get(id)
-    }
-
-    /// All leases, earliest expiry first.
-    pub fn leases(&self) -> impl Iterator<Item = &Lease> {
-        self.leases.by_expiry()
-    }
-
-    /// The number of leases.
-    pub fn lease_count(&self) -> usize {
-        self.leases.len()
-    }
-
-    /// The lease that expires next.
-    pub fn first_lease_to_expire(&self) -> Option<&Lease> {
-        self.leases.first_to_expire()
-    }
-
-    /// The keys attached to the lease `id`, in order.
-    pub fn lease_keys(&self, id: i64) -> impl Iterator<Item = &Bytes> {
-        self.leases.keys(id)
-    }
-
-    /// The lease changes since `older`, an earlier state of the same store.
-    pub fn leases_since(&self, older: &Self) -> LeaseDelta {
-        self.leases.delta_since(&older.leases)
-    }
-
     pub(crate) fn grant(&mut self, op: &GrantOp) -> Result<GrantResult, CommandError> {
         op.validate()?;
         if op.id == 0 {

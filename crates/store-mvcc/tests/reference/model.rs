@@ -166,8 +166,8 @@ impl Model {
         if let Command::SetClusterVersion(op) = proposal.command {
             return self.set_version(op);
         }
-        if let Some(answer) = self.execute_lease(&proposal.command) {
-            return answer;
+        if let Some(result) = self.execute_lease(&proposal.command) {
+            return result;
         }
         let op = match &proposal.command {
             Command::Put(put) => Op::Put(put.clone()),
