@@ -24,14 +24,16 @@ use crate::file::durable;
 use crate::histogram::SharedHistogram;
 
 mod db;
+mod error;
 mod queue;
 mod run;
 mod tree;
 mod writer;
 
 use db::{STALL_POLLS, Watchdog};
+use error::TreeError;
 use queue::Shared;
-use tree::{LsmTree, TreeError};
+use tree::LsmTree;
 
 pub use queue::BACKEND_PENDING_BYTES_MAX;
 
@@ -329,7 +331,7 @@ fn remove_with_retries(mut remove: impl FnMut() -> io::Result<()>) -> io::Result
 
 impl fmt::Debug for Backend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Rows")
+        f.debug_struct("Backend")
             .field("failure", &self.failure())
             .finish_non_exhaustive()
     }

@@ -18,6 +18,7 @@ use crate::file::durable;
 
 pub(crate) mod corruption_marker;
 mod error;
+mod free_space;
 mod replace;
 mod staging;
 

@@ -4,17 +4,16 @@
 //! that depends on that write blocks forever. If one of sled's own threads hit the error, no call
 //! ever reports it. The backend is therefore accessed on a thread that can be abandoned.
 
-use std::io;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use sled::IVec;
 
-use super::tree::TreeError;
+use super::error::TreeError;
 use crate::panics::describe;
 
 /// sled's page cache; its own default is 1 GiB.

@@ -14,7 +14,7 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 use super::db::Db;
-use super::tree::TreeError;
+use super::error::TreeError;
 use crate::codec::{self, Format};
 
 /// A put, or a delete if the value is `None`.
@@ -96,7 +96,7 @@ impl<'a> RunWriter<'a> {
 
     /// Appends a change whose key is greater than all earlier ones. Returns whether a chunk was
     /// written.
-    pub(super) fn push(&mut self, (key, value): Change) -> Result<bool, TreeError> {
+    pub(super) fn push(&mut self, key: Bytes, value: Option<Bytes>) -> Result<bool, TreeError> {
         self.buffered_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
         self.buffered.push((key, value));
         let full = self.buffered_bytes >= CHUNK_BYTES;

@@ -13,7 +13,6 @@
 //! manifest: 0x00 -> codec record: applied position, runs from the oldest to the newest
 //! ```
 
-use std::io;
 use std::path::Path;
 
 use bincode::{Decode, Encode};
@@ -21,8 +20,9 @@ use bytes::Bytes;
 
 use super::BackendContents;
 use super::db::{Db, Watchdog};
+use super::error::TreeError;
 use super::run::{Change, Merged, Run, RunWriter, chunk_key, run_of};
-use crate::codec::{self, CodecError, Format};
+use crate::codec::{self, Format};
 
 /// This many runs of one level are merged into one of the next. Each key-value is written once per
 /// level.
@@ -60,30 +60,6 @@ impl Manifest {
             .iter()
             .all(|run| run.level == level)
             .then_some(first_of_newest)
-    }
-}
-
-/// An error from reading or writing the tree. Disk errors count as corruption: the backend is
-/// disposable, and if the disk is broken, wiping it fails with the OS error.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum TreeError {
-    #[error("{0}")]
-    Corrupt(String),
-    /// Written by a newer binary.
-    #[error("format version {found}, newer than {known}")]
-    Newer { found: u16, known: u16 },
-    /// A thread could not be spawned, or sled stalled ([`io::ErrorKind::TimedOut`]).
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
-
-impl TreeError {
-    /// Converts an error from decoding the record called `name`.
-    pub(super) fn from_codec(name: &str, error: CodecError) -> Self {
-        match error {
-            CodecError::Newer { found, known } => Self::Newer { found, known },
-            _ => Self::Corrupt(format!("{name}: {error}")),
-        }
     }
 }
 
@@ -143,8 +119,8 @@ impl LsmTree {
     ) -> Result<(), TreeError> {
         let mut manifest = self.manifest.clone();
         let mut run = RunWriter::new(&self.db, manifest.next, 0);
-        for change in changes {
-            run.push(change)?;
+        for (key, value) in changes {
+            run.push(key, value)?;
         }
         manifest.next += 1;
         manifest.runs.extend(run.finish()?);
@@ -177,7 +153,7 @@ impl LsmTree {
                 manifest.next += 1;
                 RunWriter::new(&self.db, manifest.next - 1, 0)
             });
-            run.push((key, Some(value)))?;
+            run.push(key, Some(value))?;
         }
         if let Some(last) = run {
             manifest.runs.extend(last.finish()?);
@@ -194,12 +170,12 @@ impl LsmTree {
             let level = old.iter().map(|run| run.level).max().unwrap_or_default();
             let mut run = RunWriter::new(&self.db, manifest.next, level.saturating_add(1));
             let mut merged = Merged::new(&self.db, &old)?;
-            while let Some(change) = merged.next()? {
+            while let Some((key, value)) = merged.next()? {
                 // There is nothing older for this delete to hide.
-                if from == 0 && change.1.is_none() {
+                if from == 0 && value.is_none() {
                     continue;
                 }
-                if run.push(change)? && stop() {
+                if run.push(key, value)? && stop() {
                     return run.abandon();
                 }
             }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::db::{STALL_POLLS, STALL_POLLS_AFTER_FAILURE, Watchdog, catch_panic};
+use super::error::TreeError;
 use super::queue::{Changes, Shared};
-use super::tree::{LsmTree, TreeError};
+use super::tree::LsmTree;
 use crate::file::durable;
 use crate::histogram::SharedHistogram;
 

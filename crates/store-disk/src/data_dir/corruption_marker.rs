@@ -39,6 +39,7 @@ impl CorruptionMarker {
     /// # Errors
     /// An I/O error.
     pub fn save(self, data: &DataDir) -> io::Result<()> {
+        // The first line is part of the on-disk format. The rest is for an operator.
         let text = match self {
             Self::State => {
                 "state\nThe applied state of this node differed from the other members'. It gets \
