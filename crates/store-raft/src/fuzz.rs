@@ -11,6 +11,7 @@ use store_api::{etcdserverpb as etcd, skeinpb as pb};
 use store_disk::BackendContents;
 use store_mvcc::{Image, Machine};
 
+use crate::corruption_check::digest::{digest_from_pb, digest_to_pb};
 use crate::snapshot::{read_records, write_records};
 use crate::{backend, convert, wire};
 
@@ -80,8 +81,8 @@ fn call(bytes: &[u8]) {
         8 => round_trip(bytes, wire::entry_from_pb, wire::entry_to_pb),
         _ => round_trip(
             bytes,
-            |digest| wire::digest_from_pb(Some(digest)).ok_or(()),
-            |digest| wire::digest_to_pb(&digest),
+            |digest| digest_from_pb(Some(digest)).ok_or(()),
+            |digest| digest_to_pb(&digest),
         ),
     }
 }

@@ -10,6 +10,7 @@ mod config;
 pub mod convert;
 mod corruption_check;
 mod election;
+mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod log;
@@ -32,8 +33,8 @@ pub use backup::recover::{RecoverError, SurvivingState, UncommittedEntry};
 pub use backup::restore::{NewCluster, RestoreError, restore, restore_with};
 pub use config::timings::{Timings, TimingsError};
 pub use config::{CORRUPTION_CHECK_INTERVAL, SnapshotLimits, StoreConfig};
-pub use corruption_check::Integrity;
-pub use membership::MembershipError;
+pub use error::StartError;
+pub use membership::error::MembershipError;
 pub use peer_service::PeerService;
 pub use proposal::{
     InvalidProposal, PROPOSAL_BYTES_MAX, PROPOSALS_MAX, ProposeError, validate_proposal,
@@ -42,9 +43,8 @@ pub use read_index::{READERS_MAX, ReadError};
 pub use recovery::{Recovery, RecoverySource};
 pub use state_machine::uncompacted::Uncompacted;
 pub use status::counters::{Counters, SyncTimes};
+pub use status::integrity::Integrity;
 pub use status::{Leader, Member, RaftStatus, Role};
-pub use store::{StartError, Store};
+pub use store::Store;
 pub use store_disk::Histogram;
 pub use transport::PeerStats;
-
-pub(crate) type Raft = openraft::Raft<types::Types, state_machine::StateMachine>;

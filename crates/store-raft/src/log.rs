@@ -3,10 +3,12 @@
 //! This module encodes entries and tracks the durable index. Ordering, group commit and recovery
 //! are handled by [`Wal`].
 
+mod durable;
+
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -18,9 +20,9 @@ use prost::Message;
 use store_api::skeinpb as pb;
 use store_disk::{SnapshotStore, Wal, WalCounters, WalState};
 
-use crate::snapshot;
+pub(crate) use self::durable::DurableIndex;
 use crate::types::{Entry, LogId, Types, VoteId};
-use crate::wire;
+use crate::{snapshot, wire};
 
 /// The size limit of the entries in one append request. A single larger entry is sent alone.
 const MESSAGE_BYTES: usize = 1024 * 1024;
@@ -36,54 +38,6 @@ pub(crate) struct LogStore {
     durable: Arc<DurableIndex>,
     /// How long the last vote took to become durable.
     vote_time: Arc<Mutex<Duration>>,
-}
-
-/// The highest index up to which this member's own copy survives a crash.
-///
-/// A leader applies an entry once a quorum has it, possibly before its own disk does. Persisted
-/// applied state must never be ahead of the log, so its writers check this index first.
-#[derive(Debug, Default)]
-pub(crate) struct DurableIndex(Mutex<DurableState>);
-
-#[derive(Debug, Default)]
-struct DurableState {
-    index: u64,
-    /// Counts truncations, so that an append from before a truncation is ignored when it completes.
-    epoch: u64,
-}
-
-impl DurableIndex {
-    fn lock(&self) -> MutexGuard<'_, DurableState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The last durable index.
-    pub(crate) fn index(&self) -> u64 {
-        self.lock().index
-    }
-
-    /// Records that the state up to `index` is durable in a snapshot.
-    pub(crate) fn raise(&self, index: u64) {
-        let mut state = self.lock();
-        state.index = state.index.max(index);
-    }
-
-    fn epoch(&self) -> u64 {
-        self.lock().epoch
-    }
-
-    fn appended(&self, index: u64, epoch: u64) {
-        let mut state = self.lock();
-        if state.epoch == epoch {
-            state.index = state.index.max(index);
-        }
-    }
-
-    fn truncated(&self, index: u64) {
-        let mut state = self.lock();
-        state.index = state.index.min(index);
-        state.epoch += 1;
-    }
 }
 
 impl LogStore {

@@ -4,46 +4,26 @@
 //! only with a quorum of both the old and the new voters. The caller decides whether a change is
 //! safe.
 
+pub(crate) mod error;
+mod leader_transfer;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use model::{MeshId, NodeId};
-use openraft::ChangeMembers;
-use openraft::Precondition;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::errors::ForwardToLeader;
+use openraft::{ChangeMembers, Precondition};
 use tokio::time::Instant;
 
-use crate::Store;
+use self::error::MembershipError;
 use crate::status::{Leader, Member};
+use crate::store::Store;
 use crate::types::{MemberInfo, Types};
 
 /// The interval between attempts while another membership change is in progress.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// An error from a membership change or a leadership transfer.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum MembershipError {
-    /// This node is not the leader. Nothing changed.
-    #[error("this node is not the leader; send the request to the leader")]
-    NotLeader {
-        /// The leader, if known.
-        leader: Option<Leader>,
-    },
-    /// This node already belongs to a store cluster. Nothing changed.
-    #[error("{0}")]
-    AlreadyFormed(String),
-    /// The change is invalid, or another is in progress. Nothing changed.
-    #[error("{0}")]
-    Rejected(String),
-    /// No quorum responded in time. The change may still take effect.
-    #[error("{0} timed out; check which members are down, then check the member list")]
-    TimedOut(&'static str),
-    /// The store has stopped.
-    #[error("the store has stopped; try another node")]
-    Stopped,
-}
 
 impl Store {
     /// Bootstraps a store cluster with `members` as voters, which must include this node.
@@ -187,47 +167,6 @@ impl Store {
             ChangeMembers::RemoveNodes(ids)
         };
         self.change(change).await
-    }
-
-    /// Transfers leadership to `target`, or to the voter with the longest log. Returns when this
-    /// node is no longer the leader, or immediately if it is the target.
-    ///
-    /// # Errors
-    /// [`MembershipError`]. Rejected if there is no other voter.
-    pub async fn transfer_leadership(&self, target: Option<NodeId>) -> Result<(), MembershipError> {
-        let status = self.status();
-        let votes = |id: &NodeId| status.voters.iter().any(|voter| voter.id == *id);
-        let best = status
-            .matched
-            .iter()
-            .filter(|(id, _)| votes(id))
-            // Prefer responsive voters: a dead one may have a complete log.
-            .max_by_key(|(id, at)| (status.responsive.contains(id), *at));
-        let to = target
-            .or_else(|| best.map(|(id, _)| *id))
-            .filter(|id| votes(id) && *id != status.id);
-        if status.role != crate::Role::Leader {
-            return Err(MembershipError::NotLeader {
-                leader: status.leader,
-            });
-        }
-        if target == Some(status.id) {
-            return Ok(());
-        }
-        let to = to.ok_or_else(|| {
-            MembershipError::Rejected(
-                "there is no such other voter to transfer leadership to".to_owned(),
-            )
-        })?;
-        let triggered = self.raft().trigger().transfer_leader(to).await;
-        triggered.map_err(|_| MembershipError::Stopped)?;
-        let mut status = self.status_watch();
-        let moved = status.wait_for(|status| status.role != crate::Role::Leader);
-        match tokio::time::timeout(self.request_timeout(), moved).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(MembershipError::Stopped),
-            Err(_) => Err(MembershipError::TimedOut("the leadership transfer")),
-        }
     }
 
     /// Applies a membership change, first waiting for any other change to finish.

@@ -5,8 +5,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use futures_util::stream::BoxStream;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt};
 use lifecycle::Shutdown;
 use model::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -19,16 +19,16 @@ use store_disk::SnapshotStore;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::Raft;
+use crate::corruption_check::digest::{digest_from_pb, digest_to_pb};
 use crate::corruption_check::rounds::PAST_CHECKPOINT;
 use crate::corruption_check::{IntegrityMonitor, repair};
 use crate::election::follower_lease;
 use crate::election::leader_liveness::LeaderLiveness;
-use crate::snapshot;
+use crate::state_machine::Raft;
 use crate::transport::acks::NO_QUORUM_KEY;
 use crate::transport::{Links, RAFT_MESSAGE_MAX};
 use crate::types::{Types, VoteId};
-use crate::wire;
+use crate::{snapshot, wire};
 
 /// Serves other members' Raft calls. Created by
 /// [`Store::peer_service`](crate::Store::peer_service).
@@ -239,7 +239,7 @@ impl RaftCalls for PeerService {
         // The caller sets the timeout.
         let digest = self.monitor.digests().wait_for(index).await;
         let digest = digest.ok_or_else(|| Status::out_of_range(PAST_CHECKPOINT))?;
-        let digest = Some(wire::digest_to_pb(&digest));
+        let digest = Some(digest_to_pb(&digest));
         Ok(Response::new(pb::DigestStateReply { digest }))
     }
 
@@ -250,7 +250,7 @@ impl RaftCalls for PeerService {
         use pb::judge_state_request::Verdict;
         match self.checked(request)?.verdict {
             Some(Verdict::Agreed(digest)) => {
-                if let Some(digest) = wire::digest_from_pb(Some(digest)) {
+                if let Some(digest) = digest_from_pb(Some(digest)) {
                     self.monitor.on_majority(digest).await;
                 }
             }

@@ -17,10 +17,10 @@ use store_api::skeinpb as pb;
 use store_mvcc::{Outcome, Proposal};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use crate::Raft;
 use crate::convert;
-use crate::corruption_check::Integrity;
+use crate::state_machine::Raft;
 use crate::status::counters::AtomicCounters;
+use crate::status::integrity::Integrity;
 use crate::status::{Leader, RaftStatus, Role};
 use crate::types::{EncodedBatch, Reply, Types};
 

@@ -8,16 +8,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::LinearizerOption;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{LinearizableReadError, RaftError};
-use openraft::{LinearizerOption, errors::ForwardToLeader};
+use openraft::errors::ForwardToLeader;
 use planted::Bug;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::Raft;
-use crate::corruption_check::Integrity;
+use crate::state_machine::Raft;
 use crate::status::counters::AtomicCounters;
+use crate::status::integrity::Integrity;
 use crate::status::{Leader, RaftStatus, Role};
 use crate::transport::acks::LeaderAcks;
 use crate::types::Types;

@@ -8,6 +8,7 @@ use std::io;
 use store_disk::{Backend, BackendError, CorruptionMarker, DataDir, SnapshotStore, Wal};
 
 use crate::backend::{BackendState, decode_state};
+use crate::error::StartError;
 use crate::log::{last_index, truncated_at};
 use crate::state_machine::State;
 
@@ -58,6 +59,17 @@ pub(crate) enum RecoveryError {
     Backend(#[from] BackendError),
     #[error("failed to read the snapshots: {0}; check the disk and its mount")]
     Io(#[from] io::Error),
+}
+
+impl From<RecoveryError> for StartError {
+    fn from(error: RecoveryError) -> Self {
+        match error {
+            RecoveryError::Gap { .. } | RecoveryError::Truncated { .. } => {
+                Self::Incomplete(error.to_string())
+            }
+            RecoveryError::Backend(_) | RecoveryError::Io(_) => Self::State(error.to_string()),
+        }
+    }
 }
 
 /// The result of recovery.
@@ -112,11 +124,11 @@ pub(crate) fn recover(
 ) -> Result<Recovered, RecoveryError> {
     let corrupt = snapshots.corrupt().into_iter();
     let mut corruption: Vec<String> = corrupt
-        .map(|it| {
+        .map(|file| {
             format!(
                 "{}: {}; used an older snapshot",
-                it.path.display(),
-                it.reason
+                file.path.display(),
+                file.reason
             )
         })
         .collect();
@@ -225,6 +237,14 @@ fn rebuild_reason(
         }
         BackendError::Newer { .. } | BackendError::Io { .. } => Err(error.into()),
     }
+}
+
+/// Opens the snapshots of a data directory. Blocks.
+pub(crate) fn open_snapshots(data: &DataDir) -> Result<SnapshotStore, StartError> {
+    SnapshotStore::open(data).map_err(|error| match error.kind() {
+        io::ErrorKind::Unsupported => StartError::Version(error.to_string()),
+        _ => error.into(),
+    })
 }
 
 #[cfg(test)]

@@ -13,9 +13,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::{Notify, watch};
 
-use crate::Raft;
 use crate::config::SnapshotLimits;
-use crate::state_machine::State;
+use crate::state_machine::{Raft, State};
 use crate::types::{LogId, Types};
 
 /// The log's size is sampled this many times per `keep_bytes`.

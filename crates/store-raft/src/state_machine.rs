@@ -3,6 +3,8 @@
 //! The order is apply, publish, respond, so a caller that has a response can see its effect in the
 //! image. An entry that this version cannot decode is never skipped: apply stops with an error.
 
+mod snapshot_builder;
+mod state;
 pub(crate) mod uncompacted;
 mod version;
 
@@ -12,120 +14,27 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt};
 use lifecycle::block_in_place;
 use model::Version;
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
-use planted::Bug;
 use prost::Message;
 use store_api::skeinpb as pb;
 use store_disk::SnapshotStore;
-use store_mvcc::{Command, Image, Machine, Outcome, Proposal, SCAN_BUDGET};
-use tokio::sync::{Mutex, watch};
+use store_mvcc::{Command, Machine, Outcome, Proposal, SCAN_BUDGET};
 
+use self::snapshot_builder::{SnapshotBuilder, blocking};
+pub(crate) use self::state::{Published, State};
 pub(crate) use self::version::check_version;
 use crate::convert;
+use crate::error::StartError;
 use crate::log::LogStore;
-use crate::snapshot::full_disk;
 use crate::snapshot::{self, Received, SnapshotFile};
-use crate::state_machine::uncompacted::Uncompacted;
-use crate::store::StartError;
 use crate::types::{EncodedBatch, LogId, SnapshotMeta, StoredMembership, Types};
+
+/// openraft's node, with this crate's types and state machine.
+pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 
 /// How many entries are applied before the image is published and their proposers get responses.
 const APPLY_ENTRIES: usize = 64;
-
-/// The applied state: an image, with its log position and membership.
-#[derive(Debug, Clone)]
-pub(crate) struct State {
-    pub(crate) image: Image,
-    pub(crate) applied: Option<LogId>,
-    pub(crate) membership: Arc<StoredMembership>,
-    /// The total size of the batches applied since the store started.
-    pub(crate) bytes: u64,
-    /// Incremented when a snapshot or a repair replaces the state. Images of different generations
-    /// do not derive from each other.
-    pub(crate) generation: u64,
-    /// The index at which the state was loaded or received. Only later entries were applied here.
-    pub(crate) base_index: u64,
-}
-
-impl State {
-    pub(crate) fn empty() -> Self {
-        Self {
-            image: Image::default(),
-            applied: None,
-            membership: Arc::new(StoredMembership::default()),
-            bytes: 0,
-            generation: 0,
-            base_index: 0,
-        }
-    }
-
-    /// Reads the state from a snapshot. Blocks.
-    pub(crate) fn from_snapshot(snapshot: &store_disk::Snapshot) -> io::Result<Self> {
-        let meta = snapshot::meta(snapshot)?;
-        let base_index = meta.last_log_id.map_or(0, |id| id.index);
-        Ok(Self {
-            image: snapshot::read(snapshot)?,
-            applied: meta.last_log_id,
-            membership: Arc::new(meta.last_membership),
-            bytes: 0,
-            generation: 0,
-            base_index,
-        })
-    }
-
-    pub(crate) fn applied_index(&self) -> u64 {
-        self.applied.map_or(0, |id| id.index)
-    }
-
-    pub(crate) fn meta(&self) -> SnapshotMeta {
-        let mut last_log_id = self.applied;
-        if planted::is(Bug::AppliedTwice)
-            && let Some(last) = &mut last_log_id
-        {
-            last.index = last.index.saturating_sub(1);
-        }
-        SnapshotMeta {
-            last_log_id,
-            last_membership: StoredMembership::clone(&self.membership),
-        }
-    }
-}
-
-/// The channels on which the state machine publishes its latest state.
-#[derive(Debug, Clone)]
-pub(crate) struct Published {
-    pub(crate) states: watch::Sender<State>,
-    pub(crate) images: watch::Sender<Image>,
-    /// Never ahead of the image.
-    pub(crate) applied: watch::Sender<u64>,
-    /// The state at the latest corruption check checkpoint, until the digest task takes it.
-    pub(crate) checkpoints: watch::Sender<Option<State>>,
-    pub(crate) uncompacted: Uncompacted,
-    /// Held while writing a snapshot or repairing, so that a snapshot of the replaced state cannot
-    /// be written after the repair.
-    pub(crate) snapshot_lock: Arc<Mutex<()>>,
-}
-
-impl Published {
-    pub(crate) fn new(state: &State) -> Self {
-        Self {
-            states: watch::Sender::new(state.clone()),
-            images: watch::Sender::new(state.image.clone()),
-            applied: watch::Sender::new(state.applied_index()),
-            checkpoints: watch::Sender::new(None),
-            uncompacted: Uncompacted::default(),
-            snapshot_lock: Arc::default(),
-        }
-    }
-
-    fn publish(&self, state: State) {
-        let applied = state.applied_index();
-        self.images.send_replace(state.image.clone());
-        self.states.send_replace(state);
-        self.applied.send_replace(applied);
-    }
-}
 
 pub(crate) struct StateMachine {
     /// The version of this binary.
@@ -446,62 +355,6 @@ impl RaftStateMachine<Types> for StateMachine {
             snapshot: SnapshotFile::Published(snapshot),
         }))
     }
-}
-
-/// Writes a snapshot of one state while the state machine keeps applying.
-pub(crate) struct SnapshotBuilder {
-    state: State,
-    states: watch::Receiver<State>,
-    lock: Arc<Mutex<()>>,
-    snapshots: SnapshotStore,
-    log: LogStore,
-    /// Closed when the store is dropped.
-    applied: watch::Receiver<u64>,
-}
-
-impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
-    type SnapshotData = SnapshotFile;
-
-    async fn build_snapshot(&mut self) -> io::Result<Received> {
-        let _guard = self.lock.lock().await;
-        {
-            // A repair or a received snapshot may have replaced the state in the meantime.
-            let newest = self.states.borrow();
-            if newest.generation != self.state.generation {
-                self.state = newest.clone();
-            }
-        }
-        // A leader applies what a quorum has, but a snapshot must not be ahead of the local log.
-        self.log.barrier().await?;
-        let written =
-            full_disk::retry_while_full(full_disk::RETRY_INTERVAL, self.applied.clone(), || {
-                let (state, snapshots) = (self.state.clone(), self.snapshots.clone());
-                blocking(move || {
-                    let meta = state.meta();
-                    let snapshot = snapshot::write(&snapshots, &meta, &state.image)?;
-                    Ok((meta, snapshot))
-                })
-            });
-        let (meta, snapshot) = written.await?;
-        tracing::info!(
-            index = snapshot.index(),
-            bytes = snapshot.data_bytes(),
-            "wrote a snapshot"
-        );
-        Ok(Received {
-            meta,
-            snapshot: SnapshotFile::Published(snapshot),
-        })
-    }
-}
-
-/// Runs blocking disk I/O off the async runtime.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(io::Error::other)?
 }
 
 #[cfg(test)]

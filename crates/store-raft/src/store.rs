@@ -2,12 +2,14 @@
 //!
 //! It serves no port itself: the caller mounts [`Store::peer_service`].
 
+mod disk_space;
 mod metrics;
+mod start;
+mod status_task;
 mod tasks;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,87 +17,24 @@ use lifecycle::{ShutdownTrigger, TaskFailure, Tasks};
 use model::{MeshId, NodeId, Version};
 use openraft::async_runtime::watch::WatchReceiver;
 use store_api::skeinpb::raft_server::RaftServer;
-use store_disk::{DataDir, SharedHistogram, SnapshotStore, Wal, WalError};
+use store_disk::{SharedHistogram, SnapshotStore};
 use store_mvcc::{Image, Outcome, Proposal};
 use tls::Dialer;
 use tokio::sync::{Notify, mpsc, watch};
 
-use self::tasks::Components;
-use crate::Raft;
-use crate::backend::BackendTask;
-use crate::config::StoreConfig;
-use crate::corruption_check::digest::Digests;
-use crate::corruption_check::{Integrity, IntegrityMonitor};
+use crate::corruption_check::IntegrityMonitor;
 use crate::election::leader_liveness::LeaderLiveness;
 use crate::log::LogStore;
 use crate::peer_service::PeerService;
 use crate::proposal::{ProposeError, Proposer};
 use crate::read_index::{ReadError, Reads};
-use crate::recovery::{self, Recovered, RecoveryError};
-use crate::retention::{Retention, RetentionSignals};
 use crate::state_machine::uncompacted::Uncompacted;
-use crate::state_machine::{Published, State, StateMachine};
+use crate::state_machine::{Published, Raft, State};
 use crate::status::counters::{AtomicCounters, Counters, SyncTimes};
+use crate::status::integrity::Integrity;
 use crate::status::{RaftStatus, Role};
-use crate::transport::acks::LeaderAcks;
+use crate::transport::Links;
 use crate::transport::identity::LocalIdentity;
-use crate::transport::{Links, Network};
-
-/// An error from starting a store. Every message includes a remedy.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The log cannot be used.
-    #[error(transparent)]
-    Wal(#[from] WalError),
-    /// The log has lost entries that this member had.
-    #[error("{0}")]
-    Incomplete(String),
-    /// Neither the backend nor a snapshot can be used.
-    #[error("{0}")]
-    State(String),
-    /// This binary is too old or too new for the cluster or the data on disk.
-    #[error("{0}")]
-    Version(String),
-    /// The snapshots cannot be listed.
-    #[error("failed to read the snapshots: {0}; check the disk and its mount")]
-    Io(#[from] io::Error),
-    /// The timings are inconsistent.
-    #[error("invalid timings: {0}; use heartbeat < minimum election timeout < maximum")]
-    Timings(String),
-    /// The log does not match the state, or an entry cannot be replayed.
-    #[error("failed to start raft: {0}")]
-    Raft(String),
-}
-
-impl From<RecoveryError> for StartError {
-    fn from(error: RecoveryError) -> Self {
-        match error {
-            RecoveryError::Gap { .. } | RecoveryError::Truncated { .. } => {
-                Self::Incomplete(error.to_string())
-            }
-            RecoveryError::Backend(_) | RecoveryError::Io(_) => Self::State(error.to_string()),
-        }
-    }
-}
-
-impl StartError {
-    /// Whether entries or votes that this member acknowledged are permanently lost. The node can
-    /// then only rejoin as a new member.
-    pub fn is_data_loss(&self) -> bool {
-        matches!(
-            self,
-            Self::Wal(WalError::Corrupt { .. }) | Self::Incomplete(_)
-        )
-    }
-
-    /// Whether the start may succeed once disk space is freed.
-    pub fn is_full_disk(&self) -> bool {
-        let (Self::Wal(WalError::Io { source, .. }) | Self::Io(source)) = self else {
-            return false;
-        };
-        store_disk::is_disk_full(source)
-    }
-}
 
 /// A handle to a running store. Its tasks stop when the last clone is dropped.
 #[derive(Clone)]
@@ -132,108 +71,7 @@ impl Drop for Inner {
     }
 }
 
-/// The storage opened at startup.
-struct Opened {
-    log: LogStore,
-    snapshots: SnapshotStore,
-    recovered: Recovered,
-}
-
 impl Store {
-    /// Opens the log, recovers the latest state, replays the committed entries and starts Raft.
-    ///
-    /// # Errors
-    /// [`StartError`], with a remedy.
-    pub fn start(
-        config: StoreConfig,
-    ) -> Pin<Box<dyn Future<Output = Result<Self, StartError>> + Send>> {
-        // Box the future. Otherwise every crate that awaits it would compile it, and all of
-        // openraft, with that crate's optimization settings.
-        Box::pin(Self::open_and_join(config))
-    }
-
-    async fn open_and_join(config: StoreConfig) -> Result<Self, StartError> {
-        let raft_config = config.raft().validate();
-        let raft_config = raft_config.map_err(|error| StartError::Timings(error.to_string()))?;
-        let identity = Arc::new(LocalIdentity::new(config.data.clone()));
-        let opening = config.clone();
-        let opened = tokio::task::spawn_blocking(move || open(&opening));
-        let opened = opened
-            .await
-            .map_err(|error| StartError::Raft(error.to_string()))??;
-        let Opened {
-            log,
-            snapshots,
-            recovered,
-        } = opened;
-
-        let published = Published::new(&recovered.state);
-        let (stop_backend, backend_stop) = mpsc::channel(1);
-        let commit_times = recovered.backend.commit_times();
-        let backend = BackendTask::new(
-            recovered.backend,
-            published.states.subscribe(),
-            log.durable(),
-            recovered.backend_state,
-            backend_stop,
-        );
-        let machine = StateMachine::new(
-            config.version,
-            recovered.state,
-            published.clone(),
-            snapshots.clone(),
-            log.clone(),
-        )?;
-        let links = Links::new(identity.clone(), config.peer_tls.clone(), config.timings);
-        let links = Arc::new(links);
-        let counted = log.clone();
-        let marked_corrupt = recovered.marked_corrupt;
-        let digests = Digests::new(published.states.subscribe());
-        let monitor = IntegrityMonitor::new(config.data.clone(), digests, marked_corrupt);
-        let (acks, signals) = (
-            Arc::<LeaderAcks>::default(),
-            Arc::<RetentionSignals>::default(),
-        );
-        let network = Network {
-            links: links.clone(),
-            acks: acks.clone(),
-            retention: signals.clone(),
-            integrity: monitor.watch(),
-        };
-        let raft = Raft::new(
-            identity.node(),
-            Arc::new(raft_config),
-            network,
-            log,
-            machine,
-        )
-        .await;
-        let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
-
-        let tasks = Tasks::default();
-        tasks.spawn("backend", backend.run());
-        let states = published.states.subscribe();
-        let newest = snapshots.newest().map_or(0, |snapshot| snapshot.index());
-        let retention = Retention::new(raft.clone(), states, config.snapshots, newest, signals);
-        tasks.spawn("log retention", retention.run());
-        let parts = Components {
-            version: config.version,
-            peer_tls: config.peer_tls,
-            log: counted,
-            stop_backend,
-            raft,
-            identity,
-            links,
-            commit_times,
-            acks,
-            snapshots,
-            published,
-            monitor: Arc::new(monitor),
-            corruption_check_interval: config.corruption_check_interval,
-        };
-        Ok(parts.start_tasks(recovered.recovery, tasks))
-    }
-
     /// TLS for connections to other members' peer ports, or `None` for plaintext.
     pub fn peer_tls(&self) -> Option<&Dialer> {
         self.inner.peer_tls.as_ref()
@@ -472,32 +310,4 @@ impl Store {
     pub(crate) fn request_timeout(&self) -> Duration {
         self.inner.request_timeout
     }
-}
-
-/// Opens the snapshots of a data directory. Blocks.
-pub(crate) fn open_snapshots(data: &DataDir) -> Result<SnapshotStore, StartError> {
-    SnapshotStore::open(data).map_err(|error| match error.kind() {
-        io::ErrorKind::Unsupported => StartError::Version(error.to_string()),
-        _ => error.into(),
-    })
-}
-
-/// Opens the log and the snapshots, and recovers the state. Blocks.
-fn open(config: &StoreConfig) -> Result<Opened, StartError> {
-    let (wal, found) = Wal::open(&config.data, config.wal.clone())?;
-    if let Some(torn) = found.torn {
-        tracing::info!(?torn, "discarded a torn write at the end of the log");
-    }
-    let snapshots = open_snapshots(&config.data)?;
-    let recovered = recovery::recover(&config.data, &snapshots, Some(&wal))?;
-    recovered.check_no_gap(&wal)?;
-    recovered.check_not_truncated(&wal)?;
-    tracing::info!(recovery = ?recovered.recovery, "recovered the store");
-    let log = LogStore::new(wal, snapshots.clone());
-    log.durable().raise(recovered.state.applied_index());
-    Ok(Opened {
-        log,
-        snapshots,
-        recovered,
-    })
 }

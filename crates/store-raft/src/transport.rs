@@ -18,13 +18,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use connection::Purpose;
 use futures_util::{FutureExt, Stream, StreamExt};
+use heartbeat::Heartbeats;
 use model::NodeId;
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::stream_append_sequential;
-use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{
+    Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential,
+};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -35,18 +38,16 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
-use crate::corruption_check::Integrity;
 use crate::retention::RetentionSignals;
 use crate::snapshot::{SnapshotFile, chunks};
+use crate::status::integrity::Integrity;
 use crate::transport::acks::{LeaderAcks, NO_QUORUM_KEY};
 use crate::transport::identity::PeerMetadata;
 use crate::types::{LeaderId, MemberInfo, Types, VoteId};
 use crate::wire;
 
 pub(crate) use calls::PeerClients;
-use connection::Purpose;
 pub(crate) use connection::RAFT_MESSAGE_MAX;
-use heartbeat::Heartbeats;
 pub(crate) use links::Links;
 pub use links::PeerStats;
 
@@ -265,12 +266,9 @@ impl RaftNetworkV2<Types> for Peer {
             return Err(unreachable(reason).into());
         }
         let mut client = self.client()?;
-        let chunks = chunks(
-            vote,
-            &snapshot.meta,
-            snapshot.snapshot,
-            self.retention.clone(),
-        );
+        let retention = self.retention.clone();
+        let on_unreadable = move || retention.snapshot_unreadable.notify_one();
+        let chunks = chunks(vote, &snapshot.meta, snapshot.snapshot, on_unreadable);
         let (links, target) = (self.links.clone(), self.target);
         let chunks = chunks.map(move |chunk| {
             links.sent(target, &chunk);

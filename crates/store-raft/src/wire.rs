@@ -12,7 +12,6 @@ use openraft::raft::{
 };
 use store_api::skeinpb as pb;
 
-use crate::corruption_check::digest::Digest;
 use crate::types::{
     EncodedBatch, Entry, LeaderId, LogId, MemberInfo, Membership, SnapshotMeta, StoredMembership,
     Types, VoteId,
@@ -170,32 +169,6 @@ pub(crate) fn meta_from_pb(meta: pb::SnapshotMeta) -> Result<SnapshotMeta, WireE
     Ok(SnapshotMeta {
         last_log_id: opt_from_pb(meta.last_log_id.as_ref()),
         last_membership: membership,
-    })
-}
-
-// ---- digests
-
-pub(crate) fn digest_to_pb(digest: &Digest) -> pb::StateDigest {
-    let Digest {
-        index,
-        format: form,
-        crc32,
-        length,
-    } = *digest;
-    pb::StateDigest {
-        index,
-        form,
-        crc32,
-        length,
-    }
-}
-
-pub(crate) fn digest_from_pb(digest: Option<pb::StateDigest>) -> Option<Digest> {
-    digest.map(|digest| Digest {
-        index: digest.index,
-        format: digest.form,
-        crc32: digest.crc32,
-        length: digest.length,
     })
 }
 

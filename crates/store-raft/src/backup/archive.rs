@@ -18,7 +18,8 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::{Store, convert, snapshot};
+use crate::store::Store;
+use crate::{convert, snapshot};
 
 /// The size of each streamed chunk.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -21,11 +21,11 @@ use store_disk::{
 use store_mvcc::{Auth, Image};
 
 use crate::backup::restore::{NewCluster, RestoreError, create_cluster};
+use crate::error::StartError;
 use crate::log::{LogStore, truncated_at};
-use crate::recovery;
+use crate::recovery::{self, open_snapshots};
 use crate::state_machine::{Published, State, StateMachine};
 use crate::status::{Member, members};
-use crate::store::{StartError, open_snapshots};
 use crate::types::Entry;
 
 /// How long to wait for the log and the backend to release the data directory.

@@ -9,14 +9,14 @@
 //! core.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::io::{self, Write};
 use std::sync::{Arc, Weak};
-use std::thread;
 use std::time::Instant;
+use std::{fmt, thread};
 
 use crc32fast::Hasher;
 use prost::Message;
+use store_api::skeinpb as pb;
 use tokio::sync::watch;
 
 use crate::state_machine::State;
@@ -189,6 +189,30 @@ fn compute_paced(state: &State, alive: &Weak<()>) -> io::Result<Digest> {
         thread::sleep(started.elapsed() * PAUSE_FACTOR);
         started = Instant::now();
         Ok(())
+    })
+}
+
+pub(crate) fn digest_to_pb(digest: &Digest) -> pb::StateDigest {
+    let Digest {
+        index,
+        format: form,
+        crc32,
+        length,
+    } = *digest;
+    pb::StateDigest {
+        index,
+        form,
+        crc32,
+        length,
+    }
+}
+
+pub(crate) fn digest_from_pb(digest: Option<pb::StateDigest>) -> Option<Digest> {
+    digest.map(|digest| Digest {
+        index: digest.index,
+        format: digest.form,
+        crc32: digest.crc32,
+        length: digest.length,
     })
 }
 

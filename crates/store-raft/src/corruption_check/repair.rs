@@ -19,12 +19,12 @@ use store_disk::SnapshotStore;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use super::{Integrity, IntegrityMonitor};
-use crate::Raft;
+use super::IntegrityMonitor;
 use crate::election::leader_liveness::LeaderLiveness;
 use crate::log::LogStore;
 use crate::snapshot::{self, Checksum};
-use crate::state_machine::{Published, State};
+use crate::state_machine::{Published, Raft, State};
+use crate::status::integrity::Integrity;
 use crate::status::{Member, RaftStatus, Role};
 use crate::transport::PeerClients;
 use crate::types::{LogId, VoteId};

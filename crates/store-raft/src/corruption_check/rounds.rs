@@ -19,12 +19,11 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::IntegrityMonitor;
-use super::digest::Digest;
-use crate::Raft;
+use super::digest::{Digest, digest_from_pb, digest_to_pb};
+use crate::state_machine::Raft;
 use crate::status::{Member, RaftStatus, Role};
 use crate::transport::PeerClients;
 use crate::types::{EncodedBatch, Reply};
-use crate::wire;
 
 /// How long a round waits for digests. A large state or a lagging member takes time.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -138,7 +137,9 @@ impl CheckRounds {
             };
             verdict = tally(&voters, &digests);
             if let Verdict::Majority(digest) = verdict {
-                let due = |it: &&Member| digests.contains_key(&it.id) && notified.insert(it.id);
+                let due = |member: &&Member| {
+                    digests.contains_key(&member.id) && notified.insert(member.id)
+                };
                 let due: Vec<&Member> = status.members().filter(due).collect();
                 for member in due {
                     if digests[&member.id] != digest {
@@ -151,7 +152,10 @@ impl CheckRounds {
         }
         if verdict == Verdict::NoMajority {
             let text = no_majority_message(status, &digests, index);
-            for member in status.members().filter(|it| digests.contains_key(&it.id)) {
+            for member in status
+                .members()
+                .filter(|member| digests.contains_key(&member.id))
+            {
                 self.report_no_majority(member, text.clone()).await;
             }
         }
@@ -191,7 +195,7 @@ impl CheckRounds {
         let request = address.request(pb::DigestStateRequest { index });
         let reply = client.digest_state(request).await;
         let reply = reply.map_err(|status| status.message().to_owned())?;
-        let digest = wire::digest_from_pb(reply.into_inner().digest);
+        let digest = digest_from_pb(reply.into_inner().digest);
         let usable = digest.filter(|digest| digest.index == index && digest.has_known_format());
         usable.ok_or_else(|| "the digest has an unknown format".to_owned())
     }
@@ -204,7 +208,7 @@ impl CheckRounds {
         if member.id == self.raft_id() {
             return self.monitor.on_majority(digest).await;
         }
-        let verdict = pb::judge_state_request::Verdict::Agreed(wire::digest_to_pb(&digest));
+        let verdict = pb::judge_state_request::Verdict::Agreed(digest_to_pb(&digest));
         self.report(member, verdict).await;
     }
 

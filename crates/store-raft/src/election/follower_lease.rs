@@ -11,8 +11,8 @@ use model::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 
-use crate::Raft;
 use crate::election::leader_liveness::LeaderLiveness;
+use crate::state_machine::Raft;
 use crate::types::Types;
 
 /// Disables openraft's lease for each leader that `me` follows. Runs until its task is aborted.

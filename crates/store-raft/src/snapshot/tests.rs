@@ -1,9 +1,15 @@
 //! Tests of snapshot round trips, corruption and transfer.
 
+use futures_util::StreamExt;
 use store_disk::DataDir;
-use store_mvcc::{AuthOp, Command, DeleteOp, GrantOp, KeyRange, Machine, Proposal, PutOp, TickOp};
+use store_mvcc::{
+    AuthOp, Command, DeleteOp, GrantOp, KeyRange, Lease, Machine, Proposal, PutOp, TickOp,
+};
+use tonic::Status;
 
 use super::*;
+use crate::convert::leases::leases_to_pb;
+use crate::types::VoteId;
 
 fn apply(machine: &mut Machine, command: Command) {
     machine.apply(&Proposal::new(command)).result.unwrap();
@@ -112,12 +118,7 @@ async fn sent(store: &SnapshotStore, image: &Image) -> Vec<Result<pb::SnapshotCh
     let meta = SnapshotMeta::default();
     let snapshot = write(store, &meta, image).unwrap();
     let vote = VoteId::new(1, model::NodeId(1));
-    let chunks = chunks(
-        vote,
-        &meta,
-        SnapshotFile::Published(snapshot),
-        Arc::default(),
-    );
+    let chunks = chunks(vote, &meta, SnapshotFile::Published(snapshot), || {});
     chunks.map(Ok).collect().await
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::stream;
-use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::storage::{IOFlushed, RaftLogStorage, RaftSnapshotBuilder};
 use store_disk::{DataDir, Wal, WalOptions};
 use store_mvcc::{Op, PutOp, SetVersionOp, TickOp, TxnOp};
 use tempfile::TempDir;

@@ -13,8 +13,8 @@ use store_mvcc::{Command, Image, Machine, Proposal};
 
 use super::{Payload, State};
 use crate::convert;
+use crate::error::StartError;
 use crate::log::LogStore;
-use crate::store::StartError;
 
 /// This binary's version is incompatible with the cluster version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -67,7 +67,7 @@ impl LeaderAcks {
         let confirmed = receiver.wait_for(|acks| {
             let follows = |id: &NodeId| {
                 let ack = acks.get(id);
-                *id == me || ack.is_some_and(|it| it.term == term && it.sent_at >= since)
+                *id == me || ack.is_some_and(|ack| ack.term == term && ack.sent_at >= since)
             };
             let agree = |voters: &BTreeSet<NodeId>| {
                 2 * voters.iter().filter(|id| follows(id)).count() > voters.len()

@@ -117,7 +117,11 @@ impl Links {
         let peer_addr = peer_addr.unwrap_or_else(|| recorded.to_owned());
         let mut links = self.lock();
         let link = links.entry(id).or_default();
-        if let Some(control) = link.control.as_ref().filter(|it| it.peer_addr == peer_addr) {
+        if let Some(control) = link
+            .control
+            .as_ref()
+            .filter(|open| open.peer_addr == peer_addr)
+        {
             return Ok(control.client.clone());
         }
         let client = self.connect(&peer_addr).map_err(unreachable)?;

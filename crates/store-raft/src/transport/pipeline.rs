@@ -155,11 +155,12 @@ mod tests {
     use std::time::Duration;
 
     use model::{MeshId, NodeId};
+    use tokio::net::TcpSocket;
     use tokio::sync::watch;
 
     use super::*;
     use crate::config::timings::Timings;
-    use crate::corruption_check::Integrity;
+    use crate::status::integrity::Integrity;
     use crate::transport::Links;
     use crate::transport::connection::Purpose;
     use crate::transport::heartbeat::Heartbeats;
@@ -168,7 +169,9 @@ mod tests {
     #[tokio::test]
     async fn does_not_connect_before_there_is_a_request() {
         // Nothing listens on this port, so a call would fail immediately.
-        let nobody = "127.0.0.1:1";
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let closed = socket.local_addr().unwrap().to_string();
         let dir = tempfile::tempdir().unwrap();
         let identity = LocalIdentity::new(store_disk::DataDir::open(dir.path()).unwrap());
         let links = Arc::new(Links::new(Arc::new(identity), None, Timings::default()));
@@ -178,11 +181,11 @@ mod tests {
             target: NodeId(2),
             metadata: PeerMetadata::new(MeshId(1), NodeId(2)),
             purpose: Purpose::Log,
-            client: links.connect(nobody),
+            client: links.connect(&closed),
             links,
             heartbeats: Heartbeats::default(),
             acks: Arc::default(),
-            connected: nobody.to_owned(),
+            connected: closed,
         };
         let pausing = stream::pending::<AppendEntriesRequest<Types>>();
         let opened = tokio::time::timeout(Duration::from_millis(300), peer.pipeline(pausing));

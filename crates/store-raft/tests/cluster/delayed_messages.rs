@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use store_raft::{ReadError, Role, SnapshotLimits};
 
-use crate::harness::{Mesh, Options, TIMEOUT, until};
+use crate::harness::{Mesh, Options, TIMEOUT, closed_port, until};
 use crate::relay::{Flow, Relay};
 
 /// Routes the leader's traffic to each follower through a relay. Returns the leader's index, and
@@ -62,7 +62,9 @@ async fn stale_responses_do_not_let_a_deposed_leader_serve_reads() {
         relay.requests.send_replace(Flow::Held);
     }
     // It must not hear from its successor either.
-    let nowhere = BTreeMap::from([(mesh.node(old).store.id(), "127.0.0.1:1".to_owned())]);
+    let closed = closed_port();
+    let closed_addr = closed.local_addr().unwrap().to_string();
+    let nowhere = BTreeMap::from([(mesh.node(old).store.id(), closed_addr)]);
     for index in [*one, *other] {
         mesh.node(index)
             .store

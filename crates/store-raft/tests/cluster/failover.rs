@@ -6,7 +6,7 @@ use std::time::Duration;
 use store_raft::{ProposeError, ReadError, Role, Timings};
 use tokio::time::Instant;
 
-use crate::harness::{Mesh, Options, TIMEOUT, id_of, until};
+use crate::harness::{Mesh, Options, TIMEOUT, closed_port, id_of, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leader_is_replaced_without_losing_acknowledged_writes() {
@@ -59,7 +59,9 @@ async fn a_successor_with_a_shorter_log_does_not_block_the_other() {
         .max_by_key(|index| id_of(mesh.node(*index)))
         .unwrap();
     // From now on the leader cannot reach it.
-    let unreachable = BTreeMap::from([(id_of(mesh.node(first)), "127.0.0.1:1".to_owned())]);
+    let closed = closed_port();
+    let closed_addr = closed.local_addr().unwrap().to_string();
+    let unreachable = BTreeMap::from([(id_of(mesh.node(first)), closed_addr)]);
     mesh.node(leader).store.set_gossiped_addresses(unreachable);
     mesh.nodes[first].as_mut().unwrap().drop_connections().await;
     // After this silence it campaigns as soon as it finds the leader's process gone, usually before

@@ -13,7 +13,7 @@ use store_disk::{DataDir, Disk, WalOptions};
 use store_mvcc::{Command, Outcome, Proposal, PutOp};
 use store_raft::{Member, ProposeError, Role, SnapshotLimits, Store, StoreConfig, Timings};
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep};
 
@@ -274,6 +274,13 @@ impl Mesh {
         })
         .await;
     }
+}
+
+/// A port that refuses connections: it stays bound, without listening, until it is dropped.
+pub(crate) fn closed_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    socket
 }
 
 pub(crate) fn id_of(node: &Node) -> NodeId {

@@ -1,0 +1,179 @@
+//! The contents of a snapshot: an image as length-delimited protobuf records.
+//!
+//! The same bytes are stored in snapshots and archives, and are the input of the corruption
+//! check's digest.
+
+use std::convert::Infallible;
+use std::io::{self, Write};
+
+use bytes::{Bytes, BytesMut};
+use model::ConfigRevision;
+use prost::Message;
+use prost::encoding::decode_varint;
+use store_api::skeinpb as pb;
+use store_mvcc::{AgreedVersion, Auth, Image, ImageBuilder, ImageMeta, Lease};
+
+use crate::convert;
+use crate::convert::auth::{auth_from_pb, auth_to_pb};
+use crate::convert::leases::{LEASES_PER_PAGE, leases_from_pb, leases_to_pb};
+
+pub(crate) fn image_meta_to_pb(meta: ImageMeta) -> pb::ImageMeta {
+    let agreed = meta.version;
+    pb::ImageMeta {
+        revision: meta.revision,
+        compact_revision: meta.compact_revision,
+        config_revision: meta.config_revision.0,
+        cluster_version: agreed.map(|agreed| convert::version_to_pb(agreed.version)),
+        downgrade: agreed.is_some_and(|agreed| agreed.downgrade),
+        lease_clock_ms: meta.lease_clock_ms,
+    }
+}
+
+pub(crate) fn image_meta_from_pb(meta: pb::ImageMeta) -> Result<ImageMeta, convert::ConvertError> {
+    let version = meta.cluster_version.map(convert::version_from_pb);
+    let version = version.transpose()?.map(|version| AgreedVersion {
+        version,
+        downgrade: meta.downgrade,
+    });
+    Ok(ImageMeta {
+        revision: meta.revision,
+        compact_revision: meta.compact_revision,
+        config_revision: ConfigRevision(meta.config_revision),
+        version,
+        lease_clock_ms: meta.lease_clock_ms,
+    })
+}
+
+/// Encodes an image as length-delimited records.
+pub(crate) fn write_records(image: &Image, out: &mut impl Write) -> io::Result<()> {
+    let mut buffer = BytesMut::new();
+    each_record(image, |record| {
+        buffer.clear();
+        record
+            .encode_length_delimited(&mut buffer)
+            .expect("the buffer grows on demand");
+        out.write_all(&buffer)
+    })
+}
+
+/// The number of bytes that [`write_records`] writes.
+pub(crate) fn record_bytes(image: &Image) -> u64 {
+    let mut bytes = 0;
+    let counted: Result<(), Infallible> = each_record(image, |record| {
+        let length = record.encoded_len();
+        bytes += (prost::length_delimiter_len(length) + length) as u64;
+        Ok(())
+    });
+    match counted {
+        Ok(()) => bytes,
+    }
+}
+
+fn each_record<E>(
+    image: &Image,
+    mut visit: impl FnMut(pb::SnapshotRecord) -> Result<(), E>,
+) -> Result<(), E> {
+    use pb::snapshot_record::Kind;
+    let head = Kind::Image(image_meta_to_pb(image.meta()));
+    let kvs = image
+        .key_values()
+        .map(|kv| Kind::Row(convert::stored_kv_to_pb(kv)));
+    let leases: Vec<Lease> = image.leases().copied().collect();
+    let leases = leases
+        .chunks(LEASES_PER_PAGE)
+        .map(|page| Kind::Leases(leases_to_pb(page, &[])));
+    // Most stores have no users.
+    let auth = (*image.auth() != Auth::default()).then(|| Kind::Auth(auth_to_pb(image.auth())));
+    let head = std::iter::once(head).chain(auth);
+    let mut records = head.chain(leases).chain(kvs);
+    records.try_for_each(|kind| visit(pb::SnapshotRecord { kind: Some(kind) }))
+}
+
+/// Decodes the output of [`write_records`], however it is split into blocks.
+pub(crate) fn read_records(blocks: impl Iterator<Item = io::Result<Bytes>>) -> io::Result<Image> {
+    use pb::snapshot_record::Kind;
+    let mut records = Records {
+        blocks,
+        buffer: BytesMut::new(),
+    };
+    let Some(Kind::Image(meta)) = records.next()? else {
+        return Err(corrupt("the first record is not the image metadata"));
+    };
+    let mut builder = ImageBuilder::new(image_meta_from_pb(meta).map_err(corrupt)?);
+    while let Some(kind) = records.next()? {
+        match kind {
+            Kind::Row(kv) => builder
+                .push(convert::stored_kv_from_pb(kv).map_err(corrupt)?)
+                .map_err(corrupt)?,
+            Kind::Leases(page) => {
+                for lease in leases_from_pb(&page).map_err(corrupt)? {
+                    builder.push_lease(lease).map_err(corrupt)?;
+                }
+            }
+            Kind::Auth(auth) => builder.set_auth(auth_from_pb(auth).map_err(corrupt)?),
+            Kind::Image(_) => return Err(corrupt("duplicate image metadata")),
+        }
+    }
+    builder.finish().map_err(corrupt)
+}
+
+pub(super) fn corrupt(reason: impl ToString) -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("corrupt snapshot: {}", reason.to_string()),
+    )
+}
+
+/// The records in a snapshot's blocks; a record may span blocks.
+struct Records<B> {
+    blocks: B,
+    buffer: BytesMut,
+}
+
+impl<B: Iterator<Item = io::Result<Bytes>>> Records<B> {
+    fn next(&mut self) -> io::Result<Option<pb::snapshot_record::Kind>> {
+        let length = loop {
+            if let Some(length) = self.take_length()? {
+                break length;
+            }
+            if !self.fill()? {
+                let rest = self.buffer.is_empty();
+                return if rest {
+                    Ok(None)
+                } else {
+                    Err(corrupt("truncated record length"))
+                };
+            }
+        };
+        while self.buffer.len() < length {
+            if !self.fill()? {
+                return Err(corrupt("truncated record"));
+            }
+        }
+        let record = pb::SnapshotRecord::decode(self.buffer.split_to(length)).map_err(corrupt)?;
+        let unknown = || corrupt("unknown record type; run at least the version that wrote it");
+        record.kind.ok_or_else(unknown).map(Some)
+    }
+
+    /// The next record's length, once all of its bytes are buffered.
+    fn take_length(&mut self) -> io::Result<Option<usize>> {
+        let complete = self.buffer.iter().take(10).any(|byte| byte & 0x80 == 0);
+        if !complete {
+            return if self.buffer.len() < 10 {
+                Ok(None)
+            } else {
+                Err(corrupt("invalid record length"))
+            };
+        }
+        let length = decode_varint(&mut self.buffer).map_err(corrupt)?;
+        usize::try_from(length).map(Some).map_err(corrupt)
+    }
+
+    fn fill(&mut self) -> io::Result<bool> {
+        match self.blocks.next().transpose()? {
+            Some(block) => self.buffer.extend_from_slice(&block),
+            None => return Ok(false),
+        }
+        Ok(true)
+    }
+}
