@@ -250,10 +250,17 @@ impl ClusterEntry {
         match &error {
             _ if error == self.error => {}
             Some(error) => {
-                tracing::error!(cluster = %self.name, fault = %error, "failed to load the cluster's TLS settings")
+                tracing::error!(
+                    cluster = %self.name,
+                    fault = %error,
+                    "failed to load the cluster's TLS settings"
+                )
             }
             None => {
-                tracing::info!(cluster = %self.name, "loaded the cluster's TLS settings after an earlier failure")
+                tracing::info!(
+                    cluster = %self.name,
+                    "loaded the cluster's TLS settings after an earlier failure"
+                )
             }
         }
         self.error = error;

@@ -365,7 +365,13 @@ impl CheckTask {
             match result {
                 Ok(()) => tracing::info!(%cluster, %address, ?verdict, "health check passed"),
                 Err(error) => {
-                    tracing::warn!(%cluster, %address, ?verdict, fault = %error, "health check failed")
+                    tracing::warn!(
+                        %cluster,
+                        %address,
+                        ?verdict,
+                        fault = %error,
+                        "health check failed"
+                    )
                 }
             }
             self.shared.publish(self, verdict);

@@ -32,8 +32,6 @@ mod protocol;
 mod runtime;
 mod stats;
 
-pub use crate::health_check as probe;
-
 pub use certificates::ClusterError;
 pub use certificates::private_keys::{PlaintextKeys, PrivateKeys};
 pub use cluster::ClusterUpdates;

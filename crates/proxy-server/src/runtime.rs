@@ -1,7 +1,7 @@
 //! Starts the workers, applies config to them and exports their metrics.
 //!
-//! [`server`] and [`listener_plan`] run on the control plane's runtime. [`worker`] and [`listeners`]
-//! run on each worker thread. The two sides communicate through [`command`].
+//! [`server`] and [`listener_plan`] run on the control plane's runtime. [`worker`] and
+//! [`listeners`] run on each worker thread. The two sides communicate through [`command`].
 
 mod command;
 pub(crate) mod listener_plan;

@@ -369,7 +369,10 @@ impl ManagerThread {
                 self.unannounced.push(key.clone());
             }
             Err(_) => {
-                tracing::error!(cluster = %key, "building the endpoint set panicked; the previous one stays active");
+                tracing::error!(
+                    cluster = %key,
+                    "building the endpoint set panicked; the previous one stays active"
+                );
             }
         }
     }

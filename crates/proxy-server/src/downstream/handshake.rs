@@ -41,7 +41,10 @@ pub(crate) async fn prepare(
     let is_trusted = settings.is_none_or(|it| it.trusts(peer.ip()));
     let mode = settings.map(|it| it.mode);
     if !is_trusted && mode == Some(ProxyProtocol::Required) {
-        tracing::debug!(%peer, "rejected a connection from outside the PROXY protocol's trusted sources");
+        tracing::debug!(
+            %peer,
+            "rejected a connection from outside the PROXY protocol's trusted sources"
+        );
         counters.proxy_protocol_rejected.increment();
         return None;
     }
@@ -53,7 +56,10 @@ pub(crate) async fn prepare(
             Ok(Ok(source)) => peer = source.unwrap_or(peer),
             Ok(Err(ProxyHeaderError::Closed)) => return None,
             Ok(Err(ProxyHeaderError::Rejected)) | Err(_) => {
-                tracing::debug!(%peer, "rejected a connection without a valid PROXY protocol header");
+                tracing::debug!(
+                    %peer,
+                    "rejected a connection without a valid PROXY protocol header"
+                );
                 counters.proxy_protocol_rejected.increment();
                 return None;
             }

@@ -78,7 +78,8 @@ pub(super) async fn check(
             None => reject_self_connect(TcpStream::connect(address).await?)?,
         };
         if let Some(version) = probe.proxy_protocol {
-            // Version 1 has no LOCAL command, and some servers reject UNKNOWN, so it names this connection.
+            // Version 1 has no LOCAL command, and some servers reject UNKNOWN, so it names this
+            // connection.
             let addresses = match (version, &probe.socket) {
                 (ProxyProtocolVersion::V1, None) => Some(AddressPair {
                     client: stream.local_addr()?,

@@ -175,7 +175,11 @@ impl Listeners {
                 });
             }
             Err(error) => {
-                tracing::error!(%error, place = %address, "failed to register a listener's socket with the worker");
+                tracing::error!(
+                    %error,
+                    place = %address,
+                    "failed to register a listener's socket with the worker"
+                );
                 listener.start_drain(self.snapshot.config.defaults.drain_timeout);
             }
         }

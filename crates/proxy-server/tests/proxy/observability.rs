@@ -2,7 +2,8 @@
 
 use crate::harness::{Backend, TestProxy, config, eventually, fresh_address};
 
-const PAGE: &str = include_str!("../../../../docs/observability.md");
+const METRICS_PAGE: &str = include_str!("../../../../docs/metrics.md");
+const ACCESS_LOG_PAGE: &str = include_str!("../../../../docs/observability.md");
 
 #[tokio::test]
 async fn the_page_has_every_metric() {
@@ -16,17 +17,17 @@ async fn the_page_has_every_metric() {
     proxy.get("/").await;
     let metrics = proxy.metrics();
     let lines_starting = |start| metrics.lines().filter_map(move |it| it.strip_prefix(start));
-    let rows = lines_starting("# HELP ")
-        .zip(lines_starting("# TYPE "))
-        .map(|(help, kind)| {
-            let (name, help) = help.split_once(' ').unwrap();
-            let (_, kind) = kind.split_once(' ').unwrap();
-            let total = if kind == "counter" { "_total" } else { "" };
-            format!("| `{name}{total}` | {kind} | {help} |\n")
-        });
-    let table: String = rows.collect();
-    let whole = format!("|---|---|---|\n{table}\n");
-    assert!(PAGE.contains(&whole), "the table is to be:\n{table}");
+    assert!(lines_starting("# TYPE ").count() > 0);
+    for (help, kind) in lines_starting("# HELP ").zip(lines_starting("# TYPE ")) {
+        let (name, help) = help.split_once(' ').unwrap();
+        let (_, kind) = kind.split_once(' ').unwrap();
+        let total = if kind == "counter" { "_total" } else { "" };
+        let row = match help.strip_prefix("Alias of ") {
+            Some(replacement) => format!("| `{name}` | `{}` |", replacement.trim_end_matches('.')),
+            None => format!("| `{name}{total}` | {kind} |"),
+        };
+        assert!(METRICS_PAGE.contains(&row), "docs/metrics.md lacks {row}");
+    }
 }
 
 #[tokio::test]
@@ -36,6 +37,8 @@ async fn the_page_has_every_access_log_field() {
     proxy.get("/").await;
     eventually("a line", || proxy.log.lines().len() == 1).await;
     for field in proxy.log.lines()[0].as_object().unwrap().keys() {
-        assert!(PAGE.contains(&format!("`{field}`")), "{field}");
+        // `tries` is the deprecated alias of `attempts`.
+        let field = if field == "tries" { "attempts" } else { field };
+        assert!(ACCESS_LOG_PAGE.contains(&format!("`{field}`")), "{field}");
     }
 }

@@ -175,6 +175,9 @@ async fn forwards_a_fragmented_client_hello_unchanged() {
     assert_eq!(line["bytes_received"].as_u64(), Some(sent.len() as u64));
 }
 
+const INSPECTIONS: &str = "listener_tls_inspector_total";
+const FLAGS: &str = "http_downstream_rq_flags_total";
+
 #[tokio::test]
 async fn closes_and_counts_unroutable_connections_by_reason() {
     let ca = Authority::new();
@@ -186,13 +189,11 @@ async fn closes_and_counts_unroutable_connections_by_reason() {
     let edge = proxy.address("edge");
 
     let refused = try_connect(ca.client(None), edge, "b.example").await;
-    let text_of = refused.unwrap_err().to_string();
-    assert!(text_of.contains("UnrecognisedName"), "{text_of}");
+    let error = refused.unwrap_err().to_string();
+    assert!(error.contains("UnrecognisedName"), "{error}");
     let refused = try_connect(ca.client(None), edge, "127.0.0.1").await;
     assert!(refused.is_err());
-    proxy
-        .wait_for_metric("http_downstream_rq_flags_total", "\"NR\"", 2.0)
-        .await;
+    proxy.wait_for_metric(FLAGS, "\"NR\"", 2.0).await;
 
     let whole = hello(&ca, "a.example");
     let mut endless = whole.clone();
@@ -212,44 +213,36 @@ async fn closes_and_counts_unroutable_connections_by_reason() {
         (b"\x16\x03\x01\x00\x00".to_vec(), "client_hello_malformed"),
     ] {
         let labels = format!("\"{result}\"");
-        let before = proxy.metric("listener_tls_inspector_total", &labels);
+        let before = proxy.metric(INSPECTIONS, &labels);
         let mut client = Client::connect(edge).await;
         client.stream.write_all(&bytes).await.unwrap();
         assert!(client.is_closed().await, "{result}");
         proxy
-            .wait_for_metric("listener_tls_inspector_total", &labels, before + 1.0)
+            .wait_for_metric(INSPECTIONS, &labels, before + 1.0)
             .await;
     }
-    proxy
-        .wait_for_metric("http_downstream_rq_flags_total", "\"DPE\"", 6.0)
-        .await;
+    proxy.wait_for_metric(FLAGS, "\"DPE\"", 6.0).await;
     // Half a ClientHello: one client then closes, and another stalls.
     let mut client = Client::connect(edge).await;
     client.stream.write_all(&whole[..50]).await.unwrap();
     client.stream.shutdown().await.unwrap();
     assert!(client.is_closed().await);
-    proxy
-        .wait_for_metric("listener_tls_inspector_total", "\"closed\"", 1.0)
-        .await;
+    proxy.wait_for_metric(INSPECTIONS, "\"closed\"", 1.0).await;
     proxy
         .apply(&text.replace("head_timeout: 10s", "head_timeout: 50ms"))
         .await;
     let mut client = Client::connect(edge).await;
     client.stream.write_all(&whole[..50]).await.unwrap();
     assert!(client.is_closed().await);
-    proxy
-        .wait_for_metric("listener_tls_inspector_total", "\"timeout\"", 1.0)
-        .await;
-    proxy
-        .wait_for_metric("http_downstream_rq_flags_total", "\"RT\"", 1.0)
-        .await;
+    proxy.wait_for_metric(INSPECTIONS, "\"timeout\"", 1.0).await;
+    proxy.wait_for_metric(FLAGS, "\"RT\"", 1.0).await;
     // A bare connect is not a failure.
-    let before = proxy.metric("listener_tls_inspector_total", "");
+    let before = proxy.metric(INSPECTIONS, "");
     drop(TcpStream::connect(edge).await.unwrap());
     proxy
         .wait_for_metric("http_downstream_cx_active", "", 0.0)
         .await;
-    assert_eq!(proxy.metric("listener_tls_inspector_total", ""), before);
+    assert_eq!(proxy.metric(INSPECTIONS, ""), before);
     assert!(kept.lock().unwrap().is_empty());
 
     // Only the first ClientHello is inspected. The second is for the upstream to reject.

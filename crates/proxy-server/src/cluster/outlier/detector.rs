@@ -171,7 +171,11 @@ impl OutlierDetector {
         }
         for (address, _) in &before.active {
             if !contains(&current.active, *address) {
-                tracing::info!(cluster = %cluster.key, %address, "an ejected endpoint returned to rotation");
+                tracing::info!(
+                    cluster = %cluster.key,
+                    %address,
+                    "an ejected endpoint returned to rotation"
+                );
             }
         }
     }

@@ -281,7 +281,8 @@ impl Http2Pool {
         pending.waiting.get() < (pending.opening.get() + unsettled) * streams_each
     }
 
-    /// Removes the connections that are closed, expired, orphaned, or idle for longer than `idle_timeout`.
+    /// Removes the connections that are closed, expired, orphaned, or idle for longer than
+    /// `idle_timeout`.
     pub(crate) fn sweep(&self, now: Instant, idle_timeout: Duration) {
         let should_keep = |open: &Rc<Http2Connection>| {
             let is_expired = open.streams.get() == 0 && now - open.idle_since.get() >= idle_timeout;

@@ -347,7 +347,11 @@ async fn establish(
         Stream::handshake(stream, &[], session).await
     };
     let tls_stream = handshake.await.map_err(|error| {
-        tracing::debug!(endpoint = &*endpoint.label, fault = %error, "upstream TLS handshake failed");
+        tracing::debug!(
+            endpoint = &*endpoint.label,
+            fault = %error,
+            "upstream TLS handshake failed"
+        );
         ConnectError::Tls(match error {
             HandshakeError::Tls(error) => Some(error.kind()),
             HandshakeError::ClosedBeforeStart | HandshakeError::Closed(_) => None,

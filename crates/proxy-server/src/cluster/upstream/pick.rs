@@ -25,8 +25,8 @@ const SKIP_ONE_BY_ONE_MAX: usize = 8;
 const AVOIDED_MAX: usize = 64;
 
 impl ClientSession {
-    /// The endpoint of `group` that this session is pinned to, unless it is ineligible or in connect
-    /// back-off.
+    /// The endpoint of `group` that this session is pinned to, unless it is ineligible or in
+    /// connect back-off.
     pub(crate) fn endpoint_in(&self, upstream: &Upstream, group: usize) -> Option<usize> {
         self.find_pinned(|pin| {
             let groups = upstream.groups.borrow();

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::{BATCH, Flow, RECEIVE_BUFFER, UdpListener};
 use crate::cluster::{AttemptOutcome, Endpoint, Upstream, UpstreamSocket};
+use crate::context::WorkerListener;
 use crate::downstream::drain::track_drain_deadline;
 use crate::net::clock::timestamp;
 use crate::net::timer::{Progress, Timer, earlier};
@@ -149,21 +150,7 @@ impl Session {
             cluster,
             &drain_deadline
         ));
-        let deadline = || {
-            let active = udp.listener.active();
-            let Protocol::Udp(listener) = &active.config.protocol else {
-                return Some(self.started);
-            };
-            let idle = listener
-                .idle_timeout
-                .map(|idle| self.progress.deadline(idle));
-            // UDP has no close, so a draining listener uses a short idle timeout.
-            let drained = udp.listener.drain_started().map(|started| {
-                let idle_at = self.progress.deadline(DRAIN_IDLE);
-                idle_at.max(started + DRAIN_IDLE)
-            });
-            earlier(earlier(idle, drained), drain_deadline.get())
-        };
+        let deadline = || earlier(self.idle_deadline(&udp.listener), drain_deadline.get());
         while self.outcome.borrow().is_none() {
             let activity = async {
                 tokio::select! {
@@ -201,6 +188,21 @@ impl Session {
         if udp.worker.routing().config.defaults.access_log == AccessLog::Json {
             udp.worker.log.write(self.line(&active.label, flag));
         }
+    }
+
+    /// When the session expires unless there is more traffic.
+    fn idle_deadline(&self, listener: &WorkerListener) -> Option<Instant> {
+        let active = listener.active();
+        let Protocol::Udp(config) = &active.config.protocol else {
+            return Some(self.started);
+        };
+        let idle = config.idle_timeout.map(|idle| self.progress.deadline(idle));
+        // UDP has no close, so a draining listener uses a short idle timeout.
+        let drained = listener.drain_started().map(|started| {
+            let idle_at = self.progress.deadline(DRAIN_IDLE);
+            idle_at.max(started + DRAIN_IDLE)
+        });
+        earlier(idle, drained)
     }
 
     /// Takes the socket's pending ICMP error, which may show that the endpoint is unreachable.
