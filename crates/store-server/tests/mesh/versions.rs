@@ -81,7 +81,7 @@ async fn the_cluster_version_rises_once_the_last_member_is_upgraded() {
     let refused = request_version(last, v(3)).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     let expected = format!(
-        "skein: a change of the cluster version needs every node at version 0.3 or newer; the \
+        "skein: a cluster version change needs every node at version 0.3 or newer; the \
          cluster version is 0.2: upgrade {}",
         last.member().name
     );
@@ -142,13 +142,13 @@ async fn a_node_that_is_too_old_or_too_new_does_not_start() {
     for (version, expected) in [
         (
             v(1),
-            "this node runs version 0.1, and the mesh is at version 0.2: run version 0.2 or the \
-             one after it",
+            "this node runs version 0.1, but the cluster version is 0.2: run version 0.2 or the \
+             next minor version",
         ),
         (
             v(4),
-            "this node runs version 0.4, and the mesh is at version 0.2: upgrade every node by \
-             one minor version at a time, this one too",
+            "this node runs version 0.4, but the cluster version is 0.2: upgrade every node, \
+             including this one, one minor version at a time",
         ),
     ] {
         let config = StoreConfig {
