@@ -18,8 +18,9 @@ pub(crate) const RAFT_MESSAGE_MAX: usize = 32 * 1024 * 1024;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Large enough for a full pipeline to be in flight.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
-/// The largest that HTTP/2 allows. h2 closes a connection once short DATA frames have cost half of this, and
-/// never refunds those that arrive for a cancelled call. Memory is bounded by the stream window.
+/// The largest that HTTP/2 allows. h2 closes a connection once short DATA frames have cost half of
+/// this, and never refunds those that arrive for a cancelled call. Memory is bounded by the stream
+/// window.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 
 /// What a connection is for.

@@ -44,8 +44,8 @@ pub(super) struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// Starts `call`, a heartbeat that follows entry `previous`. Returns its response, or else, shortly
-    /// before `interval` ends, a fresh response to an earlier heartbeat.
+    /// Starts `call`, a heartbeat that follows entry `previous`. Returns its response, or else,
+    /// shortly before `interval` ends, a fresh response to an earlier heartbeat.
     pub(super) async fn send(
         &mut self,
         previous: Option<LogId>,

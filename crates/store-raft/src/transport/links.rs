@@ -111,7 +111,8 @@ impl Links {
         connection::connect(peer_addr, self.tls.as_ref(), &self.timings)
     }
 
-    /// The client of the control connection to a member, at its current address or else at `recorded`.
+    /// The client of the control connection to a member, at its current address or else at
+    /// `recorded`.
     pub(super) fn control(&self, id: NodeId, recorded: &str) -> CallResult<RaftClient<Channel>> {
         let peer_addr = self.addresses.of(id);
         let peer_addr = peer_addr.unwrap_or_else(|| recorded.to_owned());
@@ -189,7 +190,8 @@ impl Links {
             None => {
                 link.stats.disconnects += u64::from(was_active);
                 link.last_round_trip = Duration::ZERO;
-                // After a partition a new connection works sooner than TCP retransmits on the old one.
+                // After a partition a new connection works sooner than TCP retransmits on the old
+                // one.
                 link.control = None;
             }
         }

@@ -1,6 +1,6 @@
 //! Probes of the links to other members.
 //!
-//! Owns which members are probed, and how often. A probe keeps the control connection open and measures
+//! A probe keeps the control connection open and measures
 //! its round trip. Never affects an election: only Raft's own messages do.
 
 use std::collections::BTreeSet;
@@ -40,8 +40,8 @@ pub(crate) async fn run(links: Arc<Links>, status: watch::Receiver<RaftStatus>) 
     }
 }
 
-/// Voters probe each other, and the leader and each learner probe each other. So the number of connections
-/// grows with the number of learners, not with its square.
+/// Voters probe each other, and the leader and each learner probe each other. So the number of
+/// connections grows with the number of learners, not with its square.
 fn targets(status: &RaftStatus) -> Vec<Member> {
     let votes = |id| status.voters.iter().any(|voter| voter.id == id);
     let leader = status.leader.as_ref().map(|leader| leader.id);

@@ -101,7 +101,8 @@ async fn stale_responses_do_not_let_a_deposed_leader_serve_reads() {
     assert!(read.is_err(), "{read:?} misses the successor's write");
 }
 
-/// Late responses to heartbeats keep a leader in office, but must not confirm a read that began after them.
+/// Late responses to heartbeats keep a leader in office, but must not confirm a read that began
+/// after them.
 #[tokio::test(flavor = "multi_thread")]
 async fn responses_to_earlier_heartbeats_confirm_no_read() {
     let options = Options {

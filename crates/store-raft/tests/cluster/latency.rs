@@ -49,7 +49,8 @@ async fn wait_for_probes(store: &Store, count: u64) {
     until("more probes", async || (fewest() >= goal).then_some(())).await;
 }
 
-/// Kills the leader, and checks that a successor writes after few terms and has all that was written.
+/// Kills the leader, and checks that a successor writes after few terms and has all that was
+/// written.
 async fn fail_over(mesh: &mut Mesh) {
     mesh.put("before", "1").await;
     let leader = mesh.leader().await;
