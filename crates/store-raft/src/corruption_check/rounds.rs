@@ -253,7 +253,7 @@ fn no_majority_message(
     format!(
         "the members' applied states differ at log entry {index} ({}) and no majority of the \
          voters agrees, so no member is repaired: bring back members that are down, or find out \
-         which state is correct (operations.md, \"Members whose states differ\")",
+         which state is correct (operations.md, \"A corruption alarm\")",
         named.join(", ")
     )
 }
