@@ -158,7 +158,7 @@ async fn static_and_discovered_endpoints_are_merged_without_duplicates() {
         .iter()
         .map(|e| e.source.to_string())
         .collect();
-    assert_eq!(sources, ["written", "registered as 1"]);
+    assert_eq!(sources, ["static", "registered as 1"]);
     for expected in ["green", "blue"] {
         let deadline = Instant::now() + TIMEOUT;
         while proxy.get("/").await.text() != expected {
