@@ -17,3 +17,4 @@ mod proxy;
 mod security;
 mod store;
 mod tidy;
+mod tutorial;
