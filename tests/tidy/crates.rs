@@ -1,0 +1,146 @@
+//! Dependencies between crates.
+
+use std::collections::BTreeMap;
+use std::process::Command;
+
+use super::{assert_none, root};
+
+/// The layer and family of every crate. A crate may depend only on lower layers, and on no other
+/// family.
+const LAYERS: &[(&str, u8, &str)] = &[
+    ("base2histogram", 0, ""),
+    ("model", 0, ""),
+    ("lifecycle", 0, ""),
+    ("planted", 0, ""),
+    ("telemetry", 0, ""),
+    ("store-mvcc", 1, "store"),
+    ("mesh-health", 1, "mesh"),
+    ("proxy-config", 1, "proxy"),
+    ("proxy-balance", 1, "proxy"),
+    ("store-api", 2, "store"),
+    ("store-disk", 2, "store"),
+    ("control-api", 2, ""),
+    ("tls", 2, ""),
+    ("rpc", 2, ""),
+    ("proxy-dns", 2, "proxy"),
+    ("store-raft", 3, "store"),
+    ("store-server", 3, "store"),
+    ("store-client", 3, "store"),
+    ("mesh-gossip", 3, "mesh"),
+    ("proxy-server", 3, "proxy"),
+    ("admin", 4, ""),
+    ("node", 5, ""),
+    ("skein", 6, ""),
+    ("bench", 6, ""),
+    ("jepsen", 6, ""),
+];
+
+/// The layer of the crates that do no I/O.
+const PURE_LAYER: u8 = 1;
+
+/// The allowed dependencies within a layer.
+const SAME_LAYER: &[(&str, &str)] = &[
+    ("rpc", "tls"),
+    ("store-api", "rpc"),
+    ("control-api", "rpc"),
+    ("store-server", "store-raft"),
+    ("proxy-balance", "proxy-config"),
+    ("proxy-balance", "mesh-health"),
+];
+
+/// The allowed dependencies between families: the proxy reads the health view.
+const ACROSS_FAMILIES: &[(&str, &str)] = &[
+    ("proxy-balance", "mesh-health"),
+    ("proxy-server", "mesh-health"),
+];
+
+/// Third-party engines, and the only crate that may depend on each.
+const ENGINES: &[(&str, &str)] = &[
+    ("openraft", "store-raft"),
+    ("sled", "store-disk"),
+    ("bincode", "store-disk"),
+    ("chitchat", "mesh-gossip"),
+    ("hickory-resolver", "proxy-dns"),
+    ("rustls", "tls"),
+    ("tokio-rustls", "tls"),
+    ("rustls-webpki", "tls"),
+];
+
+/// Crates that would bring sockets, clocks or threads into a pure crate.
+const IMPURE: &[&str] = &["tokio", "hyper", "tonic", "socket2", "rustix"];
+
+/// The normal dependencies of every workspace crate.
+fn dependencies() -> BTreeMap<String, Vec<String>> {
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
+        .current_dir(root())
+        .output()
+        .expect("cargo runs");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let name = |item: &serde_json::Value| item["name"].as_str().unwrap().to_owned();
+    let packages = metadata["packages"].as_array().unwrap();
+    packages
+        .iter()
+        .map(|package| {
+            let all = package["dependencies"].as_array().unwrap();
+            let normal = all.iter().filter(|dependency| dependency["kind"].is_null());
+            (name(package), normal.map(name).collect())
+        })
+        .collect()
+}
+
+fn layer_and_family(name: &str) -> Option<(u8, &'static str)> {
+    let entry = LAYERS.iter().find(|entry| entry.0 == name);
+    entry.map(|&(_, layer, family)| (layer, family))
+}
+
+#[test]
+fn dependencies_point_down_and_stay_within_a_family() {
+    let mut violations = Vec::new();
+    for (name, dependencies) in &dependencies() {
+        let Some((layer, family)) = layer_and_family(name) else {
+            violations.push(format!("{name} has no layer; add it to LAYERS"));
+            continue;
+        };
+        for other in dependencies {
+            let Some((other_layer, other_family)) = layer_and_family(other) else {
+                continue;
+            };
+            let pair = (name.as_str(), other.as_str());
+            if other_layer > layer || (other_layer == layer && !SAME_LAYER.contains(&pair)) {
+                violations.push(format!(
+                    "{name} (layer {layer}) may not use {other} (layer {other_layer})"
+                ));
+            }
+            let crosses = !family.is_empty() && !other_family.is_empty() && family != other_family;
+            if crosses && !ACROSS_FAMILIES.contains(&pair) {
+                violations.push(format!("{name} and {other} are in different families"));
+            }
+        }
+    }
+    assert_none(&violations);
+}
+
+#[test]
+fn each_engine_is_used_by_one_crate_and_pure_crates_do_no_io() {
+    let mut violations = Vec::new();
+    for (name, dependencies) in &dependencies() {
+        let is_pure = layer_and_family(name).is_some_and(|(layer, _)| layer == PURE_LAYER);
+        for dependency in dependencies {
+            let engine = ENGINES.iter().find(|(engine, _)| engine == dependency);
+            // The load generator is an external client, not part of the product.
+            if let Some((_, owner)) = engine
+                && name != owner
+                && name != "bench"
+            {
+                violations.push(format!("{name} uses {dependency}; only {owner} may"));
+            }
+            if is_pure && IMPURE.contains(&dependency.as_str()) {
+                violations.push(format!("{name} is pure, but uses {dependency}"));
+            }
+        }
+    }
+    assert_none(&violations);
+}

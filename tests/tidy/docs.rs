@@ -1,0 +1,66 @@
+//! References from the documentation: to tests, files and headings.
+
+use std::fs::read_to_string;
+use std::path::Path;
+
+use super::{SourceFile, assert_none, files_below, root};
+
+#[test]
+fn every_test_named_in_the_guarantees_exists() {
+    let page = read_to_string(root().join("docs/guarantees.md")).unwrap();
+    // Test names are sentences, which tells them from other code spans.
+    let names: Vec<&str> = page
+        .split('`')
+        .filter(|text| text.matches('_').count() > 3)
+        .collect();
+    assert!(names.len() > 15, "found only {} names", names.len());
+    let code: String = SourceFile::all()
+        .into_iter()
+        .map(|file| file.text)
+        .collect();
+    let missing: Vec<_> = names
+        .iter()
+        .filter(|name| !code.contains(&format!("fn {name}(")))
+        .collect();
+    assert!(missing.is_empty(), "no such tests: {missing:?}");
+}
+
+/// The text of a page outside its code blocks.
+fn prose(page: &Path) -> String {
+    let text = read_to_string(page).unwrap();
+    text.split("```").step_by(2).collect()
+}
+
+/// The anchor that Markdown renderers give a heading.
+fn anchor(heading: &str) -> String {
+    let text = heading.trim_start_matches('#').trim().to_lowercase();
+    let kept = |c: &char| c.is_alphanumeric() || matches!(c, '-' | '_');
+    text.replace(' ', "-").chars().filter(kept).collect()
+}
+
+fn link_resolves(page: &Path, link: &str) -> bool {
+    let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
+    let target = match file {
+        "" => page.to_owned(),
+        file => page.with_file_name(file),
+    };
+    let is_heading = |line: &str| line.starts_with('#') && anchor(line) == fragment;
+    target.exists() && (fragment.is_empty() || prose(&target).lines().any(is_heading))
+}
+
+#[test]
+fn every_relative_link_resolves() {
+    let (mut checked, mut violations) = (0, Vec::new());
+    for page in files_below(&root(), "md") {
+        let without_code: String = prose(&page).split('`').step_by(2).collect();
+        for rest in without_code.split("](").skip(1) {
+            let link = rest.split(')').next().unwrap();
+            checked += 1;
+            if !link.contains("://") && !link_resolves(&page, link) {
+                violations.push(format!("{}: broken link {link}", page.display()));
+            }
+        }
+    }
+    assert!(checked > 100, "found only {checked} links");
+    assert_none(&violations);
+}
