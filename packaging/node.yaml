@@ -11,7 +11,7 @@ data-dir: /var/lib/skein
 #labels: { tier: edge }
 
 ## A mesh of three. Uncomment these BEFORE the first start: a node that has started alone has
-## founded a mesh of its own, and meshes never merge.
+## bootstrapped its own mesh, and meshes never merge.
 ## Every node that joins becomes a voting member of the store, so run three or five.
 #bootstrap-expect: 3
 #join: [node1.example.com:7946, node2.example.com:7946, node3.example.com:7946]

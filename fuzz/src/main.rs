@@ -1,7 +1,6 @@
-//! The fuzzer: any bytes for the target that `SKEIN_FUZZ` names; `fuzz/run` starts it.
+//! The fuzzer binary, which `fuzz/run` starts. It runs the target that `SKEIN_FUZZ` names.
 //!
-//! Owns the list of all targets. What each claims stands beside the code that it feeds, in `fuzz.rs` of
-//! its crate.
+//! Each target and the properties that it checks are in the `fuzz.rs` of its crate.
 #![no_main]
 
 use std::sync::OnceLock;
@@ -23,7 +22,7 @@ const CRATES: &[&[(&str, Target)]] = &[
 
 static SELECTED: OnceLock<Target> = OnceLock::new();
 
-/// The target that was asked for; without one, all names are told.
+/// Returns the requested target. If there is none, prints all target names and exits.
 fn choose() -> Target {
     let wanted = std::env::var("SKEIN_FUZZ").unwrap_or_default();
     let mut all = CRATES.iter().copied().flatten();

@@ -1,8 +1,8 @@
-//! Stands in for the crate of this name, into whose histograms openraft counts batch sizes.
+//! Replaces the crate of the same name, which openraft uses to record batch sizes.
 //!
-//! The published one builds the bucket tables of all its 16 widths at the first count: 26 MB that
-//! stay resident, more than all the rest of an idle node. Skein reads none of these statistics, so
-//! this one owns a bucket per power of two and nothing else. Only what openraft calls is here.
+//! The published crate builds the bucket tables for all of its 16 widths on first use: 26 MB, more
+//! than the rest of an idle node. Skein reads none of these statistics, so this version has one
+//! bucket per power of two, and only the API that openraft calls.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -25,7 +25,7 @@ impl<T> Default for Histogram<T> {
 }
 
 impl<T> Histogram<T> {
-    /// A histogram that counted nothing.
+    /// An empty histogram.
     pub const fn new() -> Self {
         Self {
             counts: [0; BUCKETS],
@@ -81,7 +81,7 @@ impl<T> Histogram<T> {
 
 /// Percentiles of a [`Histogram`], each as the upper end of its bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[allow(missing_docs)] // The names say it: p99_9 is the 99.9th percentile.
+#[allow(missing_docs)] // p99_9 is the 99.9th percentile.
 pub struct PercentileStats {
     /// How many values were counted.
     pub samples: u64,
@@ -123,7 +123,7 @@ impl AsciiChart {
 
     /// Adds a histogram.
     #[must_use]
-    #[allow(clippy::should_implement_trait)] // openraft calls it so.
+    #[allow(clippy::should_implement_trait)] // openraft calls it by this name.
     pub fn add(mut self, name: impl Into<String>, histogram: Histogram) -> Self {
         self.named.push((name.into(), histogram));
         self
