@@ -68,9 +68,9 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     let upload = UploadState::new(request.framing, request.started);
     let drain = Cell::new(None);
     let mut context = RequestContext::new(request, route, &target, request_id, &upload, &drain);
-    let filters = FilterChain::new(&context);
+    let mut filters = FilterChain::new(&context);
 
-    let mut outcome = filter_and_forward(&mut context, &filters, client, body, record).await;
+    let mut outcome = filter_and_forward(&mut context, &mut filters, client, body, record).await;
     if let Outcome::Reply(reply) = &mut outcome {
         filter_local_reply(&context, &filters, reply, client.timer, record).await;
     }
@@ -83,7 +83,7 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
 
 async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
     context: &mut RequestContext<'_>,
-    filters: &FilterChain<'_>,
+    filters: &mut FilterChain<'_>,
     client: &mut Client<'_, W>,
     body: &mut B,
     record: &mut RequestRecord<'_>,
@@ -112,6 +112,7 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
         return ReplyReason::NoCluster.into();
     };
     context.set_upstream(&upstream);
+    filters.add_for_cluster(&upstream.cluster);
     record.upstream = Some(upstream.clone());
     let body = FilteredBody::new(body, filters.request_body(context));
     let head = filters.upstream_head(context, &upstream.cluster);

@@ -182,3 +182,26 @@ async fn a_cluster_is_retried_when_the_data_key_arrives() {
     assert!(errors.has_changed().unwrap() && errors.borrow().is_empty());
     assert_eq!(proxy.get("/").await.text(), "hi");
 }
+
+#[tokio::test]
+async fn a_listener_that_keeps_its_previous_config_applies_new_cluster_header_edits() {
+    let (ca, edge) = (Authority::new(), fresh_address());
+    let backend = Backend::with_body("hi").await;
+    let plain = config("", "", &[backend.address]).replace("EDGE", &edge.to_string());
+    let mut proxy = TestProxy::start(&plain).await;
+
+    let missing = Pair {
+        certificate: ca.path().join("missing.crt"),
+        key: ca.path().join("missing.key"),
+    };
+    let tls = format!("certificates: [{}]", missing.yaml());
+    let edits = "headers: { request: { set: { x-user: safe } }, response: { set: { x-seen: y } } }";
+    let outcomes = proxy.apply(&(listener(edge, &tls, &backend) + edits)).await;
+    assert!(matches!(outcomes[0].result, Err(BindError::Tls(_))));
+
+    let mut client = Client::connect(edge).await;
+    let request = "GET / HTTP/1.1\r\nhost: a\r\nx-user: forged\r\n\r\n";
+    client.send(request).await;
+    assert_eq!(client.response().await.header("x-seen"), ["y"]);
+    assert_eq!(backend.seen()[0].header("x-user"), ["safe"]);
+}

@@ -29,6 +29,7 @@ pub(crate) struct FilterChain<'a> {
     filters: Vec<Box<dyn Filter + 'a>>,
     /// How many filters, from the end, have seen a response. None of them sees a second one.
     responded: Cell<usize>,
+    has_header_edits: bool,
 }
 
 impl<'a> FilterChain<'a> {
@@ -41,12 +42,27 @@ impl<'a> FilterChain<'a> {
         #[cfg(test)]
         filters.extend(super::tests::requested_filters(context));
         // Last, like Envoy's router: next to the upstream for both the request and the response.
-        if let Some(filter) = HeaderEdits::for_request(context) {
+        let header_edits = HeaderEdits::for_request(context);
+        let has_header_edits = header_edits.is_some();
+        if let Some(filter) = header_edits {
             filters.push(Box::new(filter));
         }
         Self {
             filters,
             responded: Cell::new(0),
+            has_header_edits,
+        }
+    }
+
+    /// Adds the filters that the chosen cluster enables. The route's own copy of the cluster cannot
+    /// decide this: it is outdated while a listener keeps its previous config.
+    #[inline]
+    pub(crate) fn add_for_cluster(&mut self, cluster: &Cluster) {
+        if !self.has_header_edits
+            && let Some(filter) = HeaderEdits::for_cluster(cluster)
+        {
+            self.filters.push(Box::new(filter));
+            self.has_header_edits = true;
         }
     }
 

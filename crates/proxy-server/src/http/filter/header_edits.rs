@@ -25,18 +25,23 @@ use crate::protocol::lookalikes::remove_lookalikes;
 pub(super) struct HeaderEdits;
 
 impl HeaderEdits {
-    /// `None` if no level has edits, whichever cluster the request goes to.
+    /// `None` unless the listener or the route has edits, or a mirror's cluster may have some.
     pub(super) fn for_request(context: &RequestContext<'_>) -> Option<Self> {
-        let has_edits =
-            |level: &HeaderChanges| !level.request.is_empty() || !level.response.is_empty();
         let route = context.route;
-        let targets = route.action.split().map_or(&[][..], |split| &split.targets);
         let applies = has_edits(&context.listener.headers)
             || route.headers.iter().any(|level| has_edits(level))
-            || targets.iter().any(|it| has_edits(&it.cluster.headers))
-            || route.mirror.iter().any(|it| has_edits(&it.cluster.headers));
+            || !route.mirror.is_empty();
         applies.then_some(Self)
     }
+
+    /// `None` unless the chosen cluster has edits.
+    pub(super) fn for_cluster(cluster: &Cluster) -> Option<Self> {
+        has_edits(&cluster.headers).then_some(Self)
+    }
+}
+
+fn has_edits(level: &HeaderChanges) -> bool {
+    !level.request.is_empty() || !level.response.is_empty()
 }
 
 impl Filter for HeaderEdits {
