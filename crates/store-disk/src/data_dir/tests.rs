@@ -117,20 +117,22 @@ fn rejects_a_path_that_is_a_file() {
 fn rejects_a_read_only_directory() {
     use std::os::unix::fs::PermissionsExt;
     let temp = tempfile::tempdir().unwrap();
-    // Root may write where the mode forbids it, but not even root creates files in sysfs.
-    let path = match rustix::process::geteuid().is_root() {
-        true => PathBuf::from("/sys/kernel"),
-        false => temp.path().join("data"),
-    };
-    if path.starts_with(temp.path()) {
-        fs::create_dir(&path).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o500)).unwrap();
-    }
-    for path in [path.clone(), path.join("below")] {
-        let error = DataDir::open(&path).unwrap_err();
-        assert!(matches!(error, OpenError::NotWritable { .. }), "{error:?}");
-        assert!(error.to_string().contains("write permission"), "{error}");
-    }
+    let path = temp.path().join("data");
+    fs::create_dir(&path).unwrap();
+    fs::set_permissions(temp.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o555)).unwrap();
+    let check = std::thread::spawn(move || {
+        // Root ignores the mode, so this thread becomes an unprivileged user.
+        if rustix::process::geteuid().is_root() {
+            rustix::thread::set_thread_uid(rustix::thread::Uid::from_raw(65_534)).unwrap();
+        }
+        for path in [path.clone(), path.join("below")] {
+            let error = DataDir::open(&path).unwrap_err();
+            assert!(matches!(error, OpenError::NotWritable { .. }), "{error:?}");
+            assert!(error.to_string().contains("write permission"), "{error}");
+        }
+    });
+    check.join().unwrap();
 }
 
 #[test]
