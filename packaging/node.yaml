@@ -12,7 +12,7 @@ data-dir: /var/lib/skein
 
 ## A mesh of three. Uncomment these BEFORE the first start: a node that has started alone has
 ## bootstrapped its own mesh, and meshes never merge.
-## Every node that joins becomes a voting member of the store, so run three or five.
+## Every node that joins becomes a store member, and up to seven vote, so run three or five.
 #bootstrap-expect: 3
 #join: [node1.example.com:7946, node2.example.com:7946, node3.example.com:7946]
 

@@ -222,7 +222,8 @@ pub(crate) struct Node {
 
     /// Maximum size of the keys and their history; 0B selects the default [default: 2GiB]
     ///
-    /// At the quota, only requests that free space are accepted. Use the same value on all nodes.
+    /// At the quota, only deletes, compactions and writes that do not grow a value are accepted.
+    /// Use the same value on all nodes.
     #[arg(long, value_name = "SIZE", help_heading = STORE_LIMITS)]
     pub(super) quota: Option<Size>,
 
