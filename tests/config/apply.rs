@@ -223,7 +223,7 @@ fn bad_documents(upstream: &Upstream) -> Vec<Bad> {
         bad(
             "a failing expectation",
             &format!("{SHOP}expect: [{{ get: /, status: 404 }}]\n"),
-            &["VirtualHost/shop", "expect[0]", "correct"],
+            &["VirtualHost/shop", "expect[0]", "fix the routes"],
         ),
         bad(
             "ten megabytes",
@@ -250,7 +250,7 @@ fn bad_documents(upstream: &Upstream) -> Vec<Bad> {
         bad(
             "two documents for one name",
             &format!("{document}---\n{document}"),
-            &["Cluster/one", "twice", "keep one of them"],
+            &["Cluster/one", "twice", "remove one"],
         ),
         bad(
             "good beside bad",

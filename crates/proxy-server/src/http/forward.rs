@@ -1,6 +1,6 @@
 //! Forwards a request to a cluster.
 //!
-//! An ordinary request goes from [`forward`] through [`dispatch`] (endpoint choice and retries) and
+//! An ordinary request goes from [`forward`] through `dispatch` (endpoint choice and retries) and
 //! [`attempt`] (the connection) to [`exchange`] (the bytes). [`hedge`], [`mirror`] and [`tunnel`]
 //! are entered only by requests that use them.
 

@@ -39,7 +39,7 @@ impl Image {
     /// Checks that the caller may read every key attached to a lease.
     ///
     /// # Errors
-    /// See [`Auth::check_root`].
+    /// See [`crate::auth::Auth::check_root`].
     pub fn check_lease_read(&self, caller: &Caller, lease: i64) -> Result<(), AuthError> {
         let privileges = self.auth().privileges(caller)?;
         privileges.require_lease_read(&self.leases, lease)

@@ -20,7 +20,7 @@ Examples:
   skein explain http://shop.example.com:8080/api/items
   skein explain http://127.0.0.1:8080/api --host shop.example.com -H 'x-tenant: blue' --node n2")]
 pub(crate) struct Explain {
-    /// URL to explain: http[s]://HOST:PORT/PATH, tcp://, udp:// or tls://HOST:PORT, or /PATH for
+    /// URL to explain: http(s)://HOST:PORT/PATH, tcp://, udp:// or tls://HOST:PORT, or /PATH for
     /// the first HTTP listener
     #[arg(value_parser = url)]
     url: String,
