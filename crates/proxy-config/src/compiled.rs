@@ -19,6 +19,7 @@ pub use crate::kind::virtual_host::route::{Action, Route, RouteLimits};
 pub use crate::kind::virtual_host::router::{RouteMatch, Router};
 pub use crate::pipeline::clusters::{ClusterChange, Clusters};
 pub use crate::pipeline::compile::CompiledConfig;
+pub use crate::pipeline::filters::{Filters, FiltersChange};
 pub use crate::policy::balance::{Balance, SlowStart};
 pub use crate::policy::connections::{ConnectionKeepalive, Connections, TcpKeepalive};
 pub use crate::policy::direct_response::DirectResponse;

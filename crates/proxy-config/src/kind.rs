@@ -7,6 +7,7 @@ pub(crate) mod cluster;
 pub(crate) mod context;
 pub(crate) mod defaults;
 pub(crate) mod dependency;
+pub mod filter;
 pub(crate) mod listener;
 pub(crate) mod resource;
 pub(crate) mod secret;

@@ -45,6 +45,7 @@ pub use inspect::explain::target::{ExplainedEndpoint, ExplainedTarget};
 pub use inspect::explain::{ExplainedHost, Explanation, TriedRoute, explain, explain_live};
 pub use inspect::graph::{Graph, GraphEdge, GraphNode, GraphNodeKind, graph, graph_with};
 pub use kind::cluster::discovery::ENDPOINTS_MAX;
+pub use kind::filter;
 pub use kind::resource::{RESOURCE_BYTES_MAX, Resource, ResourceId};
 pub use kind::virtual_host::router::{RouteMatch, Router, VirtualHost};
 pub use kind::{Kind, ParseKindError};

@@ -16,6 +16,7 @@ use super::{Kind, ResourceKind};
 use crate::kind::cluster::split::{Split, Targets};
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
+use crate::kind::filter::{FilterList, FilterSpec};
 use crate::kind::resource::Metadata;
 use crate::kind::secret::secret_dependency;
 use crate::kind::virtual_host::router::Router;
@@ -121,6 +122,13 @@ pub struct ListenerSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: HeadersSpec,
+    /// Filters, which run before those of virtual hosts and routes. A `tcp`, `tls_passthrough` or
+    /// `udp` listener accepts only `authorize`, with rules on the client address.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub filters: Vec<FilterSpec>,
 }
 
 /// The protocol of a listener.
@@ -154,6 +162,11 @@ impl ResourceKind for ListenerSpec {
         let mut all: Vec<_> = secrets
             .map(|secret| secret_dependency(secret, namespace))
             .collect();
+        all.extend(FilterSpec::references_of_all(
+            &self.filters,
+            namespace,
+            "filters",
+        ));
         for cluster in self
             .to
             .iter()
@@ -201,7 +214,9 @@ impl ResourceKind for ListenerSpec {
             lenient_urls,
             ref connection_keepalive,
             ref headers,
+            ref filters,
         } = *self;
+        let filters = FilterSpec::compile_all(filters, None, context)?;
         let to = match to {
             Some(to) => Some(to.compile(&BTreeMap::new(), context)?),
             None => None,
@@ -211,6 +226,7 @@ impl ResourceKind for ListenerSpec {
             ListenerProtocol::Http => Protocol::Http(HttpListener {
                 router: Arc::default(),
                 headers: headers.compile(),
+                filters,
                 clients: ClientSettings {
                     head_timeout: head_timeout.map(|time| time.0),
                     idle_timeout: idle_timeout.map(|time| time.0),
@@ -224,15 +240,18 @@ impl ResourceKind for ListenerSpec {
             }),
             ListenerProtocol::Tcp => Protocol::Tcp(TcpListener {
                 to: to?,
+                filters,
                 idle_timeout: idle_timeout_or(DEFAULT_TCP_IDLE_TIMEOUT),
             }),
             ListenerProtocol::Udp => Protocol::Udp(UdpListener {
                 to: to?,
+                filters,
                 idle_timeout: idle_timeout_or(DEFAULT_UDP_IDLE_TIMEOUT),
             }),
             ListenerProtocol::TlsPassthrough => Protocol::TlsPassthrough(TlsPassthrough {
                 routes: TlsRouteSpec::compile_all(routes, context)?,
                 to,
+                filters,
                 idle_timeout: idle_timeout_or(DEFAULT_TCP_IDLE_TIMEOUT),
             }),
         };
@@ -311,6 +330,16 @@ impl Listener {
         }
     }
 
+    /// The listener's own filters.
+    pub fn filters(&self) -> &FilterList {
+        match &self.protocol {
+            Protocol::Http(http) => &http.filters,
+            Protocol::Tcp(tcp) => &tcp.filters,
+            Protocol::Udp(udp) => &udp.filters,
+            Protocol::TlsPassthrough(passthrough) => &passthrough.filters,
+        }
+    }
+
     /// Whether the listener binds a UDP port.
     pub fn is_udp(&self) -> bool {
         matches!(self.protocol, Protocol::Udp(_))
@@ -351,6 +380,8 @@ pub struct HttpListener {
     pub router: Arc<Router>,
     /// The listener's header mutations, which are applied first.
     pub headers: HeaderChanges,
+    /// The listener's filters, which run first.
+    pub filters: FilterList,
     /// Settings for downstream clients.
     pub clients: ClientSettings,
 }
@@ -360,6 +391,8 @@ pub struct HttpListener {
 pub struct TcpListener {
     /// The target clusters.
     pub to: Split,
+    /// The filters that a connection must pass.
+    pub filters: FilterList,
     /// Closes a connection with no traffic in either direction; `None` disables it.
     pub idle_timeout: Option<Duration>,
 }
@@ -369,6 +402,8 @@ pub struct TcpListener {
 pub struct UdpListener {
     /// The target clusters.
     pub to: Split,
+    /// The filters that a session must pass.
+    pub filters: FilterList,
     /// Ends a session with no traffic in either direction; `None` disables it.
     pub idle_timeout: Option<Duration>,
 }
@@ -380,6 +415,8 @@ pub struct TlsPassthrough {
     pub routes: TlsRoutes,
     /// The target of connections that match no route; `None` closes them.
     pub to: Option<Split>,
+    /// The filters that a connection must pass.
+    pub filters: FilterList,
     /// Closes a connection with no traffic in either direction; `None` disables it.
     pub idle_timeout: Option<Duration>,
 }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{Kind, ResourceKind, Spec};
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
+use crate::kind::filter::FilterSpec;
 use crate::kind::resource::{Metadata, Resource};
 use crate::policy::headers::HeadersSpec;
 use crate::validation::Validator;
@@ -39,6 +40,12 @@ pub struct VirtualHostSpec {
     /// Precedence is exact, then `*.x`, then `x.*`; longer before shorter; and for the same
     /// pattern, the entry with a port first.
     pub domains: Vec<Authority>,
+    /// Filters for all routes. They run after the listener's and before the route's.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub filters: Vec<FilterSpec>,
     /// The routes; the first that matches wins.
     pub routes: Vec<RouteSpec>,
     /// Header mutations for all routes, applied after the listener's and before the route's.
@@ -61,6 +68,7 @@ impl ResourceKind for VirtualHostSpec {
         let Self {
             listeners,
             domains,
+            filters,
             routes,
             headers,
             expect,
@@ -76,6 +84,7 @@ impl ResourceKind for VirtualHostSpec {
         );
         at.field("domains").unique(domains);
         headers.validate(at.field("headers"));
+        FilterSpec::validate_all(filters, at.field("filters"));
         at.field("routes")
             .reject_if(routes.is_empty(), "the list is empty; add a route");
         for (index, route) in routes.iter().enumerate() {
@@ -87,7 +96,7 @@ impl ResourceKind for VirtualHostSpec {
     }
 
     fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
-        let mut all = Vec::new();
+        let mut all = FilterSpec::references_of_all(&self.filters, namespace, "filters");
         for (index, route) in self.routes.iter().enumerate() {
             route.add_references(index, namespace, &mut all);
         }
@@ -125,11 +134,13 @@ impl ResourceKind for VirtualHostSpec {
         let Self {
             listeners: _,
             domains,
+            filters,
             routes: specs,
             headers,
             expect: _,
         } = self;
-        let mut compiler = RouteCompiler::new(headers, context);
+        let filters = FilterSpec::compile_all(filters, None, context)?;
+        let mut compiler = RouteCompiler::new(headers, filters, context);
         let mut routes = Vec::with_capacity(specs.len());
         for (index, spec) in specs.iter().enumerate() {
             routes.push(Arc::new(compiler.compile(index, spec)?));

@@ -17,6 +17,7 @@ use crate::kind::virtual_host::router::{Router, VirtualHost};
 use crate::kind::virtual_host::{VirtualHostSpec, attaches};
 use crate::kind::{Kind, ResourceKind};
 use crate::pipeline::clusters::Clusters;
+use crate::pipeline::filters::Filters;
 use crate::pipeline::link::Linked;
 use crate::pipeline::set::ConfigSet;
 use crate::value::name::ResourceName;
@@ -34,6 +35,8 @@ pub struct CompiledConfig {
     pub listeners: BTreeMap<ResourceName, Arc<Listener>>,
     /// The clusters of this node.
     pub clusters: Clusters,
+    /// The filters of this node's listeners, virtual hosts and routes.
+    pub filters: Filters,
     /// Mesh-wide settings.
     pub defaults: Arc<Defaults>,
     /// The node's zone.
@@ -171,6 +174,7 @@ fn project(
     };
     projection.clusters(&mut config);
     projection.listeners(&mut config);
+    projection.filters(&mut config);
     Compiled {
         config: Arc::new(config),
         rejected: linked.errors(),
@@ -217,6 +221,20 @@ impl<'a> Projection<'a> {
                 Some(cluster) => config.clusters.insert(id.name.clone(), cluster),
                 None => config.clusters.remove(&id.name),
             }
+        }
+    }
+
+    /// Runs after [`Self::listeners`].
+    fn filters(&self, config: &mut CompiledConfig) {
+        for id in self.touched(Kind::Listener) {
+            let listener = config.listeners.get(&id.name);
+            let filters = listener.map(|listener| listener.filters().clone());
+            config.filters.set(id, filters.unwrap_or_default());
+        }
+        for id in self.touched(Kind::VirtualHost) {
+            let host = self.output::<VirtualHostSpec>(&id.name);
+            let filters = host.map(|host| host.filters().cloned().collect());
+            config.filters.set(id, filters.unwrap_or_default());
         }
     }
 

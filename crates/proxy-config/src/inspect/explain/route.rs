@@ -75,6 +75,7 @@ impl ExplainedRoute {
             hash,
             mirror,
             headers: [host_headers, route_headers],
+            filters: _,
         } = route;
         let RouteLimits {
             timeout,

@@ -3,6 +3,7 @@
 
 use super::{ListenerProtocol, ListenerSpec};
 use crate::kind::Spec;
+use crate::kind::filter::FilterSpec;
 use crate::kind::listener::passthrough::TlsRouteSpec;
 use crate::kind::resource::Resource;
 use crate::policy::headers::HeadersSpec;
@@ -26,7 +27,9 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
         lenient_urls: _,
         connection_keepalive: _,
         headers,
+        filters,
     } = spec;
+    FilterSpec::validate_all(filters, at.field("filters"));
     headers.validate(at.field("headers"));
     if let Some(tls) = tls {
         tls.validate(spec.is_http(), at.field("tls"));

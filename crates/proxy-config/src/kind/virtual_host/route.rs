@@ -15,6 +15,7 @@ use crate::kind::cluster::split::{RouteSubset, Split, Targets, cluster_dependenc
 use crate::kind::context::CompileContext;
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::Dependency;
+use crate::kind::filter::{FilterList, FilterSpec, RouteFilters};
 use crate::kind::virtual_host::mirror::{Mirror, MirrorSpec};
 use crate::matching::spec::MatchSpec;
 use crate::policy::direct_response::{DirectResponse, RespondSpec};
@@ -28,7 +29,7 @@ use crate::policy::upgrade::Upgrades;
 use crate::validation::{Validator, exactly_one};
 use crate::value::http::UpgradeName;
 use crate::value::is_default;
-use crate::value::name::ResourceName;
+use crate::value::name::{Name, ResourceName};
 use crate::value::units::{Size, Time};
 
 const FORWARD_ONLY: &str = "applies only to routes that forward; remove it, or set `to`";
@@ -42,6 +43,19 @@ pub struct RouteSpec {
     /// Default: all requests.
     #[serde(default, rename = "match", skip_serializing_if = "is_default")]
     pub matches: MatchSpec,
+    /// Filters for this route. They run after those of the listener and the virtual host.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub filters: Box<[FilterSpec]>,
+    /// The filters of the listener and the virtual host that do not run for this route, by name or
+    /// by type.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub skip_filters: Box<[Name]>,
     /// Forwards requests to these clusters.
     ///
     /// Default: none.
@@ -136,6 +150,8 @@ impl RouteSpec {
     pub(super) fn validate(&self, at: Validator<'_>) {
         let Self {
             matches,
+            filters,
+            skip_filters,
             to,
             rewrite,
             redirect,
@@ -172,6 +188,8 @@ impl RouteSpec {
             respond.validate(at.field("respond"));
         }
         matches.validate(at.field("match"));
+        FilterSpec::validate_all(filters, at.field("filters"));
+        at.field("skip_filters").unique(skip_filters);
         if let Some(retry) = retry {
             retry.validate(at.field("retry"));
         }
@@ -186,6 +204,8 @@ impl RouteSpec {
     fn reject_forwarding_fields(&self, at: Validator<'_>) {
         let Self {
             matches: _,
+            filters: _,
+            skip_filters: _,
             to: _,
             rewrite,
             redirect: _,
@@ -225,13 +245,18 @@ impl RouteSpec {
         }
     }
 
-    /// Adds the clusters that the route at `index` refers to.
+    /// Adds the resources that the route at `index` refers to.
     pub(super) fn add_references<'a>(
         &'a self,
         index: usize,
         namespace: &Arc<str>,
         all: &mut Vec<Dependency<'a>>,
     ) {
+        all.extend(FilterSpec::references_of_all(
+            &self.filters,
+            namespace,
+            format_args!("routes[{index}].filters"),
+        ));
         if let Some(to) = &self.to {
             let subset = RouteSubset {
                 labels: &self.subset,
@@ -252,27 +277,39 @@ pub(super) struct RouteCompiler<'a> {
     context: &'a CompileContext<'a>,
     defaults: Arc<CompiledDefaults>,
     host_headers: Arc<HeaderChanges>,
+    /// For the routes that neither add nor skip a filter.
+    host_filters: Arc<RouteFilters>,
     no_headers: Arc<HeaderChanges>,
     no_rewrite: Arc<Rewrite>,
     previous_limits: Arc<RouteLimits>,
 }
 
 impl<'a> RouteCompiler<'a> {
-    pub(super) fn new(host_headers: &HeadersSpec, context: &'a CompileContext<'a>) -> Self {
+    pub(super) fn new(
+        host_headers: &HeadersSpec,
+        host_filters: FilterList,
+        context: &'a CompileContext<'a>,
+    ) -> Self {
         Self {
             context,
             defaults: CompiledDefaults::from_outputs(context.outputs),
             host_headers: Arc::new(host_headers.compile()),
+            host_filters: Arc::new(RouteFilters {
+                host: host_filters,
+                ..RouteFilters::default()
+            }),
             no_headers: Arc::default(),
             no_rewrite: Arc::default(),
             previous_limits: Arc::default(),
         }
     }
 
-    /// `None` if a cluster is missing.
+    /// `None` if a reference is unresolved.
     pub(super) fn compile(&mut self, index: usize, spec: &RouteSpec) -> Option<Route> {
         let RouteSpec {
             matches,
+            filters,
+            skip_filters,
             to,
             rewrite,
             redirect,
@@ -307,10 +344,6 @@ impl<'a> RouteCompiler<'a> {
             (None, None) => Action::Forward(to.as_ref()?.compile(subset, self.context)?),
         };
         let mirrors = mirror.iter().map(|spec| spec.compile(self.context));
-        let route_headers = match *headers == HeadersSpec::default() {
-            true => self.no_headers.clone(),
-            false => Arc::new(headers.compile()),
-        };
         Some(Route {
             virtual_host: self.context.resource.name(),
             index,
@@ -327,8 +360,33 @@ impl<'a> RouteCompiler<'a> {
             upgrades: Upgrades::new(upgrades),
             hash: hash.iter().filter_map(HashSpec::compile).collect(),
             mirror: mirrors.collect::<Option<_>>()?,
-            headers: [self.host_headers.clone(), route_headers],
+            headers: self.headers(headers),
+            filters: self.filters(index, filters, skip_filters)?,
         })
+    }
+
+    fn headers(&self, spec: &HeadersSpec) -> [Arc<HeaderChanges>; 2] {
+        let own = match *spec == HeadersSpec::default() {
+            true => self.no_headers.clone(),
+            false => Arc::new(spec.compile()),
+        };
+        [self.host_headers.clone(), own]
+    }
+
+    fn filters(
+        &self,
+        index: usize,
+        own: &[FilterSpec],
+        skip: &[Name],
+    ) -> Option<Arc<RouteFilters>> {
+        if own.is_empty() && skip.is_empty() {
+            return Some(self.host_filters.clone());
+        }
+        Some(Arc::new(RouteFilters {
+            host: self.host_filters.host.clone(),
+            own: FilterSpec::compile_all(own, Some(index), self.context)?,
+            skip: skip.into(),
+        }))
     }
 }
 
@@ -355,6 +413,8 @@ pub struct Route {
     pub mirror: Box<[Mirror]>,
     /// The header mutations of the virtual host, then those of the route.
     pub headers: [Arc<HeaderChanges>; 2],
+    /// The filters of the virtual host and the route.
+    pub filters: Arc<RouteFilters>,
 }
 
 /// A route's timeouts and size limits.

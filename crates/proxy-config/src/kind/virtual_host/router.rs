@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use crate::kind::filter::FilterConfig;
 use crate::kind::virtual_host::route::Route;
 use crate::matching::RequestView;
 use crate::matching::conditions::Conditions;
@@ -93,6 +94,13 @@ impl VirtualHost {
     /// The routes with their conditions, in config order.
     pub fn routes(&self) -> impl ExactSizeIterator<Item = (&Conditions, &Arc<Route>)> {
         self.table.conditions().iter().zip(&self.routes)
+    }
+
+    /// The filters of the virtual host, then those of each route.
+    pub fn filters(&self) -> impl Iterator<Item = &Arc<FilterConfig>> {
+        let host = self.routes.first().map(|route| &*route.filters.host);
+        let own = self.routes.iter().flat_map(|route| &*route.filters.own);
+        host.unwrap_or_default().iter().chain(own)
     }
 
     /// The first route that matches.

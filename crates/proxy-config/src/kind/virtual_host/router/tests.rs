@@ -41,6 +41,7 @@ fn host(host_name: &str, domains: &[&str], conditions: Vec<Conditions>) -> Arc<V
                 hash: Box::new([]),
                 mirror: Box::default(),
                 headers: Default::default(),
+                filters: Arc::default(),
             }),
         )
     };

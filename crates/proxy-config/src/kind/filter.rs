@@ -1,0 +1,304 @@
+//! The entries of `filters`, which listeners, virtual hosts and routes have.
+//!
+//! To add a filter, implement `FilterSettings` for its spec in a submodule, and add it to the
+//! `filters!` list below.
+
+pub mod api_key;
+pub mod authorize;
+pub mod basic_auth;
+pub mod compress;
+pub mod cors;
+pub mod ext_authz;
+pub mod fault;
+pub mod jwt;
+pub mod rate_limit;
+pub mod wasm;
+
+use std::fmt;
+use std::sync::Arc;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::kind::context::CompileContext;
+use crate::kind::dependency::Dependency;
+use crate::kind::resource::ResourceId;
+use crate::validation::Validator;
+use crate::value::name::Name;
+
+/// The maximum length of one `filters` list.
+const FILTERS_MAX: usize = 32;
+
+filters! {
+    /// Requires an API key.
+    api_key: ApiKey(api_key::ApiKeySpec, api_key::ApiKey),
+    /// Allows or denies requests by rules.
+    authorize: Authorize(authorize::AuthorizeSpec, authorize::Authorize),
+    /// Requires a user name and password.
+    basic_auth: BasicAuth(basic_auth::BasicAuthSpec, basic_auth::BasicAuth),
+    /// Compresses responses.
+    compress: Compress(compress::CompressSpec, compress::Compress),
+    /// Responds to CORS preflight requests, and adds CORS headers to responses.
+    cors: Cors(cors::CorsSpec, cors::Cors),
+    /// Asks an external service to authorize each request.
+    ext_authz: ExtAuthz(ext_authz::ExtAuthzSpec, ext_authz::ExtAuthz),
+    /// Delays or aborts requests, to test resilience.
+    fault: Fault(fault::FaultSpec, fault::Fault),
+    /// Requires a valid JSON Web Token.
+    jwt: Jwt(jwt::JwtSpec, jwt::Jwt),
+    /// Limits the rate of requests.
+    rate_limit: RateLimit(rate_limit::RateLimitSpec, rate_limit::RateLimit),
+    /// Runs a proxy-wasm plugin.
+    wasm: Wasm(wasm::WasmSpec, wasm::Wasm),
+}
+
+/// The behavior of one type of filter, implemented by its spec.
+pub(crate) trait FilterSettings {
+    /// Equal values let a running filter keep its state when its resource changes. `Display` is a
+    /// one-line summary for `skein explain`, and must not reveal credentials.
+    type Compiled: PartialEq + fmt::Display;
+
+    /// Checks the settings on their own.
+    fn validate(&self, at: Validator<'_>);
+
+    /// The resources that the settings refer to. `path` is their field, such as `filters[0].jwt`.
+    fn references(&self, _namespace: &Arc<str>, _path: &str) -> Vec<Dependency<'_>> {
+        Vec::new()
+    }
+
+    /// Returns `None` if a reference is unresolved, which linking reports.
+    fn compile(&self, context: &CompileContext<'_>) -> Option<Self::Compiled>;
+}
+
+/// Defines [`FilterSpec`] and [`FilterKind`] from the list of filter types.
+macro_rules! filters {
+    ($($(#[$doc:meta])* $field:ident: $variant:ident($spec:ty, $compiled:ty),)*) => {
+        /// One filter. It must have exactly one of the fields other than `name`.
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+        #[serde(deny_unknown_fields)]
+        pub struct FilterSpec {
+            /// The name in `skip_filters`, access logs and metrics. It must be unique in its list.
+            ///
+            /// Default: the filter's type, such as `jwt`; `jwt-2` for the second of that type.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            pub name: Option<Name>,
+            $(
+                $(#[$doc])*
+                ///
+                /// Default: none.
+                #[serde(default, skip_serializing_if = "Option::is_none")]
+                pub $field: Option<Box<$spec>>,
+            )*
+        }
+
+        /// The type of a filter, with its compiled settings.
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub enum FilterKind {
+            $($(#[$doc])* $variant(Arc<$compiled>),)*
+        }
+
+        impl FilterKind {
+            /// The names of all types.
+            pub const TYPES: &[&str] = &[$(stringify!($field)),*];
+
+            /// The name of the type, as in the config.
+            pub fn type_name(&self) -> &'static str {
+                match self {
+                    $(Self::$variant(_) => stringify!($field),)*
+                }
+            }
+        }
+
+        /// A one-line summary of the settings.
+        impl fmt::Display for FilterKind {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                match self {
+                    $(Self::$variant(settings) => fmt::Display::fmt(settings, f),)*
+                }
+            }
+        }
+
+        impl FilterSpec {
+            /// The types that are set. A valid filter has one.
+            pub(crate) fn types(&self) -> impl Iterator<Item = &'static str> {
+                [$(self.$field.as_ref().map(|_| stringify!($field))),*].into_iter().flatten()
+            }
+
+            fn validate_settings(&self, at: Validator<'_>) {
+                $(if let Some(spec) = &self.$field {
+                    spec.validate(at.field(stringify!($field)));
+                })*
+            }
+
+            fn references(&self, namespace: &Arc<str>, path: &str) -> Vec<Dependency<'_>> {
+                $(if let Some(spec) = &self.$field {
+                    return spec.references(namespace, &format!("{path}.{}", stringify!($field)));
+                })*
+                Vec::new()
+            }
+
+            fn compile_settings(&self, context: &CompileContext<'_>) -> Option<FilterKind> {
+                $(if let Some(spec) = &self.$field {
+                    return Some(FilterKind::$variant(Arc::new(spec.compile(context)?)));
+                })*
+                None
+            }
+        }
+    };
+}
+use filters;
+
+impl FilterKind {
+    /// Whether both are of the same type and, if they are plugins, run the same plugin.
+    pub fn is_version_of(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Wasm(own), Self::Wasm(other)) => own.is_version_of(other),
+            _ => self.type_name() == other.type_name(),
+        }
+    }
+}
+
+impl FilterSpec {
+    /// Checks a `filters` list.
+    pub(crate) fn validate_all(specs: &[Self], at: Validator<'_>) {
+        at.max_entries(specs.len(), FILTERS_MAX, "remove some filters");
+        if specs.len() > FILTERS_MAX {
+            return;
+        }
+        for (index, spec) in specs.iter().enumerate() {
+            let at = at.item(index);
+            match spec.types().count() {
+                0 => at.reject(format_args!(
+                    "the filter has no type; set one of {}, with `{{}}` for its defaults",
+                    FilterKind::TYPES.join(", ")
+                )),
+                1 => spec.validate_settings(at),
+                _ => at.reject("an entry has one filter; start each with `-`, in the order to run"),
+            }
+            // Otherwise `skip_filters` with that type would also skip this filter.
+            let name = spec.name.as_ref().map_or("", Name::as_str);
+            at.field("name").reject_if(
+                FilterKind::TYPES.contains(&name) && spec.types().all(|own| own != name),
+                format_args!("`{name}` is another type of filter; choose a different name"),
+            );
+        }
+        if specs.iter().all(|spec| spec.types().count() == 1) {
+            at.unique(Self::names(specs));
+        }
+    }
+
+    /// The references of the list at the field `path`.
+    pub(crate) fn references_of_all<'a>(
+        specs: &'a [Self],
+        namespace: &Arc<str>,
+        path: impl fmt::Display,
+    ) -> Vec<Dependency<'a>> {
+        let references = |(index, spec): (usize, &'a Self)| {
+            spec.references(namespace, &format!("{path}[{index}]"))
+        };
+        specs.iter().enumerate().flat_map(references).collect()
+    }
+
+    /// Compiles the list of the resource in `context`, or of its route at the index `route`.
+    pub(crate) fn compile_all(
+        specs: &[Self],
+        route: Option<usize>,
+        context: &CompileContext<'_>,
+    ) -> Option<FilterList> {
+        let mut compiled = Vec::with_capacity(specs.len());
+        for (spec, name) in specs.iter().zip(Self::names(specs)) {
+            let id = FilterId {
+                resource: context.resource.id(),
+                route,
+                name: name.into(),
+            };
+            compiled.push(Arc::new(FilterConfig {
+                id: Arc::new(id),
+                kind: spec.compile_settings(context)?,
+            }));
+        }
+        Some(compiled.into())
+    }
+
+    /// The name of each filter in a list, with the defaults filled in.
+    pub(crate) fn names(specs: &[Self]) -> impl Iterator<Item = String> {
+        specs.iter().enumerate().map(|(index, spec)| {
+            if let Some(name) = &spec.name {
+                return name.to_string();
+            }
+            let own = spec.types().next().unwrap_or_default();
+            let is_alike = |other: &&Self| other.name.is_none() && other.types().eq([own]);
+            match specs[..index].iter().filter(is_alike).count() {
+                0 => own.to_owned(),
+                earlier => format!("{own}-{}", earlier + 1),
+            }
+        })
+    }
+}
+
+/// A compiled `filters` list.
+pub type FilterList = Arc<[Arc<FilterConfig>]>;
+
+/// A compiled filter.
+#[derive(Debug)]
+pub struct FilterConfig {
+    /// Where the filter is defined.
+    pub id: Arc<FilterId>,
+    /// Its type and settings.
+    pub kind: FilterKind,
+}
+
+/// Identifies a filter on every node and across config changes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct FilterId {
+    /// The listener or virtual host.
+    pub resource: ResourceId,
+    /// The position of the route, if the filter belongs to one.
+    pub route: Option<usize>,
+    /// The name, which is unique in its list.
+    pub name: Arc<str>,
+}
+
+impl fmt::Display for FilterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {}", self.name, self.resource)?;
+        match self.route {
+            Some(index) => write!(f, " routes[{index}]"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The filters that a route has of its own and from its virtual host.
+#[derive(Debug, Default)]
+pub struct RouteFilters {
+    /// The virtual host's, including those that the route skips.
+    pub host: FilterList,
+    /// The route's own.
+    pub own: FilterList,
+    pub(crate) skip: Box<[Name]>,
+}
+
+impl RouteFilters {
+    /// Whether there are no filters, apart from any that the listener has.
+    pub fn is_empty(&self) -> bool {
+        self.host.is_empty() && self.own.is_empty()
+    }
+
+    /// Whether the route skips this filter of its listener or virtual host.
+    pub fn skips(&self, filter: &FilterConfig) -> bool {
+        let mut names = self.skip.iter().map(Name::as_str);
+        names.any(|name| name == &*filter.id.name || name == filter.kind.type_name())
+    }
+
+    /// The filters that run for the route on a listener with the filters `listener`, in order.
+    pub fn chain<'a>(
+        &'a self,
+        listener: &'a [Arc<FilterConfig>],
+    ) -> impl Iterator<Item = &'a Arc<FilterConfig>> {
+        let inherited = listener.iter().chain(&*self.host);
+        inherited
+            .filter(|filter| !self.skips(filter))
+            .chain(&*self.own)
+    }
+}
