@@ -27,12 +27,16 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("store-server", 3, "store"),
     ("store-client", 3, "store"),
     ("mesh-gossip", 3, "mesh"),
-    ("proxy-server", 3, "proxy"),
-    ("admin", 4, ""),
-    ("node", 5, ""),
-    ("skein", 6, ""),
-    ("bench", 6, ""),
-    ("jepsen", 6, ""),
+    ("proxy-client", 3, "proxy"),
+    ("proxy-filters", 4, "proxy"),
+    ("proxy-trace", 4, "proxy"),
+    ("proxy-wasm", 5, "proxy"),
+    ("proxy-server", 6, "proxy"),
+    ("admin", 7, ""),
+    ("node", 8, ""),
+    ("skein", 9, ""),
+    ("bench", 9, ""),
+    ("jepsen", 9, ""),
 ];
 
 /// The layer of the crates that do no I/O.
@@ -64,6 +68,8 @@ const ENGINES: &[(&str, &str)] = &[
     ("rustls", "tls"),
     ("tokio-rustls", "tls"),
     ("rustls-webpki", "tls"),
+    ("wasmi", "proxy-wasm"),
+    ("opentelemetry-proto", "proxy-trace"),
 ];
 
 /// Crates that would bring sockets, clocks or threads into a pure crate.

@@ -1,1 +1,62 @@
-//! HTTP filters.
+//! The filter interface, and the built-in filters.
+//!
+//! A filter lives at three levels:
+//!
+//! | level | type | holds |
+//! |---|---|---|
+//! | node | [`FilterFactory`] | what all workers share: rate limit buckets, keys, counters |
+//! | worker | [`Filter`] | what needs no lock: caches, a plugin's instance |
+//! | request | [`Filter::for_request`] | state between the hooks of one request, if there is any |
+//!
+//! Filters see a request only through [`Request`], so they know nothing about HTTP versions,
+//! connections or retries. `proxy-server` runs them.
+
+mod api;
+mod api_key;
+mod authorize;
+mod basic_auth;
+mod compress;
+mod cors;
+mod ext_authz;
+mod fault;
+mod jwt;
+mod node;
+mod rate_limit;
+pub mod shares;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+
+use std::sync::Arc;
+
+use proxy_config::filter::{FilterConfig, FilterKind};
+
+pub use api::factory::{ClusterClient, FilterFactory, StartError, WorkerContext};
+pub use api::filter::{
+    BodyChunk, BodyFilter, ConnectionDecision, Decision, Filter, LocalFuture, Response,
+};
+pub use api::log::{FilterLog, Verdict};
+pub use api::metrics::{Metric, MetricSink, MetricValue, Results};
+pub use api::reply::{Flag, Reply};
+pub use api::request::{Claims, InvalidEdit, Request, RequestEdit};
+pub use node::NodeContext;
+
+/// Creates the node-wide state of a built-in filter. Returns `None` for a plugin. It may read
+/// files, and runs outside any worker.
+pub fn start(
+    config: &FilterConfig,
+    node: &NodeContext,
+) -> Option<Result<Arc<dyn FilterFactory>, StartError>> {
+    let id = &config.id;
+    Some(match &config.kind {
+        FilterKind::ApiKey(settings) => api_key::start(id, settings, node),
+        FilterKind::Authorize(settings) => authorize::start(id, settings, node),
+        FilterKind::BasicAuth(settings) => basic_auth::start(id, settings, node),
+        FilterKind::Compress(settings) => compress::start(id, settings, node),
+        FilterKind::Cors(settings) => cors::start(id, settings, node),
+        FilterKind::ExtAuthz(settings) => ext_authz::start(id, settings, node),
+        FilterKind::Fault(settings) => fault::start(id, settings, node),
+        FilterKind::Jwt(settings) => jwt::start(id, settings, node),
+        FilterKind::RateLimit(settings) => rate_limit::start(id, settings, node),
+        FilterKind::Wasm(_) => return None,
+    })
+}

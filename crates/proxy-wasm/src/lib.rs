@@ -1,1 +1,7 @@
 //! A proxy-wasm host.
+
+mod host;
+mod source;
+
+pub use host::Host;
+pub use source::{ModuleSource, NoModules};

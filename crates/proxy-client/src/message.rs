@@ -1,0 +1,42 @@
+//! The limits, response and errors of one call.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+
+/// The limits of one call.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// From the start of the call to the end of the response.
+    pub timeout: Duration,
+    /// A longer response body is an error.
+    pub body_bytes_max: usize,
+}
+
+/// A complete response.
+#[derive(Debug, Clone, Default)]
+pub struct Response {
+    /// The status.
+    pub status: StatusCode,
+    /// The headers.
+    pub headers: HeaderMap,
+    /// The body.
+    pub body: Bytes,
+    /// The trailers; empty if there are none.
+    pub trailers: HeaderMap,
+}
+
+/// Why a call has no response. The texts are for logs, not for clients.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The timeout expired.
+    #[error("the request timed out")]
+    Timeout,
+    /// The response body exceeds the limit.
+    #[error("the response body is too large")]
+    BodyTooLarge,
+    /// The request could not be sent, or its response was incomplete.
+    #[error("{0}")]
+    Failed(String),
+}

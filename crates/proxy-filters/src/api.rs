@@ -1,0 +1,8 @@
+//! The interface between filters and the proxy.
+
+pub(crate) mod factory;
+pub(crate) mod filter;
+pub(crate) mod log;
+pub(crate) mod metrics;
+pub(crate) mod reply;
+pub(crate) mod request;

@@ -1,0 +1,139 @@
+//! The traits that filters implement.
+
+use std::future::Future;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+
+use super::reply::Reply;
+use super::request::Request;
+
+/// A future that stays on its worker thread.
+pub type LocalFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
+/// A filter on one worker thread. Every hook is optional.
+///
+/// Request hooks run in the order of the chain, and response hooks in reverse.
+pub trait Filter {
+    /// A filter that keeps state between the hooks of a request returns a new instance here, which
+    /// then gets all hooks of that request. It is dropped when the response has been sent.
+    fn for_request(&self) -> Option<Rc<dyn Filter>> {
+        None
+    }
+
+    /// How many bytes of the request body must have arrived, unless it is shorter, before
+    /// [`Filter::on_request`] runs. See [`Request::body_prefix`].
+    fn body_prefix_bytes(&self) -> usize {
+        0
+    }
+
+    /// Runs once after routing, for every route action, and before a cluster is chosen. Edits apply
+    /// to all attempts and mirrors.
+    fn on_request<'a>(&'a self, _request: &'a mut dyn Request) -> Decision<'a> {
+        Decision::Continue
+    }
+
+    /// Returns a filter for the request body. Called only if a body is about to be forwarded.
+    ///
+    /// Each byte passes through it once: retries and mirrors replay its output.
+    fn request_body(&self, _request: &dyn Request) -> Option<Box<dyn BodyFilter>> {
+        None
+    }
+
+    /// Runs on the final response, which is an upstream's or a local reply, before its framing is
+    /// chosen. It runs even if an earlier filter replied before this one saw the request.
+    ///
+    /// A reply replaces the response, and passes through the filters that have not run yet.
+    fn on_response<'a>(
+        &'a self,
+        _request: &'a dyn Request,
+        _response: &'a mut Response<'_>,
+    ) -> Decision<'a> {
+        Decision::Continue
+    }
+
+    /// Returns a filter for the response body. Called after [`Filter::on_response`] has continued,
+    /// and only if the response has a body.
+    fn response_body(
+        &self,
+        _request: &dyn Request,
+        _response: &mut Response<'_>,
+    ) -> Option<Box<dyn BodyFilter>> {
+        None
+    }
+
+    /// Decides on a new connection or session of a TCP, TLS passthrough or UDP listener.
+    fn on_connection(&self, _client: IpAddr) -> ConnectionDecision {
+        ConnectionDecision::Accept
+    }
+}
+
+/// What a filter decides about a request or a response. Only the proxy uses another type of reply.
+pub enum Decision<'a, R = Reply> {
+    /// Go on to the next filter.
+    Continue,
+    /// Stop, and send this reply to the client.
+    Reply(Box<R>),
+    /// Decide later. The future is dropped if the client disconnects or a deadline passes.
+    Wait(LocalFuture<'a, Self>),
+}
+
+/// What a filter decides about a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ConnectionDecision {
+    /// Go on to the next filter.
+    Accept,
+    /// Close the connection, because of this rule.
+    Reject(Arc<str>),
+    /// Go on, and log that this rule would have closed the connection.
+    WouldReject(Arc<str>),
+}
+
+/// The head of a response, as filters see it.
+#[derive(Debug)]
+pub struct Response<'a> {
+    /// For a local reply to a gRPC call, this is the status before it was mapped to `grpc-status`.
+    /// A change is ignored there, and also to or from a status without a body (1xx, 204 and 304).
+    pub status: StatusCode,
+    /// The proxy sets `Content-Length` and `Transfer-Encoding` afterwards.
+    pub headers: &'a mut HeaderMap,
+    /// The endpoint that responded; `None` for a local reply.
+    pub endpoint: Option<&'a str>,
+    /// Whether a body or trailers may follow.
+    pub has_body: bool,
+}
+
+/// Inspects or transforms one body as it streams through.
+pub trait BodyFilter<R = Reply> {
+    /// Processes the next chunk in place. To buffer data, take it out of the chunk and put it into
+    /// a later one. After `Pending`, this is called again with the same chunk.
+    ///
+    /// An error is sent to the client if no response has started. Otherwise it aborts the response.
+    fn poll_chunk(
+        &mut self,
+        cx: &mut Context<'_>,
+        chunk: &mut BodyChunk,
+    ) -> Poll<Result<(), Box<R>>>;
+
+    /// Whether the output always has the length of the input, so that `Content-Length` stays valid.
+    /// A filter that returns true must fail the body rather than exceed or fall short of it.
+    fn preserves_length(&self) -> bool {
+        false
+    }
+}
+
+/// A piece of a body.
+#[derive(Debug, Clone, Default)]
+pub struct BodyChunk {
+    /// May be empty.
+    pub data: Bytes,
+    /// No chunk follows. Every complete body ends with such a chunk.
+    pub is_last: bool,
+    /// The trailers, on the last chunk.
+    pub trailers: Option<HeaderMap>,
+}

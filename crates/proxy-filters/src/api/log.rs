@@ -1,0 +1,28 @@
+//! What filters record about a request for the access log.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use proxy_config::filter::FilterId;
+
+/// What filters record about one request.
+#[derive(Debug, Clone, Default)]
+pub struct FilterLog {
+    /// The filter that sent the response. The proxy sets this.
+    pub reply: Option<Verdict>,
+    /// The first filter that let the request pass only because it is in dry-run mode or fails open.
+    pub would_reject: Option<Verdict>,
+    /// The authenticated user: a token's subject, a user name, or the name of an API key.
+    pub user: Option<Arc<str>>,
+    /// Fault injection delayed the request.
+    pub was_delayed: bool,
+}
+
+/// A filter and the rule behind its decision.
+#[derive(Debug, Clone)]
+pub struct Verdict {
+    /// The filter.
+    pub filter: Arc<FilterId>,
+    /// The rule or reason; may be empty.
+    pub rule: Cow<'static, str>,
+}

@@ -1,0 +1,17 @@
+//! The `cors` filter.
+
+use std::sync::Arc;
+
+use proxy_config::filter::FilterId;
+use proxy_config::filter::cors::Cors;
+
+use crate::api::factory::{FilterFactory, StartError};
+use crate::node::NodeContext;
+
+pub(crate) fn start(
+    _id: &Arc<FilterId>,
+    _settings: &Arc<Cors>,
+    _node: &NodeContext,
+) -> Result<Arc<dyn FilterFactory>, StartError> {
+    Err(StartError("this filter is not available yet".into()))
+}

@@ -1,0 +1,31 @@
+//! What a node provides to its filters.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use crate::shares::ShareExchange;
+
+/// What a node provides to its filters.
+#[derive(Debug, Clone)]
+pub struct NodeContext {
+    /// The node's name.
+    pub name: Arc<str>,
+    /// The number of worker threads.
+    pub workers: usize,
+    /// A directory for what filters keep across restarts. It may not exist yet. `None` keeps nothing.
+    pub cache_dir: Option<PathBuf>,
+    /// The shares of mesh-wide rate limits.
+    pub shares: Arc<ShareExchange>,
+}
+
+impl Default for NodeContext {
+    /// A node with one worker and no peers.
+    fn default() -> Self {
+        Self {
+            name: "skein".into(),
+            workers: 1,
+            cache_dir: None,
+            shares: Arc::default(),
+        }
+    }
+}
