@@ -8,21 +8,25 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `by_address` | a map keyed by the address of a compiled config object |
 //! | `net` | sockets, buffered I/O, timers, the PROXY protocol and ClientHello parsers |
 //! | `stats` | counters, response flags and the access log |
 //! | `protocol` | HTTP/1.1, HTTP/2 and gRPC on the wire |
 //! | `cluster` | the cluster manager, connection pools, circuit breakers, outlier detection |
 //! | `certificates` | loading and reloading the TLS certificates of listeners and clusters |
 //! | [`health_check`] | active health checks |
+//! | `filters` | the running instances of the configured filters |
 //! | `context` | the per-worker state that connections and requests run against |
 //! | `http` | the request pipeline: routing, filters, forwarding, local replies |
 //! | `downstream` | accepting connections and serving their protocol |
 //! | `runtime` | the server handle, the worker loop, listener lifecycle and metrics |
 
+mod by_address;
 mod certificates;
 mod cluster;
 mod context;
 mod downstream;
+mod filters;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod health_check;
@@ -35,6 +39,7 @@ mod stats;
 pub use certificates::ClusterError;
 pub use certificates::private_keys::{PlaintextKeys, PrivateKeys};
 pub use cluster::ClusterUpdates;
+pub use filters::FilterError;
 pub use net::bind::BindError;
 pub use net::clock::timestamp;
 pub use runtime::listener_plan::ListenerOutcome;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use mesh_gossip::KeyRing;
 use proxy_dns::DnsDiscovery;
+use proxy_filters::NodeContext;
 use proxy_server::{ProxyOptions, ProxyServer};
 use tokio::sync::watch;
 
@@ -41,6 +42,11 @@ impl DataPlane {
             workers: options.workers,
             connections: file_limit::clients_max(),
             private_keys: Arc::new(data_keys.clone()),
+            node: NodeContext {
+                name: options.name.to_string().into(),
+                cache_dir: Some(options.data_dir.join("filters")),
+                ..NodeContext::default()
+            },
             ..ProxyOptions::default()
         })?);
         let mut active = persist::restore(options);

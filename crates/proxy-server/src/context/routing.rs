@@ -5,13 +5,13 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasherDefault, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use proxy_config::compiled::{Cluster, CompiledConfig};
 use tokio::time::Instant;
 
+use crate::by_address::ByAddress;
 use crate::cluster::{SharedClusters, Upstream};
 use crate::context::active_listener::ActiveListener;
 use crate::net::bind::BindAddress;
@@ -43,9 +43,8 @@ pub(crate) struct Routing {
 struct Upstreams {
     config: Arc<CompiledConfig>,
     by_key: HashMap<Arc<str>, Rc<Upstream>>,
-    /// Keyed by the address of the compiled cluster, which the upstream keeps alive, so that a
-    /// route finds its upstream without hashing a string.
-    by_pointer: HashMap<usize, Rc<Upstream>, BuildHasherDefault<PointerHasher>>,
+    /// Keyed by the address of the compiled cluster, which the upstream keeps alive.
+    by_pointer: ByAddress<Rc<Upstream>>,
 }
 
 /// The drain deadline of each cluster, by key. It is unset while the cluster is in the config.
@@ -212,27 +211,5 @@ impl Routing {
             upstream.sweep(now);
         }
         self.drain_deadlines.sweep(now);
-    }
-}
-
-/// Fibonacci hashing for pointers (Knuth, The Art of Computer Programming, 6.4). Clients cannot
-/// choose them, so they cannot force collisions.
-#[derive(Debug, Default)]
-struct PointerHasher(u64);
-
-impl Hasher for PointerHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.write_usize(usize::from(*byte));
-        }
-    }
-
-    fn write_usize(&mut self, address: usize) {
-        self.0 = (self.0 ^ address as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        self.0 ^= self.0 >> 32;
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
     }
 }

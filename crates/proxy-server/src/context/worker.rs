@@ -18,6 +18,7 @@ use crate::context::listener::WorkerListener;
 use crate::context::pacing::RequestPacer;
 use crate::context::parking::ParkingTicket;
 use crate::context::routing::Routing;
+use crate::filters::WorkerFilters;
 use crate::net::clock::WallClock;
 use crate::stats::access_log::{AccessLog, LogQueue};
 
@@ -30,6 +31,7 @@ const UNPARKED_MAX: usize = 128;
 pub(crate) struct Worker {
     pub(crate) index: usize,
     pub(crate) log: AccessLog,
+    pub(crate) filters: WorkerFilters,
     routing: RefCell<Rc<Routing>>,
     rng: RefCell<SmallRng>,
     clock: RefCell<WallClock>,
@@ -94,6 +96,7 @@ impl Worker {
         Self {
             index,
             log: AccessLog::new(log),
+            filters: WorkerFilters::default(),
             routing: RefCell::default(),
             rng: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
             clock: RefCell::default(),

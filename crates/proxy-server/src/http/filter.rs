@@ -1,13 +1,17 @@
-//! HTTP filters: code that inspects, edits, delays or rejects requests and responses.
+//! Runs the filters of a request: code that inspects, edits, delays or rejects it and its response.
 //!
-//! [`api`] defines what a filter implements, [`chain`] selects and runs the filters of a request,
-//! and [`body`] passes a body through them. Each other module is one filter. `docs/filters.md`
-//! explains the phases and how to add a filter.
+//! [`chain`] selects and runs the [`stage`]s of a request, and [`body`] passes a body through them.
+//! [`configured`] is the stage for an entry of `filters`, which `proxy-filters` or `proxy-wasm`
+//! implements and which sees the request through [`view`]. `docs/writing-filters.md` explains the
+//! phases and how to add a filter.
 
-pub(crate) mod api;
 pub(crate) mod body;
 mod body_limit;
+pub(crate) mod body_prefix;
 pub(crate) mod chain;
+mod configured;
 mod header_edits;
+mod stage;
 #[cfg(test)]
 mod tests;
+mod view;

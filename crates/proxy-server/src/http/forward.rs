@@ -7,6 +7,7 @@
 pub(crate) mod affinity;
 mod attempt;
 mod blame;
+pub(crate) mod call;
 mod connection_auth;
 mod discard;
 mod dispatch;

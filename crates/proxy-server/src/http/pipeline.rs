@@ -16,6 +16,7 @@ use rand::RngExt as _;
 use tokio::time::Instant;
 
 use super::filter::body::FilteredBody;
+use super::filter::body_prefix::{PrefixError, read_prefix};
 use super::filter::chain::FilterChain;
 use super::forward::outcome::Outcome;
 use super::forward::request::UpstreamRequest;
@@ -68,7 +69,8 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     let upload = UploadState::new(request.framing, request.started);
     let drain = Cell::new(None);
     let mut context = RequestContext::new(request, route, &target, request_id, &upload, &drain);
-    let mut filters = FilterChain::new(&context);
+    let mut filters = FilterChain::new(&mut context);
+    record.filters = context.filter_data.as_ref().map(|data| data.log.clone());
 
     let mut outcome = filter_and_forward(&mut context, &mut filters, client, body, record).await;
     if let Outcome::Reply(reply) = &mut outcome {
@@ -94,13 +96,10 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
     };
 
     // Step 2: request filters. They run once, however many attempts follow.
-    if !filters.is_empty() {
-        let filtering = filters.on_request(context, client.timer);
-        match unless_disconnected(client.writer, body, filtering).await {
-            Some(Ok(())) => {}
-            Some(Err(reply)) => return Outcome::Reply(reply),
-            None => return Outcome::Disconnected,
-        }
+    if !filters.is_empty()
+        && let Err(outcome) = filter_request(context, filters, client, body).await
+    {
+        return outcome;
     }
 
     // Step 3: forward.
@@ -116,12 +115,15 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
     record.upstream = Some(upstream.clone());
     let body = FilteredBody::new(body, filters.request_body(context));
     let head = filters.upstream_head(context, &upstream.cluster);
-    let Ok(target) = context
+    let Ok(mut target) = context
         .target
         .rewrite(&context.route.rewrite, &head.headers)
     else {
         return ReplyReason::InvalidRewrite.into();
     };
+    if let Some(data) = &context.filter_data {
+        data.edit_target(context.target, &mut target);
+    }
     let mut request = UpstreamRequest::new(context, filters, &upstream, &head, &target);
     request.subset = destination.subset.as_ref();
     if let Some(upgrade) = upgrade {
@@ -134,6 +136,33 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
     let outcome = forward(&request, client, &mut upload, record).await;
     record.bytes_received = upload.bytes_received();
     outcome
+}
+
+/// Step 2. An error ends the request.
+async fn filter_request<W: ResponseWriter, B: RequestBody>(
+    context: &mut RequestContext<'_>,
+    filters: &FilterChain<'_>,
+    client: &mut Client<'_, W>,
+    body: &mut B,
+) -> Result<(), Outcome> {
+    if filters.body_prefix_bytes() > 0 {
+        // Boxed, to keep the future of every other request small.
+        let reading = Box::pin(read_prefix(
+            context,
+            client,
+            body,
+            filters.body_prefix_bytes(),
+        ));
+        reading.await.map_err(|error| match error {
+            PrefixError::Disconnected => Outcome::Disconnected,
+            PrefixError::Reply(reply) => Outcome::Reply(reply),
+        })?;
+    }
+    let filtering = filters.on_request(context, client.timer);
+    let filtered = unless_disconnected(client.writer, body, filtering).await;
+    filtered
+        .ok_or(Outcome::Disconnected)?
+        .map_err(Outcome::Reply)
 }
 
 /// The clusters that the route forwards to, or the local reply that it sends instead.

@@ -7,7 +7,7 @@ use http::{HeaderMap, Method, StatusCode, Version};
 pub(crate) const FIELDS_MAX: usize = 100;
 /// A longer path gets a 414, because regular expressions may scan all of it. The query is limited
 /// only by the size of the head.
-pub(super) const PATH_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const PATH_BYTES_MAX: usize = 16 * 1024;
 
 /// The error text for a request target that is not a URI.
 pub(crate) const INVALID_TARGET: &str =

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::context::Snapshot;
+use crate::filters::FilterChanges;
 use crate::net::bind::{BindAddress, ListenSocket};
 
 /// The capacity of a worker's command channel.
@@ -27,6 +28,7 @@ pub(crate) enum Command {
 #[derive(Debug)]
 pub(crate) struct Apply {
     pub(crate) snapshot: Arc<Snapshot>,
+    pub(crate) filters: Arc<FilterChanges>,
     /// This worker's newly bound sockets.
     pub(crate) open: Vec<(BindAddress, ListenSocket)>,
     /// The addresses to stop listening on.

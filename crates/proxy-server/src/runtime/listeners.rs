@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proxy_filters::WorkerContext;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local, yield_now};
@@ -11,6 +12,7 @@ use tokio::task::{JoinHandle, spawn_local, yield_now};
 use crate::context::{Routing, Snapshot, Worker, WorkerListener};
 use crate::downstream::drain::CloseCommand;
 use crate::downstream::{accept, udp};
+use crate::http::forward::call::ClusterCalls;
 use crate::net::bind::{BindAddress, ListenSocket, Transport};
 use crate::runtime::command::Apply;
 
@@ -59,11 +61,17 @@ impl Listeners {
     pub(crate) async fn apply(&mut self, apply: Apply) {
         let Apply {
             snapshot,
+            filters,
             open,
             close,
             awaited,
             done,
         } = apply;
+        let context = WorkerContext {
+            index: self.worker.index,
+            clusters: Rc::new(ClusterCalls::new(&self.worker)),
+        };
+        self.worker.filters.apply(&filters, &context);
         let previous = self.worker.routing();
         self.snapshot = snapshot;
         // Do this before the clusters change, because a listener's clusters may be removed with it.

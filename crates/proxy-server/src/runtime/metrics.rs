@@ -3,6 +3,7 @@
 //! Defines names, help texts and labels, and sums the workers' counters on each scrape.
 
 mod clusters;
+mod filters;
 mod outlier;
 mod tls;
 mod udp;
@@ -22,6 +23,7 @@ use tokio::runtime::RuntimeMetrics;
 
 use crate::certificates::Certificates;
 use crate::cluster::SharedClusters;
+use crate::filters::NodeFilters;
 use crate::stats::access_log::LogQueue;
 use crate::stats::counters::{BUCKETS_MICROS, Counter, Histogram, ListenerCounters};
 use crate::stats::flags::ResponseFlag;
@@ -46,6 +48,7 @@ pub struct ProxyMetrics {
     /// By worker index.
     workers: Arc<[RuntimeMetrics]>,
     certificates: Arc<Certificates>,
+    filters: Arc<NodeFilters>,
 }
 
 impl ProxyMetrics {
@@ -53,12 +56,14 @@ impl ProxyMetrics {
         log: LogQueue,
         workers: Arc<[RuntimeMetrics]>,
         certificates: Arc<Certificates>,
+        filters: Arc<NodeFilters>,
     ) -> Self {
         Self {
             sources: Arc::default(),
             log,
             workers,
             certificates,
+            filters,
         }
     }
 
@@ -88,6 +93,7 @@ impl Collector for ProxyMetrics {
         clusters::encode(&mut encoder, &sources)?;
         tls::encode(&mut encoder, &sources, &self.certificates)?;
         udp::encode(&mut encoder, &sources)?;
+        filters::encode(&mut encoder, &self.filters)?;
         let help = "Time that a worker spent working rather than waiting for events";
         let mut metric =
             encoder.encode_descriptor("worker_busy_seconds", help, None, MetricType::Counter)?;
@@ -316,6 +322,10 @@ mod tests {
             Arc::new(
                 Certificates::start(Duration::from_secs(3600), Arc::new(PlaintextKeys)).unwrap(),
             ),
+            Arc::new(NodeFilters::new(
+                Default::default(),
+                proxy_wasm::Host::new(Arc::new(proxy_wasm::NoModules)),
+            )),
         );
         let workers: Arc<[ListenerCounters]> = (0..2).map(|_| Default::default()).collect();
         for worker in &*workers {

@@ -4,6 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proxy_filters::NodeContext;
+use proxy_wasm::{ModuleSource, NoModules};
+
 use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
 
 /// A node's limit of concurrent downstream connections, as Envoy recommends for edge proxies.
@@ -21,6 +24,10 @@ pub struct ProxyOptions {
     pub reload_interval: Duration,
     /// Decrypts the private keys of Secrets.
     pub private_keys: Arc<dyn PrivateKeys>,
+    /// What the node provides to filters. The proxy sets its number of workers.
+    pub node: NodeContext,
+    /// Supplies the modules of plugins.
+    pub modules: Arc<dyn ModuleSource>,
 }
 
 impl Default for ProxyOptions {
@@ -31,6 +38,8 @@ impl Default for ProxyOptions {
             access_log: Box::new(io::stdout()),
             reload_interval: tls::RELOAD_INTERVAL,
             private_keys: Arc::new(PlaintextKeys),
+            node: NodeContext::default(),
+            modules: Arc::new(NoModules),
         }
     }
 }

@@ -12,12 +12,14 @@ use std::time::Duration;
 
 use mesh_health::HealthView;
 use proxy_config::compiled::{CompiledConfig, DiscoveryTarget, Endpoint};
+use proxy_filters::NodeContext;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
 use crate::certificates::{Certificates, ClusterError, ListenerAcceptors};
 use crate::cluster::{ClusterManager, ClusterShared, ClusterUpdates, UpdateLog};
 use crate::context::{ActiveListener, Snapshot};
+use crate::filters::{FilterChanges, FilterError, NodeFilters};
 use crate::net::bind::BindAddress;
 use crate::runtime::command::{Apply, COMMANDS_MAX, Command};
 use crate::runtime::listener_plan::{BoundListener, ListenerOutcome, ListenerPlan, NewSockets};
@@ -32,6 +34,7 @@ pub struct ProxyServer {
     workers: Vec<mpsc::Sender<Command>>,
     cluster_manager: ClusterManager,
     certificates: Arc<Certificates>,
+    filters: Arc<NodeFilters>,
     metrics: ProxyMetrics,
     cluster_updates: ClusterUpdates,
     /// The listeners that are currently bound.
@@ -67,12 +70,24 @@ impl ProxyServer {
             options.reload_interval,
             options.private_keys,
         )?);
+        let node = NodeContext {
+            workers: count,
+            ..options.node
+        };
+        let plugins = proxy_wasm::Host::new(options.modules);
+        let filters = Arc::new(NodeFilters::new(node, plugins));
         Ok(Self {
             workers,
             cluster_manager: ClusterManager::start(updates_sender)?,
             cluster_updates,
-            metrics: ProxyMetrics::new(log, runtime_metrics.into(), certificates.clone()),
+            metrics: ProxyMetrics::new(
+                log,
+                runtime_metrics.into(),
+                certificates.clone(),
+                filters.clone(),
+            ),
             certificates,
+            filters,
             bound: Mutex::default(),
             outcomes: watch::Sender::default(),
         })
@@ -88,6 +103,7 @@ impl ProxyServer {
         let tls = self.load_listener_tls(&config).await;
         let mut plan = ListenerPlan::new(&bound, &config, tls, self.workers.len());
         let mut opened = std::mem::take(&mut plan.opened);
+        let mut filters = self.start_filters(&config).await;
         loop {
             let before = self.metrics.sources().config.clone();
             let snapshot = Arc::new(self.snapshot(&config, &plan.active));
@@ -97,7 +113,8 @@ impl ProxyServer {
                 .apply(&config, &snapshot.clusters)
                 .await;
             let close = plan.closing(&bound);
-            self.apply_to_workers(&snapshot, opened, &close, &plan.awaited())
+            let filters = Arc::new(std::mem::take(&mut filters));
+            self.apply_to_workers(&snapshot, &filters, opened, &close, &plan.awaited())
                 .await;
             bound.clone_from(&plan.active);
             // A listener that has just closed may have blocked a new address (`0.0.0.0` and
@@ -156,6 +173,11 @@ impl ProxyServer {
         self.certificates.cluster_errors()
     }
 
+    /// The filters whose settings could not be applied. Every [`ProxyServer::apply`] retries them.
+    pub fn filter_errors(&self) -> Vec<FilterError> {
+        self.filters.errors()
+    }
+
     /// Closes all listeners, gives in-flight work `drain_timeout` to finish, and stops the workers.
     pub async fn drain(&self, drain_timeout: Duration) {
         let mut waits = Vec::new();
@@ -175,6 +197,17 @@ impl ProxyServer {
         for wait in waits {
             let _ = wait.await;
         }
+    }
+
+    /// Starts the new and changed filters on the blocking thread pool.
+    async fn start_filters(&self, config: &Arc<CompiledConfig>) -> FilterChanges {
+        if !self.filters.is_outdated(&config.filters) {
+            return FilterChanges::default();
+        }
+        let (filters, config) = (self.filters.clone(), config.clone());
+        // After a panic the workers lack the new filters, whose requests then fail.
+        let starting = spawn_blocking(move || filters.apply(&config.filters));
+        starting.await.unwrap_or_default()
     }
 
     /// Loads the listeners' certificates on the blocking thread pool.
@@ -250,6 +283,7 @@ impl ProxyServer {
     async fn apply_to_workers(
         &self,
         snapshot: &Arc<Snapshot>,
+        filters: &Arc<FilterChanges>,
         mut opened: NewSockets,
         close: &[BindAddress],
         awaited: &[BindAddress],
@@ -262,6 +296,7 @@ impl ProxyServer {
             let (done, finished) = oneshot::channel();
             let apply = Apply {
                 snapshot: snapshot.clone(),
+                filters: filters.clone(),
                 open: share.collect(),
                 close: close.to_vec(),
                 awaited: awaited.to_vec(),

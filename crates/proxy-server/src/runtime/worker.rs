@@ -90,6 +90,7 @@ impl WorkerThread {
                 _ = tick.tick() => {
                     let now = Instant::now();
                     worker.routing().sweep(now);
+                    worker.filters.sweep();
                     worker.expire_parked(now);
                     listeners.check_client_cas().await;
                     // Once per tick rather than per change, because there may be many tasks to

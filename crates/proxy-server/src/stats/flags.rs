@@ -1,6 +1,8 @@
 //! Response flags: why a request or connection ended abnormally. They use Envoy's codes where Envoy
 //! has one.
 
+use proxy_filters::Flag;
+
 /// A response flag, as shown in the access log and in metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResponseFlag {
@@ -40,11 +42,35 @@ pub(crate) enum ResponseFlag {
     DrainTimeout,
     /// The last attempt that the route allows failed. Accompanies the flag that names the failure.
     RetryLimitExceeded,
+    /// A rate limit was exceeded.
+    RateLimited,
+    /// A filter found the request unauthenticated or not allowed.
+    FilterDenied,
+    /// An external authorization service denied the request.
+    ExternalDenied,
+    /// Fault injection aborted the request.
+    FaultInjected,
+    /// Fault injection delayed the request.
+    DelayInjected,
+    /// A filter, or a service that it needs, failed.
+    FilterFailed,
+}
+
+impl From<Flag> for ResponseFlag {
+    fn from(flag: Flag) -> Self {
+        match flag {
+            Flag::RateLimited => Self::RateLimited,
+            Flag::Denied => Self::FilterDenied,
+            Flag::DeniedExternally => Self::ExternalDenied,
+            Flag::FaultInjected => Self::FaultInjected,
+            Flag::Failed => Self::FilterFailed,
+        }
+    }
 }
 
 impl ResponseFlag {
     /// All flags, in the order of [`ResponseFlag::index`].
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 24] = [
         Self::NoRoute,
         Self::NoCluster,
         Self::NoHealthyUpstream,
@@ -63,6 +89,12 @@ impl ResponseFlag {
         Self::Overload,
         Self::DrainTimeout,
         Self::RetryLimitExceeded,
+        Self::RateLimited,
+        Self::FilterDenied,
+        Self::ExternalDenied,
+        Self::FaultInjected,
+        Self::DelayInjected,
+        Self::FilterFailed,
     ];
 
     /// The position in [`ResponseFlag::ALL`].
@@ -70,8 +102,8 @@ impl ResponseFlag {
         self as usize
     }
 
-    /// Envoy's short code. `RT` and `LC` are Skein's own; Envoy does not use them for anything
-    /// else.
+    /// Envoy's short code. `RT`, `LC`, `FD` and `FF` are Skein's own; Envoy does not use them for
+    /// anything else.
     pub(crate) fn code(self) -> &'static str {
         match self {
             Self::NoRoute => "NR",
@@ -92,6 +124,12 @@ impl ResponseFlag {
             Self::Overload => "OM",
             Self::DrainTimeout => "LC",
             Self::RetryLimitExceeded => "URX",
+            Self::RateLimited => "RL",
+            Self::FilterDenied => "FD",
+            Self::ExternalDenied => "UAEX",
+            Self::FaultInjected => "FI",
+            Self::DelayInjected => "DI",
+            Self::FilterFailed => "FF",
         }
     }
 }

@@ -10,8 +10,9 @@ use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf as _, Bytes};
 use http::HeaderMap;
+use proxy_filters::BodyChunk;
 
-use super::api::{BodyChunk, BodyFilter};
+use super::stage::BodyStage;
 use crate::http::reply::LocalReply;
 use crate::protocol::io::{BodySource, RequestBody};
 use crate::protocol::message::{BodyError, Framing, Step};
@@ -23,7 +24,7 @@ pub(crate) struct BodyFilters(Option<Box<FilterState>>);
 /// The filters, and the chunk that is passing through them.
 #[derive(Default)]
 struct FilterState {
-    filters: Vec<Box<dyn BodyFilter>>,
+    filters: Vec<BodyStage>,
     chunk: BodyChunk,
     /// The filter that gets `chunk` next; `None` when it has passed them all.
     next: Option<usize>,
@@ -34,10 +35,18 @@ struct FilterState {
 }
 
 impl BodyFilters {
-    pub(super) fn push(&mut self, filter: Option<Box<dyn BodyFilter>>) {
+    pub(super) fn push(&mut self, filter: Option<BodyStage>) {
         if let Some(filter) = filter {
             self.0.get_or_insert_default().filters.push(filter);
         }
+    }
+
+    /// Starts the body with `prefix`, which has already been read from its source.
+    pub(super) fn start_with(&mut self, prefix: BodyChunk) {
+        let state = self.0.get_or_insert_default();
+        state.bytes_read = prefix.data.len() as u64;
+        state.chunk = prefix;
+        state.restart();
     }
 
     /// The framing of the filtered body. Its length is unknown if any filter may change it.
@@ -65,6 +74,11 @@ impl BodyFilters {
 }
 
 impl FilterState {
+    /// Queues the current chunk for the first filter.
+    fn restart(&mut self) {
+        self.next = (!self.filters.is_empty()).then_some(0);
+    }
+
     /// Runs the filters that have not seen the current chunk.
     fn poll_filters(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
         while let Some(index) = self.next {
@@ -104,7 +118,7 @@ impl FilterState {
             if self.chunk.is_last {
                 self.chunk.trailers = source.take_trailers();
             }
-            self.next = Some(0);
+            self.restart();
         }
     }
 }

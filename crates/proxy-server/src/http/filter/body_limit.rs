@@ -5,7 +5,9 @@
 
 use std::task::{Context, Poll};
 
-use super::api::{BodyChunk, BodyFilter, Decision, Filter};
+use proxy_filters::{BodyChunk, BodyFilter};
+
+use super::stage::{BodyStage, Decision, Stage};
 use crate::http::reply::{LocalReply, ReplyReason};
 use crate::http::request::context::RequestContext;
 use crate::protocol::message::Framing;
@@ -25,7 +27,7 @@ impl BodyLimit {
     }
 }
 
-impl Filter for BodyLimit {
+impl Stage for BodyLimit {
     fn on_request<'a>(&'a self, context: &'a mut RequestContext<'_>) -> Decision<'a> {
         match context.framing {
             Framing::Length(length) if length > self.bytes_max => {
@@ -35,7 +37,7 @@ impl Filter for BodyLimit {
         }
     }
 
-    fn request_body(&self, context: &RequestContext<'_>) -> Option<Box<dyn BodyFilter>> {
+    fn request_body(&self, context: &RequestContext<'_>) -> Option<BodyStage> {
         match context.framing {
             Framing::Length(_) => None,
             _ => Some(Box::new(RemainingBytes(self.bytes_max))),
@@ -46,7 +48,7 @@ impl Filter for BodyLimit {
 /// How many more bytes the body may have.
 struct RemainingBytes(u64);
 
-impl BodyFilter for RemainingBytes {
+impl BodyFilter<LocalReply> for RemainingBytes {
     fn poll_chunk(
         &mut self,
         _: &mut Context<'_>,

@@ -6,17 +6,20 @@ use std::time::Duration;
 
 use http::StatusCode;
 use proxy_config::compiled::Cluster;
+use proxy_filters::Response;
 use tokio::time::Instant;
 
-use super::api::{Decision, Filter, Response};
 use super::body::BodyFilters;
 use super::body_limit::BodyLimit;
+use super::configured::Configured;
 use super::header_edits::HeaderEdits;
+use super::stage::{Decision, Stage};
 use crate::http::reply::{LocalReply, ReplyReason};
 use crate::http::request::context::RequestContext;
 use crate::http::request::deadlines::{Deadline, Timeout, within};
 use crate::http::request::head::CowHead;
 use crate::net::timer::Timer;
+use crate::protocol::grpc;
 use crate::protocol::message::Framing;
 
 /// How long the filters may wait over a local reply. The request's own deadline cannot serve here,
@@ -26,18 +29,29 @@ const LOCAL_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The filters of one request. An empty chain does not allocate.
 #[derive(Default)]
 pub(crate) struct FilterChain<'a> {
-    filters: Vec<Box<dyn Filter + 'a>>,
+    filters: Vec<Box<dyn Stage + 'a>>,
     /// How many filters, from the end, have seen a response. None of them sees a second one.
     responded: Cell<usize>,
     has_header_edits: bool,
+    /// The most that a filter wants to see of the request body in advance.
+    body_prefix_bytes: usize,
 }
 
 impl<'a> FilterChain<'a> {
     /// Instantiates the filters that the config enables for a request.
-    pub(crate) fn new(context: &RequestContext<'a>) -> Self {
-        let mut filters: Vec<Box<dyn Filter + 'a>> = Vec::new();
+    pub(crate) fn new(context: &mut RequestContext<'a>) -> Self {
+        let mut filters: Vec<Box<dyn Stage + 'a>> = Vec::new();
         if let Some(filter) = BodyLimit::for_request(context) {
             filters.push(Box::new(filter));
+        }
+        let mut body_prefix_bytes = 0;
+        let (listener, route) = (&context.listener.filters, &context.route.filters);
+        if !listener.is_empty() || !route.is_empty() {
+            for config in route.chain(listener) {
+                let filter = Configured::for_request(config, context);
+                body_prefix_bytes = body_prefix_bytes.max(filter.body_prefix_bytes());
+                filters.push(Box::new(filter));
+            }
         }
         #[cfg(test)]
         filters.extend(super::tests::requested_filters(context));
@@ -51,6 +65,7 @@ impl<'a> FilterChain<'a> {
             filters,
             responded: Cell::new(0),
             has_header_edits,
+            body_prefix_bytes,
         }
     }
 
@@ -70,7 +85,12 @@ impl<'a> FilterChain<'a> {
         self.filters.is_empty()
     }
 
-    /// Runs [`Filter::on_request`] until a filter replies.
+    /// How much of the request body must be read before [`Self::on_request`].
+    pub(crate) fn body_prefix_bytes(&self) -> usize {
+        self.body_prefix_bytes
+    }
+
+    /// Runs [`Stage::on_request`] until a filter replies.
     pub(crate) async fn on_request(
         &self,
         context: &mut RequestContext<'_>,
@@ -99,11 +119,16 @@ impl<'a> FilterChain<'a> {
                 body_filters.push(filter.request_body(context));
             }
             context.framing = body_filters.output_framing(context.framing);
+            if let Some(data) = &context.filter_data
+                && let Some(prefix) = &data.body_prefix
+            {
+                body_filters.start_with(prefix.clone());
+            }
         }
         body_filters
     }
 
-    /// The head to send to `cluster`, after [`Filter::on_upstream_request`].
+    /// The head to send to `cluster`, after [`Stage::on_upstream_request`].
     #[inline]
     pub(crate) fn upstream_head<'c>(
         &self,
@@ -117,21 +142,25 @@ impl<'a> FilterChain<'a> {
         head
     }
 
-    /// Runs [`Filter::on_response`] in reverse order. Returns the filters for the response body, or
+    /// Runs [`Stage::on_response`] in reverse order. Returns the filters for the response body, or
     /// the reply that replaces the response.
     pub(crate) async fn on_response(
         &self,
         context: &RequestContext<'_>,
-        mut response: Response<'_>,
+        response: &mut Response<'_>,
         timer: &mut Timer,
         deadline: impl Fn() -> Option<Deadline>,
     ) -> Result<BodyFilters, Box<LocalReply>> {
         let mut body_filters = BodyFilters::default();
         for filter in self.filters.iter().rev().skip(self.responded.get()) {
             self.responded.update(|count| count + 1);
-            resolve(filter.on_response(context, &mut response), timer, &deadline).await?;
+            let status = response.status;
+            resolve(filter.on_response(context, response), timer, &deadline).await?;
+            if !allows_body(status) || !allows_body(response.status) {
+                response.status = status;
+            }
             if response.has_body {
-                body_filters.push(filter.response_body(context, &mut response));
+                body_filters.push(filter.response_body(context, response));
             }
         }
         Ok(body_filters)
@@ -150,20 +179,27 @@ impl<'a> FilterChain<'a> {
             return Ok(());
         }
         let deadline = Timeout::Route.at(Some(Instant::now() + LOCAL_REPLY_TIMEOUT));
-        let response = Response {
+        let mut response = Response {
             status,
             headers: &mut reply.headers,
             endpoint: None,
             has_body: !reply.body.is_empty(),
         };
         let body_filters = self
-            .on_response(context, response, timer, || deadline)
+            .on_response(context, &mut response, timer, || deadline)
             .await?;
+        if !grpc::is_call(context.received) {
+            reply.status = response.status;
+        }
         let filtering = pin!(body_filters.apply(std::mem::take(&mut reply.body)));
         let filtered = within(timer, || deadline, filtering).await;
         reply.body = filtered.map_err(timeout_reply)??;
         Ok(())
     }
+}
+
+fn allows_body(status: StatusCode) -> bool {
+    !status.is_informational() && !matches!(status.as_u16(), 204 | 304)
 }
 
 /// Waits until a filter has either continued or replied.

@@ -11,9 +11,10 @@ use std::time::SystemTime;
 use http::HeaderName;
 use proxy_config::Headers as _;
 use proxy_config::compiled::{Cluster, HeaderChange, HeaderChanges, Variable};
+use proxy_filters::Response;
 use tls::PeerIdentity;
 
-use super::api::{Decision, Filter, Response};
+use super::stage::{Decision, Stage};
 use crate::http::request::context::RequestContext;
 use crate::http::request::forwarded::{X_REQUEST_ID, client_address};
 use crate::http::request::head::{CowHead, remove_connection_fields};
@@ -44,7 +45,7 @@ fn has_edits(level: &HeaderChanges) -> bool {
     !level.request.is_empty() || !level.response.is_empty()
 }
 
-impl Filter for HeaderEdits {
+impl Stage for HeaderEdits {
     fn on_upstream_request(
         &self,
         context: &RequestContext<'_>,

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt as _;
 use http::{StatusCode, Version, header};
+use proxy_filters::Response;
 use tokio::time::Instant;
 
 use super::connection_auth::has_challenge;
@@ -18,7 +19,6 @@ use super::request::UpstreamRequest;
 use super::retry_state::RetryState;
 use super::reuse::{UpstreamReuse, reuse_after};
 use super::upload::UploadError;
-use crate::http::filter::api::Response;
 use crate::http::filter::body::{BodyFilters, FilteredBody};
 use crate::http::reply::{LocalReply, ReplyReason};
 use crate::http::request::client::Client;
@@ -134,7 +134,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
             }
         }
         self.add_affinity_cookie();
-        self.record.status = status.as_u16();
+        self.record.status = self.client.response.status.as_u16();
         self.record.grpc_status = grpc_status.flatten();
 
         match self.relay(reader, uploading, framing, body_filters).await {
@@ -243,28 +243,33 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         has_body: bool,
     ) -> Result<BodyFilters, ExchangeEnd> {
         let (request, context) = (self.request, self.request.context);
-        let response = Response {
+        let mut response = Response {
             status,
             headers: &mut self.client.response.headers,
             endpoint: Some(&request.upstream.endpoints[self.endpoint].label),
             has_body,
         };
-        let (timer, deadline) = (&mut *self.client.timer, || {
-            context.deadlines.response_body()
-        });
-        let mut filtering = pin!(
-            request
-                .filters
-                .on_response(context, response, timer, deadline)
-        );
-        poll_fn(|cx| {
-            if let Poll::Ready(filtered) = filtering.as_mut().poll(cx) {
-                return Poll::Ready(filtered.map_err(ExchangeEnd::Reply));
-            }
-            let disconnect = self.client.writer.poll_disconnect(cx);
-            disconnect.map(|()| Err(ExchangeEnd::Disconnected))
-        })
-        .await
+        let body_filters = {
+            let (timer, deadline) = (&mut *self.client.timer, || {
+                context.deadlines.response_body()
+            });
+            let filters = request.filters;
+            let mut filtering = pin!(filters.on_response(context, &mut response, timer, deadline));
+            poll_fn(|cx| {
+                if let Poll::Ready(filtered) = filtering.as_mut().poll(cx) {
+                    return Poll::Ready(filtered.map_err(ExchangeEnd::Reply));
+                }
+                let disconnect = self.client.writer.poll_disconnect(cx);
+                disconnect.map(|()| Err(ExchangeEnd::Disconnected))
+            })
+            .await?
+        };
+        let edited = response.status;
+        if edited != status && request.upgrade.is_none() {
+            self.client.response.status = edited;
+            self.client.response.reason = edited.canonical_reason().unwrap_or_default().into();
+        }
+        Ok(body_filters)
     }
 
     /// Comes after the filters, so that header edits cannot remove the cookie.

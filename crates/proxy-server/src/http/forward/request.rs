@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use http::{Method, Version, header};
+use http::{Method, Version};
 use proxy_config::compiled::{Cluster, HeaderChange, HostChange, Labels, PathChange};
 use smallvec::SmallVec;
 
@@ -52,12 +52,6 @@ impl<'a> UpstreamRequest<'a> {
         head: &'a CowHead<'a>,
         target: &'a Target<'a>,
     ) -> Self {
-        // An HTTP/1.0 request's expectation must be ignored (RFC 9110, 10.1.1).
-        let may_expect = head.version != Version::HTTP_10;
-        let expects_continue = may_expect && context.framing != Framing::Empty && {
-            let value = context.received.headers.get(header::EXPECT);
-            value.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
-        };
         Self {
             context,
             filters,
@@ -69,8 +63,9 @@ impl<'a> UpstreamRequest<'a> {
             upgrade: None,
             is_grpc: grpc::is_call(head),
             authenticates_connection: has_credentials(&head.headers),
-            expects_continue,
-            forwards_expect: may_expect && upstream.cluster.http_options.forward_expect,
+            expects_continue: context.expects_continue(),
+            forwards_expect: head.version != Version::HTTP_10
+                && upstream.cluster.http_options.forward_expect,
             trusts_xfcc: head.trusts_xfcc(),
         }
     }

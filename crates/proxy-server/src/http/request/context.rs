@@ -5,13 +5,15 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use http::{Version, header};
 use proxy_config::compiled::{Cluster, HeaderChanges, HttpListener, Listener, Protocol, Route};
 use tls::PeerIdentity;
 use tokio::time::Instant;
 
 use super::connection::ConnectionInfo;
 use super::deadlines::Deadlines;
-use super::forwarded::ClientCertPolicy;
+use super::filter_data::FilterData;
+use super::forwarded::{ClientCertPolicy, X_FORWARDED_CLIENT_CERT};
 use super::head::CowHead;
 use super::target::Target;
 use super::trusted_headers::TrustedHeaders;
@@ -77,6 +79,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) upstream: Option<Rc<Upstream>>,
     pub(crate) upload: &'a UploadState,
     pub(crate) deadlines: Deadlines<'a>,
+    pub(crate) filter_data: Option<Box<FilterData>>,
 }
 
 impl<'a> RequestContext<'a> {
@@ -113,6 +116,7 @@ impl<'a> RequestContext<'a> {
             upstream: None,
             upload,
             deadlines,
+            filter_data: None,
         }
     }
 
@@ -124,6 +128,7 @@ impl<'a> RequestContext<'a> {
             upstream: self.upstream.clone(),
             upload,
             deadlines: self.deadlines.for_hedged_attempt(upload),
+            filter_data: self.filter_data.clone(),
             ..*self
         }
     }
@@ -137,6 +142,29 @@ impl<'a> RequestContext<'a> {
         let certificate = self.connection.certificate.as_deref()?;
         let is_verified = self.client_cert.is_verified();
         is_verified.then_some(&certificate.identity)
+    }
+
+    /// Whether the client waits for 100 Continue before it sends the body.
+    pub(crate) fn expects_continue(&self) -> bool {
+        // An HTTP/1.0 request's expectation must be ignored (RFC 9110, 10.1.1).
+        self.framing != Framing::Empty && self.received.version != Version::HTTP_10 && {
+            let value = self.received.headers.get(header::EXPECT);
+            value.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+        }
+    }
+
+    /// The first call prepares the request for configured filters.
+    pub(crate) fn filter_data_mut(&mut self) -> &mut FilterData {
+        self.filter_data.get_or_insert_with(|| {
+            // Copying the head drops a forged certificate, which a filter might trust or pass on.
+            if !self.head.trusts_xfcc() && self.head.headers.contains_key(X_FORWARDED_CLIENT_CERT) {
+                self.head.headers_mut();
+            }
+            Box::new(FilterData {
+                is_grpc: grpc::is_call(self.received),
+                ..FilterData::default()
+            })
+        })
     }
 
     /// Records the cluster that the request is forwarded to.

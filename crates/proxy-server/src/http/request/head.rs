@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, HeaderValue, Method, header};
 
 use super::forwarded::X_FORWARDED_CLIENT_CERT;
 use crate::protocol::hop_by_hop::connection_tokens;
@@ -45,15 +45,22 @@ impl<'a> CowHead<'a> {
     /// `X-Forwarded-Client-Cert`, and the fields that `Connection` lists. So a header that is set
     /// here always reaches the upstream, whatever the client sent.
     pub(crate) fn headers_mut(&mut self) -> &mut HeaderMap {
-        let copy = self.copy.get_or_insert_with(|| {
+        &mut self.copy_mut().headers
+    }
+
+    pub(crate) fn set_method(&mut self, method: Method) {
+        self.copy_mut().method = method;
+    }
+
+    fn copy_mut(&mut self) -> &mut RequestHead {
+        self.copy.get_or_insert_with(|| {
             let mut copy = Box::new(self.original.clone());
             if !std::mem::replace(&mut self.trusts_xfcc, true) {
                 copy.headers.remove(X_FORWARDED_CLIENT_CERT);
             }
             remove_connection_fields(&mut copy.headers);
             copy
-        });
-        &mut copy.headers
+        })
     }
 
     pub(crate) fn into_owned(self) -> RequestHead {

@@ -1,11 +1,13 @@
 //! What is recorded about one request for the access log and the metrics.
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::SystemTime;
 
 use proxy_config::compiled::{Action, Route};
+use proxy_filters::FilterLog;
 use tokio::time::Instant;
 
 use super::deadlines::Timeout;
@@ -45,6 +47,8 @@ pub(crate) struct RequestRecord<'a> {
     pub(crate) endpoint: Option<Rc<Endpoint>>,
     pub(crate) attempts: u32,
     pub(crate) request_id: String,
+    /// What the configured filters recorded, if there are any.
+    pub(crate) filters: Option<Rc<RefCell<FilterLog>>>,
 }
 
 impl RequestRecord<'_> {
@@ -66,6 +70,7 @@ impl RequestRecord<'_> {
             endpoint: None,
             attempts: 0,
             request_id: String::new(),
+            filters: None,
         }
     }
 
@@ -190,7 +195,12 @@ impl RequestRecord<'_> {
 
     fn flags(&self) -> impl Iterator<Item = ResponseFlag> {
         let denied = self.retry_denied.filter(|flag| Some(*flag) != self.flag);
-        self.flag.into_iter().chain(denied)
+        let was_delayed = self
+            .filters
+            .as_ref()
+            .is_some_and(|log| log.borrow().was_delayed);
+        let delayed = was_delayed.then_some(ResponseFlag::DelayInjected);
+        self.flag.into_iter().chain(denied).chain(delayed)
     }
 }
 

@@ -11,6 +11,7 @@ use proxy_config::compiled::{HttpListener, Route};
 use proxy_config::{Headers, RequestView, first_scheme};
 
 use super::forwarded::{X_FORWARDED_CLIENT_CERT, X_FORWARDED_PROTO};
+use super::head::CowHead;
 use super::target::Target;
 
 /// Headers that every request has in this view, whether or not the client sent them.
@@ -45,6 +46,21 @@ impl TrustedHeaders<'_> {
             headers: self,
         });
         found.map(|found| found.route)
+    }
+
+    /// The same view of a request that filters have edited.
+    pub(crate) fn after_edits<'b>(
+        &self,
+        host: &'b str,
+        head: &'b CowHead<'_>,
+    ) -> TrustedHeaders<'b> {
+        TrustedHeaders {
+            headers: &head.headers,
+            host,
+            scheme: self.scheme,
+            trusted_hops: self.trusted_hops,
+            trusts_xfcc: head.trusts_xfcc(),
+        }
     }
 
     /// The scheme that the client used towards the first proxy.

@@ -8,9 +8,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, StatusCode};
+use proxy_filters::{BodyChunk, BodyFilter, Response};
 use tokio::time::{Sleep, sleep};
 
-use crate::http::filter::api::{BodyChunk, BodyFilter, Decision, Filter, Response};
+use crate::http::filter::stage::{BodyStage, Decision, Stage};
 use crate::http::reply::LocalReply;
 use crate::http::request::context::RequestContext;
 
@@ -26,17 +27,17 @@ pub(super) fn dropped_waits() -> usize {
 
 pub(in crate::http::filter) fn requested_filters(
     context: &RequestContext<'_>,
-) -> Vec<Box<dyn Filter>> {
+) -> Vec<Box<dyn Stage>> {
     let names = context.received.headers.get("x-test-filters");
     let names = names.map_or("", |names| names.to_str().unwrap());
-    let filter = |name: &str| Box::new(TestFilter(name.to_owned())) as Box<dyn Filter>;
+    let filter = |name: &str| Box::new(TestFilter(name.to_owned())) as Box<dyn Stage>;
     names.split_whitespace().map(filter).collect()
 }
 
 /// A filter whose name selects its behaviour.
 struct TestFilter(String);
 
-impl Filter for TestFilter {
+impl Stage for TestFilter {
     fn on_request<'a>(&'a self, context: &'a mut RequestContext<'_>) -> Decision<'a> {
         if let Some(tag) = self.0.strip_prefix("tag-") {
             let headers = context.head.headers_mut();
@@ -58,7 +59,7 @@ impl Filter for TestFilter {
         }
     }
 
-    fn request_body(&self, _: &RequestContext<'_>) -> Option<Box<dyn BodyFilter>> {
+    fn request_body(&self, _: &RequestContext<'_>) -> Option<BodyStage> {
         Some(match &*self.0 {
             "double-request" => Box::new(Double),
             "uppercase" => Box::new(Uppercase),
@@ -84,11 +85,7 @@ impl Filter for TestFilter {
         }
     }
 
-    fn response_body(
-        &self,
-        _: &RequestContext<'_>,
-        _: &mut Response<'_>,
-    ) -> Option<Box<dyn BodyFilter>> {
+    fn response_body(&self, _: &RequestContext<'_>, _: &mut Response<'_>) -> Option<BodyStage> {
         Some(match &*self.0 {
             "double-response" => Box::new(Double),
             "reverse" => Box::<Reverse>::default(),
@@ -127,7 +124,7 @@ type Filtered = Poll<Result<(), Box<LocalReply>>>;
 /// Repeats each byte.
 struct Double;
 
-impl BodyFilter for Double {
+impl BodyFilter<LocalReply> for Double {
     fn poll_chunk(&mut self, _: &mut Context<'_>, chunk: &mut BodyChunk) -> Filtered {
         chunk.data = chunk.data.iter().flat_map(|byte| [*byte; 2]).collect();
         Poll::Ready(Ok(()))
@@ -136,7 +133,7 @@ impl BodyFilter for Double {
 
 struct Uppercase;
 
-impl BodyFilter for Uppercase {
+impl BodyFilter<LocalReply> for Uppercase {
     fn poll_chunk(&mut self, _: &mut Context<'_>, chunk: &mut BodyChunk) -> Filtered {
         chunk.data = chunk.data.to_ascii_uppercase().into();
         Poll::Ready(Ok(()))
@@ -154,7 +151,7 @@ struct Reverse {
     delay: Option<Pin<Box<Sleep>>>,
 }
 
-impl BodyFilter for Reverse {
+impl BodyFilter<LocalReply> for Reverse {
     fn poll_chunk(&mut self, cx: &mut Context<'_>, chunk: &mut BodyChunk) -> Filtered {
         self.buffer.extend(take(&mut chunk.data));
         if chunk.is_last {
@@ -170,7 +167,7 @@ impl BodyFilter for Reverse {
 
 struct Reject;
 
-impl BodyFilter for Reject {
+impl BodyFilter<LocalReply> for Reject {
     fn poll_chunk(&mut self, _: &mut Context<'_>, _: &mut BodyChunk) -> Filtered {
         Poll::Ready(Err(denial()))
     }

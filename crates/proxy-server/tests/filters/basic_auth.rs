@@ -1,0 +1,1 @@
+//! Tests of `basic_auth` through the proxy.

@@ -1,0 +1,1 @@
+//! Tests of `chain` through the proxy.

@@ -1,0 +1,1 @@
+//! Tests of `compress` through the proxy.

@@ -1,0 +1,1 @@
+//! Tests of `cors` through the proxy.

@@ -1,0 +1,1 @@
+//! Tests of `jwt` through the proxy.

@@ -1,0 +1,1 @@
+//! Tests of `rate_limit` through the proxy.

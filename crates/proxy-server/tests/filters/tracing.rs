@@ -1,0 +1,1 @@
+//! Tests of `tracing` through the proxy.
