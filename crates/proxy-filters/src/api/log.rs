@@ -14,6 +14,9 @@ pub struct FilterLog {
     pub would_reject: Option<Verdict>,
     /// The authenticated user: a token's subject, a user name, or the name of an API key.
     pub user: Option<Arc<str>>,
+    /// The query to log and trace instead of the received one, which holds credentials. With its
+    /// `?`, or empty.
+    pub redacted_query: Option<Box<str>>,
     /// Fault injection delayed the request.
     pub was_delayed: bool,
 }
