@@ -8,3 +8,6 @@ pub const CONFIG_PREFIX: &str = "/skein/config/";
 
 /// Registered endpoints: `/skein/endpoints/<namespace>/<service>/<id>`.
 pub const ENDPOINT_PREFIX: &str = "/skein/endpoints/";
+
+/// The chunks of plugins' modules: `/skein/modules/<namespace>/<sha256>/<index>`.
+pub const MODULE_PREFIX: &str = "/skein/modules/";

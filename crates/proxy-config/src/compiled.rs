@@ -14,6 +14,7 @@ pub use crate::kind::listener::passthrough::{ClientHelloInfo, TlsRoute, TlsRoute
 pub use crate::kind::listener::{
     HttpListener, Listener, Protocol, TcpListener, TlsPassthrough, UdpListener,
 };
+pub use crate::kind::plugin::Plugin;
 pub use crate::kind::virtual_host::mirror::Mirror;
 pub use crate::kind::virtual_host::route::{Action, Route, RouteLimits};
 pub use crate::kind::virtual_host::router::{RouteMatch, Router};

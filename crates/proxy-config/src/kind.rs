@@ -9,6 +9,7 @@ pub(crate) mod defaults;
 pub(crate) mod dependency;
 pub mod filter;
 pub(crate) mod listener;
+pub(crate) mod plugin;
 pub(crate) mod resource;
 pub(crate) mod secret;
 pub(crate) mod virtual_host;
@@ -31,6 +32,7 @@ use context::{CompileContext, Output};
 use defaults::DefaultsSpec;
 use dependency::{Claim, Dependency};
 use listener::ListenerSpec;
+use plugin::PluginSpec;
 use resource::Metadata;
 use secret::SecretSpec;
 use virtual_host::VirtualHostSpec;
@@ -40,6 +42,8 @@ kinds! {
     Defaults(DefaultsSpec),
     /// A certificate and its key, or trusted CAs.
     Secret(SecretSpec),
+    /// A WebAssembly module for `wasm` filters.
+    Plugin(PluginSpec),
     /// A group of upstream endpoints.
     Cluster(Box<ClusterSpec>),
     /// The routes for a set of domains.

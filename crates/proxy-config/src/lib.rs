@@ -46,6 +46,7 @@ pub use inspect::explain::{ExplainedHost, Explanation, TriedRoute, explain, expl
 pub use inspect::graph::{Graph, GraphEdge, GraphNode, GraphNodeKind, graph, graph_with};
 pub use kind::cluster::discovery::ENDPOINTS_MAX;
 pub use kind::filter;
+pub use kind::plugin::module::{MODULE_BYTES_MAX, ModuleDigest, ModuleId};
 pub use kind::resource::{RESOURCE_BYTES_MAX, Resource, ResourceId};
 pub use kind::virtual_host::router::{RouteMatch, Router, VirtualHost};
 pub use kind::{Kind, ParseKindError};

@@ -8,6 +8,7 @@ pub use crate::kind::cluster::split::{Target, Targets};
 pub use crate::kind::defaults::DefaultsSpec;
 pub use crate::kind::listener::passthrough::{TlsMatchSpec, TlsRouteSpec};
 pub use crate::kind::listener::{ListenerProtocol, ListenerSpec};
+pub use crate::kind::plugin::PluginSpec;
 pub use crate::kind::resource::{Metadata, RESOURCE_BYTES_MAX, Resource, ResourceId};
 pub use crate::kind::secret::SecretSpec;
 pub use crate::kind::virtual_host::VirtualHostSpec;

@@ -286,6 +286,10 @@ pub(crate) struct ListenerTemplate {
 }
 
 impl ListenerTemplate {
+    pub(crate) fn filters(&self) -> &FilterList {
+        self.protocol.filters()
+    }
+
     /// The listener on one node. `router` is called only for an HTTP listener.
     pub(crate) fn for_node(
         &self,
@@ -332,12 +336,7 @@ impl Listener {
 
     /// The listener's own filters.
     pub fn filters(&self) -> &FilterList {
-        match &self.protocol {
-            Protocol::Http(http) => &http.filters,
-            Protocol::Tcp(tcp) => &tcp.filters,
-            Protocol::Udp(udp) => &udp.filters,
-            Protocol::TlsPassthrough(passthrough) => &passthrough.filters,
-        }
+        self.protocol.filters()
     }
 
     /// Whether the listener binds a UDP port.
@@ -371,6 +370,17 @@ pub enum Protocol {
     Udp(UdpListener),
     /// TLS routed by SNI, without termination.
     TlsPassthrough(TlsPassthrough),
+}
+
+impl Protocol {
+    fn filters(&self) -> &FilterList {
+        match self {
+            Self::Http(http) => &http.filters,
+            Self::Tcp(tcp) => &tcp.filters,
+            Self::Udp(udp) => &udp.filters,
+            Self::TlsPassthrough(passthrough) => &passthrough.filters,
+        }
+    }
 }
 
 /// The settings of an HTTP listener.

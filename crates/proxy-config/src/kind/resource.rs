@@ -80,7 +80,7 @@ pub struct Metadata {
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
-    /// The nodes on which the resource applies. Not allowed for `Defaults` and `Secret`.
+    /// The nodes on which the resource applies. Not allowed for `Defaults`, `Secret` and `Plugin`.
     ///
     /// Default: all nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]

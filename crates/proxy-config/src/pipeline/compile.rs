@@ -11,6 +11,7 @@ use model::ConfigRevision;
 use crate::diagnostic::Diagnostic;
 use crate::kind::cluster::ClusterSpec;
 use crate::kind::defaults::Defaults;
+use crate::kind::filter::{FilterConfig, FilterKind};
 use crate::kind::listener::{Listener, ListenerSpec};
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::virtual_host::router::{Router, VirtualHost};
@@ -95,6 +96,36 @@ impl Validated {
     /// The resources.
     pub fn resources(&self) -> &ConfigSet {
         &self.linked.applied
+    }
+
+    /// The `wasm` filters, on any node, whose module or settings are new to their resource. If one
+    /// set was derived from the other, the cost is proportional to the difference.
+    pub fn wasm_filters_changed_since(&self, older: &Self) -> Vec<Arc<FilterConfig>> {
+        let mut changed = Vec::new();
+        for id in self.linked.changed_since(&older.linked) {
+            let (before, after) = (older.wasm_filters(&id), self.wasm_filters(&id));
+            let is_new = |new: &Arc<FilterConfig>| before.iter().all(|old| old.kind != new.kind);
+            changed.extend(after.into_iter().filter(is_new));
+        }
+        changed
+    }
+
+    fn wasm_filters(&self, id: &ResourceId) -> Vec<Arc<FilterConfig>> {
+        let outputs = &self.linked.outputs;
+        let filters = match id.kind {
+            Kind::Listener => {
+                let listener = outputs.get::<ListenerSpec>(&id.name);
+                listener.map(|listener| listener.filters().to_vec())
+            }
+            Kind::VirtualHost => {
+                let host = outputs.get::<VirtualHostSpec>(&id.name);
+                host.map(|host| host.filters().cloned().collect())
+            }
+            _ => None,
+        };
+        let mut filters = filters.unwrap_or_default();
+        filters.retain(|filter| matches!(filter.kind, FilterKind::Wasm(_)));
+        filters
     }
 }
 

@@ -10,8 +10,10 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use crate::diagnostic::Diagnostic;
+use crate::kind::Kind;
 use crate::kind::resource::{Resource, ResourceId};
 use crate::pipeline::parse::parse_value;
+use crate::value::name::ResourceName;
 
 /// One change of a key.
 #[derive(Debug, Clone, Copy)]
@@ -169,6 +171,18 @@ impl ConfigSet {
         self.entries
             .values()
             .filter_map(|entry| entry.content.as_ref().ok())
+    }
+
+    /// The valid resources of one kind. The cost does not depend on those of other kinds.
+    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Arc<Resource>> {
+        let name = ResourceName {
+            namespace: "".into(),
+            name: "".into(),
+        };
+        let entries = self.entries.range(ResourceId { kind, name }..);
+        entries
+            .take_while(move |(id, _)| id.kind == kind)
+            .filter_map(|(_, entry)| entry.content.as_ref().ok())
     }
 
     /// The number of keys.

@@ -239,6 +239,7 @@ mod tests {
                 "Cluster.tls.pinned_sha256",
                 "Defaults.lenient_urls",
                 "Listener.lenient_urls",
+                "Plugin.",
             ]
         );
     }

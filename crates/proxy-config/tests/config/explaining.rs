@@ -491,7 +491,14 @@ fn the_schema_knows_every_field_of_every_kind() {
         .collect();
     assert_eq!(
         titles,
-        ["Defaults", "Secret", "Cluster", "VirtualHost", "Listener"]
+        [
+            "Defaults",
+            "Secret",
+            "Plugin",
+            "Cluster",
+            "VirtualHost",
+            "Listener"
+        ]
     );
     for kind in kinds {
         assert_eq!(kind["additionalProperties"], false);

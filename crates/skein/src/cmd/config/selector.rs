@@ -11,8 +11,8 @@ use crate::error::CommandError;
 /// A resource given as `Cluster api`, or as `Cluster/api` like in error messages.
 #[derive(Debug, clap::Args)]
 pub(super) struct Selector {
-    /// Resource kind (Listener, VirtualHost, Cluster, Secret or Defaults; case-insensitive), or
-    /// KIND/NAME
+    /// Resource kind (Listener, VirtualHost, Cluster, Secret, Plugin or Defaults;
+    /// case-insensitive), or KIND/NAME
     kind: Label,
     /// Resource name
     name: Option<String>,
