@@ -87,3 +87,4 @@ pub use value::pem::{CertificatePem, PrivateKey};
 pub use value::server_name::ServerName;
 pub use value::tls::{AlpnName, FilePath, Fingerprint, SubjectName, TrustedCa};
 pub use value::units::{Size, Time, UnitError, parse_duration};
+pub use value::url::HttpUrl;

@@ -23,6 +23,7 @@ pub(crate) mod status;
 mod tests;
 pub(crate) mod tls;
 pub(crate) mod units;
+pub(crate) mod url;
 
 /// Serde and JSON Schema through `FromStr` and `Display`.
 ///
