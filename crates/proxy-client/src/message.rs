@@ -40,3 +40,15 @@ pub enum Error {
     #[error("{0}")]
     Failed(String),
 }
+
+impl Error {
+    /// A failure of `action`, with the chain of its causes.
+    pub(crate) fn caused_by(action: &str, error: &(dyn std::error::Error + 'static)) -> Self {
+        let mut text = action.to_owned();
+        for cause in std::iter::successors(Some(error), |error| error.source()) {
+            text.push_str(": ");
+            text.push_str(&cause.to_string());
+        }
+        Self::Failed(text)
+    }
+}
