@@ -10,6 +10,7 @@
 pub(crate) mod clusters;
 pub(crate) mod compile;
 pub(crate) mod diff;
+mod fault_starts;
 pub(crate) mod filters;
 pub(crate) mod link;
 pub(crate) mod parse;

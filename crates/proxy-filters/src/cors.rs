@@ -1,17 +1,225 @@
-//! The `cors` filter.
+//! The `cors` filter: the server's side of the Fetch standard's CORS protocol.
+//!
+//! A preflight request gets a local reply. Any other request goes on, whatever its origin, and the
+//! headers of its response tell the browser whether a script may read it.
 
+#[cfg(test)]
+mod tests;
+
+use std::rc::Rc;
 use std::sync::Arc;
 
+use http::header::{
+    ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
+    ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
+    ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, VARY,
+};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use proxy_config::filter::FilterId;
-use proxy_config::filter::cors::Cors;
+use proxy_config::filter::cors::{AllowList, Cors};
 
-use crate::api::factory::{FilterFactory, StartError};
+use crate::api::factory::{FilterFactory, StartError, WorkerContext};
+use crate::api::filter::{Decision, Filter, Response};
+use crate::api::metrics::{MetricSink, Results};
+use crate::api::reply::{Flag, Reply};
+use crate::api::request::Request;
+use crate::headers::{add_vary, list_items};
 use crate::node::NodeContext;
+
+const REQUEST_PRIVATE_NETWORK: &str = "access-control-request-private-network";
+const ALLOW_PRIVATE_NETWORK: &str = "access-control-allow-private-network";
+const PREFLIGHT_VARY: &str = "Origin, Access-Control-Request-Method, \
+                              Access-Control-Request-Headers, \
+                              Access-Control-Request-Private-Network";
 
 pub(crate) fn start(
     _id: &Arc<FilterId>,
-    _settings: &Arc<Cors>,
-    _node: &NodeContext,
+    settings: &Arc<Cors>,
+    node: &NodeContext,
 ) -> Result<Arc<dyn FilterFactory>, StartError> {
-    Err(StartError("this filter is not available yet".into()))
+    let names = [
+        "allowed",
+        "not_allowed",
+        "preflight_allowed",
+        "preflight_denied",
+    ];
+    Ok(Arc::new(CorsFactory {
+        settings: settings.clone(),
+        results: Results::new(names, node.workers),
+    }))
+}
+
+struct CorsFactory {
+    settings: Arc<Cors>,
+    results: Results<4>,
+}
+
+impl FilterFactory for CorsFactory {
+    fn for_worker(self: Arc<Self>, worker: &WorkerContext) -> Rc<dyn Filter> {
+        let settings = &self.settings;
+        let join = |names: &[String]| {
+            HeaderValue::try_from(names.join(", ")).expect("the names are tokens")
+        };
+        let exposed = &settings.expose_headers;
+        Rc::new(CorsFilter {
+            worker: worker.index,
+            is_wildcard: settings.allows_any_origin(),
+            methods: match &settings.methods {
+                AllowList::Any => None,
+                AllowList::Only(methods) => Some(join(methods)),
+            },
+            expose_headers: (!exposed.is_empty()).then(|| join(exposed)),
+            max_age: settings.max_age.as_secs().into(),
+            shared: self,
+        })
+    }
+
+    fn metrics(&self, sink: &mut dyn MetricSink) {
+        self.results.report(sink);
+    }
+}
+
+/// Each worker has its own header values, so that cloning them touches no shared counter.
+struct CorsFilter {
+    shared: Arc<CorsFactory>,
+    worker: usize,
+    is_wildcard: bool,
+    /// `None` if all methods are allowed.
+    methods: Option<HeaderValue>,
+    expose_headers: Option<HeaderValue>,
+    max_age: HeaderValue,
+}
+
+impl Filter for CorsFilter {
+    fn on_request<'a>(&'a self, request: &'a mut dyn Request) -> Decision<'a> {
+        if !is_preflight(request) {
+            return Decision::Continue;
+        }
+        let (mut reply, result) = match self.check_preflight(request.headers()) {
+            Ok(reply) => (reply, "preflight_allowed"),
+            Err(rule) => {
+                let message = format!("CORS preflight request denied: {rule}");
+                let reply = Reply::reject(StatusCode::FORBIDDEN, Flag::Denied, rule, &message);
+                (reply, "preflight_denied")
+            }
+        };
+        let vary = const { HeaderValue::from_static(PREFLIGHT_VARY) };
+        reply.headers.insert(VARY, vary);
+        self.shared.results.count(self.worker, result);
+        Decision::Reply(reply)
+    }
+
+    fn on_response<'a>(
+        &'a self,
+        request: &'a dyn Request,
+        response: &'a mut Response<'_>,
+    ) -> Decision<'a> {
+        // The reply to a preflight request is already complete.
+        if is_preflight(request) {
+            return Decision::Continue;
+        }
+        let headers = &mut *response.headers;
+        remove_cors_headers(headers);
+        // Also without an origin, or a cache would serve this response to a request that has one.
+        add_vary(headers, const { HeaderValue::from_static("Origin") });
+        let result = match self.check_origin(request.headers()) {
+            OriginCheck::Missing => return Decision::Continue,
+            OriginCheck::NotAllowed => "not_allowed",
+            OriginCheck::Allowed(origin) => {
+                self.allow_origin(origin, headers);
+                if let Some(exposed) = &self.expose_headers {
+                    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed.clone());
+                }
+                "allowed"
+            }
+        };
+        self.shared.results.count(self.worker, result);
+        Decision::Continue
+    }
+}
+
+enum OriginCheck<'a> {
+    Missing,
+    NotAllowed,
+    Allowed(&'a HeaderValue),
+}
+
+impl CorsFilter {
+    fn check_origin<'a>(&self, request: &'a HeaderMap) -> OriginCheck<'a> {
+        let is_allowed = |origin: &str| self.shared.settings.allows_origin(origin);
+        let mut lines = request.get_all(ORIGIN).into_iter();
+        match (lines.next(), lines.next()) {
+            (None, _) => OriginCheck::Missing,
+            (Some(origin), None) if origin.to_str().is_ok_and(is_allowed) => {
+                OriginCheck::Allowed(origin)
+            }
+            _ => OriginCheck::NotAllowed,
+        }
+    }
+
+    fn allow_origin(&self, origin: &HeaderValue, response: &mut HeaderMap) {
+        let origin = match self.is_wildcard {
+            true => const { HeaderValue::from_static("*") },
+            false => origin.clone(),
+        };
+        response.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        if self.shared.settings.credentials {
+            let allowed = const { HeaderValue::from_static("true") };
+            response.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, allowed);
+        }
+    }
+
+    /// Returns the reply that allows a preflight request, or the rule that denies it.
+    fn check_preflight(&self, request: &HeaderMap) -> Result<Box<Reply>, &'static str> {
+        let settings = &self.shared.settings;
+        let OriginCheck::Allowed(origin) = self.check_origin(request) else {
+            return Err("origin not allowed");
+        };
+        let method = request.get(ACCESS_CONTROL_REQUEST_METHOD);
+        let method = method.filter(|method| settings.methods.allows(method.as_bytes()));
+        let method = method.ok_or("method not allowed")?;
+        let mut names = list_items(request, &ACCESS_CONTROL_REQUEST_HEADERS);
+        if !names.all(|name| settings.headers.allows(name)) {
+            return Err("header not allowed");
+        }
+        let private_network = request.get(REQUEST_PRIVATE_NETWORK);
+        let private_network = private_network.filter(|value| *value == "true");
+        if private_network.is_some() && !settings.private_network {
+            return Err("private network not allowed");
+        }
+
+        let mut reply = Reply::new(StatusCode::OK);
+        reply.rule = "preflight".into();
+        let headers = &mut reply.headers;
+        self.allow_origin(origin, headers);
+        // Echo rather than send `*`, which covers neither `Authorization` nor a request with
+        // credentials.
+        let methods = self.methods.as_ref().unwrap_or(method);
+        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, methods.clone());
+        for names in request.get_all(ACCESS_CONTROL_REQUEST_HEADERS) {
+            headers.append(ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
+        }
+        headers.insert(ACCESS_CONTROL_MAX_AGE, self.max_age.clone());
+        if let Some(value) = private_network {
+            headers.insert(ALLOW_PRIVATE_NETWORK, value.clone());
+        }
+        Ok(reply)
+    }
+}
+
+fn is_preflight(request: &dyn Request) -> bool {
+    request.method() == Method::OPTIONS
+        && request.headers().contains_key(ORIGIN)
+        && request
+            .headers()
+            .contains_key(ACCESS_CONTROL_REQUEST_METHOD)
+}
+
+/// Removes the upstream's own CORS headers, which could widen the policy.
+fn remove_cors_headers(headers: &mut HeaderMap) {
+    let names = headers.keys();
+    let names = names.filter(|name| name.as_str().starts_with("access-control-"));
+    for name in names.cloned().collect::<Vec<_>>() {
+        headers.remove(name);
+    }
 }

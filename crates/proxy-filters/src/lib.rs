@@ -19,8 +19,12 @@ mod compress;
 mod cors;
 mod ext_authz;
 mod fault;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod headers;
 mod jwt;
 mod node;
+mod permits;
 mod rate_limit;
 pub mod shares;
 #[cfg(any(test, feature = "testing"))]
