@@ -171,6 +171,7 @@ impl DesiredState {
             let before = kv.map(|kv| kv.value.clone());
             let after = after
                 .clone()
+                .map(|after| after.with_fault_starts_of(before.as_deref()))
                 .map(|after| prepare_secret(keys, after, before.as_ref()));
             let after = after.transpose();
             let after = after.map_err(|refusal| refused(&refusal.message))?;

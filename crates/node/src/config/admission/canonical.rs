@@ -1,13 +1,15 @@
 //! Rewrites values that etcd clients put as YAML, or with lenient spellings, to canonical JSON.
 //!
 //! Only the strict stored form is readable by every version, so nothing else may reach the log. A
-//! value that already has that form is kept byte for byte.
+//! value that already has that form is kept byte for byte, unless it needs the start time of a fault.
+
+use std::time::SystemTime;
 
 use model::ENDPOINT_PREFIX;
 use proxy_config::{
     Diagnostic, canonical_registration, check_registration, parse_put, parse_value,
 };
-use store_mvcc::{Command, Op, PutOp, TxnOp};
+use store_mvcc::{Command, Image, Op, PutOp, TxnOp};
 
 use super::is_config;
 use crate::secrets::data_keys::DataKeys;
@@ -68,6 +70,40 @@ fn stored_resource(keys: &DataKeys, put: &PutOp) -> Result<Option<Vec<u8>>, Vec<
         return Ok(None);
     }
     Ok(Some(parse_put(&key, value)?.canonical_json()))
+}
+
+/// Records when each fault with `for` started: at `now`, unless `image` already has that fault.
+/// The values must not be encrypted. One that does not parse is left for validation to reject.
+pub(super) fn start_faults(image: &Image, mut command: Command, now: SystemTime) -> Command {
+    match &mut command {
+        Command::Put(put) => start_faults_of_put(image, put, now),
+        Command::Txn(txn) => {
+            for op in txn.success.iter_mut().chain(&mut txn.failure) {
+                if let Op::Put(put) = op {
+                    start_faults_of_put(image, put, now);
+                }
+            }
+        }
+        _ => {}
+    }
+    command
+}
+
+fn start_faults_of_put(image: &Image, put: &mut PutOp, now: SystemTime) {
+    // Few resources have a fault, and parsing a large one twice is slow. An escape may spell the key.
+    let may_have_fault = |json: &str| json.contains("\"fault\"") || json.contains("\\u");
+    if !is_config(&put.key) || !str::from_utf8(&put.value).is_ok_and(may_have_fault) {
+        return;
+    }
+    let Ok(written) = parse_value(&String::from_utf8_lossy(&put.key), &put.value) else {
+        return;
+    };
+    let stored = image.get(&put.key).map(|kv| &*kv.value);
+    let started = written.clone().with_fault_starts_of(stored);
+    let started = started.with_faults_started(now);
+    if started != written {
+        put.value = started.canonical_json().into();
+    }
 }
 
 #[cfg(test)]
