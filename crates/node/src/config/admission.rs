@@ -6,6 +6,8 @@
 
 mod canonical;
 
+use std::time::SystemTime;
+
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, Version};
 use proxy_config::{Change, ConfigSet, Diagnostic, ResourceId, check_registration, newer_than};
@@ -42,6 +44,7 @@ impl Admission for ConfigAdmission {
     fn admit(&self, image: &Image, command: Command) -> Result<Command, AdmissionError> {
         let admit = |command| {
             let command = seal::seal_secrets(&self.keys, image, command, Purpose::Store)?;
+            let command = canonical::start_faults(image, command, SystemTime::now());
             self.validate(image, &command).map(|()| command)
         };
         // Values nearly always arrive in canonical form, so rewrite them only after a rejection.

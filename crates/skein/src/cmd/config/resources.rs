@@ -306,10 +306,11 @@ impl DiffReport {
 /// Returns the resource as it would be stored, for comparison. Private keys are never shown; a key
 /// counts as unchanged if the stored Secret has the same certificate.
 fn redacted_json(resource: &Resource, before: Option<&[u8]>) -> Vec<u8> {
+    let resource = resource.clone().with_fault_starts_of(before);
     let before = before.filter(|_| resource.kind() == Kind::Secret);
     let before = before.and_then(|before| parse_value(&resource.key(), before).ok());
     match before {
-        Some(before) => resource.clone().with_key_of(&before).redacted_json(),
+        Some(before) => resource.with_key_of(&before).redacted_json(),
         None => resource.redacted_json(),
     }
 }
