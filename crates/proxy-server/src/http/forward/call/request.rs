@@ -1,0 +1,147 @@
+//! The request of a call, and its head in each HTTP version.
+
+use bytes::Bytes;
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{HeaderMap, Method, Request, Uri, Version, header};
+use proxy_client::Error;
+use proxy_config::compiled::ResourceName;
+
+use crate::protocol::fields::FieldSink;
+use crate::protocol::hop_by_hop::{is_hop_by_hop, wants_trailers};
+use crate::protocol::message::Framing;
+
+/// A request that can be written to any connection. It may come from a plugin, so its own framing
+/// and connection fields are ignored.
+#[derive(Debug)]
+pub(super) struct CallRequest {
+    pub(super) method: Method,
+    pub(super) body: Bytes,
+    host: Authority,
+    target: PathAndQuery,
+    headers: HeaderMap,
+}
+
+impl CallRequest {
+    pub(super) fn new(request: Request<Bytes>, cluster: &ResourceName) -> Result<Self, Error> {
+        let invalid = |part| Error::Failed(format!("the request has an invalid {part}"));
+        let (mut head, body) = request.into_parts();
+        if head.method == Method::CONNECT {
+            return Err(invalid("method"));
+        }
+        let host = match head.headers.remove(header::HOST) {
+            Some(host) => Authority::try_from(host.as_bytes()),
+            None => Authority::try_from(&*cluster.name),
+        };
+        let host = host.ok().filter(|host| !host.as_str().contains('@'));
+        let target = head.uri.into_parts().path_and_query;
+        let target = target.filter(|target| target.as_str().starts_with('/'));
+        Ok(Self {
+            method: head.method,
+            body,
+            host: host.ok_or_else(|| invalid("host"))?,
+            target: target.ok_or_else(|| invalid("path"))?,
+            headers: head.headers,
+        })
+    }
+
+    pub(super) fn host(&self) -> &str {
+        self.host.as_str()
+    }
+
+    pub(super) fn framing(&self) -> Framing {
+        match self.body.len() {
+            0 => Framing::Empty,
+            length => Framing::Length(length as u64),
+        }
+    }
+
+    pub(super) fn write_http1(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self.method.as_str().as_bytes());
+        out.push(b' ');
+        out.extend_from_slice(self.target.as_str().as_bytes());
+        out.extend_from_slice(b" HTTP/1.1\r\n");
+        out.add("host", self.host().as_bytes());
+        self.add_fields(out);
+        out.extend_from_slice(b"\r\n");
+    }
+
+    /// `is_tls` is whether the connection uses TLS.
+    pub(super) fn http2_head(&self, is_tls: bool) -> Request<()> {
+        let uri = Uri::builder()
+            .scheme(if is_tls { Scheme::HTTPS } else { Scheme::HTTP })
+            .authority(self.host.clone())
+            .path_and_query(self.target.clone());
+        let mut head = Request::new(());
+        *head.method_mut() = self.method.clone();
+        *head.uri_mut() = uri.build().expect("it has all three parts");
+        *head.version_mut() = Version::HTTP_2;
+        self.add_fields(head.headers_mut());
+        if wants_trailers(&self.headers) {
+            head.headers_mut().add("te", b"trailers");
+        }
+        head
+    }
+
+    fn add_fields(&self, out: &mut impl FieldSink) {
+        for (name, value) in &self.headers {
+            // A call is its own first hop, so it may carry credentials for a proxy.
+            let is_dropped = is_hop_by_hop(name, &[]) && name != header::PROXY_AUTHORIZATION;
+            if !is_dropped && !matches!(*name, header::CONTENT_LENGTH | header::EXPECT) {
+                out.forward(name, value);
+            }
+        }
+        let has_length = !self.body.is_empty()
+            || matches!(self.method, Method::POST | Method::PUT | Method::PATCH)
+            || self.headers.contains_key(header::CONTENT_LENGTH);
+        if has_length {
+            out.add_framing(Framing::Length(self.body.len() as u64));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn call(request: http::request::Builder) -> Result<CallRequest, Error> {
+        let cluster = ResourceName {
+            namespace: "team".into(),
+            name: "auth".into(),
+        };
+        CallRequest::new(request.body("abc".into()).unwrap(), &cluster)
+    }
+
+    #[test]
+    fn the_callers_framing_is_ignored_and_the_host_defaults_to_the_cluster() {
+        let request = Request::post("/a?b")
+            .header("content-length", "99")
+            .header("transfer-encoding", "chunked")
+            .header("connection", "upgrade")
+            .header("te", "trailers")
+            .header("x-a", "1");
+        let request = call(request).unwrap();
+        let mut http1 = Vec::new();
+        request.write_http1(&mut http1);
+        assert_eq!(
+            String::from_utf8(http1).unwrap(),
+            "POST /a?b HTTP/1.1\r\nhost: auth\r\nx-a: 1\r\ncontent-length: 3\r\n\r\n"
+        );
+        let http2 = request.http2_head(true);
+        assert_eq!(http2.uri(), "https://auth/a?b");
+        let names: Vec<_> = http2.headers().keys().map(|name| name.as_str()).collect();
+        assert_eq!(names, ["x-a", "content-length", "te"]);
+    }
+
+    #[test]
+    fn rejects_what_is_not_an_ordinary_request() {
+        for (request, part) in [
+            (Request::connect("/"), "method"),
+            (Request::options("*"), "path"),
+            (Request::get("/").header("host", "a b"), "host"),
+            (Request::get("/").header("host", "a@b"), "host"),
+        ] {
+            let error = call(request).unwrap_err().to_string();
+            assert!(error.ends_with(part), "{error}");
+        }
+    }
+}
