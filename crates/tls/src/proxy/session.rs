@@ -28,6 +28,17 @@ pub struct Session {
     log: Option<(Arc<FailureLog>, IpAddr)>,
 }
 
+/// What a handshake agreed on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Negotiated {
+    /// The name that a client sent to this server (SNI).
+    pub server_name: Option<Box<str>>,
+    /// `TLSv1.2` or `TLSv1.3`.
+    pub version: &'static str,
+    /// The IANA name of the cipher suite.
+    pub cipher: &'static str,
+}
+
 /// Logs the failed handshakes with the endpoints of one cluster.
 #[derive(Debug)]
 pub(crate) struct FailureLog {
@@ -187,6 +198,31 @@ impl Session {
     /// Whether the handshake resumed an earlier session.
     pub fn is_resumed(&self) -> bool {
         self.connection.handshake_kind() == Some(rustls::HandshakeKind::Resumed)
+    }
+
+    /// What the handshake agreed on, once it has got that far.
+    pub fn negotiated(&self) -> Option<Negotiated> {
+        use rustls::CipherSuite as Suite;
+        let server_name = match &self.connection {
+            Connection::Server(server) => server.server_name().map(Box::from),
+            Connection::Client(_) => None,
+        };
+        let version = match self.connection.protocol_version()? {
+            rustls::ProtocolVersion::TLSv1_2 => "TLSv1.2",
+            _ => "TLSv1.3",
+        };
+        // Only for TLS 1.3 do the names in rustls differ from IANA's.
+        let cipher = match self.connection.negotiated_cipher_suite()?.suite() {
+            Suite::TLS13_AES_128_GCM_SHA256 => "TLS_AES_128_GCM_SHA256",
+            Suite::TLS13_AES_256_GCM_SHA384 => "TLS_AES_256_GCM_SHA384",
+            Suite::TLS13_CHACHA20_POLY1305_SHA256 => "TLS_CHACHA20_POLY1305_SHA256",
+            other => other.as_str()?,
+        };
+        Some(Negotiated {
+            server_name,
+            version,
+            cipher,
+        })
     }
 
     /// The identity in the peer's verified certificate, if it sent one.
