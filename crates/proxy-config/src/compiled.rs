@@ -8,7 +8,7 @@ pub use crate::kind::cluster::endpoint::{
     DiscoveryTarget, Endpoint, EndpointLookup, EndpointSource,
 };
 pub use crate::kind::cluster::split::{Split, SplitTarget};
-pub use crate::kind::defaults::{AccessLog, Defaults};
+pub use crate::kind::defaults::Defaults;
 pub use crate::kind::listener::clients::{ClientSettings, ClientTimeouts};
 pub use crate::kind::listener::passthrough::{ClientHelloInfo, TlsRoute, TlsRoutes};
 pub use crate::kind::listener::{

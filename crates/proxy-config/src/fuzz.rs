@@ -22,6 +22,9 @@ use crate::pipeline::diff::diff;
 use crate::pipeline::parse::lenient::parse_put;
 use crate::pipeline::parse::{parse_documents, parse_value};
 use crate::pipeline::set::{Change, ConfigSet};
+use crate::policy::access_log::format::{LogFormat, Segment, Template};
+use crate::policy::access_log::operator::Operator;
+use crate::policy::access_log::path::LogPath;
 use crate::policy::hash::CookieName;
 use crate::policy::headers::template::HeaderTemplate;
 use crate::policy::rewrite::substitution::{SearchPattern, TemplateText};
@@ -49,6 +52,7 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("config_yaml", yaml),
     ("config_json", json),
     ("config_words", values),
+    ("log_format", log_format),
     ("routes", routes),
     ("hosts_and_paths", hosts_and_paths),
     ("registration", registration),
@@ -284,6 +288,30 @@ fn round_trip<T: FromStr<Err: Display> + Display + Debug + PartialEq>(text: &str
         Err(error) => panic!("{word:?} is written as `{word}`: {error}"),
     }
     Some(word)
+}
+
+/// A log format survives a round trip, and neither its text nor a time in it has a line break.
+fn log_format(bytes: &[u8]) {
+    let Ok(text) = std::str::from_utf8(bytes) else {
+        return;
+    };
+    round_trip::<LogPath>(text);
+    round_trip::<LogFormat>(text);
+    let mut line = String::new();
+    for segment in round_trip::<Template>(text)
+        .iter()
+        .flat_map(Template::segments)
+    {
+        match segment {
+            Segment::Text(text) => line.push_str(text),
+            Segment::Value {
+                operator: Operator::StartTime(format),
+                ..
+            } => format.write(std::time::Duration::new(1 << 31, 999_999_999), &mut line),
+            Segment::Value { .. } => {}
+        }
+    }
+    assert!(!line.contains(['\n', '\r']), "{line:?}");
 }
 
 /// Normalization is idempotent.

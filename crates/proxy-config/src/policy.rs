@@ -8,6 +8,7 @@
 //! The doc comments of a spec become the JSON Schema and `docs/resources/`. The comment of an
 //! optional field ends with a `Default:` paragraph.
 
+pub(crate) mod access_log;
 pub(crate) mod balance;
 pub(crate) mod connections;
 pub(crate) mod direct_response;

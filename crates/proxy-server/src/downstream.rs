@@ -13,3 +13,4 @@ pub(crate) mod overload;
 pub(crate) mod passthrough;
 pub(crate) mod tcp;
 pub(crate) mod udp;
+mod verdict;

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `by_address` | a map keyed by the address of a compiled config object |
 //! | `net` | sockets, buffered I/O, timers, the PROXY protocol and ClientHello parsers |
-//! | `stats` | counters, response flags and the access log |
+//! | `stats` | counters, response flags and the access logs |
 //! | `protocol` | HTTP/1.1, HTTP/2 and gRPC on the wire |
 //! | `cluster` | the cluster manager, connection pools, circuit breakers, outlier detection |
 //! | `certificates` | loading and reloading the TLS certificates of listeners and clusters |

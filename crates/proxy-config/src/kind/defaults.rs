@@ -10,6 +10,7 @@ use super::{Kind, ResourceKind};
 use crate::kind::context::{CompileContext, Outputs};
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::{Metadata, ResourceId};
+use crate::policy::access_log::{AccessLog, AccessLogsSpec};
 use crate::policy::retry::RetrySpec;
 use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
 use crate::validation::Validator;
@@ -50,11 +51,12 @@ pub struct DefaultsSpec {
     /// Default: `0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trusted_hops: Option<u32>,
-    /// The access log format.
+    /// The access logs: `json` for the standard line on stdout, or logs with their own format, file
+    /// and conditions.
     ///
     /// Default: `none`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub access_log: Option<AccessLog>,
+    pub access_log: Option<AccessLogsSpec>,
     /// How `%2F` and `%5C` in paths are handled.
     ///
     /// Default: `refuse`.
@@ -117,7 +119,7 @@ impl ResourceKind for DefaultsSpec {
             retry,
             connect_timeout,
             trusted_hops: _,
-            access_log: _,
+            access_log,
             escaped_slashes: _,
             lenient_urls: _,
             max_head_size,
@@ -137,6 +139,9 @@ impl ResourceKind for DefaultsSpec {
         );
         if let Some(retry) = retry {
             retry.validate(at.field("retry"));
+        }
+        if let Some(logs) = access_log {
+            logs.validate(at.field("access_log"));
         }
         at.field("connect_timeout").nonzero_time(*connect_timeout);
         at.field("head_timeout").nonzero_time(*head_timeout);
@@ -195,7 +200,7 @@ impl CompiledDefaults {
             ref retry,
             connect_timeout,
             trusted_hops,
-            access_log,
+            ref access_log,
             escaped_slashes,
             lenient_urls,
             max_head_size,
@@ -210,7 +215,10 @@ impl CompiledDefaults {
         let max_head_bytes = max_head_size.and_then(|size| usize::try_from(size.0).ok());
         let settings = Defaults {
             trusted_hops: trusted_hops.unwrap_or(built_in.trusted_hops),
-            access_log: access_log.unwrap_or(built_in.access_log),
+            access_logs: access_log
+                .as_ref()
+                .map(AccessLogsSpec::compile)
+                .unwrap_or_default(),
             escaped_slashes: escaped_slashes.unwrap_or(built_in.escaped_slashes),
             lenient_urls: lenient_urls.unwrap_or(built_in.lenient_urls),
             max_head_bytes: max_head_bytes.unwrap_or(built_in.max_head_bytes),
@@ -242,8 +250,8 @@ impl CompiledDefaults {
 pub struct Defaults {
     /// The number of proxies in front whose `x-forwarded-for` is trusted.
     pub trusted_hops: u32,
-    /// The access log format.
-    pub access_log: AccessLog,
+    /// The access logs; empty if there are none.
+    pub access_logs: Arc<[AccessLog]>,
     /// How `%2F` and `%5C` in paths are handled.
     pub escaped_slashes: EscapedSlashes,
     /// Whether raw UTF-8 and a bare `%` are accepted in URLs.
@@ -266,7 +274,7 @@ impl Default for Defaults {
     fn default() -> Self {
         Self {
             trusted_hops: 0,
-            access_log: AccessLog::default(),
+            access_logs: Arc::default(),
             escaped_slashes: EscapedSlashes::default(),
             lenient_urls: false,
             max_head_bytes: 60 * 1024,
@@ -277,16 +285,4 @@ impl Default for Defaults {
             drain_timeout: Duration::from_secs(30),
         }
     }
-}
-
-/// The access log format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum AccessLog {
-    /// No access log. The keyword is `none` because some YAML parsers read `off` as a boolean.
-    #[default]
-    #[serde(rename = "none")]
-    Off,
-    /// One JSON object per request on stdout.
-    Json,
 }

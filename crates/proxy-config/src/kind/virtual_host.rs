@@ -5,6 +5,7 @@ pub(crate) mod mirror;
 pub(crate) mod route;
 pub(crate) mod router;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use schemars::JsonSchema;
@@ -87,8 +88,13 @@ impl ResourceKind for VirtualHostSpec {
         FilterSpec::validate_all(filters, at.field("filters"));
         at.field("routes")
             .reject_if(routes.is_empty(), "the list is empty; add a route");
+        let mut names = HashSet::new();
         for (index, route) in routes.iter().enumerate() {
-            route.validate(at.field("routes").item(index));
+            let at = at.field("routes").item(index);
+            route.validate(at);
+            if let Some(name) = route.name.as_ref().filter(|name| !names.insert(*name)) {
+                at.field("name").reject_duplicate(name);
+            }
         }
         for (index, expectation) in expect.iter().enumerate() {
             expectation.validate(domains, at.field("expect").item(index));

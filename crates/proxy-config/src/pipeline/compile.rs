@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use model::ConfigRevision;
 
 use crate::diagnostic::Diagnostic;
@@ -34,6 +35,8 @@ pub struct CompiledConfig {
     pub config_revision: ConfigRevision,
     /// The listeners of this node.
     pub listeners: BTreeMap<ResourceName, Arc<Listener>>,
+    /// The virtual hosts of this node.
+    pub virtual_hosts: OrdMap<ResourceName, Arc<VirtualHost>>,
     /// The clusters of this node.
     pub clusters: Clusters,
     /// The filters of this node's listeners, virtual hosts and routes.
@@ -204,6 +207,7 @@ fn project(
         touched: &linked.changed_since(before),
     };
     projection.clusters(&mut config);
+    projection.virtual_hosts(&mut config);
     projection.listeners(&mut config);
     projection.filters(&mut config);
     Compiled {
@@ -252,6 +256,15 @@ impl<'a> Projection<'a> {
                 Some(cluster) => config.clusters.insert(id.name.clone(), cluster),
                 None => config.clusters.remove(&id.name),
             }
+        }
+    }
+
+    fn virtual_hosts(&self, config: &mut CompiledConfig) {
+        for id in self.touched(Kind::VirtualHost) {
+            match self.output::<VirtualHostSpec>(&id.name) {
+                Some(host) => config.virtual_hosts.insert(id.name.clone(), host),
+                None => config.virtual_hosts.remove(&id.name),
+            };
         }
     }
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 use model::ConfigRevision;
 use proptest::prelude::*;
 use proxy_config::compiled::{
-    AccessLog, Balance, CompiledConfig, EscapedSlashes, HealthCheckKind, PolicySource, Protocol,
-    RetryPolicy,
+    Balance, CompiledConfig, EscapedSlashes, HealthCheckKind, PolicySource, Protocol, RetryPolicy,
 };
 use proxy_config::{Compiled, ConfigSet, Kind, compile, diff, validate_config};
 
@@ -91,8 +90,8 @@ fn defaults_apply_to_routes_and_clusters_without_their_own_values() {
     let second = next(&changed, &first);
     let defaults = &second.config.defaults;
     assert_eq!(
-        (defaults.access_log, defaults.escaped_slashes),
-        (AccessLog::Json, EscapedSlashes::Keep)
+        (defaults.access_logs.len(), defaults.escaped_slashes),
+        (1, EscapedSlashes::Keep)
     );
     assert_eq!((defaults.max_head_bytes, defaults.trusted_hops), (8192, 2));
     assert_eq!(

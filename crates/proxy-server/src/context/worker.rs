@@ -20,7 +20,9 @@ use crate::context::parking::ParkingTicket;
 use crate::context::routing::Routing;
 use crate::filters::WorkerFilters;
 use crate::net::clock::WallClock;
-use crate::stats::access_log::{AccessLog, LogQueue};
+use crate::stats::NodeStats;
+use crate::stats::access_log::AccessLogs;
+use crate::stats::routes::WorkerRouteStats;
 
 /// Above this many unparked connections on a worker, idle ones are parked immediately to free their
 /// buffers.
@@ -30,7 +32,8 @@ const UNPARKED_MAX: usize = 128;
 #[derive(Debug)]
 pub(crate) struct Worker {
     pub(crate) index: usize,
-    pub(crate) log: AccessLog,
+    pub(crate) log: AccessLogs,
+    pub(crate) route_stats: WorkerRouteStats,
     pub(crate) filters: WorkerFilters,
     routing: RefCell<Rc<Routing>>,
     rng: RefCell<SmallRng>,
@@ -92,10 +95,11 @@ impl Drop for Parked<'_> {
 
 impl Worker {
     /// A worker without listeners that serves at most `connections_max` downstream connections.
-    pub(crate) fn new(index: usize, connections_max: usize, log: LogQueue) -> Self {
+    pub(crate) fn new(index: usize, connections_max: usize, stats: NodeStats) -> Self {
         Self {
             index,
-            log: AccessLog::new(log),
+            log: AccessLogs::new(stats.logs),
+            route_stats: WorkerRouteStats::new(stats.routes, index),
             filters: WorkerFilters::default(),
             routing: RefCell::default(),
             rng: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
@@ -119,6 +123,8 @@ impl Worker {
 
     /// Activates the routing state of a new config.
     pub(crate) fn set_routing(&self, routing: Routing) {
+        self.log.apply(&routing.config.defaults.access_logs);
+        self.route_stats.reset();
         *self.routing.borrow_mut() = Rc::new(routing);
     }
 

@@ -318,8 +318,8 @@ impl Http1Connection {
             // The listener has changed its protocol, so its clients must reconnect.
             return (Next::Close, started);
         };
-        if routing.sends_proxy_protocol() {
-            self.info.addresses.local = self.reader.local_address(active.address);
+        if routing.sends_proxy_protocol() || self.info.worker.log.needs_local_address() {
+            self.info.addresses.local = self.reader.local_address(self.info.addresses.local);
         }
         let counters = active.counters(self.info.listener.worker);
         counters.requests.increment();

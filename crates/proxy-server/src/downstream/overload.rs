@@ -9,16 +9,17 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use http::Method;
-use proxy_config::compiled::AccessLog;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::http1::write_local_reply;
+use crate::cluster::ClientSession;
 use crate::context::{Worker, WorkerListener};
 use crate::downstream::handshake::prepare;
 use crate::http::pipeline;
 use crate::http::reply::ReplyReason;
+use crate::http::request::connection::ConnectionInfo;
 use crate::http::request::record::RequestRecord;
 use crate::net::io::Stream;
 use crate::protocol::hop_by_hop::ConnectionOption;
@@ -83,7 +84,7 @@ impl OverloadPermit {
     async fn reply(
         &self,
         mut stream: Stream,
-        listener: &WorkerListener,
+        listener: &Rc<WorkerListener>,
         peer: SocketAddr,
     ) -> io::Result<()> {
         let started = Instant::now();
@@ -101,9 +102,10 @@ impl OverloadPermit {
         if Sniffed::from_prefix(&bytes) == Sniffed::Http2 {
             stream.write_all(SETTINGS_AND_GOAWAY).await?;
         } else {
-            stream
-                .write_all(&self.http1_reply(bytes, listener, peer, started))
-                .await?;
+            let (worker, session) = (self.worker.clone(), ClientSession::default());
+            let connection = ConnectionInfo::new(worker, listener.clone(), &stream, peer, session);
+            let reply = Self::http1_reply(bytes, &connection, started);
+            stream.write_all(&reply).await?;
         }
         stream.shutdown().await?;
         // Closing a socket with unread data resets it, which could discard the reply.
@@ -113,13 +115,7 @@ impl OverloadPermit {
 
     /// Logs the request that starts with `bytes`, and returns the response. The request need not be
     /// complete.
-    fn http1_reply(
-        &self,
-        mut bytes: BytesMut,
-        listener: &WorkerListener,
-        peer: SocketAddr,
-        started: Instant,
-    ) -> Vec<u8> {
+    fn http1_reply(mut bytes: BytesMut, connection: &ConnectionInfo, started: Instant) -> Vec<u8> {
         let mut head = RequestHead::default();
         if bytes.starts_with(b"HEAD ") {
             head.method = Method::HEAD;
@@ -127,12 +123,11 @@ impl OverloadPermit {
         if let Ok(Some(complete)) = take_head(&mut bytes, &mut 0, HEAD_LIMITS) {
             let _ = parse_request(&complete, &mut head);
         }
-        let (worker, mut record) = (&self.worker, RequestRecord::new(started));
+        let (worker, mut record) = (&connection.worker, RequestRecord::new(started));
         let mut reply = pipeline::reject(ReplyReason::Overload, worker, &head, &mut record);
-        record.status = reply.status.as_u16();
-        record.fail_with_reply(&reply);
-        if worker.routing().config.defaults.access_log == AccessLog::Json {
-            record.write_access_log(worker, listener, peer, &head, Instant::now());
+        record.note_local_reply(worker, &reply);
+        if worker.log.is_enabled() {
+            record.write_access_log(connection, &worker.routing(), &head, Instant::now());
         }
         let mut out = Vec::new();
         write_local_reply(&mut out, &mut reply, &head.method, ConnectionOption::Close);

@@ -8,12 +8,13 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use proxy_balance::PickContext;
-use proxy_config::compiled::{AccessLog, Labels, Protocol, Split};
+use proxy_config::compiled::{Labels, Protocol, Split};
 use rand::RngExt as _;
 use smallvec::SmallVec;
+use tls::{Negotiated, PeerIdentity, Session};
 use tokio::time::Instant;
 
 use crate::cluster::{
@@ -24,11 +25,10 @@ use crate::context::{ActiveListener, ConnectionPermit, Worker, WorkerListener};
 use crate::downstream::drain::track_drain_deadline;
 use crate::downstream::passthrough::{UNRECOGNIZED_NAME, route};
 use crate::http::address_key;
-use crate::net::clock::timestamp;
 use crate::net::io::{ReadSize, Reader, Stream, Writer, reset};
 use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::{Progress, Timer, earlier};
-use crate::stats::access_log::Line;
+use crate::stats::access_log::entry::{Entry, Transferred};
 use crate::stats::counters::GaugeGuard;
 use crate::stats::flags::ResponseFlag;
 
@@ -53,7 +53,7 @@ pub(crate) async fn serve(
     let _active = GaugeGuard::new(&counters.connections_active);
     let started = Instant::now();
     let mut timer = Timer::new(started);
-    let record = ConnectionRecord::default();
+    let record = ConnectionRecord::new(&stream);
     let (mut reader, writer) = stream.split();
     let target = match &active.config.protocol {
         // The listener has changed its protocol since the accept. The client has to reconnect.
@@ -68,7 +68,7 @@ pub(crate) async fn serve(
     };
     let addresses = AddressPair {
         client: peer,
-        local: match worker.routing().sends_proxy_protocol() {
+        local: match worker.routing().sends_proxy_protocol() || worker.log.needs_local_address() {
             true => reader.local_address(active.address),
             false => active.address,
         },
@@ -97,9 +97,8 @@ pub(crate) async fn serve(
     if let Some(flag) = flag {
         counters.flags[flag.index()].increment();
     }
-    if worker.routing().config.defaults.access_log == AccessLog::Json {
-        let duration = ended - started;
-        worker.log.write(record.line(&active, peer, flag, duration));
+    if worker.log.is_enabled() {
+        record.write_access_log(worker, &active, &addresses, flag, ended - started);
     }
 }
 
@@ -129,36 +128,58 @@ struct ConnectionRecord {
     endpoint: Cell<Option<usize>>,
     /// The SNI of a passthrough connection.
     server_name: RefCell<Option<Box<str>>>,
+    tls: Option<Box<Handshake>>,
+}
+
+/// The result of the handshake on a listener that terminates TLS.
+#[derive(Debug)]
+struct Handshake {
+    negotiated: Negotiated,
+    certificate: Option<PeerIdentity>,
 }
 
 impl ConnectionRecord {
-    fn line(
-        self,
+    fn new(stream: &Stream) -> Self {
+        let handshake = |session: &Session| {
+            Some(Box::new(Handshake {
+                negotiated: session.negotiated()?,
+                certificate: session.peer(),
+            }))
+        };
+        Self {
+            tls: stream.session().and_then(handshake),
+            ..Self::default()
+        }
+    }
+
+    fn write_access_log(
+        &self,
+        worker: &Worker,
         active: &ActiveListener,
-        peer: SocketAddr,
+        addresses: &AddressPair,
         flag: Option<ResponseFlag>,
         duration: Duration,
-    ) -> Line {
-        let wall = SystemTime::now();
-        let mut line = Line::new(&timestamp(wall.checked_sub(duration).unwrap_or(wall)));
-        let is_tls = matches!(active.config.protocol, Protocol::TlsPassthrough(_));
-        line.text("listener", &active.label);
-        line.text("protocol", if is_tls { "TLS" } else { "TCP" });
-        line.text("flags", flag.map_or("-", ResponseFlag::code));
-        line.number("bytes_received", self.received.get());
-        line.number("bytes_sent", self.sent.get());
-        line.millis("duration_ms", duration);
-        line.text("peer", &peer.to_string());
-        if let Some(name) = self.server_name.into_inner() {
-            line.text("requested_server_name", &name);
-        }
-        if let Some(upstream) = self.upstream.into_inner() {
-            line.text("cluster", &upstream.cluster.name.to_string());
-            if let Some(endpoint) = self.endpoint.get() {
-                line.text("upstream", &upstream.endpoints[endpoint].label);
-            }
-        }
-        line
+    ) {
+        let protocol = match active.config.protocol {
+            Protocol::TlsPassthrough(_) => "TLS",
+            _ => "TCP",
+        };
+        let (upstream, server_name) = (self.upstream.borrow(), self.server_name.borrow());
+        let endpoint = upstream.as_ref().zip(self.endpoint.get());
+        worker.log.write(&Entry {
+            local: Some(addresses.local),
+            flags: flag.map(ResponseFlag::code).into_iter().collect(),
+            bytes: Transferred {
+                received: self.received.get(),
+                sent: self.sent.get(),
+            },
+            cluster: upstream.as_ref().map(|upstream| &upstream.cluster.name),
+            upstream: endpoint.map(|(upstream, index)| &*upstream.endpoints[index].label),
+            passthrough_name: server_name.as_deref(),
+            tls: self.tls.as_ref().map(|tls| &tls.negotiated),
+            certificate: self.tls.as_ref().and_then(|tls| tls.certificate.as_ref()),
+            ..Entry::new(&active.label, protocol, addresses.client, duration)
+        });
     }
 }
 

@@ -11,7 +11,7 @@
 
 use std::cell::Cell;
 
-use proxy_config::compiled::{AccessLog, Action, RequestUrl, Split};
+use proxy_config::compiled::{Action, RequestUrl, Split};
 use rand::RngExt as _;
 use tokio::time::Instant;
 
@@ -238,11 +238,5 @@ pub(crate) fn log(
     head: &RequestHead,
     record: &RequestRecord<'_>,
 ) -> Instant {
-    let ended = record.ended.unwrap_or_else(Instant::now);
-    record.count(counters, ended);
-    if routing.config.defaults.access_log == AccessLog::Json {
-        let peer = connection.addresses.client;
-        record.write_access_log(&connection.worker, &connection.listener, peer, head, ended);
-    }
-    ended
+    record.finish(connection, routing, counters, head)
 }

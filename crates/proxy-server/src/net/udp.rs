@@ -24,6 +24,13 @@ pub(crate) struct Flow {
     destination: Option<IpAddr>,
 }
 
+impl Flow {
+    /// The address that the client sends to, on a socket that is bound to `bound`.
+    pub(crate) fn local_address(self, bound: SocketAddr) -> SocketAddr {
+        SocketAddr::new(self.destination.unwrap_or_else(|| bound.ip()), bound.port())
+    }
+}
+
 /// A buffer for the larger of the two control messages, aligned for their headers.
 #[repr(align(8))]
 struct Control([u8; cmsg_space::<in6_pktinfo>()]);

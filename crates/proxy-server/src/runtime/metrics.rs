@@ -2,9 +2,11 @@
 //!
 //! Defines names, help texts and labels, and sums the workers' counters on each scrape.
 
+mod access_log;
 mod clusters;
 mod filters;
 mod outlier;
+mod routes;
 mod tls;
 mod udp;
 
@@ -24,7 +26,7 @@ use tokio::runtime::RuntimeMetrics;
 use crate::certificates::Certificates;
 use crate::cluster::SharedClusters;
 use crate::filters::NodeFilters;
-use crate::stats::access_log::LogQueue;
+use crate::stats::NodeStats;
 use crate::stats::counters::{BUCKETS_MICROS, Counter, Histogram, ListenerCounters};
 use crate::stats::flags::ResponseFlag;
 use crate::stats::rejection::RejectReason;
@@ -44,7 +46,7 @@ pub(crate) struct MetricSources {
 #[derive(Debug, Clone)]
 pub struct ProxyMetrics {
     sources: Arc<Mutex<MetricSources>>,
-    log: LogQueue,
+    pub(super) stats: NodeStats,
     /// By worker index.
     workers: Arc<[RuntimeMetrics]>,
     certificates: Arc<Certificates>,
@@ -53,14 +55,14 @@ pub struct ProxyMetrics {
 
 impl ProxyMetrics {
     pub(crate) fn new(
-        log: LogQueue,
+        stats: NodeStats,
         workers: Arc<[RuntimeMetrics]>,
         certificates: Arc<Certificates>,
         filters: Arc<NodeFilters>,
     ) -> Self {
         Self {
             sources: Arc::default(),
-            log,
+            stats,
             workers,
             certificates,
             filters,
@@ -90,6 +92,7 @@ impl Collector for ProxyMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let sources = self.sources();
         encode_listeners(&mut encoder, &sources)?;
+        routes::encode(&mut encoder, &self.stats.routes)?;
         clusters::encode(&mut encoder, &sources)?;
         tls::encode(&mut encoder, &sources, &self.certificates)?;
         udp::encode(&mut encoder, &sources)?;
@@ -102,11 +105,7 @@ impl Collector for ProxyMetrics {
             let mut series = metric.encode_family(&labels)?;
             series.encode_counter::<NoLabelSet, _, u64>(&busy.as_secs_f64(), None)?;
         }
-        let dropped = self.log.dropped();
-        let help = "Access log lines dropped because the output was too slow or failed";
-        let mut metric =
-            encoder.encode_descriptor("access_log_dropped", help, None, MetricType::Counter)?;
-        metric.encode_counter::<NoLabelSet, _, u64>(&dropped, None)
+        access_log::encode(&mut encoder, &self.stats.logs)
     }
 }
 
@@ -287,7 +286,7 @@ fn encode_gauge(metric: &mut Metric<'_>, labels: &impl EncodeLabelSet, value: u6
 
 fn encode_histogram<T>(
     metric: &mut Metric<'_>,
-    labels: [(&'static str, &str); 1],
+    labels: impl EncodeLabelSet,
     workers: &[T],
     histogram: impl Fn(&T) -> &Histogram,
 ) -> fmt::Result {
@@ -317,7 +316,7 @@ mod tests {
     #[test]
     fn sums_the_counters_of_all_workers() {
         let metrics = ProxyMetrics::new(
-            LogQueue::start(Box::new(std::io::sink())).unwrap(),
+            NodeStats::start(2, Box::new(std::io::sink()), None).unwrap(),
             Arc::default(),
             Arc::new(
                 Certificates::start(Duration::from_secs(3600), Arc::new(PlaintextKeys)).unwrap(),

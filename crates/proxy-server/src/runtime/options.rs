@@ -1,6 +1,7 @@
 //! The proxy's start-up options and errors.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +19,10 @@ pub struct ProxyOptions {
     pub workers: usize,
     /// The limit of concurrent downstream connections, at most 50,000. Further ones are rejected.
     pub connections: usize,
-    /// The access log's output, used if the config enables the log.
+    /// The output of the access logs that have no file.
     pub access_log: Box<dyn io::Write + Send>,
+    /// The node's data directory, in which no access log may be written.
+    pub data_dir: Option<PathBuf>,
     /// How often certificate files are checked for changes.
     pub reload_interval: Duration,
     /// Decrypts the private keys of Secrets.
@@ -36,6 +39,7 @@ impl Default for ProxyOptions {
             workers: 0,
             connections: CONNECTIONS_MAX,
             access_log: Box::new(io::stdout()),
+            data_dir: None,
             reload_interval: tls::RELOAD_INTERVAL,
             private_keys: Arc::new(PlaintextKeys),
             node: NodeContext::default(),

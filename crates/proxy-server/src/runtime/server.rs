@@ -26,7 +26,7 @@ use crate::runtime::listener_plan::{BoundListener, ListenerOutcome, ListenerPlan
 use crate::runtime::metrics::ProxyMetrics;
 use crate::runtime::options::{CONNECTIONS_MAX, ProxyOptions, StartError};
 use crate::runtime::worker::WorkerThread;
-use crate::stats::access_log::LogQueue;
+use crate::stats::NodeStats;
 
 /// This node's proxy.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl ProxyServer {
             0 => std::thread::available_parallelism().map_or(1, usize::from),
             count => count,
         };
-        let log = LogQueue::start(options.access_log)?;
+        let stats = NodeStats::start(count, options.access_log, options.data_dir)?;
         let (updates_sender, updates_receiver) = watch::channel(UpdateLog::default());
         let cluster_updates = ClusterUpdates::new(updates_receiver);
         let mut workers = Vec::with_capacity(count);
@@ -59,7 +59,7 @@ impl ProxyServer {
             let thread = WorkerThread {
                 index,
                 connections_max: options.connections.min(CONNECTIONS_MAX).div_ceil(count),
-                log: log.clone(),
+                stats: stats.clone(),
                 commands: inbox,
                 cluster_updates: cluster_updates.clone(),
             };
@@ -81,7 +81,7 @@ impl ProxyServer {
             cluster_manager: ClusterManager::start(updates_sender)?,
             cluster_updates,
             metrics: ProxyMetrics::new(
-                log,
+                stats,
                 runtime_metrics.into(),
                 certificates.clone(),
                 filters.clone(),
@@ -103,6 +103,7 @@ impl ProxyServer {
         let tls = self.load_listener_tls(&config).await;
         let mut plan = ListenerPlan::new(&bound, &config, tls, self.workers.len());
         let mut opened = std::mem::take(&mut plan.opened);
+        self.metrics.stats.routes.apply(&config);
         let mut filters = self.start_filters(&config).await;
         loop {
             let before = self.metrics.sources().config.clone();
@@ -148,6 +149,11 @@ impl ProxyServer {
     /// Subscribes to changes of the clusters' endpoint sets.
     pub fn cluster_updates(&self) -> ClusterUpdates {
         self.cluster_updates.clone()
+    }
+
+    /// Reopens the access log files, as a log rotation requires. It does not wait for that.
+    pub fn reopen_access_logs(&self) {
+        self.metrics.stats.logs.reopen();
     }
 
     /// The proxy's metrics.

@@ -18,7 +18,7 @@ use crate::context::Worker;
 use crate::context::pacing::ADMIT_INTERVAL;
 use crate::runtime::command::Command;
 use crate::runtime::listeners::Listeners;
-use crate::stats::access_log::LogQueue;
+use crate::stats::NodeStats;
 
 /// How often a worker closes expired idle connections and flushes its access log.
 const TICK: Duration = Duration::from_millis(500);
@@ -29,7 +29,7 @@ pub(crate) struct WorkerThread {
     pub(crate) index: usize,
     /// This worker's share of the downstream connection limit.
     pub(crate) connections_max: usize,
-    pub(crate) log: LogQueue,
+    pub(crate) stats: NodeStats,
     pub(crate) commands: mpsc::Receiver<Command>,
     /// Announces new endpoint sets.
     pub(crate) cluster_updates: ClusterUpdates,
@@ -62,11 +62,11 @@ impl WorkerThread {
         let Self {
             index,
             connections_max,
-            log,
+            stats,
             mut commands,
             mut cluster_updates,
         } = self;
-        let worker = Rc::new(Worker::new(index, connections_max, log));
+        let worker = Rc::new(Worker::new(index, connections_max, stats));
         let paced = worker.clone();
         spawn_local(async move { paced.pacer.run(ADMIT_INTERVAL).await });
         let mut listeners = Listeners::new(worker.clone());
@@ -79,7 +79,7 @@ impl WorkerThread {
                     Command::Apply(apply) => listeners.apply(apply).await,
                     Command::Drain { drain_timeout, done } => {
                         listeners.drain(drain_timeout).await;
-                        worker.log.flush();
+                        worker.log.close().await;
                         let _ = done.send(());
                         return;
                     }

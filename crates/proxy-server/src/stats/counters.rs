@@ -106,6 +106,20 @@ pub(crate) struct UdpCounters {
     pub(crate) idle: Counter,
 }
 
+/// One worker's counters for one virtual host or route.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub(crate) struct RouteCounters {
+    pub(crate) requests: Counter,
+    /// By status class, from 1xx.
+    pub(crate) responses: [Counter; 5],
+    /// gRPC calls that ended with a status other than OK. Their HTTP status is 200.
+    pub(crate) grpc_errors: Counter,
+    pub(crate) bytes_received: Counter,
+    pub(crate) bytes_sent: Counter,
+    pub(crate) time: Histogram,
+}
+
 /// One worker's counters for one cluster.
 #[derive(Debug, Default)]
 #[repr(align(128))]

@@ -146,11 +146,17 @@ mod tests {
     }
 
     #[test]
+    fn a_log_condition_can_name_every_flag() {
+        let codes = ResponseFlag::ALL.map(ResponseFlag::code);
+        assert_eq!(codes, proxy_config::access_log::RESPONSE_FLAGS);
+    }
+
+    #[test]
     fn operators_can_look_up_every_flag() {
-        let page = include_str!("../../../../docs/observability.md");
+        let page = include_str!("../../../../docs/access-logs.md");
         for flag in ResponseFlag::ALL {
             let row = format!("\n| `{}` |", flag.code());
-            assert!(page.contains(&row), "docs/observability.md lacks {flag:?}");
+            assert!(page.contains(&row), "docs/access-logs.md lacks {flag:?}");
         }
     }
 }

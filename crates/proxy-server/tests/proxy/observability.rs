@@ -3,7 +3,7 @@
 use crate::harness::{Backend, TestProxy, config, eventually, fresh_address};
 
 const METRICS_PAGE: &str = include_str!("../../../../docs/metrics.md");
-const ACCESS_LOG_PAGE: &str = include_str!("../../../../docs/observability.md");
+const ACCESS_LOG_PAGE: &str = include_str!("../../../../docs/access-logs.md");
 
 #[tokio::test]
 async fn the_page_has_every_metric() {
@@ -37,8 +37,6 @@ async fn the_page_has_every_access_log_field() {
     proxy.get("/").await;
     eventually("a line", || proxy.log.lines().len() == 1).await;
     for field in proxy.log.lines()[0].as_object().unwrap().keys() {
-        // `tries` is the deprecated alias of `attempts`.
-        let field = if field == "tries" { "attempts" } else { field };
         assert!(ACCESS_LOG_PAGE.contains(&format!("`{field}`")), "{field}");
     }
 }

@@ -67,6 +67,7 @@ impl ExplainedRoute {
         let Route {
             virtual_host: _,
             index,
+            name: _,
             action,
             rewrite: _,
             limits,

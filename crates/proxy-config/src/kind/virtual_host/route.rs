@@ -38,6 +38,12 @@ const FORWARD_ONLY: &str = "applies only to routes that forward; remove it, or s
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RouteSpec {
+    /// Identifies the route in metrics and access logs. It must be unique in the virtual host.
+    ///
+    /// Default: none; metrics use the route's position.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub name: Option<Name>,
     /// The conditions that a request must meet.
     ///
     /// Default: all requests.
@@ -149,6 +155,7 @@ pub struct RouteSpec {
 impl RouteSpec {
     pub(super) fn validate(&self, at: Validator<'_>) {
         let Self {
+            name,
             matches,
             filters,
             skip_filters,
@@ -171,6 +178,11 @@ impl RouteSpec {
         at.reject_if(
             !exactly_one(&[to.is_some(), redirect.is_some(), respond.is_some()]),
             "a route needs exactly one action; set `to: <cluster>`, `redirect` or `respond`",
+        );
+        let is_number = |name: &Name| name.as_str().bytes().all(|byte| byte.is_ascii_digit());
+        at.field("name").reject_if(
+            name.as_ref().is_some_and(is_number),
+            "a number stands for the position of an unnamed route; add a letter",
         );
         match to {
             Some(to) => to.validate(at.field("to")),
@@ -203,6 +215,7 @@ impl RouteSpec {
     /// Rejects the fields that have no effect on a route without `to`.
     fn reject_forwarding_fields(&self, at: Validator<'_>) {
         let Self {
+            name: _,
             matches: _,
             filters: _,
             skip_filters: _,
@@ -307,6 +320,7 @@ impl<'a> RouteCompiler<'a> {
     /// `None` if a reference is unresolved.
     pub(super) fn compile(&mut self, index: usize, spec: &RouteSpec) -> Option<Route> {
         let RouteSpec {
+            name,
             matches,
             filters,
             skip_filters,
@@ -347,6 +361,7 @@ impl<'a> RouteCompiler<'a> {
         Some(Route {
             virtual_host: self.context.resource.name(),
             index,
+            name: name.as_ref().map(|name| name.shared().clone()),
             action,
             rewrite: match rewrite {
                 Some(spec) => Arc::new(spec.compile(matches)),
@@ -397,6 +412,8 @@ pub struct Route {
     pub virtual_host: ResourceName,
     /// The position in the virtual host's `routes`, from 0.
     pub index: usize,
+    /// The name, which is unique in the virtual host.
+    pub name: Option<Arc<str>>,
     /// What the route does with a request.
     pub action: Action,
     /// The path and host rewrite. Shared by all routes that have none.

@@ -96,6 +96,11 @@ impl VirtualHost {
         self.table.conditions().iter().zip(&self.routes)
     }
 
+    /// The route at this position.
+    pub fn route_at(&self, index: usize) -> Option<&Arc<Route>> {
+        self.routes.get(index)
+    }
+
     /// The filters of the virtual host, then those of each route.
     pub fn filters(&self) -> impl Iterator<Item = &Arc<FilterConfig>> {
         let host = self.routes.first().map(|route| &*route.filters.host);

@@ -36,8 +36,7 @@ impl Http1Connection {
             true => ConnectionOption::requested_by(&self.head),
             false => ConnectionOption::Close,
         };
-        record.status = reply.status.as_u16();
-        record.fail_with_reply(&reply);
+        record.note_local_reply(&self.info.worker, &reply);
         let out = &mut self.writer.pending;
         self.writer.body_bytes += write_local_reply(out, &mut reply, &self.head.method, connection);
 

@@ -169,8 +169,7 @@ fn record_outcome(
             if let Some(reason) = reply.rejection {
                 connection.info.count_rejection(reason);
             }
-            record.status = reply.status.as_u16();
-            record.fail_with_reply(reply);
+            record.note_local_reply(&connection.info.worker, reply);
         }
         Outcome::Disconnected => record.fail_with_disconnect(),
     }

@@ -7,9 +7,9 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::pin;
 use std::rc::Rc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use proxy_config::compiled::{AccessLog, Protocol};
+use proxy_config::compiled::Protocol;
 use socket2::SockRef;
 use tokio::io::Interest;
 use tokio::sync::Notify;
@@ -17,11 +17,10 @@ use tokio::time::Instant;
 
 use super::{BATCH, Flow, RECEIVE_BUFFER, UdpListener};
 use crate::cluster::{AttemptOutcome, Endpoint, Upstream, UpstreamSocket};
-use crate::context::WorkerListener;
+use crate::context::{ActiveListener, WorkerListener};
 use crate::downstream::drain::track_drain_deadline;
-use crate::net::clock::timestamp;
 use crate::net::timer::{Progress, Timer, earlier};
-use crate::stats::access_log::Line;
+use crate::stats::access_log::entry::{Entry, Transferred};
 use crate::stats::counters::GaugeGuard;
 use crate::stats::flags::ResponseFlag;
 
@@ -185,8 +184,8 @@ impl Session {
         }
         counters.time.record(self.started.elapsed());
         drop(cleanup);
-        if udp.worker.routing().config.defaults.access_log == AccessLog::Json {
-            udp.worker.log.write(self.line(&active.label, flag));
+        if udp.worker.log.is_enabled() {
+            udp.worker.log.write(&self.entry(&active, flag));
         }
     }
 
@@ -241,23 +240,22 @@ impl Session {
         });
     }
 
-    fn line(&self, listener: &str, flag: Option<ResponseFlag>) -> Line {
-        let (wall, duration) = (SystemTime::now(), self.started.elapsed());
-        let mut line = Line::new(&timestamp(wall.checked_sub(duration).unwrap_or(wall)));
-        line.text("listener", listener);
-        line.text("protocol", "UDP");
-        line.text("flags", flag.map_or("-", ResponseFlag::code));
+    fn entry<'a>(&'a self, listener: &'a ActiveListener, flag: Option<ResponseFlag>) -> Entry<'a> {
         let [(received, received_bytes), (sent, sent_bytes)] =
             [self.received.get(), self.sent.get()];
-        line.number("datagrams_received", received);
-        line.number("datagrams_sent", sent);
-        line.number("bytes_received", received_bytes);
-        line.number("bytes_sent", sent_bytes);
-        line.millis("duration_ms", duration);
-        line.text("peer", &self.flow.client.to_string());
-        line.text("cluster", &self.upstream.cluster.name.to_string());
-        line.text("upstream", &self.endpoint.label);
-        line
+        let duration = self.started.elapsed();
+        Entry {
+            local: Some(self.flow.local_address(listener.address)),
+            flags: flag.map(ResponseFlag::code).into_iter().collect(),
+            bytes: Transferred {
+                received: received_bytes,
+                sent: sent_bytes,
+            },
+            datagrams: Some(Transferred { received, sent }),
+            cluster: Some(&self.upstream.cluster.name),
+            upstream: Some(&self.endpoint.label),
+            ..Entry::new(&listener.label, "UDP", self.flow.client, duration)
+        }
     }
 }
 

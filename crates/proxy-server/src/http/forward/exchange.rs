@@ -136,6 +136,8 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         self.add_affinity_cookie();
         self.record.status = self.client.response.status.as_u16();
         self.record.grpc_status = grpc_status.flatten();
+        let headers = &self.client.response.headers;
+        self.record.note_response(request.context.worker(), headers);
 
         match self.relay(reader, uploading, framing, body_filters).await {
             Ok(()) if request.context.upload.is_complete() => ExchangeEnd::Complete(reuse),

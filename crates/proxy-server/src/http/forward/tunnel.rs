@@ -138,6 +138,8 @@ async fn prepare_response<W: ResponseWriter>(
     exchange.filter_response(status, false).await?;
     exchange.add_affinity_cookie();
     exchange.record.status = status.as_u16();
+    let headers = &exchange.client.response.headers;
+    exchange.record.note_response(context.worker(), headers);
     exchange.record.connection = ConnectionOption::Close;
     context.upload.progress.mark();
     Ok(())

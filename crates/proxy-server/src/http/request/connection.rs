@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use tls::{PeerIdentity, Session};
+use tls::{Negotiated, PeerIdentity, Session};
 
 use crate::cluster::ClientSession;
 use crate::context::{Worker, WorkerListener};
@@ -17,11 +17,12 @@ pub(crate) struct ConnectionInfo {
     pub(crate) worker: Rc<Worker>,
     pub(crate) listener: Rc<WorkerListener>,
     /// `local` starts as the listener's address. Finding the actual one takes a system call, so
-    /// HTTP/1 does that only if a cluster sends PROXY headers.
+    /// HTTP/1 does that only if a cluster sends PROXY headers or an access log shows it.
     pub(crate) addresses: AddressPair,
     /// The peer's IP address, formatted once for `X-Forwarded-For`.
     pub(crate) peer_ip: String,
     pub(crate) is_tls: bool,
+    pub(crate) tls: Option<Rc<Negotiated>>,
     pub(crate) certificate: Option<Rc<ClientCertificate>>,
     /// Identifies the connection to upstream pools, for NTLM and Negotiate.
     pub(crate) session: ClientSession,
@@ -56,6 +57,7 @@ impl ConnectionInfo {
             },
             peer_ip: peer.ip().to_canonical().to_string(),
             is_tls: stream.is_tls(),
+            tls: stream.session().and_then(Session::negotiated).map(Rc::new),
             certificate,
             session,
             worker,
@@ -72,6 +74,7 @@ impl ConnectionInfo {
             addresses: self.addresses,
             peer_ip: self.peer_ip.clone(),
             is_tls: self.is_tls,
+            tls: self.tls.clone(),
             certificate: self.certificate.clone(),
             session: ClientSession::default(),
         }

@@ -2,23 +2,25 @@
 
 use std::borrow::Cow;
 use std::cell::RefCell;
-use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::SystemTime;
+use std::sync::Arc;
+use std::time::Duration;
 
+use http::HeaderMap;
+use proxy_config::PathCondition;
 use proxy_config::compiled::{Action, Route};
 use proxy_filters::FilterLog;
 use tokio::time::Instant;
 
+use super::connection::ConnectionInfo;
 use super::deadlines::Timeout;
 use super::forwarded::client_address;
 use crate::cluster::{Endpoint, Upstream};
-use crate::context::{Worker, WorkerListener};
+use crate::context::{Routing, Worker};
 use crate::http::reply::LocalReply;
-use crate::net::clock::timestamp;
 use crate::protocol::hop_by_hop::ConnectionOption;
 use crate::protocol::message::RequestHead;
-use crate::stats::access_log::Line;
+use crate::stats::access_log::entry::{Entry, HttpEntry, ResponseInfo, Transferred};
 use crate::stats::counters::ListenerCounters;
 use crate::stats::flags::ResponseFlag;
 
@@ -42,13 +44,28 @@ pub(crate) struct RequestRecord<'a> {
     pub(crate) connection: ConnectionOption,
     /// The response started but did not complete.
     pub(crate) is_truncated: bool,
-    pub(crate) route: Option<&'a Route>,
+    pub(crate) route: Option<&'a Arc<Route>>,
+    /// The path condition of the route, if the request is traced.
+    pub(crate) route_path: Option<&'a PathCondition>,
     pub(crate) upstream: Option<Rc<Upstream>>,
     pub(crate) endpoint: Option<Rc<Endpoint>>,
     pub(crate) attempts: u32,
     pub(crate) request_id: String,
     /// What the configured filters recorded, if there are any.
     pub(crate) filters: Option<Rc<RefCell<FilterLog>>>,
+    /// The request's span, if tracing is enabled.
+    pub(crate) span: Option<SpanContext>,
+    /// What the access logs show of the response head, if anything.
+    response: Option<Box<ResponseInfo>>,
+}
+
+/// The identity of a span.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SpanContext {
+    pub(crate) trace_id: u128,
+    pub(crate) span_id: u64,
+    pub(crate) parent_id: Option<u64>,
+    pub(crate) is_sampled: bool,
 }
 
 impl RequestRecord<'_> {
@@ -66,12 +83,27 @@ impl RequestRecord<'_> {
             connection: ConnectionOption::Close,
             is_truncated: false,
             route: None,
+            route_path: None,
             upstream: None,
             endpoint: None,
             attempts: 0,
             request_id: String::new(),
             filters: None,
+            span: None,
+            response: None,
         }
+    }
+
+    /// Records the headers of the upstream response that is being relayed.
+    pub(crate) fn note_response(&mut self, worker: &Worker, headers: &HeaderMap) {
+        self.response = worker.log.capture(headers, false);
+    }
+
+    /// Records that the response is this local reply.
+    pub(crate) fn note_local_reply(&mut self, worker: &Worker, reply: &LocalReply) {
+        self.status = reply.status.as_u16();
+        self.response = worker.log.capture(&reply.headers, true);
+        self.fail_with_reply(reply);
     }
 
     /// Records why the request failed, unless an earlier failure was recorded.
@@ -113,12 +145,44 @@ impl RequestRecord<'_> {
         self.connection = attempt.connection;
         self.is_truncated = attempt.is_truncated;
         self.endpoint = attempt.endpoint;
+        self.response = attempt.response;
         self.fail_with(attempt.flag, attempt.details);
     }
 
-    /// Adds the finished request to the metrics.
-    pub(crate) fn count(&self, counters: &ListenerCounters, ended: Instant) {
-        let duration = ended - self.started;
+    /// Adds the finished request to the metrics and the access logs. Returns when it ended.
+    pub(crate) fn finish(
+        &self,
+        connection: &ConnectionInfo,
+        routing: &Routing,
+        counters: &ListenerCounters,
+        head: &RequestHead,
+    ) -> Instant {
+        let ended = self.ended.unwrap_or_else(Instant::now);
+        self.count(counters, ended - self.started);
+        self.count_for_route(&connection.worker, ended - self.started);
+        if connection.worker.log.is_enabled() {
+            self.write_access_log(connection, routing, head, ended);
+        }
+        ended
+    }
+
+    fn count_for_route(&self, worker: &Worker, duration: Duration) {
+        let Some(route) = self.route else { return };
+        worker.route_stats.count(route, |counters| {
+            counters.requests.increment();
+            counters.time.record(duration);
+            if let Some(class) = status_class(self.status) {
+                counters.responses[class].increment();
+            }
+            if self.grpc_status.is_some_and(|code| code != 0) {
+                counters.grpc_errors.increment();
+            }
+            counters.bytes_received.add(self.bytes_received);
+            counters.bytes_sent.add(self.bytes_sent);
+        });
+    }
+
+    fn count(&self, counters: &ListenerCounters, duration: Duration) {
         counters.time.record(duration);
         if let Some(class) = status_class(self.status) {
             counters.responses[class].increment();
@@ -138,62 +202,56 @@ impl RequestRecord<'_> {
         }
     }
 
-    /// Writes the finished request to the access log.
+    /// Writes the finished request to the access logs.
     pub(crate) fn write_access_log(
         &self,
-        worker: &Worker,
-        listener: &WorkerListener,
-        peer: SocketAddr,
+        connection: &ConnectionInfo,
+        routing: &Routing,
         head: &RequestHead,
         ended: Instant,
     ) {
-        let trusted_hops = listener.trusted_hops(&worker.routing().config.defaults);
-        let client = client_address(&head.headers, peer.ip(), trusted_hops);
+        let (listener, peer) = (connection.listener.active(), connection.addresses.client);
+        let trusted_hops = connection.listener.trusted_hops(&routing.config.defaults);
+        let filters = self.filters.as_ref().map(|log| log.borrow());
+        let target = redacted_target(head.target(), filters.as_deref());
+        let http = HttpEntry {
+            started: self.started,
+            method: head.method.as_str(),
+            target: &target,
+            headers: &head.headers,
+            client: client_address(&head.headers, peer.ip(), trusted_hops),
+            trusts_proto: trusted_hops > 0,
+            status: self.status,
+            grpc_status: self.grpc_status,
+            details: &self.details,
+            response: self.response.as_deref(),
+            route: self.route.map(Arc::as_ref),
+            attempts: self.attempts,
+            request_id: &self.request_id,
+            trace_id: self.span.map(|span| span.trace_id),
+            span_id: self.span.map(|span| span.span_id),
+        };
+        let certificate = connection.certificate.as_ref();
         let duration = ended - self.started;
-        let now = SystemTime::now();
-        let mut line = Line::new(&timestamp(now.checked_sub(duration).unwrap_or(now)));
-        line.text("listener", &listener.active().label);
-        line.text("method", head.method.as_str());
-        line.text("host", &header(head, "host"));
-        line.text("path", head.target());
-        line.text("protocol", head.version_name());
-        line.number("status", u64::from(self.status));
-        if let Some(code) = self.grpc_status {
-            line.number("grpc_status", u64::from(code));
-        }
-        let flags: Vec<_> = self.flags().map(ResponseFlag::code).collect();
-        let flags = flags.join(",");
-        line.text("flags", if flags.is_empty() { "-" } else { &flags });
-        if !self.details.is_empty() {
-            line.text("details", &self.details);
-        }
-        line.number("bytes_received", self.bytes_received);
-        line.number("bytes_sent", self.bytes_sent);
-        line.millis("duration_ms", duration);
-        line.text("client", &client.to_canonical().to_string());
-        line.text("peer", &peer.to_string());
-        if let Some(route) = self.route {
-            line.text("virtual_host", &route.virtual_host.to_string());
-            line.number("route", route.index as u64);
-            if let Some(action) = route.action.local_reply_kind() {
-                line.text("action", action);
-            }
-        }
-        if let Some(upstream) = &self.upstream {
-            line.text("cluster", &upstream.cluster.name.to_string());
-        }
-        if let Some(endpoint) = &self.endpoint {
-            line.text("upstream", &endpoint.label);
-            line.number("attempts", u64::from(self.attempts));
-            // The name of the same field in 0.1.
-            line.number("tries", u64::from(self.attempts));
-        }
-        line.text("user_agent", &header(head, "user-agent"));
-        line.text("request_id", &self.request_id);
-        worker.log.write(line);
+        connection.worker.log.write(&Entry {
+            local: Some(connection.addresses.local),
+            flags: self.flags().map(ResponseFlag::code).collect(),
+            bytes: Transferred {
+                received: self.bytes_received,
+                sent: self.bytes_sent,
+            },
+            cluster: self.upstream.as_ref().map(|it| &it.cluster.name),
+            upstream: self.endpoint.as_ref().map(|endpoint| &*endpoint.label),
+            tls: connection.tls.as_deref(),
+            certificate: certificate.map(|certificate| &certificate.identity),
+            filters: filters.as_deref(),
+            http: Some(http),
+            ..Entry::new(&listener.label, head.version_name(), peer, duration)
+        });
     }
 
-    fn flags(&self) -> impl Iterator<Item = ResponseFlag> {
+    /// All response flags of the request.
+    pub(crate) fn flags(&self) -> impl Iterator<Item = ResponseFlag> {
         let denied = self.retry_denied.filter(|flag| Some(*flag) != self.flag);
         let was_delayed = self
             .filters
@@ -214,8 +272,11 @@ pub(crate) fn status_class(status: u16) -> Option<usize> {
         .then(|| usize::from(status / 100) - 1)
 }
 
-/// Bytes that are not UTF-8 become U+FFFD.
-fn header<'a>(head: &'a RequestHead, name: &str) -> Cow<'a, str> {
-    let value = head.headers.get(name).map(|value| value.as_bytes());
-    String::from_utf8_lossy(value.unwrap_or_default())
+/// The request target without the credentials that a filter found in its query.
+fn redacted_target<'a>(target: &'a str, filters: Option<&FilterLog>) -> Cow<'a, str> {
+    let query = filters.and_then(|log| log.redacted_query.as_deref());
+    match target.split_once('?').zip(query) {
+        Some(((path, _), query)) => [path, query].concat().into(),
+        None => target.into(),
+    }
 }

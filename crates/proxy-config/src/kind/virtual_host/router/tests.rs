@@ -33,6 +33,7 @@ fn host(host_name: &str, domains: &[&str], conditions: Vec<Conditions>) -> Arc<V
             Arc::new(Route {
                 virtual_host,
                 index,
+                name: None,
                 action: Action::Forward(to),
                 rewrite: Arc::default(),
                 limits: Arc::default(),
