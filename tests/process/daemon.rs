@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use crate::harness::{Mesh, WAIT_TIMEOUT, until};
 
 #[test]
-fn reload_signals_are_ignored_and_sigquit_drains() {
+fn reload_signals_do_not_stop_the_node_and_sigquit_drains() {
     let mut mesh = Mesh::start(1);
     let node = &mut mesh.nodes[0];
     for (signal, name) in [
@@ -21,6 +21,22 @@ fn reload_signals_are_ignored_and_sigquit_drains() {
     }
     node.signal(Signal::QUIT);
     assert!(node.wait().success());
+}
+
+#[test]
+fn sigusr1_and_sighup_reopen_the_access_log_file() {
+    let mesh = Mesh::start(1);
+    let (node, path) = (&mesh.nodes[0], mesh.dir.path().join("rotated.log"));
+    let config = mesh.dir.path().join("defaults.yaml");
+    let defaults = format!("kind: Defaults\naccess_log: {{ path: {path:?} }}\n");
+    std::fs::write(&config, defaults).unwrap();
+    node.skein(&["apply", "-f", config.to_str().unwrap()]).ok();
+    until("the file is created", || path.exists());
+    for signal in [Signal::USR1, Signal::HUP] {
+        std::fs::rename(&path, path.with_extension("old")).unwrap();
+        node.signal(signal);
+        until("the file is created again", || path.exists());
+    }
 }
 
 #[test]

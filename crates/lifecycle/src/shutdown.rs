@@ -65,27 +65,25 @@ pub async fn terminate_signal() -> std::io::Result<&'static str> {
     }
 }
 
-/// From now on, logs and ignores the signals that make other daemons reload or reopen their logs.
-/// Call it on a runtime.
+/// From now on, the signals that make other daemons reload or reopen their logs do not end the
+/// process. SIGUSR2 is logged as ignored; the caller may listen for SIGHUP and SIGUSR1. Call it on a
+/// runtime.
 ///
 /// # Errors
 /// When the process cannot install signal handlers.
 pub fn ignore_reload_signals() -> std::io::Result<()> {
-    for (name, kind) in [
-        ("SIGHUP", SignalKind::hangup()),
-        ("SIGUSR1", SignalKind::user_defined1()),
-        ("SIGUSR2", SignalKind::user_defined2()),
-    ] {
-        let mut signals = signal(kind)?;
-        tokio::spawn(async move {
-            while signals.recv().await.is_some() {
-                tracing::info!(
-                    signal = name,
-                    "signal ignored: config and certificates reload automatically"
-                );
-            }
-        });
-    }
+    // Tokio's handler stays installed when its listener is dropped.
+    drop(signal(SignalKind::hangup())?);
+    drop(signal(SignalKind::user_defined1())?);
+    let mut signals = signal(SignalKind::user_defined2())?;
+    tokio::spawn(async move {
+        while signals.recv().await.is_some() {
+            tracing::info!(
+                signal = "SIGUSR2",
+                "signal ignored: config and certificates reload automatically"
+            );
+        }
+    });
     Ok(())
 }
 

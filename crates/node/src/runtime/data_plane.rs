@@ -8,6 +8,7 @@ use mesh_gossip::KeyRing;
 use proxy_dns::DnsDiscovery;
 use proxy_filters::NodeContext;
 use proxy_server::{ProxyOptions, ProxyServer};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use crate::config::persist;
@@ -41,6 +42,7 @@ impl DataPlane {
         let proxy = Arc::new(ProxyServer::start(ProxyOptions {
             workers: options.workers,
             connections: file_limit::clients_max(),
+            data_dir: Some(options.data_dir.clone()),
             private_keys: Arc::new(data_keys.clone()),
             node: NodeContext {
                 name: options.name.to_string().into(),
@@ -49,6 +51,7 @@ impl DataPlane {
             },
             ..ProxyOptions::default()
         })?);
+        reopen_logs_on_signal(&proxy)?;
         let mut active = persist::restore(options);
         let registrations = Registrations::from_disk(&options.data_dir).unwrap_or_else(|error| {
             tracing::error!(fault = %error, "failed to load the cached registered endpoints");
@@ -87,4 +90,25 @@ impl DataPlane {
             ..self.clone()
         }
     }
+}
+
+/// Reopens the access log files on SIGUSR1, as Envoy and nginx do, and on SIGHUP, which is what most
+/// logrotate scripts send.
+fn reopen_logs_on_signal(proxy: &Arc<ProxyServer>) -> std::io::Result<()> {
+    for (name, kind) in [
+        ("SIGUSR1", SignalKind::user_defined1()),
+        ("SIGHUP", SignalKind::hangup()),
+    ] {
+        let (mut signals, proxy) = (signal(kind)?, Arc::downgrade(proxy));
+        tokio::spawn(async move {
+            while let Some(proxy) = signals.recv().await.and_then(|()| proxy.upgrade()) {
+                proxy.reopen_access_logs();
+                tracing::info!(
+                    signal = name,
+                    "reopening access log files; config and certificates reload automatically"
+                );
+            }
+        });
+    }
+    Ok(())
 }
