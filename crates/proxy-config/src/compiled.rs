@@ -41,6 +41,9 @@ pub use crate::policy::subset::{SubsetFallback, Subsets};
 pub use crate::policy::tls::downstream::{ClientCertificate, ForwardedClientCert, ListenerTls};
 pub use crate::policy::tls::upstream::ClusterTls;
 pub use crate::policy::tls::{CaSource, CertificateSource, TlsVersion};
+pub use crate::policy::tracing::{
+    ATTRIBUTE_BYTES_MAX, ExportProtocol, Propagation, SpanExport, Tracing,
+};
 pub use crate::policy::upgrade::Upgrades;
 pub use crate::policy::upstream_http::{HttpOptions, UpstreamHttp};
 pub use crate::value::labels::Labels;

@@ -23,5 +23,6 @@ pub(crate) mod retry;
 pub(crate) mod rewrite;
 pub(crate) mod subset;
 pub(crate) mod tls;
+pub(crate) mod tracing;
 pub(crate) mod upgrade;
 pub(crate) mod upstream_http;

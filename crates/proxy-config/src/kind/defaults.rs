@@ -13,6 +13,7 @@ use crate::kind::resource::{Metadata, ResourceId};
 use crate::policy::access_log::{AccessLog, AccessLogsSpec};
 use crate::policy::retry::RetrySpec;
 use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
+use crate::policy::tracing::{Tracing, TracingSpec};
 use crate::validation::Validator;
 use crate::value::name::{DEFAULT_NAMESPACE, Name};
 use crate::value::path::EscapedSlashes;
@@ -106,6 +107,12 @@ pub struct DefaultsSpec {
     /// Default: `30s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_timeout: Option<Time>,
+    /// Distributed tracing.
+    ///
+    /// Default: disabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub tracing: Option<Box<TracingSpec>>,
 }
 
 impl ResourceKind for DefaultsSpec {
@@ -128,6 +135,7 @@ impl ResourceKind for DefaultsSpec {
             stream_idle_timeout,
             request_timeout: _,
             drain_timeout: _,
+            tracing,
         } = self;
         at.field("name").reject_if(
             metadata.name != Name::default() || metadata.namespace != Name::default(),
@@ -149,6 +157,9 @@ impl ResourceKind for DefaultsSpec {
         at.field("stream_idle_timeout")
             .nonzero_time(*stream_idle_timeout);
         at.field("max_head_size").head_size(*max_head_size);
+        if let Some(tracing) = tracing {
+            tracing.validate(at.field("tracing"));
+        }
     }
 
     fn references(&self, _: &Arc<str>) -> Vec<Dependency<'_>> {
@@ -209,6 +220,7 @@ impl CompiledDefaults {
             stream_idle_timeout,
             request_timeout,
             drain_timeout,
+            ref tracing,
         } = *spec;
         let built_in = Defaults::default();
         let or = |time: Option<Time>, default| time.map_or(default, |time| time.0);
@@ -227,6 +239,7 @@ impl CompiledDefaults {
             stream_idle_timeout: or(stream_idle_timeout, built_in.stream_idle_timeout),
             request_timeout: or(request_timeout, built_in.request_timeout),
             drain_timeout: or(drain_timeout, built_in.drain_timeout),
+            tracing: tracing.as_ref().and_then(|it| it.compile()).map(Arc::new),
         };
         let retry = retry
             .as_ref()
@@ -268,6 +281,8 @@ pub struct Defaults {
     pub request_timeout: Duration,
     /// How long requests in flight may continue after their listener or cluster is removed.
     pub drain_timeout: Duration,
+    /// The tracing settings; `None` if tracing is disabled.
+    pub tracing: Option<Arc<Tracing>>,
 }
 
 impl Default for Defaults {
@@ -283,6 +298,7 @@ impl Default for Defaults {
             stream_idle_timeout: Duration::from_secs(300),
             request_timeout: Duration::ZERO,
             drain_timeout: Duration::from_secs(30),
+            tracing: None,
         }
     }
 }

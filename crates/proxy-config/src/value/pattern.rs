@@ -219,6 +219,11 @@ pub(crate) enum Segment {
 }
 
 impl PathTemplate {
+    /// The template as it was written.
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+
     /// Whether `path` matches.
     pub fn matches(&self, path: &str) -> bool {
         let mut left = path.strip_prefix('/');

@@ -20,6 +20,7 @@ mod retrying;
 mod rewriting;
 mod subsets;
 mod tls;
+mod tracing;
 mod udp;
 mod upgrades;
 mod versions;
