@@ -32,8 +32,8 @@ pub struct ClientOptions {
 
 /// An HTTP client with keep-alive connections, which its clones share.
 ///
-/// A connection is driven by the runtime that opened it. To keep a worker's calls on its own thread,
-/// give each worker a [`Client::with_own_connections`].
+/// A connection is driven by the runtime that opened it. To keep a worker's calls on its own
+/// thread, give each worker a [`Client::with_own_connections`].
 #[derive(Clone)]
 pub struct Client {
     trust: Arc<Trust>,

@@ -1,7 +1,7 @@
 //! Resolves one host with the system's resolver, and keeps the last good result while that fails.
 //!
-//! The system's resolver blocks and cannot be cancelled. So one lookup at a time runs on a thread of
-//! its own, which delays neither a runtime nor its shutdown.
+//! The system's resolver blocks and cannot be cancelled. So one lookup at a time runs on a thread
+//! of its own, which delays neither a runtime nor its shutdown.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
@@ -14,7 +14,7 @@ use crate::message::Error;
 
 /// How long a result is used without a new lookup.
 const RESULT_TTL: Duration = Duration::from_secs(5);
-/// How long a failure is.
+/// How long a failed lookup is not repeated.
 const FAILURE_TTL: Duration = Duration::from_secs(1);
 /// How long the call that starts a lookup waits for it, if there is an earlier result to fall back
 /// on. Other calls do not wait.
