@@ -1,0 +1,127 @@
+//! Envoy's HTTP protocol: the service receives the request's method and path, and its own response
+//! is the decision.
+
+use bytes::Bytes;
+use http::uri::Authority;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use proxy_client::Response;
+use proxy_config::filter::ext_authz::{ExtAuthz, HttpProtocol, Service, is_connection_header};
+
+use super::attributes::Attributes;
+use super::edits::{Action, HeaderEdit};
+use super::outcome::{Approval, Failure, Outcome, denial};
+
+/// In an approval, the comma-separated names of the request headers to remove.
+const HEADERS_TO_REMOVE: &str = "x-envoy-auth-headers-to-remove";
+/// Characters that a listener may accept in a target, although a URI cannot have them.
+const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
+
+pub(super) fn encode(
+    attributes: Attributes<'_>,
+    settings: &ExtAuthz,
+    protocol: &HttpProtocol,
+) -> Result<http::Request<Bytes>, Failure> {
+    let request = attributes.request;
+    // A CONNECT would ask the service for a tunnel.
+    let method = match request.method() {
+        &Method::CONNECT => Method::GET,
+        other => other.clone(),
+    };
+    let slash = if attributes.target.starts_with('/') {
+        ""
+    } else {
+        "/"
+    };
+    let target = utf8_percent_encode(&attributes.target, NOT_IN_URI);
+    let mut call = http::Request::builder()
+        .method(method)
+        .uri(format!("{}{slash}{target}", protocol.path_prefix))
+        .header(header::CONTENT_LENGTH, attributes.body.len());
+    // A URL may lead to a shared server, where the client's host could select another site, and
+    // with it a 200.
+    let keeps_host =
+        matches!(settings.service, Service::Cluster(_)) || settings.request_headers.names("host");
+    // An HTTP/1.0 request may have no host. That must not fail the call, which could fail open.
+    if keeps_host && request.host().parse::<Authority>().is_ok() {
+        call = call.header(header::HOST, request.host());
+    }
+    for (name, value) in &attributes.headers {
+        if !is_connection_header(name.as_str()) {
+            call = call.header(name, value);
+        }
+    }
+    let mut call = call
+        .body(attributes.body)
+        .map_err(|error| Failure::invalid(format!("cannot build the check: {error}")))?;
+    join_cookies(call.headers_mut());
+    Ok(call)
+}
+
+/// An HTTP/2 client may split its cookies, but HTTP/1.1 has one header for them (RFC 9113, 8.2.3).
+fn join_cookies(headers: &mut HeaderMap) {
+    let cookies = headers.get_all(header::COOKIE).into_iter();
+    let cookies: Vec<_> = cookies.map(HeaderValue::as_bytes).collect();
+    if cookies.len() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+    {
+        headers.insert(header::COOKIE, joined);
+    }
+}
+
+pub(super) fn decode(
+    response: Response,
+    settings: &ExtAuthz,
+    protocol: &HttpProtocol,
+) -> Result<Outcome, Failure> {
+    let status = response.status;
+    if status == StatusCode::OK {
+        return approval(&response.headers, settings, protocol).map(Outcome::Allowed);
+    }
+    if status.is_server_error() {
+        let cause = format!("the service responded with status {}", status.as_u16());
+        return Err(Failure::unavailable(cause));
+    }
+    let mut headers = HeaderMap::new();
+    for (name, value) in &response.headers {
+        if protocol.client_headers_on_denial.matches(name.as_str()) && name != HEADERS_TO_REMOVE {
+            headers.append(name, value.clone());
+        }
+    }
+    Ok(Outcome::Denied(denial(status, &headers, response.body)))
+}
+
+fn approval(
+    headers: &HeaderMap,
+    settings: &ExtAuthz,
+    protocol: &HttpProtocol,
+) -> Result<Approval, Failure> {
+    let mut approval = Approval::default();
+    for (name, value) in headers {
+        if name == HEADERS_TO_REMOVE {
+            let names = value.as_bytes().split(|byte| *byte == b',');
+            let names = names.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok());
+            approval.request.removed_headers.extend(names);
+            continue;
+        }
+        // The client's values of `upstream_headers` are removed first, so this appends only to the
+        // service's own.
+        let edit = || HeaderEdit {
+            name: name.clone(),
+            value: value.clone(),
+            action: Action::Append,
+        };
+        if settings.upstream_headers.matches(name.as_str()) {
+            if name == header::HOST {
+                let invalid = |_| Failure::invalid("the service set an invalid host");
+                approval.request.host = Some(value.to_str().map_err(invalid)?.to_owned());
+            } else {
+                approval.request.headers.push(edit());
+            }
+        }
+        if protocol.client_headers_on_success.matches(name.as_str()) {
+            approval.response.push(edit());
+        }
+    }
+    Ok(approval)
+}
