@@ -1,6 +1,7 @@
 //! Traffic through the proxy: routing, health checks, discovery and overload.
 
 mod dns;
+mod fault;
 mod health_check;
 mod overload;
 mod pacing;
