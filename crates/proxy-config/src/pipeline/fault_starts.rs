@@ -1,8 +1,8 @@
 //! Maintains `started_at` of the faults that have `for`.
 //!
 //! The start time is part of the stored resource, so every node derives the same expiry from it,
-//! whenever it loads the config. Users' files lack it, so each write carries it over from the stored
-//! version.
+//! whenever it loads the config. Users' files lack it, so each write carries it over from the
+//! stored version.
 
 use std::collections::VecDeque;
 use std::time::SystemTime;

@@ -47,7 +47,7 @@ async fn a_delay_ends_with_the_route_timeout() {
 }
 
 #[tokio::test]
-async fn a_client_that_disconnects_frees_its_place_among_the_delayed() {
+async fn a_client_that_disconnects_returns_its_permit() {
     let fault = "[fault: { delay: { duration: 1h, max_active: 1 } }]";
     let gateway = Gateway::start(&with_filters(fault)).await;
     let delayed = |count| {

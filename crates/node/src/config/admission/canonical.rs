@@ -1,7 +1,7 @@
 //! Rewrites values that etcd clients put as YAML, or with lenient spellings, to canonical JSON.
 //!
 //! Only the strict stored form is readable by every version, so nothing else may reach the log. A
-//! value that already has that form is kept byte for byte, unless it needs the start time of a fault.
+//! value that already has that form is kept byte for byte, unless it needs a fault's start time.
 
 use std::time::SystemTime;
 
@@ -90,7 +90,7 @@ pub(super) fn start_faults(image: &Image, mut command: Command, now: SystemTime)
 }
 
 fn start_faults_of_put(image: &Image, put: &mut PutOp, now: SystemTime) {
-    // Few resources have a fault, and parsing a large one twice is slow. An escape may spell the key.
+    // Parsing a large resource twice is slow, and few have a fault. JSON may escape the key.
     let may_have_fault = |json: &str| json.contains("\"fault\"") || json.contains("\\u");
     if !is_config(&put.key) || !str::from_utf8(&put.value).is_ok_and(may_have_fault) {
         return;

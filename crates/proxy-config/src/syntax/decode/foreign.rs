@@ -162,6 +162,9 @@ pub(super) fn map_remedy(field: &str, known: &[&str]) -> &'static str {
         "tls" => "write `tls: {}` to trust the system's CAs, or leave `tls` out for plain text",
         "retry" => "use a map of fields, such as { when: [connect-failure], times: 2 }",
         "probe" => "use a map of fields, such as { http: /healthz } or { tcp: true }",
+        "abort" => "use a map of fields, such as { status: 503, percent: 10 }",
+        "delay" => "use a map of fields, such as { duration: 2s, percent: 10 }",
+        "levels" => "use a map of fields, such as { gzip: 6 }",
         _ => "use a map of fields",
     }
 }
