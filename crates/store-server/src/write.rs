@@ -256,6 +256,7 @@ impl Writer {
                 }
             },
             Route::Admission => {
+                versions.initialize().await;
                 self.inner
                     .admission_queue
                     .run(store, quota, caller, command)

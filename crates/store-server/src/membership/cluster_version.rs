@@ -40,26 +40,38 @@ impl ClusterVersion {
                 _ = ticker.tick() => {}
                 () = shutdown.requested() => return,
             }
-            let status = self.store.status();
-            if status.role != Role::Leader || !status.quorum {
-                continue;
+            self.raise().await;
+        }
+    }
+
+    /// Sets the first cluster version of a new store without waiting for the next round. Until then
+    /// the store counts as version 0.1, and would reject newer config.
+    pub(crate) async fn initialize(&self) {
+        if self.store.image().meta().version.is_none() {
+            Box::pin(self.raise()).await;
+        }
+    }
+
+    async fn raise(&self) {
+        let status = self.store.status();
+        if status.role != Role::Leader || !status.quorum {
+            return;
+        }
+        let agreed = self.store.image().meta().version;
+        let Some(op) = next(
+            agreed,
+            members(&status).map(|member| self.version_of(member)),
+        ) else {
+            return;
+        };
+        let proposal = Proposal::internal(Command::SetClusterVersion(op));
+        match self.store.propose(&proposal).await.map(|it| it.result) {
+            Ok(Ok(_)) => tracing::info!(version = %op.version, "set the cluster version"),
+            // The next round starts from the current state.
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "failed to set the cluster version; retrying")
             }
-            let agreed = self.store.image().meta().version;
-            let Some(op) = next(
-                agreed,
-                members(&status).map(|member| self.version_of(member)),
-            ) else {
-                continue;
-            };
-            let proposal = Proposal::internal(Command::SetClusterVersion(op));
-            match self.store.propose(&proposal).await.map(|it| it.result) {
-                Ok(Ok(_)) => tracing::info!(version = %op.version, "set the cluster version"),
-                // The next round starts from the current state.
-                Ok(Err(error)) => {
-                    tracing::warn!(%error, "failed to set the cluster version; retrying")
-                }
-                Err(error) => tracing::warn!(%error, "failed to set the cluster version; retrying"),
-            }
+            Err(error) => tracing::warn!(%error, "failed to set the cluster version; retrying"),
         }
     }
 
