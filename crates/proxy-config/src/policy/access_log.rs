@@ -57,7 +57,7 @@ pub struct AccessLogSpec {
     /// The file to append to on each node. Its directory must exist. SIGUSR1 reopens it.
     ///
     /// Default: stdout.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, alias = "file", skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.2"))]
     pub path: Option<LogPath>,
     /// Logs only what meets this condition, or any condition of this list.

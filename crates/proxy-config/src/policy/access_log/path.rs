@@ -4,6 +4,7 @@
 //! that is named like a log is accepted. The proxy checks the rest when it opens the file.
 
 use std::fmt;
+use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -12,6 +13,25 @@ use crate::value::{ValueError, text_form};
 const STDOUT: &str = "/dev/stdout";
 /// Linux's `PATH_MAX`.
 const PATH_BYTES_MAX: usize = 4096;
+
+/// Programs execute or interpret every file in some directories below these, whatever its name.
+const SYSTEM_DIRECTORIES: [&str; 10] = [
+    "/bin",
+    "/boot",
+    "/etc",
+    "/lib",
+    "/lib64",
+    "/proc",
+    "/sbin",
+    "/sys",
+    "/usr",
+    "/var/spool",
+];
+
+/// Whether no log may be written at this absolute path. It does not resolve links.
+pub fn is_in_system_directory(path: &Path) -> bool {
+    SYSTEM_DIRECTORIES.iter().any(|it| path.starts_with(it))
+}
 
 /// The path of a log file, or stdout.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +58,7 @@ impl FromStr for LogPath {
             Some(rest) if rest.split('/').any(|part| matches!(part, "" | "." | "..")) => {
                 "has a `.`, `..` or empty component"
             }
+            Some(_) if is_in_system_directory(Path::new(text)) => "is in a system directory",
             Some(_) => return Ok(Self(Some(text.into()))),
         };
         Err(ValueError::new(format!(

@@ -48,6 +48,10 @@ fn every_spelling_has_one_stored_form() {
             r"{ format: '%DURATION%\n' }",
             json!({ "format": "%DURATION%" }),
         ),
+        (
+            "{ file: /etcetera/a.log }",
+            json!({ "path": "/etcetera/a.log" }),
+        ),
         ("{ path: stdout }", json!({ "path": "/dev/stdout" })),
         (
             "[json, { path: /a.log }]",
@@ -86,7 +90,8 @@ fn each_mistake_gets_one_error_with_a_remedy() {
     for (written, expected) in [
         ("jsn", "did you mean `json`?"),
         ("/var/log/a.log", r#"write { path: "/var/log/a.log" }"#),
-        ("{ file: /a.log }", "here it is `path`"),
+        ("{ json_format: {} }", "here it is `fields`"),
+        ("{ path: /etc/cron.d/a.log }", "is in a system directory"),
         ("{ format: '%DURATON%' }", "did you mean `%DURATION%`?"),
         ("{ format: '%duration%' }", "did you mean `%DURATION%`?"),
         ("{ format: '%FILTER_STATE(a)%' }", "unknown operator"),

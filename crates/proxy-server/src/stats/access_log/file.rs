@@ -1,7 +1,7 @@
 //! Opens access log files.
 //!
-//! The path comes from the replicated config, and the node may run as root. The config only accepts
-//! names that end in `.log`; this module makes sure that such a name leads to nothing else.
+//! The path comes from the replicated config, and the node may run as root. The config has checked
+//! its text; this module makes sure that it does not lead somewhere else.
 
 use std::fs::File;
 use std::io;
@@ -9,22 +9,9 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use proxy_config::access_log::is_in_system_directory;
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use rustix::io::Errno;
-
-/// Programs execute or interpret every file in some directories below these, whatever its name.
-const SYSTEM_DIRECTORIES: [&str; 10] = [
-    "/bin",
-    "/boot",
-    "/etc",
-    "/lib",
-    "/lib64",
-    "/proc",
-    "/sbin",
-    "/sys",
-    "/usr",
-    "/var/spool",
-];
 
 /// Why a log file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +29,7 @@ pub(super) fn open(path: &Path, data_dir: Option<&Path>) -> Result<File, OpenErr
     let (directory, name) = (path.parent().zip(path.file_name())).ok_or(OpenError::NotRegular)?;
     let directory = directory.canonicalize()?;
     let data_dir = data_dir.and_then(|path| path.canonicalize().ok());
-    if is_protected(&directory, data_dir.as_deref()) {
+    if is_in_system_directory(&directory) || data_dir.is_some_and(|it| directory.starts_with(it)) {
         return Err(OpenError::Protected);
     }
     // Without `NONBLOCK`, opening a FIFO would wait for a reader.
@@ -59,15 +46,6 @@ pub(super) fn open(path: &Path, data_dir: Option<&Path>) -> Result<File, OpenErr
         true => Ok(file),
         false => Err(OpenError::NotRegular),
     }
-}
-
-/// Both paths must be canonical.
-fn is_protected(directory: &Path, data_dir: Option<&Path>) -> bool {
-    let mut protected = SYSTEM_DIRECTORIES
-        .into_iter()
-        .map(Path::new)
-        .chain(data_dir);
-    protected.any(|protected| directory.starts_with(protected))
 }
 
 /// Opens a canonical path step by step, so that no symbolic link can be put in after it was checked.
@@ -117,13 +95,6 @@ mod tests {
             assert!(matches!(opened, Err(OpenError::NotRegular)), "{name}");
         }
         assert!(!path("missing").exists());
-    }
-
-    #[test]
-    fn system_directories_are_protected() {
-        let is = |directory| is_protected(Path::new(directory), None);
-        assert!(is("/etc") && is("/etc/logrotate.d") && is("/usr/lib"));
-        assert!(!is("/etcetera") && !is("/var/log/skein") && !is("/tmp/etc"));
     }
 
     #[test]
