@@ -6,6 +6,7 @@
 //! - [`request`]: the context, deadlines and record of one request.
 //! - [`filter`]: the filter chain and the built-in filters.
 //! - [`forward`]: attempts, retries, hedging, mirroring and tunnels.
+//! - [`trace`]: the span of a request.
 //! - [`pipeline`]: runs the above in order.
 
 pub(crate) mod filter;
@@ -13,6 +14,7 @@ pub(crate) mod forward;
 pub(crate) mod pipeline;
 pub(crate) mod reply;
 pub(crate) mod request;
+mod trace;
 
 pub(crate) use forward::affinity::address_key;
 pub(crate) use forward::explain::explain_hash_key;

@@ -8,6 +8,7 @@ use std::ops::Deref;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
+use proxy_trace::{SpanBuffer, SpanQueue};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::sync::Notify;
@@ -34,6 +35,7 @@ pub(crate) struct Worker {
     pub(crate) index: usize,
     pub(crate) log: AccessLogs,
     pub(crate) route_stats: WorkerRouteStats,
+    pub(crate) spans: SpanBuffer,
     pub(crate) filters: WorkerFilters,
     routing: RefCell<Rc<Routing>>,
     rng: RefCell<SmallRng>,
@@ -95,11 +97,17 @@ impl Drop for Parked<'_> {
 
 impl Worker {
     /// A worker without listeners that serves at most `connections_max` downstream connections.
-    pub(crate) fn new(index: usize, connections_max: usize, stats: NodeStats) -> Self {
+    pub(crate) fn new(
+        index: usize,
+        connections_max: usize,
+        stats: NodeStats,
+        spans: SpanQueue,
+    ) -> Self {
         Self {
             index,
             log: AccessLogs::new(stats.logs),
             route_stats: WorkerRouteStats::new(stats.routes, index),
+            spans: SpanBuffer::new(spans),
             filters: WorkerFilters::default(),
             routing: RefCell::default(),
             rng: RefCell::new(SmallRng::from_rng(&mut rand::rng())),

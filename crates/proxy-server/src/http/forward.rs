@@ -24,6 +24,7 @@ pub(crate) mod request;
 mod retry_policy;
 mod retry_state;
 mod reuse;
+mod span;
 mod tunnel;
 pub(crate) mod upgrade;
 pub(crate) mod upload;

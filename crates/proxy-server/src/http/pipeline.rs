@@ -30,6 +30,7 @@ use super::request::forwarded::{incoming_request_id, new_request_id};
 use super::request::record::RequestRecord;
 use super::request::target::Target;
 use super::request::upload_state::UploadState;
+use super::trace;
 use crate::context::{Routing, Worker};
 use crate::net::timer::Timer;
 use crate::protocol::grpc;
@@ -49,6 +50,7 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
         Some(id) => id.to_owned(),
         None => new_request_id(worker.rng().random()),
     };
+    let trace = trace::start(worker, request.routing, head, record);
 
     // Step 1: route. Filters belong to a route, so a request without one passes through none.
     let url_rules = listener.clients.url_rules(&request.routing.config.defaults);
@@ -61,16 +63,20 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
         }
     };
     let headers = request.trusted_headers(&target);
-    let Some(route) = headers.find_route(listener, &head.method, &target) else {
+    let Some(matched) = headers.find_match(listener, &head.method, &target) else {
         record.request_id = request_id;
         return Outcome::Reply(reject(ReplyReason::NoRoute, worker, head, record));
     };
+    let route = matched.route;
     record.route = Some(route);
     let upload = UploadState::new(request.framing, request.started);
     let drain = Cell::new(None);
     let mut context = RequestContext::new(request, route, &target, request_id, &upload, &drain);
     let mut filters = FilterChain::new(&mut context);
     record.filters = context.filter_data.as_ref().map(|data| data.log.clone());
+    if let Some(trace) = trace {
+        trace::attach(trace, matched, &mut context, record);
+    }
 
     let mut outcome = filter_and_forward(&mut context, &mut filters, client, body, record).await;
     if let Outcome::Reply(reply) = &mut outcome {
@@ -214,6 +220,9 @@ pub(crate) fn reject(
     if record.request_id.is_empty() {
         record.request_id = new_request_id(worker.rng().random());
     }
+    if record.span.is_none() {
+        trace::start(worker, &worker.routing(), head, record);
+    }
     let mut reply = LocalReply::error(reason);
     record.grpc_status = complete_reply(&mut reply, worker, head, &record.request_id);
     reply
@@ -230,7 +239,8 @@ fn complete_reply(
     grpc::is_call(head).then(|| reply.convert_to_grpc(head))
 }
 
-/// Step 5: adds a finished request to the metrics and the access log. Returns when it ended.
+/// Step 5: adds a finished request to the metrics, the access log and its trace. Returns when it
+/// ended.
 pub(crate) fn log(
     connection: &ConnectionInfo,
     routing: &Routing,
@@ -238,5 +248,7 @@ pub(crate) fn log(
     head: &RequestHead,
     record: &RequestRecord<'_>,
 ) -> Instant {
-    record.finish(connection, routing, counters, head)
+    let ended = record.finish(connection, routing, counters, head);
+    trace::finish(connection, routing, head, record, ended);
+    ended
 }

@@ -7,6 +7,7 @@ mod clusters;
 mod filters;
 mod outlier;
 mod routes;
+mod spans;
 mod tls;
 mod udp;
 
@@ -21,6 +22,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet}
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use proxy_config::compiled::CompiledConfig;
+use proxy_trace::SpanQueue;
 use tokio::runtime::RuntimeMetrics;
 
 use crate::certificates::Certificates;
@@ -47,6 +49,7 @@ pub(crate) struct MetricSources {
 pub struct ProxyMetrics {
     sources: Arc<Mutex<MetricSources>>,
     pub(super) stats: NodeStats,
+    spans: SpanQueue,
     /// By worker index.
     workers: Arc<[RuntimeMetrics]>,
     certificates: Arc<Certificates>,
@@ -56,6 +59,7 @@ pub struct ProxyMetrics {
 impl ProxyMetrics {
     pub(crate) fn new(
         stats: NodeStats,
+        spans: SpanQueue,
         workers: Arc<[RuntimeMetrics]>,
         certificates: Arc<Certificates>,
         filters: Arc<NodeFilters>,
@@ -63,6 +67,7 @@ impl ProxyMetrics {
         Self {
             sources: Arc::default(),
             stats,
+            spans,
             workers,
             certificates,
             filters,
@@ -97,6 +102,7 @@ impl Collector for ProxyMetrics {
         tls::encode(&mut encoder, &sources, &self.certificates)?;
         udp::encode(&mut encoder, &sources)?;
         filters::encode(&mut encoder, &self.filters)?;
+        spans::encode(&mut encoder, self.spans.counts())?;
         let help = "Time that a worker spent working rather than waiting for events";
         let mut metric =
             encoder.encode_descriptor("worker_busy_seconds", help, None, MetricType::Counter)?;
@@ -317,6 +323,7 @@ mod tests {
     fn sums_the_counters_of_all_workers() {
         let metrics = ProxyMetrics::new(
             NodeStats::start(2, Box::new(std::io::sink()), None).unwrap(),
+            proxy_trace::Exporter::new("n1".into()).queue(),
             Arc::default(),
             Arc::new(
                 Certificates::start(Duration::from_secs(3600), Arc::new(PlaintextKeys)).unwrap(),

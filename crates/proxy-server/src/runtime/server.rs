@@ -13,6 +13,7 @@ use std::time::Duration;
 use mesh_health::HealthView;
 use proxy_config::compiled::{CompiledConfig, DiscoveryTarget, Endpoint};
 use proxy_filters::NodeContext;
+use proxy_trace::Exporter;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
@@ -35,6 +36,7 @@ pub struct ProxyServer {
     cluster_manager: ClusterManager,
     certificates: Arc<Certificates>,
     filters: Arc<NodeFilters>,
+    span_exporter: Exporter,
     metrics: ProxyMetrics,
     cluster_updates: ClusterUpdates,
     /// The listeners that are currently bound.
@@ -50,6 +52,7 @@ impl ProxyServer {
             count => count,
         };
         let stats = NodeStats::start(count, options.access_log, options.data_dir)?;
+        let span_exporter = Exporter::new(options.node.name.clone());
         let (updates_sender, updates_receiver) = watch::channel(UpdateLog::default());
         let cluster_updates = ClusterUpdates::new(updates_receiver);
         let mut workers = Vec::with_capacity(count);
@@ -60,6 +63,7 @@ impl ProxyServer {
                 index,
                 connections_max: options.connections.min(CONNECTIONS_MAX).div_ceil(count),
                 stats: stats.clone(),
+                spans: span_exporter.queue(),
                 commands: inbox,
                 cluster_updates: cluster_updates.clone(),
             };
@@ -82,12 +86,14 @@ impl ProxyServer {
             cluster_updates,
             metrics: ProxyMetrics::new(
                 stats,
+                span_exporter.queue(),
                 runtime_metrics.into(),
                 certificates.clone(),
                 filters.clone(),
             ),
             certificates,
             filters,
+            span_exporter,
             bound: Mutex::default(),
             outcomes: watch::Sender::default(),
         })
@@ -104,6 +110,7 @@ impl ProxyServer {
         let mut plan = ListenerPlan::new(&bound, &config, tls, self.workers.len());
         let mut opened = std::mem::take(&mut plan.opened);
         self.metrics.stats.routes.apply(&config);
+        self.span_exporter.apply(config.defaults.tracing.as_deref());
         let mut filters = self.start_filters(&config).await;
         loop {
             let before = self.metrics.sources().config.clone();
@@ -184,7 +191,8 @@ impl ProxyServer {
         self.filters.errors()
     }
 
-    /// Closes all listeners, gives in-flight work `drain_timeout` to finish, and stops the workers.
+    /// Closes all listeners, gives in-flight work `drain_timeout` to finish, stops the workers, and
+    /// exports their last spans.
     pub async fn drain(&self, drain_timeout: Duration) {
         let mut waits = Vec::new();
         for worker in &self.workers {
@@ -203,6 +211,7 @@ impl ProxyServer {
         for wait in waits {
             let _ = wait.await;
         }
+        self.span_exporter.shut_down().await;
     }
 
     /// Starts the new and changed filters on the blocking thread pool.

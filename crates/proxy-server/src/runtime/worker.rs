@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::thread;
 use std::time::Duration;
 
+use proxy_trace::SpanQueue;
 use tokio::runtime::{Builder, LocalOptions, RuntimeMetrics};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
@@ -20,7 +21,7 @@ use crate::runtime::command::Command;
 use crate::runtime::listeners::Listeners;
 use crate::stats::NodeStats;
 
-/// How often a worker closes expired idle connections and flushes its access log.
+/// How often a worker closes expired idle connections and flushes its access log and spans.
 const TICK: Duration = Duration::from_millis(500);
 
 /// The parameters of a worker thread.
@@ -30,6 +31,7 @@ pub(crate) struct WorkerThread {
     /// This worker's share of the downstream connection limit.
     pub(crate) connections_max: usize,
     pub(crate) stats: NodeStats,
+    pub(crate) spans: SpanQueue,
     pub(crate) commands: mpsc::Receiver<Command>,
     /// Announces new endpoint sets.
     pub(crate) cluster_updates: ClusterUpdates,
@@ -63,10 +65,11 @@ impl WorkerThread {
             index,
             connections_max,
             stats,
+            spans,
             mut commands,
             mut cluster_updates,
         } = self;
-        let worker = Rc::new(Worker::new(index, connections_max, stats));
+        let worker = Rc::new(Worker::new(index, connections_max, stats, spans));
         let paced = worker.clone();
         spawn_local(async move { paced.pacer.run(ADMIT_INTERVAL).await });
         let mut listeners = Listeners::new(worker.clone());
@@ -79,6 +82,7 @@ impl WorkerThread {
                     Command::Apply(apply) => listeners.apply(apply).await,
                     Command::Drain { drain_timeout, done } => {
                         listeners.drain(drain_timeout).await;
+                        worker.spans.flush();
                         worker.log.close().await;
                         let _ = done.send(());
                         return;
@@ -100,6 +104,7 @@ impl WorkerThread {
                         worker.in_flight.wake_all();
                     }
                     worker.log.flush();
+                    worker.spans.flush();
                 }
             }
         }

@@ -16,6 +16,7 @@ use super::outcome::{AttemptResult, ExchangeEnd, Outcome};
 use super::request::UpstreamRequest;
 use super::retry_policy::AttemptFailure;
 use super::retry_state::RetryState;
+use super::span::TracedAttempt;
 use super::upload::Upload;
 use crate::cluster::ConnectError;
 use crate::http::reply::ReplyReason;
@@ -38,6 +39,7 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
 ) -> AttemptResult {
     let (context, upstream) = (request.context, request.upstream);
     let _in_use = upstream.endpoints[endpoint].enter();
+    let span = TracedAttempt::start(request, endpoint, record.attempts);
     let opened = {
         let needs_new = retries.needs_new_connection;
         let opening = pin!(open(request, client.timer, endpoint, needs_new));
@@ -47,7 +49,9 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
         Some(Ok(opened)) => opened,
         Some(Err(error)) => {
             blame::record_connect_error(request, endpoint, &error, retries);
-            return classify_connect_error(request, &error, record);
+            let result = classify_connect_error(request, &error, record);
+            TracedAttempt::finish(span, &result, record);
+            return result;
         }
         None => return AttemptResult::Finished(Outcome::Disconnected),
     };
@@ -55,13 +59,8 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
     let owes_continue = request.expects_continue && !request.forwards_expect;
     if owes_continue && !state.has_sent_continue.replace(true) && upload.is_untouched() {
         let sending = pin!(client.writer.send_continue());
-        let sent = within(
-            client.timer,
-            || context.deadlines.before_response(),
-            sending,
-        )
-        .await;
-        if !matches!(sent, Ok(Ok(()))) {
+        let deadline = || context.deadlines.before_response();
+        if !matches!(within(client.timer, deadline, sending).await, Ok(Ok(()))) {
             return AttemptResult::Finished(Outcome::Disconnected);
         }
     }
@@ -82,6 +81,7 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
         endpoint,
         retries,
         record,
+        span: span.as_deref(),
         started,
         has_received_continue: false,
     };
@@ -92,6 +92,7 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
         Opened::Tcp(connection) => Box::pin(over_tcp(exchange, upload, connection)).await,
     };
     let result = classify(request, end, delivery, record);
+    TracedAttempt::finish(span, &result, record);
     if matches!(result, AttemptResult::Finished(Outcome::Relayed)) {
         return result;
     }

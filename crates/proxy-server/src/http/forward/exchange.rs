@@ -18,6 +18,7 @@ use super::relay::{RelayError, relay};
 use super::request::UpstreamRequest;
 use super::retry_state::RetryState;
 use super::reuse::{UpstreamReuse, reuse_after};
+use super::span::TracedAttempt;
 use super::upload::UploadError;
 use crate::http::filter::body::{BodyFilters, FilteredBody};
 use crate::http::reply::{LocalReply, ReplyReason};
@@ -78,6 +79,7 @@ pub(super) struct Exchange<'e, 'c, 'r, 'l, W> {
     pub(super) endpoint: usize,
     pub(super) retries: &'e mut RetryState<'r>,
     pub(super) record: &'e mut RequestRecord<'l>,
+    pub(super) span: Option<&'e TracedAttempt<'e>>,
     pub(super) started: Instant,
     pub(super) has_received_continue: bool,
 }
@@ -216,7 +218,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         }
     }
 
-    /// Reports the response to the balancer, to outlier detection and to the metrics.
+    /// Reports the response to the balancer, outlier detection, the metrics and the span.
     fn record_response(&self) {
         let (request, response) = (self.request, &*self.client.response);
         // The latency of an endpoint excludes the time that a slow client takes to upload.
@@ -235,6 +237,9 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         }
         if let Some(class) = status_class(status) {
             request.upstream.counters().responses[class].increment();
+        }
+        if let Some(span) = self.span {
+            span.note_response(response);
         }
     }
 

@@ -4,6 +4,7 @@
 //! a client cannot remove them by listing them in `Connection`.
 
 use http::{HeaderMap, Method, header};
+use proxy_trace::Trace;
 use smallvec::SmallVec;
 
 use super::upgrade::UpgradeHandshake;
@@ -38,6 +39,8 @@ pub(super) struct OutgoingHead<'a> {
     pub(super) request_id: &'a str,
     pub(super) forwards_expect: bool,
     pub(super) upgrade: Option<&'a UpgradeHandshake<'a>>,
+    /// The span whose trace headers replace those in `head`.
+    pub(super) trace: Option<&'a Trace>,
 }
 
 impl OutgoingHead<'_> {
@@ -115,6 +118,7 @@ impl OutgoingHead<'_> {
                 X_ORIGINAL_PATH if self.original_target.is_some() => {}
                 X_FORWARDED_PROTO if !self.trusts_proto => {}
                 X_FORWARDED_CLIENT_CERT if !self.trusts_xfcc => {}
+                text if self.trace.is_some_and(|trace| trace.replaces(text)) => {}
                 text => {
                     has_proto |= text == X_FORWARDED_PROTO;
                     out.forward(name, value);
@@ -133,6 +137,9 @@ impl OutgoingHead<'_> {
         if let Some(original) = self.original_target {
             let path = [original.path.full().as_bytes(), original.query.as_bytes()].concat();
             out.add(X_ORIGINAL_PATH, &path);
+        }
+        if let Some(trace) = self.trace {
+            trace.write_headers(|name, value| out.add(name, value));
         }
         wants_trailers
     }

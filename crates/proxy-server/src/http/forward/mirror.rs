@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use proxy_config::RequestPath;
 use proxy_config::compiled::{Mirror, Percent, Protocol, RetryOn, RetryPolicy, Route};
+use proxy_trace::Trace;
 use rand::RngExt as _;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
@@ -109,6 +110,8 @@ struct MirroredRequest {
     target: OwnedTarget,
     framing: Framing,
     request_id: String,
+    /// The span of the original request.
+    trace: Option<Trace>,
     body: BufferedBody,
 }
 
@@ -135,6 +138,7 @@ impl MirroredRequest {
             target: OwnedTarget::new(&mirror.host(request.target.host), request.target),
             framing: context.framing,
             request_id: context.request_id.to_string(),
+            trace: context.trace,
             body,
         }
     }
@@ -158,6 +162,7 @@ impl MirroredRequest {
         let id = self.request_id.clone();
         let mut context =
             RequestContext::new(&incoming, &self.route, &original, id, &state, &drain);
+        context.trace = self.trace;
         // There is no client that could end a streaming response.
         let timeout = self.route.limits.timeout.unwrap_or(DEFAULT_TIMEOUT);
         context.deadlines.set_total_timeout(timeout);
@@ -166,6 +171,7 @@ impl MirroredRequest {
         let head = CowHead::new(&self.head, self.trusts_xfcc);
         let mut request = UpstreamRequest::new(&context, &filters, &self.upstream, &head, &target);
         request.expects_continue = false;
+        request.is_mirror = true;
 
         let client = &mut Client {
             writer: &mut Discard,

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use http::{Method, Version};
 use proxy_config::compiled::{Cluster, HeaderChange, HostChange, Labels, PathChange};
+use proxy_trace::Trace;
 use smallvec::SmallVec;
 
 use super::affinity::{Affinity, HashInput};
@@ -34,6 +35,7 @@ pub(crate) struct UpstreamRequest<'a> {
     pub(super) affinity: Affinity,
     pub(super) upgrade: Option<UpgradeHandshake<'a>>,
     pub(super) is_grpc: bool,
+    pub(super) is_mirror: bool,
     /// The request has credentials that authenticate the connection that it is sent on.
     pub(super) authenticates_connection: bool,
     /// The client waits for 100 Continue before it sends the body.
@@ -62,6 +64,7 @@ impl<'a> UpstreamRequest<'a> {
             affinity: affinity(context, &upstream.cluster, head),
             upgrade: None,
             is_grpc: grpc::is_call(head),
+            is_mirror: false,
             authenticates_connection: has_credentials(&head.headers),
             expects_continue: context.expects_continue(),
             forwards_expect: head.version != Version::HTTP_10
@@ -90,9 +93,13 @@ impl<'a> UpstreamRequest<'a> {
         }
     }
 
-    /// The head to write for `endpoint`.
+    /// The head to write for `endpoint`. `trace` is the span of the attempt.
     #[inline]
-    pub(super) fn outgoing_head<'e>(&'e self, endpoint: &'e Endpoint) -> OutgoingHead<'e> {
+    pub(super) fn outgoing_head<'e>(
+        &'e self,
+        endpoint: &'e Endpoint,
+        trace: Option<&'e Trace>,
+    ) -> OutgoingHead<'e> {
         let (context, connection) = (self.context, self.context.connection);
         let is_rewritten = context.route.rewrite.path != PathChange::Keep;
         let certificate = connection.certificate.as_deref();
@@ -111,6 +118,7 @@ impl<'a> UpstreamRequest<'a> {
             request_id: &context.request_id,
             forwards_expect: self.forwards_expect,
             upgrade: self.upgrade.as_ref(),
+            trace,
         }
     }
 }

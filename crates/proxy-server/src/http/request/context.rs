@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use http::{Version, header};
 use proxy_config::compiled::{Cluster, HeaderChanges, HttpListener, Listener, Protocol, Route};
+use proxy_trace::Trace;
 use tls::PeerIdentity;
 use tokio::time::Instant;
 
@@ -80,6 +81,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) upload: &'a UploadState,
     pub(crate) deadlines: Deadlines<'a>,
     pub(crate) filter_data: Option<Box<FilterData>>,
+    /// The request's span, if tracing is enabled.
+    pub(crate) trace: Option<Trace>,
 }
 
 impl<'a> RequestContext<'a> {
@@ -117,6 +120,7 @@ impl<'a> RequestContext<'a> {
             upload,
             deadlines,
             filter_data: None,
+            trace: None,
         }
     }
 

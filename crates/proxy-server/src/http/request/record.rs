@@ -10,6 +10,7 @@ use http::HeaderMap;
 use proxy_config::PathCondition;
 use proxy_config::compiled::{Action, Route};
 use proxy_filters::FilterLog;
+use proxy_trace::SpanContext;
 use tokio::time::Instant;
 
 use super::connection::ConnectionInfo;
@@ -57,15 +58,6 @@ pub(crate) struct RequestRecord<'a> {
     pub(crate) span: Option<SpanContext>,
     /// What the access logs show of the response head, if anything.
     response: Option<Box<ResponseInfo>>,
-}
-
-/// The identity of a span.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct SpanContext {
-    pub(crate) trace_id: u128,
-    pub(crate) span_id: u64,
-    pub(crate) parent_id: Option<u64>,
-    pub(crate) is_sampled: bool,
 }
 
 impl RequestRecord<'_> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use proxy_config::compiled::{HttpListener, Route};
-use proxy_config::{Headers, RequestView, first_scheme};
+use proxy_config::{Headers, RequestView, RouteMatch, first_scheme};
 
 use super::forwarded::{X_FORWARDED_CLIENT_CERT, X_FORWARDED_PROTO};
 use super::head::CowHead;
@@ -38,14 +38,23 @@ impl TrustedHeaders<'_> {
         method: &Method,
         target: &Target<'_>,
     ) -> Option<&'l Arc<Route>> {
-        let found = listener.router.route(&RequestView {
+        Some(self.find_match(listener, method, target)?.route)
+    }
+
+    /// The same, with the route's virtual host.
+    pub(crate) fn find_match<'l>(
+        &self,
+        listener: &'l HttpListener,
+        method: &Method,
+        target: &Target<'_>,
+    ) -> Option<RouteMatch<'l>> {
+        listener.router.route(&RequestView {
             host: target.host,
             path: &target.path.normalized,
             query: target.query.strip_prefix('?').unwrap_or_default(),
             method: method.as_str(),
             headers: self,
-        });
-        found.map(|found| found.route)
+        })
     }
 
     /// The same view of a request that filters have edited.

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use http::{Method, Request, Uri, Version};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use proxy_trace::Trace;
 
 use crate::cluster::Endpoint;
 use crate::http::forward::request::UpstreamRequest;
@@ -17,8 +18,9 @@ const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
 pub(super) fn http2_request(
     request: &UpstreamRequest<'_>,
     endpoint: &Endpoint,
+    trace: Option<&Trace>,
 ) -> Option<Request<()>> {
-    let outgoing = request.outgoing_head(endpoint);
+    let outgoing = request.outgoing_head(endpoint, trace);
     let path = [outgoing.target.path.full(), outgoing.target.query].concat();
     let path = Cow::from(utf8_percent_encode(&path, NOT_IN_URI));
     let is_tls = request.upstream.cluster.tls.is_some();

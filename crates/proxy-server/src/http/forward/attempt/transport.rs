@@ -38,7 +38,8 @@ pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
     let options = &upstream.cluster.http_options;
     let written_before = connection.writer.written;
     let pending = &mut connection.writer.pending;
-    request.outgoing_head(endpoint).write_http1(pending);
+    let trace = exchange.span.map(|span| &span.trace);
+    request.outgoing_head(endpoint, trace).write_http1(pending);
     if options.preserve_header_case {
         restore_case(pending, &request.head.raw);
     }
@@ -97,7 +98,9 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
             Err(cause) => return (ExchangeEnd::TimedOut(cause), delivery),
         }
     }
-    let Some(head) = http2_request(request, &request.upstream.endpoints[exchange.endpoint]) else {
+    let endpoint = &request.upstream.endpoints[exchange.endpoint];
+    let trace = exchange.span.map(|span| &span.trace);
+    let Some(head) = http2_request(request, endpoint, trace) else {
         let reply = LocalReply::error(ReplyReason::InvalidBody(INVALID_TARGET));
         return (ExchangeEnd::Reply(reply), delivery);
     };

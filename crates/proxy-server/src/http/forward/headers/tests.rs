@@ -38,6 +38,7 @@ fn request(method: Method, fields: &[(&'static str, &str)], framing: Framing) ->
         request_id: "id",
         forwards_expect: false,
         upgrade: None,
+        trace: None,
     };
     let mut out = Vec::new();
     outgoing.write_http1(&mut out);
