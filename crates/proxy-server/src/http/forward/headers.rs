@@ -135,8 +135,9 @@ impl OutgoingHead<'_> {
             out.add(X_FORWARDED_CLIENT_CERT, element.as_bytes());
         }
         if let Some(original) = self.original_target {
-            let path = [original.path.full().as_bytes(), original.query.as_bytes()].concat();
-            out.add(X_ORIGINAL_PATH, &path);
+            // A filter may have removed credentials from the client's query.
+            let path = [original.path.full(), self.target.query].concat();
+            out.add(X_ORIGINAL_PATH, path.as_bytes());
         }
         if let Some(trace) = self.trace {
             trace.write_headers(|name, value| out.add(name, value));
