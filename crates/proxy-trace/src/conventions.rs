@@ -134,6 +134,9 @@ impl RequestSpan<'_> {
             if let Some(path) = route_path {
                 span.compose("http.route", |text| write_route(path, text));
             }
+            if let Some(name) = self.route.and_then(|route| route.name.as_deref()) {
+                span.text("skein.route_name", name);
+            }
             if !exchange.query.is_empty() {
                 span.compose("url.query", |text| url::write_query(exchange.query, text));
             }

@@ -79,7 +79,7 @@ async fn the_guide_traces_a_request_in_each_protocol() {
         let reply = gateway.get(protocol, "/a.B/Get", &headers).await;
         reply.assert_ok();
         // The worker's tick exports the spans; nothing is shut down.
-        let metric = "tracing_spans_sent_total";
+        let metric = "skein_tracing_spans_sent_total";
         gateway.proxy.wait_for_metric(metric, "", 2.0).await;
 
         let (request, attempts) = request_and_attempts(drain(&gateway, &collector).await);
@@ -130,8 +130,8 @@ async fn a_request_span_has_its_route_and_custom_attributes_but_no_credentials()
     let collector = collector().await;
     let settings = "service_name: edge, attributes: { region: eu }, \
                     header_attributes: { tenant: x-tenant, absent: x-absent }";
-    let routes =
-        "routes: [{ match: { path: /a }, to: api }, { match: { path_prefix: /users }, to: api }]";
+    let routes = "routes: [{ match: { path: /a }, to: api }, \
+                  { name: users, match: { path_prefix: /users }, to: api }]";
     let yaml = traced(&collector, settings, &with_host(routes));
     let gateway =
         Gateway::start(&yaml.replace("access_log:", "trusted_hops: 1\naccess_log:")).await;
@@ -158,6 +158,7 @@ async fn a_request_span_has_its_route_and_custom_attributes_but_no_credentials()
         ("skein.listener", "edge"),
         ("skein.virtual_host", "api"),
         ("skein.route", "1"),
+        ("skein.route_name", "users"),
         ("region", "eu"),
         ("tenant", "acme"),
         ("absent", ""),
@@ -229,7 +230,8 @@ async fn a_failed_connect_is_an_attempt() {
         ("skein.response_flags", "UF"),
     ]);
     attempts[0].assert_has(&[("error.type", "UF"), ("http.response.status_code", "")]);
-    assert!(attempts[0].error.as_ref().unwrap().contains("connect"));
+    let message = attempts[0].error.as_deref();
+    assert_eq!(message, Some("the upstream cannot be reached"));
 }
 
 #[tokio::test]
@@ -312,7 +314,7 @@ async fn a_mirror_has_a_span_of_its_own() {
         .get(Protocol::Http1, "/", &headers)
         .await
         .assert_ok();
-    let metric = "tracing_spans_sent_total";
+    let metric = "skein_tracing_spans_sent_total";
     gateway.proxy.wait_for_metric(metric, "", 3.0).await;
 
     let (_, attempts) = request_and_attempts(drain(&gateway, &collector).await);

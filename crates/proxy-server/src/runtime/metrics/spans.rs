@@ -9,17 +9,17 @@ use proxy_trace::SpanCounts;
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, counts: SpanCounts) -> fmt::Result {
     for (name, help, count) in [
         (
-            "tracing_spans_sent",
+            "skein_tracing_spans_sent",
             "Spans that the collector accepted",
             counts.sent,
         ),
         (
-            "tracing_spans_failed",
+            "skein_tracing_spans_failed",
             "Spans lost because the collector rejected them or could not be reached",
             counts.failed,
         ),
         (
-            "tracing_spans_dropped",
+            "skein_tracing_spans_dropped",
             "Spans dropped because the export queue was full",
             counts.dropped,
         ),

@@ -12,9 +12,9 @@ use super::{PARENT, TRACE, failing_once, header, plain};
 use crate::harness::{Client, TIMEOUT, fresh_address};
 use crate::support::{Gateway, Protocol, Server, body, with_host};
 
-const SENT: &str = "tracing_spans_sent_total";
-const FAILED: &str = "tracing_spans_failed_total";
-const DROPPED: &str = "tracing_spans_dropped_total";
+const SENT: &str = "skein_tracing_spans_sent_total";
+const FAILED: &str = "skein_tracing_spans_failed_total";
+const DROPPED: &str = "skein_tracing_spans_dropped_total";
 
 #[tokio::test]
 async fn otlp_is_sent_over_http_or_grpc_with_the_configured_headers() {
