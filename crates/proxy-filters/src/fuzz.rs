@@ -3,11 +3,17 @@
 use proxy_config::filter::compress::Encoding;
 
 use crate::compress::negotiate::choose_encoding;
+use crate::{basic_auth, jwt};
 
 type Target = fn(&[u8]);
 
 /// The targets by name.
-pub const TARGETS: &[(&str, Target)] = &[("accept_encoding", accept_encoding)];
+pub const TARGETS: &[(&str, Target)] = &[
+    ("accept_encoding", accept_encoding),
+    ("jwt", jwt::fuzz::token),
+    ("jwks", jwt::fuzz::key_set),
+    ("htpasswd", basic_auth::fuzz::htpasswd),
+];
 
 /// The chosen encoding is one that the header mentions, and does not depend on the losers.
 fn accept_encoding(bytes: &[u8]) {

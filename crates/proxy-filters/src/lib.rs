@@ -17,13 +17,16 @@ mod authorize;
 mod basic_auth;
 mod compress;
 mod cors;
+mod credentials;
 mod ext_authz;
 mod fault;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod headers;
+mod jwks;
 mod jwt;
 mod node;
+mod password_checks;
 mod permits;
 mod rate_limit;
 pub mod shares;
@@ -42,7 +45,9 @@ pub use api::log::{FilterLog, Verdict};
 pub use api::metrics::{Metric, MetricSink, MetricValue, Results};
 pub use api::reply::{Flag, Reply};
 pub use api::request::{Claims, InvalidEdit, Request, RequestEdit};
+pub use jwks::KeySets;
 pub use node::NodeContext;
+pub use password_checks::PasswordChecks;
 
 /// Creates the node-wide state of a built-in filter. Returns `None` for a plugin. It may read
 /// files, and runs outside any worker.

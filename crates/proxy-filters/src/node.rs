@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::jwks::KeySets;
+use crate::password_checks::PasswordChecks;
 use crate::shares::ShareExchange;
 
 /// What a node provides to its filters.
@@ -16,6 +18,10 @@ pub struct NodeContext {
     pub cache_dir: Option<PathBuf>,
     /// The shares of mesh-wide rate limits.
     pub shares: Arc<ShareExchange>,
+    /// The key sets that `jwt` filters fetch.
+    pub key_sets: Arc<KeySets>,
+    /// The limits on the password checks of `basic_auth` filters.
+    pub password_checks: Arc<PasswordChecks>,
 }
 
 impl Default for NodeContext {
@@ -26,6 +32,8 @@ impl Default for NodeContext {
             workers: 1,
             cache_dir: None,
             shares: Arc::default(),
+            key_sets: Arc::default(),
+            password_checks: Arc::default(),
         }
     }
 }

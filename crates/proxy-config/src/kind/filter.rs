@@ -8,6 +8,7 @@ pub mod authorize;
 pub mod basic_auth;
 pub mod compress;
 pub mod cors;
+pub mod credentials;
 pub mod ext_authz;
 pub mod fault;
 pub mod jwt;

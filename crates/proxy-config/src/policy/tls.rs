@@ -215,7 +215,7 @@ impl CertificateSpec {
 }
 
 impl TrustedCa {
-    fn secret(&self, path: String) -> Option<SecretReference<'_>> {
+    pub(crate) fn secret(&self, path: String) -> Option<SecretReference<'_>> {
         let usage = SecretUse::TrustedCa;
         match self {
             Self::Secret(name) => Some(SecretReference { path, name, usage }),
@@ -223,7 +223,7 @@ impl TrustedCa {
         }
     }
 
-    fn compile(&self, secrets: &dyn SecretLookup) -> Option<CaSource> {
+    pub(crate) fn compile(&self, secrets: &dyn SecretLookup) -> Option<CaSource> {
         match self {
             Self::Secret(name) => secrets.trusted_ca(name),
             Self::File(path) => Some(CaSource::File(path.as_str().into())),

@@ -102,6 +102,15 @@ impl Server {
     pub(crate) fn last_request(&self) -> http::Request<Bytes> {
         self.requests().pop().expect("the server had a request")
     }
+
+    /// The values of a header in the last request.
+    pub(crate) fn last_header(&self, name: &str) -> Vec<String> {
+        let request = self.last_request();
+        let values = request.headers().get_all(name).iter();
+        values
+            .map(|value| value.to_str().unwrap().to_owned())
+            .collect()
+    }
 }
 
 /// A proxy with two workers and a JSON access log, in front of `upstream`.

@@ -1,0 +1,226 @@
+//! Key sets that a node fetches by URL. One task per set keeps it up to date.
+
+mod file;
+mod status;
+
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use http::{HeaderValue, header};
+use proxy_client::{Client, ClientOptions, Limits};
+use proxy_config::filter::jwt::{KeySet, RemoteJwks};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, timeout};
+
+use crate::api::factory::StartError;
+use crate::api::metrics::{Metric, MetricSink, MetricValue};
+use file::KeyFile;
+use status::{Fetched, Status};
+
+/// The maximum size of a key server's response.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+const FETCHES: Metric = Metric {
+    name: "jwks_fetches",
+    help: "Fetches of a key set, by result",
+};
+const KEYS: Metric = Metric {
+    name: "jwks_keys",
+    help: "Usable keys in a fetched key set",
+};
+const AGE: Metric = Metric {
+    name: "jwks_age_seconds",
+    help: "Time since a key set was last fetched successfully",
+};
+
+/// The fetched key sets of a node. Filters with the same `jwks` settings share one.
+#[derive(Debug, Default)]
+pub struct KeySets(Mutex<Vec<Weak<RemoteKeys>>>);
+
+impl KeySets {
+    /// Returns the running key set with these settings, or starts it. It may read files.
+    pub(crate) fn get_or_start(
+        &self,
+        settings: &Arc<RemoteJwks>,
+        cache_dir: Option<&Path>,
+    ) -> Result<Arc<RemoteKeys>, StartError> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|keys| keys.strong_count() > 0);
+        let mut running = all.iter().filter_map(Weak::upgrade);
+        if let Some(keys) = running.find(|keys| keys.shared.settings == *settings) {
+            return Ok(keys);
+        }
+        let keys = Arc::new(RemoteKeys::start(settings, cache_dir)?);
+        all.push(Arc::downgrade(&keys));
+        Ok(keys)
+    }
+}
+
+/// One key set. Dropping it stops the fetches.
+pub(crate) struct RemoteKeys {
+    shared: Arc<Shared>,
+    task: AbortHandle,
+}
+
+struct Shared {
+    settings: Arc<RemoteJwks>,
+    status: watch::Sender<Status>,
+    /// Outside `status`, so that a request with a cached token takes no lock.
+    generation: AtomicU64,
+}
+
+impl RemoteKeys {
+    fn start(settings: &Arc<RemoteJwks>, cache_dir: Option<&Path>) -> Result<Self, StartError> {
+        let failed = |error: &dyn std::error::Error| {
+            StartError(format!("cannot fetch keys from {settings}: {error}"))
+        };
+        let options = ClientOptions {
+            ca: settings.trusted_ca.clone(),
+            ..ClientOptions::default()
+        };
+        let client = Client::new(options).map_err(|error| failed(&error))?;
+        let runtime = Handle::try_current().map_err(|error| failed(&error))?;
+        let file = cache_dir.map(|dir| KeyFile::new(dir, settings));
+        let shared = Arc::new(Shared {
+            settings: settings.clone(),
+            status: watch::Sender::new(Status::new(file.as_ref().and_then(KeyFile::load))),
+            generation: AtomicU64::new(0),
+        });
+        let task = runtime.spawn(shared.clone().keep_fresh(client, file));
+        Ok(Self {
+            shared,
+            task: task.abort_handle(),
+        })
+    }
+
+    /// Changes whenever the keys do. Read it before [`Self::keys`], so that a result from old keys
+    /// never gets the new number.
+    pub(crate) fn generation(&self) -> u64 {
+        self.shared.generation.load(Ordering::Acquire)
+    }
+
+    /// `None` until the keys have been fetched once, by this process or an earlier one.
+    pub(crate) fn keys(&self) -> Option<Arc<KeySet>> {
+        Some(self.shared.status.borrow().fetched.as_ref()?.keys.clone())
+    }
+
+    /// Waits for the fetch in flight, or else for a new one. Returns false at once if requests have
+    /// caused a fetch too recently.
+    pub(crate) async fn refresh(&self) -> bool {
+        let mut attempts = None;
+        self.shared.status.send_if_modified(|status| {
+            let has_started = status.demand_fetch(Instant::now());
+            attempts = status.is_fetching.then(|| status.attempts());
+            has_started
+        });
+        let Some(attempts) = attempts else {
+            return false;
+        };
+        let mut updates = self.shared.status.subscribe();
+        updates
+            .wait_for(|status| status.attempts() > attempts)
+            .await
+            .is_ok()
+    }
+
+    pub(crate) fn report(&self, issuer: &str, sink: &mut dyn MetricSink) {
+        let status = self.shared.status.borrow().clone();
+        let issuer = ("issuer", issuer);
+        for (result, count) in [("success", status.successes), ("failure", status.failures)] {
+            sink.report(
+                &FETCHES,
+                &[issuer, ("result", result)],
+                MetricValue::Counter(count),
+            );
+        }
+        let keys = status
+            .fetched
+            .as_ref()
+            .map_or(0, |fetched| fetched.keys.keys().len());
+        sink.report(&KEYS, &[issuer], MetricValue::Gauge(keys as f64));
+        if let Some(fetched) = status.fetched {
+            let age = fetched.time.elapsed().unwrap_or_default();
+            sink.report(&AGE, &[issuer], MetricValue::Gauge(age.as_secs_f64()));
+        }
+    }
+}
+
+impl Drop for RemoteKeys {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Shared {
+    async fn keep_fresh(self: Arc<Self>, client: Client, file: Option<KeyFile>) {
+        let mut updates = self.status.subscribe();
+        loop {
+            match self.fetch(&client).await {
+                Ok(keys) => {
+                    self.record_success(keys.clone());
+                    if let Some(file) = file.clone() {
+                        let _ = tokio::task::spawn_blocking(move || file.save(&keys)).await;
+                    }
+                }
+                Err(error) => self.record_failure(&error),
+            }
+            let delay = self.status.borrow().next_fetch_in(self.settings.refresh);
+            let demanded = async { updates.wait_for(|status| status.is_fetching).await.is_ok() };
+            if timeout(delay, demanded).await.is_err() {
+                self.status.send_modify(|status| status.is_fetching = true);
+            }
+        }
+    }
+
+    /// The error is for the log.
+    async fn fetch(&self, client: &Client) -> Result<Arc<KeySet>, String> {
+        let mut request = http::Request::new(Bytes::new());
+        *request.uri_mut() = self.settings.url.uri().clone();
+        let accepted = HeaderValue::from_static("application/json, application/jwk-set+json, */*");
+        request.headers_mut().insert(header::ACCEPT, accepted);
+        let limits = Limits {
+            timeout: self.settings.timeout,
+            body_bytes_max: RESPONSE_BYTES_MAX,
+        };
+        let response = client
+            .send(request, limits)
+            .await
+            .map_err(|error| error.to_string())?;
+        if !response.status.is_success() {
+            return Err(format!("the server responded with {}", response.status));
+        }
+        let keys = KeySet::from_fetched(&response.body);
+        keys.map(Arc::new).map_err(|error| error.to_string())
+    }
+
+    fn record_success(&self, keys: Arc<KeySet>) {
+        if self.status.borrow().is_failing() {
+            tracing::info!(url = %self.settings, "fetched the key set again");
+        }
+        self.status.send_modify(|status| {
+            if status.succeed(Fetched {
+                keys,
+                time: SystemTime::now(),
+            }) {
+                self.generation.fetch_add(1, Ordering::Release);
+            }
+        });
+    }
+
+    fn record_failure(&self, error: &str) {
+        let before = self.status.borrow().clone();
+        self.status.send_modify(Status::fail);
+        if !before.is_failing() {
+            let consequence = match before.fetched {
+                Some(_) => "the previous keys stay in use",
+                None => "requests with a token get a 503",
+            };
+            tracing::warn!(url = %self.settings, error, "failed to fetch a key set; {consequence}");
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Checks all of a token that does not depend on the time, so that the result can be cached.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use http::HeaderValue;
+use proxy_config::filter::jwt::{Jwks, Jwt, KeySet, Provider, find_claim};
+use serde_json::Value;
+
+use super::rejection::Rejection;
+use super::signature;
+use super::token::{Lifetime, Token};
+use crate::api::factory::StartError;
+use crate::api::metrics::MetricSink;
+use crate::api::request::Claims;
+use crate::credentials::{Identity, header_value, list_header_value};
+use crate::jwks::RemoteKeys;
+use crate::node::NodeContext;
+
+/// The providers of one filter, with their keys.
+pub(super) struct Verifier {
+    settings: Arc<Jwt>,
+    /// One for each provider.
+    keys: Box<[Keys]>,
+}
+
+enum Keys {
+    Inline(Arc<KeySet>),
+    Remote(Arc<RemoteKeys>),
+}
+
+/// A token with a valid signature, issuer and audience.
+pub(super) struct Verified {
+    pub(super) claims: Rc<Claims>,
+    pub(super) identity: Identity,
+    /// Still to be checked, for each request.
+    pub(super) lifetime: Lifetime,
+    provider: usize,
+    /// The generation of the keys that verified it.
+    generation: u64,
+}
+
+impl Verifier {
+    pub(super) fn start(settings: &Arc<Jwt>, node: &NodeContext) -> Result<Self, StartError> {
+        let start = |provider: &Provider| match &provider.jwks {
+            Jwks::Inline(keys) => Ok(Keys::Inline(keys.clone())),
+            Jwks::Remote(remote) => {
+                let keys = node
+                    .key_sets
+                    .get_or_start(remote, node.cache_dir.as_deref());
+                keys.map(Keys::Remote)
+            }
+        };
+        Ok(Self {
+            keys: settings
+                .providers
+                .iter()
+                .map(start)
+                .collect::<Result<_, _>>()?,
+            settings: settings.clone(),
+        })
+    }
+
+    pub(super) fn verify(&self, token: &[u8]) -> Result<Verified, Rejection> {
+        let token = Token::parse(token)?;
+        let providers = &self.settings.providers;
+        let is_issuer =
+            |it: &Provider| it.issuer.is_none() || it.issuer.as_deref() == token.issuer();
+        let provider = providers
+            .iter()
+            .position(is_issuer)
+            .ok_or(Rejection::WrongIssuer)?;
+        let generation = self.generation(provider);
+        let keys = match &self.keys[provider] {
+            Keys::Inline(keys) => keys.clone(),
+            Keys::Remote(remote) => remote.keys().ok_or(Rejection::NoKeys { provider })?,
+        };
+        signature::verify(&token, &keys, provider)?;
+        let audiences = &providers[provider].audiences;
+        let is_allowed = |audience: &str| audiences.iter().any(|allowed| allowed == audience);
+        if !audiences.is_empty() && !token.audiences().any(is_allowed) {
+            return Err(Rejection::WrongAudience);
+        }
+        if self.settings.requires_expiration && token.lifetime.expires.is_none() {
+            return Err(Rejection::NoExpiration);
+        }
+        Ok(Verified {
+            identity: self.identity(&token),
+            claims: Rc::new(token.claims),
+            lifetime: token.lifetime,
+            provider,
+            generation,
+        })
+    }
+
+    /// Whether the keys that verified a token are unchanged.
+    pub(super) fn is_current(&self, verified: &Verified) -> bool {
+        verified.generation == self.generation(verified.provider)
+    }
+
+    pub(super) fn remote_keys(&self, provider: usize) -> Option<&RemoteKeys> {
+        match &self.keys[provider] {
+            Keys::Inline(_) => None,
+            Keys::Remote(remote) => Some(remote),
+        }
+    }
+
+    pub(super) fn report(&self, sink: &mut dyn MetricSink) {
+        for (index, provider) in self.settings.providers.iter().enumerate() {
+            if let Some(keys) = self.remote_keys(index) {
+                keys.report(provider.issuer.as_deref().unwrap_or_default(), sink);
+            }
+        }
+    }
+
+    fn generation(&self, provider: usize) -> u64 {
+        self.remote_keys(provider).map_or(0, RemoteKeys::generation)
+    }
+
+    fn identity(&self, token: &Token<'_>) -> Identity {
+        let claim = |name: &str| find_claim(&token.claims, name).filter(|value| !value.is_null());
+        let claims = self.settings.claim_headers.iter();
+        let claims =
+            claims.filter_map(|it| Some((it.header.clone(), claim_header(claim(&it.claim)?))));
+        let payload = self.settings.payload_header.iter();
+        let payload = payload.map(|name| (name.clone(), header_value(token.payload)));
+        Identity {
+            user: claim("sub").map(|subject| claim_text(subject).into()),
+            headers: claims.chain(payload).collect(),
+        }
+    }
+}
+
+fn claim_header(claim: &Value) -> HeaderValue {
+    match claim {
+        Value::Array(items) => list_header_value(items.iter().map(claim_text)),
+        other => header_value(&claim_text(other)),
+    }
+}
+
+/// A string as it is, and any other value as JSON.
+fn claim_text(claim: &Value) -> Cow<'_, str> {
+    claim
+        .as_str()
+        .map_or_else(|| claim.to_string().into(), Cow::Borrowed)
+}
