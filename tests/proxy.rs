@@ -1,5 +1,6 @@
 //! Traffic through the proxy: routing, health checks, discovery and overload.
 
+mod authentication;
 mod dns;
 mod fault;
 mod health_check;

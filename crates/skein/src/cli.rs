@@ -16,6 +16,7 @@ use crate::cmd::backup::snapshot::SnapshotCommand;
 use crate::cmd::completions::Completions;
 use crate::cmd::config::ConfigCommand;
 use crate::cmd::config::apply::Apply;
+use crate::cmd::hash::HashCommand;
 use crate::cmd::inspect::explain::Explain;
 use crate::cmd::inspect::graph::GraphCommand;
 use crate::cmd::inspect::peers::Peers;
@@ -95,6 +96,8 @@ pub(crate) enum Command {
     Explain(Remote<Explain>),
     Register(Remote<Register>),
     Keygen(Keygen),
+    #[command(subcommand)]
+    Hash(HashCommand),
     Completions(Completions),
     Man(Man),
 }
@@ -127,6 +130,7 @@ impl Command {
             Self::Explain(command) => command.run(),
             Self::Register(command) => command.run(),
             Self::Keygen(command) => run_local(Format::Text, |output| command.run(output)),
+            Self::Hash(command) => command.run(),
             Self::Completions(command) => {
                 run_local(Format::Text, |output| command.run(Cli::command(), output))
             }

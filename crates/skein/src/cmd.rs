@@ -7,6 +7,7 @@ pub(crate) mod auth;
 pub(crate) mod backup;
 pub(crate) mod completions;
 pub(crate) mod config;
+pub(crate) mod hash;
 pub(crate) mod inspect;
 pub(crate) mod keygen;
 pub(crate) mod kv;
