@@ -41,7 +41,7 @@ pub use api::factory::{ClusterClient, FilterFactory, StartError, WorkerContext};
 pub use api::filter::{
     BodyChunk, BodyFilter, ConnectionDecision, Decision, Filter, LocalFuture, Response,
 };
-pub use api::log::{FilterLog, Verdict};
+pub use api::log::{FilterLog, PluginProperties, Verdict};
 pub use api::metrics::{Metric, MetricSink, MetricValue, Results};
 pub use api::reply::{Flag, Reply};
 pub use api::request::{Claims, InvalidEdit, Request, RequestEdit};

@@ -1,29 +1,137 @@
-//! The plugins of one node.
+//! Checks modules, and starts the plugins of one node.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use proxy_config::compiled::ResourceName;
 use proxy_config::filter::FilterId;
-use proxy_config::filter::wasm::Wasm;
+use proxy_config::filter::wasm::{MEMORY_BYTES_MAX, Wasm, WasmSettings};
 use proxy_filters::{FilterFactory, NodeContext, StartError};
+use sha2::{Digest as _, Sha256};
 
+use crate::error::LoadError;
+use crate::filter::Factory;
+use crate::module::{Module, ModuleInfo};
+use crate::plugin::{Names, Plugin};
+use crate::shared::Shared;
+use crate::shared::metrics::Metrics;
 use crate::source::ModuleSource;
+use crate::vm::Vm;
+
+/// Checks that `module` is a proxy-wasm plugin that links and initializes. It may take seconds.
+pub fn validate(module: &[u8]) -> Result<ModuleInfo, LoadError> {
+    let settings = WasmSettings {
+        memory_bytes: MEMORY_BYTES_MAX as usize,
+        ..WasmSettings::default()
+    };
+    let module = Arc::new(Module::compile(module)?);
+    Vm::load(isolated(&module, settings))?;
+    Ok(module.info.clone())
+}
+
+/// Checks that `module` starts with the settings of a filter. Its logs, calls, metrics and shared
+/// data are discarded. It may take seconds.
+pub fn check_config(module: &[u8], filter: &Wasm) -> Result<(), LoadError> {
+    check_configs(module, [filter].into_iter())?
+        .into_iter()
+        .collect()
+}
+
+/// Like [`check_config`] for each of `filters`, in order, but compiles the module only once.
+pub fn check_configs<'a>(
+    module: &[u8],
+    filters: impl Iterator<Item = &'a Wasm>,
+) -> Result<Vec<Result<(), LoadError>>, LoadError> {
+    let module = Arc::new(Module::compile(module)?);
+    let check = |filter: &Wasm| Vm::start(&isolated(&module, filter.settings.clone())).map(drop);
+    Ok(filters.map(check).collect())
+}
+
+fn isolated(module: &Arc<Module>, settings: WasmSettings) -> Arc<Plugin> {
+    Arc::new(Plugin {
+        module: module.clone(),
+        settings,
+        names: None,
+        shared: Arc::default(),
+        metrics: Metrics::new(0),
+    })
+}
 
 /// Loads and starts the plugins of one node.
-pub struct Host {}
+pub struct Host {
+    source: Arc<dyn ModuleSource>,
+    /// By digest.
+    modules: InUse<Arc<str>, Module>,
+    /// By plugin, so that shared data outlives a new module or config.
+    shared: InUse<ResourceName, Shared>,
+}
 
 impl Host {
     /// A host that gets its modules from `modules`.
-    pub fn new(_modules: Arc<dyn ModuleSource>) -> Self {
-        Self {}
+    pub fn new(modules: Arc<dyn ModuleSource>) -> Self {
+        Self {
+            source: modules,
+            modules: InUse(Mutex::default()),
+            shared: InUse(Mutex::default()),
+        }
     }
 
     /// Creates the node-wide state of a `wasm` filter. It may block, and runs outside any worker.
     pub fn start(
         &self,
-        _id: &Arc<FilterId>,
-        _settings: &Arc<Wasm>,
-        _node: &NodeContext,
+        id: &Arc<FilterId>,
+        settings: &Arc<Wasm>,
+        node: &NodeContext,
     ) -> Result<Arc<dyn FilterFactory>, StartError> {
-        Err(StartError("this filter is not available yet".into()))
+        let (name, sha256) = (&settings.plugin.name, &settings.plugin.sha256);
+        let start = || {
+            let plugin = Plugin {
+                module: self.modules.get_or(sha256, || self.load(sha256))?,
+                settings: settings.settings.clone(),
+                names: Some(Names {
+                    plugin: name.to_string(),
+                    filter: id.clone(),
+                    node: node.name.clone(),
+                }),
+                shared: self.shared.get_or(name, || Ok(Shared::default()))?,
+                metrics: Metrics::new(node.workers),
+            };
+            Factory::start(Arc::new(plugin), node.workers)
+        };
+        match start() {
+            Ok(factory) => Ok(Arc::new(factory)),
+            Err(error) => Err(StartError(format!("plugin {name}: {error}"))),
+        }
+    }
+
+    fn load(&self, sha256: &str) -> Result<Module, LoadError> {
+        let bytes = self.source.load(sha256).map_err(|error| {
+            LoadError::new(format_args!("its module is not available: {error}"))
+        })?;
+        if format!("{:x}", Sha256::digest(&bytes)) != sha256 {
+            return Err(LoadError::new("its module does not match its digest"));
+        }
+        Module::compile(&bytes)
+    }
+}
+
+/// Shares each value for as long as a filter uses it.
+struct InUse<K, V>(Mutex<HashMap<K, Weak<V>>>);
+
+impl<K: Clone + Eq + Hash, V> InUse<K, V> {
+    fn get_or(
+        &self,
+        key: &K,
+        create: impl FnOnce() -> Result<V, LoadError>,
+    ) -> Result<Arc<V>, LoadError> {
+        let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(value) = values.get(key).and_then(Weak::upgrade) {
+            return Ok(value);
+        }
+        let value = Arc::new(create()?);
+        values.retain(|_, value| value.strong_count() > 0);
+        values.insert(key.clone(), Arc::downgrade(&value));
+        Ok(value)
     }
 }

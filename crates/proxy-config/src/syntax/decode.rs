@@ -6,6 +6,7 @@
 mod access;
 mod error;
 mod foreign;
+pub(crate) mod json;
 pub(crate) mod keyword;
 mod scalar;
 
@@ -294,10 +295,13 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
         self,
-        _: &'static str,
+        name: &'static str,
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        visitor.visit_newtype_struct(self)
+        match name {
+            json::ANY_VALUE => visitor.visit_str(&json::to_json(self.node).to_string()),
+            _ => visitor.visit_newtype_struct(self),
+        }
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {

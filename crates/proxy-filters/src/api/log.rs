@@ -1,6 +1,7 @@
 //! What filters record about a request for the access log.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proxy_config::filter::FilterId;
@@ -19,7 +20,12 @@ pub struct FilterLog {
     pub redacted_query: Option<Box<str>>,
     /// Fault injection delayed the request.
     pub was_delayed: bool,
+    /// What plugins have set for the plugins after them. It is not logged.
+    pub plugin_properties: PluginProperties,
 }
+
+/// The values of `proxy_set_property`, by their path.
+pub type PluginProperties = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// A filter and the rule behind its decision.
 #[derive(Debug, Clone)]
