@@ -1,17 +1,97 @@
-//! The `authorize` filter.
+//! The `authorize` filter: allow and deny rules.
 
+mod policy;
+
+use std::net::IpAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 
+use http::StatusCode;
 use proxy_config::filter::FilterId;
 use proxy_config::filter::authorize::Authorize;
 
-use crate::api::factory::{FilterFactory, StartError};
+use crate::api::factory::{FilterFactory, StartError, WorkerContext};
+use crate::api::filter::{ConnectionDecision, Decision, Filter};
+use crate::api::log::Verdict;
+use crate::api::metrics::{MetricSink, Results};
+use crate::api::reply::{Flag, Reply};
+use crate::api::request::Request;
 use crate::node::NodeContext;
 
 pub(crate) fn start(
-    _id: &Arc<FilterId>,
-    _settings: &Arc<Authorize>,
-    _node: &NodeContext,
+    id: &Arc<FilterId>,
+    settings: &Arc<Authorize>,
+    node: &NodeContext,
 ) -> Result<Arc<dyn FilterFactory>, StartError> {
-    Err(StartError("this filter is not available yet".into()))
+    Ok(Arc::new(Factory {
+        id: id.clone(),
+        settings: settings.clone(),
+        results: Results::new(["allowed", "denied", "would_deny"], node.workers),
+    }))
+}
+
+struct Factory {
+    id: Arc<FilterId>,
+    settings: Arc<Authorize>,
+    results: Results<3>,
+}
+
+impl FilterFactory for Factory {
+    fn for_worker(self: Arc<Self>, worker: &WorkerContext) -> Rc<dyn Filter> {
+        Rc::new(AuthorizeFilter {
+            shared: self,
+            worker: worker.index,
+        })
+    }
+
+    fn metrics(&self, sink: &mut dyn MetricSink) {
+        self.results.report(sink);
+    }
+}
+
+struct AuthorizeFilter {
+    shared: Arc<Factory>,
+    worker: usize,
+}
+
+impl AuthorizeFilter {
+    /// Evaluates the rules and counts the result. Returns the rule that denies, if any.
+    fn denial(&self, client: IpAddr, request: Option<&dyn Request>) -> Option<&str> {
+        let settings = &self.shared.settings;
+        let denial = policy::denial(settings, client, request);
+        let result = match denial {
+            None => "allowed",
+            Some(_) if settings.dry_run => "would_deny",
+            Some(_) => "denied",
+        };
+        self.shared.results.count(self.worker, result);
+        denial
+    }
+}
+
+impl Filter for AuthorizeFilter {
+    fn on_request<'a>(&'a self, request: &'a mut dyn Request) -> Decision<'a> {
+        let Some(rule) = self.denial(request.client_ip(), Some(request)) else {
+            return Decision::Continue;
+        };
+        if self.shared.settings.dry_run {
+            request.log().would_reject.get_or_insert_with(|| Verdict {
+                filter: self.shared.id.clone(),
+                rule: rule.to_owned().into(),
+            });
+            return Decision::Continue;
+        }
+        let (status, rule) = (StatusCode::FORBIDDEN, rule.to_owned());
+        Decision::Reply(Reply::reject(status, Flag::Denied, rule, "access denied"))
+    }
+
+    fn on_connection(&self, client: IpAddr) -> ConnectionDecision {
+        match self.denial(client, None) {
+            None => ConnectionDecision::Accept,
+            Some(rule) if self.shared.settings.dry_run => {
+                ConnectionDecision::WouldReject(rule.into())
+            }
+            Some(rule) => ConnectionDecision::Reject(rule.into()),
+        }
+    }
 }

@@ -4,6 +4,7 @@
 //! [`http2`] or [`tcp`]. [`udp`] has its own receive loop.
 
 pub(crate) mod accept;
+mod connection_filters;
 pub(crate) mod drain;
 pub(crate) mod handshake;
 pub(crate) mod http1;

@@ -65,9 +65,75 @@ text_form!(
     "^[0-9a-fA-F.:]+(/[0-9]+)?$"
 );
 
+/// Several ranges, for lookups in logarithmic time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NetworkSet(Box<[Network]>);
+
+impl NetworkSet {
+    pub(crate) fn new(networks: &[Network]) -> Self {
+        let mut sorted = networks.to_vec();
+        sorted.sort_by_key(|range| (range.0.network(), range.0.prefix_len()));
+        // Two ranges are either disjoint or nested.
+        sorted.dedup_by(|next, kept| kept.0.contains(&next.0));
+        Self(sorted.into())
+    }
+
+    /// Whether any range contains an address.
+    pub fn contains(&self, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        let after = self.0.partition_point(|range| range.0.network() <= address);
+        self.0[..after]
+            .last()
+            .is_some_and(|it| it.contains(address))
+    }
+}
+
+impl fmt::Display for NetworkSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const LISTED_MAX: usize = 4;
+        let listed: Vec<_> = self
+            .0
+            .iter()
+            .take(LISTED_MAX)
+            .map(Network::to_string)
+            .collect();
+        f.write_str(&listed.join(" "))?;
+        match self.0.len().saturating_sub(LISTED_MAX) {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
     use super::*;
+
+    /// Few enough addresses of both families that ranges overlap.
+    fn address() -> impl Strategy<Value = IpAddr> {
+        prop_oneof![
+            any::<u8>().prop_map(|byte| IpAddr::from([byte, 0, 0, 1])),
+            any::<u8>().prop_map(|byte| IpAddr::from([u16::from(byte) << 8, 0, 0, 0, 0, 0, 0, 1])),
+        ]
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
+        #[test]
+        fn a_set_contains_what_any_of_its_ranges_contains(
+            ranges in prop::collection::vec((address(), 0..=8_u8), 0..12),
+            address in address(),
+        ) {
+            let range = |&(first, bits)| Network(IpNet::new(first, bits).unwrap().trunc());
+            let ranges: Vec<_> = ranges.iter().map(range).collect();
+            let expected = ranges.iter().any(|range| range.contains(address));
+            prop_assert_eq!(NetworkSet::new(&ranges).contains(address), expected);
+        }
+    }
 
     #[test]
     fn ranges_contain_the_addresses_with_their_prefix() {

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::context::{ConnectionPermit, Worker, WorkerListener};
+use crate::downstream::connection_filters::admit;
 use crate::downstream::drain::{CloseCommand, DRAIN_GRACE, join_all, log_panic};
 use crate::downstream::handshake::prepare;
 use crate::downstream::overload::OverloadPermit;
@@ -165,7 +166,7 @@ fn serve(
         // Tasks are aligned to 128 bytes, which costs the allocator up to that much padding. A
         // boxed future avoids this.
         connections.spawn_local(Box::pin(http1::serve(permit, listener, stream, peer)));
-    } else {
+    } else if admit(worker, &listener, peer) {
         connections.spawn_local(tcp::serve(permit, listener, stream, peer));
     }
 }
@@ -205,7 +206,9 @@ async fn serve_prepared(
         // This is a TCP socket; the listener has changed its protocol since it was accepted.
         Protocol::Udp(_) => {}
         Protocol::Tcp(_) | Protocol::TlsPassthrough(_) => {
-            Box::pin(tcp::serve(permit, listener, stream, peer)).await;
+            if admit(&permit, &listener, peer) {
+                Box::pin(tcp::serve(permit, listener, stream, peer)).await;
+            }
         }
     }
 }

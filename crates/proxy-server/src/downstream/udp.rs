@@ -5,7 +5,7 @@
 
 pub(crate) mod session;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::io;
 use std::rc::Rc;
@@ -19,11 +19,13 @@ use rand::RngExt as _;
 use tokio::net::UdpSocket;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::cluster::open_udp;
 use crate::context::{Worker, WorkerListener};
+use crate::downstream::connection_filters::objections;
 use crate::downstream::drain::{CloseCommand, DRAIN_GRACE, join_all, log_panic};
+use crate::downstream::verdict::log_verdict;
 use crate::http::address_key;
 use crate::net::udp::Flow;
 use crate::stats::flags::ResponseFlag;
@@ -35,6 +37,8 @@ const DATAGRAM_BYTES_MAX: usize = 64 * 1024;
 const BATCH: usize = 64;
 /// How often a draining worker without sessions checks whether the other workers still have any.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The least time between two log lines for denied datagrams, of which there may be a flood.
+const DENIAL_LOG_INTERVAL: Duration = Duration::from_millis(100);
 
 thread_local! {
     /// The receive buffer. Datagrams are forwarded immediately, so all sessions of a thread share
@@ -51,6 +55,7 @@ struct UdpListener {
     sessions: RefCell<HashMap<Flow, Rc<Session>>>,
     /// The number of sessions at this address, across all workers.
     session_count: Arc<AtomicUsize>,
+    denial_logged: Cell<Option<Instant>>,
 }
 
 /// Counts a session in [`UdpListener::session_count`] until it is dropped.
@@ -83,6 +88,7 @@ pub(crate) async fn run(
         socket,
         sessions: RefCell::default(),
         session_count,
+        denial_logged: Cell::new(None),
     });
     let mut tasks = JoinSet::new();
     let mut orphaned = false;
@@ -161,6 +167,9 @@ impl UdpListener {
         {
             return;
         }
+        if !self.admit(flow) {
+            return counters.udp.dropped.increment();
+        }
         let opened = match self.listener.is_draining() {
             true => Err(ResponseFlag::DrainTimeout),
             false => self.open(flow),
@@ -184,6 +193,26 @@ impl UdpListener {
                 counters.flags[flag.index()].increment();
             }
         }
+    }
+
+    /// Whether the listener's filters let a client open a session.
+    fn admit(&self, flow: Flow) -> bool {
+        let Some(log) = objections(&self.worker, &self.listener, flow.client) else {
+            return true;
+        };
+        let (is_denied, now) = (log.reply.is_some(), Instant::now());
+        let is_recent = |logged: Instant| now - logged < DENIAL_LOG_INTERVAL;
+        if is_denied && self.denial_logged.get().is_some_and(is_recent) {
+            let active = self.listener.active();
+            let counters = active.counters(self.listener.worker);
+            counters.flags[ResponseFlag::FilterDenied.index()].increment();
+            return false;
+        }
+        if is_denied {
+            self.denial_logged.set(Some(now));
+        }
+        log_verdict(&self.worker, &self.listener, flow.client, &log);
+        !is_denied
     }
 
     /// Picks an endpoint and opens a session to it.

@@ -30,6 +30,9 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
         filters,
     } = spec;
     FilterSpec::validate_all(filters, at.field("filters"));
+    if !spec.is_http() {
+        validate_connection_filters(filters, at.field("filters"));
+    }
     headers.validate(at.field("headers"));
     if let Some(tls) = tls {
         tls.validate(spec.is_http(), at.field("tls"));
@@ -52,6 +55,16 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
         proxy_protocol.validate(at.field("proxy_protocol"));
     }
     validate_protocol(spec, at);
+}
+
+fn validate_connection_filters(filters: &[FilterSpec], at: Validator<'_>) {
+    for (index, filter) in filters.iter().enumerate() {
+        let at = at.item(index);
+        match &filter.authorize {
+            Some(authorize) => authorize.validate_for_connections(at.field("authorize")),
+            None => at.reject("only `authorize` applies to this protocol; remove the filter"),
+        }
+    }
 }
 
 fn validate_protocol(spec: &ListenerSpec, at: Validator<'_>) {

@@ -1,0 +1,88 @@
+//! Evaluates the rules of the `authorize` filter.
+
+#[cfg(test)]
+mod tests;
+
+use std::net::IpAddr;
+
+use proxy_config::filter::authorize::{
+    Authorize, ClaimCondition, IdentityPattern, NamedRule, Rule,
+};
+use proxy_config::filter::jwt::find_claim;
+use serde_json::Value;
+use tls::PeerIdentity;
+
+use crate::api::request::{Claims, Request};
+
+/// The claims whose value is a list separated by spaces (RFC 8693, 4.2).
+const SPACE_SEPARATED: [&str; 2] = ["scope", "scp"];
+
+/// The name of the rule that denies a request, or a connection if `request` is `None`.
+pub(super) fn denial<'a>(
+    settings: &'a Authorize,
+    client: IpAddr,
+    request: Option<&dyn Request>,
+) -> Option<&'a str> {
+    let is_match = |named: &NamedRule| matches(&named.rule, client, request);
+    if let Some(named) = settings.deny.iter().find(|named| is_match(named)) {
+        return Some(&named.name);
+    }
+    let is_allowed = settings
+        .allow
+        .as_ref()
+        .is_none_or(|it| it.iter().any(is_match));
+    (!is_allowed).then_some("no allow rule matches")
+}
+
+fn matches(rule: &Rule, client: IpAddr, request: Option<&dyn Request>) -> bool {
+    let has_any_identity = |patterns: &[IdentityPattern]| {
+        let peer = request.and_then(Request::peer_identity);
+        peer.is_some_and(|peer| patterns.iter().any(|it| has_identity(peer, it)))
+    };
+    let meets_claim = |condition| {
+        let claims = request.and_then(Request::claims);
+        claims.is_some_and(|claims| has_claim(claims, condition))
+    };
+    let meets_request = |conditions| request.is_some_and(|it| it.matches(conditions));
+    let is_excepted = |exception| matches(exception, client, request);
+
+    rule.client_ips
+        .as_ref()
+        .is_none_or(|it| it.contains(client))
+        && rule.request.as_ref().is_none_or(meets_request)
+        && rule.identities.as_deref().is_none_or(has_any_identity)
+        && rule.claims.iter().all(meets_claim)
+        && !rule.unless.as_deref().is_some_and(is_excepted)
+}
+
+fn has_identity(peer: &PeerIdentity, pattern: &IdentityPattern) -> bool {
+    let (mut uris, mut names) = (peer.uri_sans.iter(), peer.dns_sans.iter());
+    match pattern {
+        IdentityPattern::Any => true,
+        IdentityPattern::Uri(expected) => uris.any(|uri| **uri == **expected),
+        IdentityPattern::UriPrefix(prefix) => uris.any(|uri| uri.starts_with(&**prefix)),
+        IdentityPattern::Dns(expected) => names.any(|name| name.eq_ignore_ascii_case(expected)),
+        IdentityPattern::DnsSuffix(suffix) => names.any(|name| {
+            let end = name.get(name.len().saturating_sub(suffix.len())..);
+            end.is_some_and(|end| end.eq_ignore_ascii_case(suffix))
+        }),
+        IdentityPattern::Subject(expected) => peer.subject.as_deref() == Some(expected),
+    }
+}
+
+fn has_claim(claims: &Claims, condition: &ClaimCondition) -> bool {
+    let is_accepted = |text: &str| condition.values.iter().any(|value| **value == *text);
+    let is_accepted_scalar = |value: &Value| match value {
+        Value::String(text) => is_accepted(text),
+        Value::Bool(_) | Value::Number(_) => is_accepted(&value.to_string()),
+        Value::Null | Value::Array(_) | Value::Object(_) => false,
+    };
+    match find_claim(claims, &condition.name) {
+        None => false,
+        Some(Value::Array(values)) => values.iter().any(is_accepted_scalar),
+        Some(Value::String(text)) if SPACE_SEPARATED.contains(&&*condition.name) => {
+            is_accepted(text) || text.split(' ').any(is_accepted)
+        }
+        Some(value) => is_accepted_scalar(value),
+    }
+}
