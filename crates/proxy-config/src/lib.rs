@@ -36,6 +36,7 @@ mod validation;
 mod value;
 
 pub use diagnostic::{Diagnostic, Location};
+pub use inspect::explain::filter::ExplainedFilter;
 pub use inspect::explain::listener::{ExplainedClients, ExplainedListener};
 pub use inspect::explain::live::{
     EndpointHealth, ExplainedEjection, HashInput, HashedEndpoint, LiveState, Verdict,
@@ -79,9 +80,10 @@ pub use value::dns_name::DnsName;
 pub use value::host::{Authority, Domain, HostError, normalize_host, split_host};
 pub use value::http::{
     GrpcName, HeaderName, HeaderText, HealthCheckPath, HostPort, Method, PathText, UpgradeName,
+    is_lookalike_of,
 };
 pub use value::name::{DEFAULT_NAMESPACE, Name, Reference};
-pub use value::network::Network;
+pub use value::network::{Network, NetworkSet};
 pub use value::path::{EscapedSlashes, PathError, RequestPath, normalize_path};
 pub use value::pattern::{PathTemplate, Pattern};
 pub use value::pem::{CertificatePem, PrivateKey};

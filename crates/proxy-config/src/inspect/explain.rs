@@ -4,6 +4,7 @@
 //! endpoint health.
 
 pub(crate) mod connection;
+pub(crate) mod filter;
 pub(crate) mod listener;
 pub(crate) mod live;
 pub(crate) mod request;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::json_alias;
 use crate::kind::cluster::Cluster;
 use crate::kind::cluster::endpoint::Endpoint;
+use crate::kind::filter::RouteFilters;
 use crate::kind::listener::{HttpListener, Listener, Protocol};
 use crate::kind::virtual_host::route::Route;
 use crate::kind::virtual_host::router::VirtualHost;
@@ -28,6 +30,7 @@ use crate::policy::redirect::RequestUrl;
 use crate::policy::rewrite::{HostChange, Rewrite};
 use crate::value::host::normalize_host;
 use crate::value::path::{PathError, RequestPath, UrlRules};
+use filter::ExplainedFilter;
 use listener::ExplainedListener;
 use live::{EndpointHealth, HashInput, HealthOnly, LiveState};
 use request::ExplainRequest;
@@ -56,6 +59,9 @@ pub struct Explanation {
     /// The number of routes that were tried but are not listed in `tried`.
     #[serde(flatten, with = "json_alias::omitted_routes")]
     pub omitted_routes: usize,
+    /// The filters that apply, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub filters: Vec<ExplainedFilter>,
     /// The matching route.
     pub chosen: Option<ExplainedRoute>,
     /// A one-line summary of the result.
@@ -107,6 +113,7 @@ impl Explanation {
         let chosen = virtual_host.route(&view);
         self.try_routes(virtual_host, &view, chosen.map(|route| route.index));
         let route = chosen.ok_or("404: no route matches")?;
+        self.filters = ExplainedFilter::all(&http.filters, &route.filters);
         let hash_input = HashInput {
             policies: &route.hash,
             hashes_mutated_header: hashes_mutated_header(http, route),
@@ -235,6 +242,7 @@ pub fn explain_live(
         virtual_host: None,
         tried: Vec::new(),
         omitted_routes: 0,
+        filters: Vec::new(),
         chosen: None,
         outcome: String::new(),
     };
@@ -242,6 +250,10 @@ pub fn explain_live(
         Err(outcome) => outcome,
         Ok(listener) => {
             explanation.listener = Some(ExplainedListener::new(listener, &config.defaults));
+            if listener.router().is_none() {
+                explanation.filters =
+                    ExplainedFilter::all(listener.filters(), &RouteFilters::default());
+            }
             match &listener.protocol {
                 Protocol::Tcp(tcp) => explanation.proxy_connection(&tcp.to, tcp.idle_timeout, live),
                 Protocol::Udp(udp) => explanation.proxy_connection(&udp.to, udp.idle_timeout, live),

@@ -12,10 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::kind::cluster::Cluster;
 use crate::kind::cluster::split::Split;
+use crate::kind::filter::FilterConfig;
 use crate::kind::listener::{Listener, Protocol};
 use crate::kind::virtual_host::router::VirtualHost;
+use crate::pipeline::clusters::Clusters;
 use crate::pipeline::compile::CompiledConfig;
 use crate::policy::tls::{CaSource, CertificateSource};
+use crate::value::name::Name;
 
 /// A graph whose edges follow the flow of requests.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -35,6 +38,12 @@ pub struct GraphNode {
     pub kind: GraphNodeKind,
     /// The text to display.
     pub label: String,
+    /// The filters that a listener, virtual host or route defines, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub filters: Vec<String>,
+    /// A route's `skip_filters`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skip_filters: Vec<String>,
 }
 
 /// The type of a [`GraphNode`].
@@ -80,6 +89,7 @@ pub fn graph_with(
     let mut builder = Builder {
         graph: Graph::default(),
         known: BTreeSet::new(),
+        clusters: &config.clusters,
         with_discovered,
     };
     for listener in config.listeners.values() {
@@ -94,6 +104,7 @@ pub fn graph_with(
 struct Builder<'a> {
     graph: Graph,
     known: BTreeSet<String>,
+    clusters: &'a Clusters,
     with_discovered: &'a dyn Fn(&Arc<Cluster>) -> Arc<Cluster>,
 }
 
@@ -106,9 +117,28 @@ impl Builder<'_> {
                 id: id.to_owned(),
                 kind,
                 label,
+                filters: Vec::new(),
+                skip_filters: Vec::new(),
             });
         }
         is_new
+    }
+
+    /// Adds filters to the node that was added last, and edges to the clusters that they call.
+    fn filters(&mut self, filters: &[Arc<FilterConfig>], skipped: &[Name]) {
+        let Some(node) = self.graph.nodes.last_mut() else {
+            return;
+        };
+        node.filters = filters.iter().map(|filter| filter_label(filter)).collect();
+        node.skip_filters = skipped.iter().map(ToString::to_string).collect();
+        let from = node.id.clone();
+        for filter in filters {
+            let called = filter.kind.clusters().into_iter();
+            for cluster in called.filter_map(|name| self.clusters.get(name)) {
+                let to = self.cluster(cluster);
+                self.edge(&from, &to, format!("called by {}", filter.id.name));
+            }
+        }
     }
 
     fn edge(&mut self, from: &str, to: &str, label: String) {
@@ -131,6 +161,7 @@ impl Builder<'_> {
             listener.bind
         );
         self.node(&id, GraphNodeKind::Listener, label);
+        self.filters(listener.filters(), &[]);
         if let Some(tls) = &listener.tls {
             let client = tls.client.iter().map(|client| &client.trusted_ca);
             self.secrets(&id, tls.certificates.iter(), client);
@@ -188,6 +219,7 @@ impl Builder<'_> {
         let domains: Vec<_> = host.domains().iter().map(ToString::to_string).collect();
         let label = format!("{name} {}", domains.join(" "));
         if self.node(&id, GraphNodeKind::VirtualHost, label) {
+            self.filters(host.own_filters(), &[]);
             for (conditions, route) in host.routes() {
                 let route_id = format!("route:{}/{}/{}", name.namespace, name.name, route.index);
                 let mut label = format!("routes[{}] {conditions}", route.index);
@@ -196,6 +228,7 @@ impl Builder<'_> {
                     label = format!("{label}: {}", route.action);
                 }
                 self.node(&route_id, GraphNodeKind::Route, label);
+                self.filters(&route.filters.own, &route.filters.skip);
                 self.edge(&id, &route_id, String::new());
                 if let Some(to) = route.action.split() {
                     self.split(&route_id, to);
@@ -238,5 +271,13 @@ impl Builder<'_> {
             }
         }
         id
+    }
+}
+
+/// The filter's name, and its type unless that is the same.
+fn filter_label(filter: &FilterConfig) -> String {
+    match (&*filter.id.name, filter.kind.type_name()) {
+        (name, type_name) if name == type_name => name.to_owned(),
+        (name, type_name) => format!("{name} ({type_name})"),
     }
 }

@@ -12,9 +12,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, ResourceKind, Spec};
+use crate::diagnostic::nearest;
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
-use crate::kind::filter::FilterSpec;
+use crate::kind::filter::{FilterKind, FilterSpec};
 use crate::kind::resource::{Metadata, Resource};
 use crate::policy::headers::HeadersSpec;
 use crate::validation::Validator;
@@ -179,6 +180,7 @@ impl ResourceKind for VirtualHostSpec {
         let Some(host) = context.own_output::<Self>() else {
             return;
         };
+        self.lint_skipped_filters(at);
         for (index, earlier) in host.unreachable() {
             at.field("routes").item(index).reject(format_args!(
                 "this route can never match, because routes[{earlier}] matches all its requests \
@@ -189,6 +191,25 @@ impl ResourceKind for VirtualHostSpec {
 }
 
 impl VirtualHostSpec {
+    /// Warns of likely typos. Any other unknown name may be that of a listener's filter.
+    fn lint_skipped_filters(&self, at: Validator<'_>) {
+        let own: Vec<_> = FilterSpec::names(&self.filters).collect();
+        let known = || (own.iter().map(String::as_str)).chain(FilterKind::TYPES.iter().copied());
+        for (index, route) in self.routes.iter().enumerate() {
+            for name in &route.skip_filters {
+                let is_known = known().any(|known| known == name.as_str());
+                if let Some(near) = nearest(name.as_str(), known()).filter(|_| !is_known) {
+                    at.field("routes")
+                        .item(index)
+                        .field("skip_filters")
+                        .reject(format_args!(
+                            "this virtual host has no filter `{name}`; did you mean `{near}`?"
+                        ));
+                }
+            }
+        }
+    }
+
     /// Whether this virtual host, which is in `namespace`, could share a listener with `other`.
     fn shares_listener(&self, namespace: &Arc<str>, other: &Resource) -> bool {
         self.listeners.as_ref().is_none_or(|listeners| {

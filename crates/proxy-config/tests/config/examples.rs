@@ -11,16 +11,26 @@ fn examples_directory() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../config-examples")
 }
 
+/// The relative path and the text of every example, sorted by path.
+pub(crate) fn examples() -> Vec<(String, String)> {
+    let mut all = Vec::new();
+    for directory in ["", "filters/", "telemetry/"] {
+        for entry in fs::read_dir(examples_directory().join(directory)).unwrap() {
+            let path = entry.unwrap().path();
+            if path.extension().is_some_and(|it| it == "yaml") {
+                let name = format!("{directory}{}", path.file_name().unwrap().display());
+                all.push((name, fs::read_to_string(&path).unwrap()));
+            }
+        }
+    }
+    all.sort();
+    all
+}
+
 #[test]
 fn every_example_is_accepted_without_a_warning() {
     let mut found = 0;
-    for entry in fs::read_dir(examples_directory()).unwrap() {
-        let path = entry.unwrap().path();
-        if path.extension().is_none_or(|extension| extension != "yaml") {
-            continue;
-        }
-        let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        let text = fs::read_to_string(&path).unwrap();
+    for (name, text) in examples() {
         let resources = parse_documents(&name, &text)
             .unwrap_or_else(|errors| panic!("{name}: {:#?}", texts(&errors)));
         // The exported YAML parses to the same resource.

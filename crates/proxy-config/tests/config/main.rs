@@ -9,6 +9,7 @@ mod connections;
 mod dns_endpoints;
 mod examples;
 mod explaining;
+mod filters;
 mod headers;
 mod http_options;
 mod linking;

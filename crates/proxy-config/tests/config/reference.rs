@@ -9,10 +9,14 @@ use std::path::PathBuf;
 use proxy_config::{json_schema, parse_documents};
 use serde_json::{Map, Value};
 
+use crate::examples::examples;
+
 /// Longer example strings are truncated to fit the table.
 const EXAMPLE_BYTES_MAX: usize = 72;
 /// Starts the last paragraph of an optional field's doc comment.
 const DEFAULT_MARKER: &str = " Default: ";
+/// Several kinds use this type, so it has a page of its own.
+const FILTER: &str = "FilterSpec";
 const LINE_WIDTH: usize = 120;
 const GENERATED: &str = "<!-- Generated from the doc comments in crates/proxy-config. To update it, run\n\
                          SKEIN_WRITE_SCHEMA=1 cargo test -p proxy-config --test config -->";
@@ -25,21 +29,6 @@ fn root() -> PathBuf {
 struct Reference {
     schema: Value,
     examples: BTreeMap<(String, String), String>,
-}
-
-/// The file name and the text of every example, sorted by name.
-fn examples() -> Vec<(String, String)> {
-    let directory = fs::read_dir(root().join("config-examples")).unwrap();
-    let mut all: Vec<_> = directory
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| path.extension().is_some_and(|it| it == "yaml"))
-        .map(|path| {
-            let name = path.file_name().unwrap().to_string_lossy().into_owned();
-            (name, fs::read_to_string(&path).unwrap())
-        })
-        .collect();
-    all.sort();
-    all
 }
 
 impl Reference {
@@ -138,6 +127,10 @@ impl Reference {
             if name != kind {
                 writeln!(page, "\n## {name}").unwrap();
             }
+            if name == FILTER && kind != FILTER {
+                writeln!(page, "\nSee [the filter reference]({}).", file_name(FILTER)).unwrap();
+                continue;
+            }
             let definition = self.definition(&name).unwrap();
             let description = definition["description"].as_str().unwrap_or_default();
             for paragraph in description.split("\n\n") {
@@ -195,6 +188,12 @@ impl Reference {
             let description = one_line(&self.definition(name).unwrap()["description"]);
             writeln!(page, "| [{name}]({}) | {description} |", file_name(name)).unwrap();
         }
+        let filters = file_name(FILTER);
+        writeln!(
+            page,
+            "\nThe entries of `filters` are in [the filter reference]({filters})."
+        )
+        .unwrap();
         page += "\n## Examples\n\n| file | description |\n|---|---|\n";
         for (name, text) in examples() {
             let first_paragraph = text.lines().map_while(|line| line.strip_prefix("# "));
@@ -228,7 +227,10 @@ fn write_keywords(definition: &Value, page: &mut String) {
 }
 
 fn file_name(kind: &str) -> String {
-    format!("{}.md", kind.to_lowercase())
+    match kind {
+        FILTER => "filters.md".to_owned(),
+        kind => format!("{}.md", kind.to_lowercase()),
+    }
 }
 
 fn one_line(description: &Value) -> String {
@@ -298,6 +300,7 @@ fn the_reference_pages_are_up_to_date() {
     pages.extend(
         reference
             .kinds()
+            .chain([FILTER])
             .map(|kind| (file_name(kind), reference.page(kind))),
     );
     let directory = root().join("docs/resources");

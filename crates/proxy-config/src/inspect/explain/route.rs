@@ -63,7 +63,7 @@ impl ExplainedRoute {
         request: &HashInput<'_>,
         live: &dyn LiveState,
     ) -> Self {
-        // The outcome line describes the action and the rewrite.
+        // The outcome line describes the action and the rewrite, and filters have their own section.
         let Route {
             virtual_host: _,
             index,

@@ -40,6 +40,7 @@ impl fmt::Display for Explanation {
                 None => writeln!(f, "matches")?,
             }
         }
+        self.filters.iter().try_for_each(|filter| filter.fmt(f))?;
         if let Some(chosen) = &self.chosen {
             chosen.fmt(f)?;
         }

@@ -31,13 +31,7 @@ impl Graph {
                 } else {
                     format!(" ({label})")
                 };
-                let _ = writeln!(
-                    out,
-                    "{}{} {}{share}",
-                    "  ".repeat(depth),
-                    kind_label(node),
-                    node.label
-                );
+                let _ = writeln!(out, "{}{}{share}", "  ".repeat(depth), describe(node));
                 let is_first = written.insert(id);
                 if is_first {
                     let next = edges.get(id).into_iter().flatten().rev();
@@ -52,7 +46,7 @@ impl Graph {
     pub fn to_dot(&self) -> String {
         let mut out = "digraph skein {\n  rankdir=LR;\n  node [shape=box];\n".to_owned();
         for node in &self.nodes {
-            let label = format!("{} {}", kind_label(node), node.label);
+            let label = describe(node);
             let _ = writeln!(out, "  {} [label={}];", dot(&node.id), dot(&label));
         }
         for GraphEdge { from, to, label } in &self.edges {
@@ -73,7 +67,7 @@ impl Graph {
         let mut ids = BTreeMap::new();
         for (number, node) in self.nodes.iter().enumerate() {
             ids.insert(node.id.as_str(), number);
-            let label = format!("{} {}", kind_label(node), node.label);
+            let label = describe(node);
             let _ = writeln!(out, "  n{number}[\"{}\"]", mermaid(&label));
         }
         for edge in &self.edges {
@@ -88,6 +82,16 @@ impl Graph {
         }
         out
     }
+}
+
+fn describe(node: &GraphNode) -> String {
+    let mut text = format!("{} {}", kind_label(node), node.label);
+    for (title, names) in [("skips", &node.skip_filters), ("filters", &node.filters)] {
+        if !names.is_empty() {
+            let _ = write!(text, " [{title}: {}]", names.join(", "));
+        }
+    }
+    text
 }
 
 fn kind_label(node: &GraphNode) -> &'static str {

@@ -101,11 +101,15 @@ impl VirtualHost {
         self.routes.get(index)
     }
 
+    /// The filters that the virtual host defines for all its routes.
+    pub fn own_filters(&self) -> &[Arc<FilterConfig>] {
+        self.routes.first().map_or(&[], |route| &route.filters.host)
+    }
+
     /// The filters of the virtual host, then those of each route.
     pub fn filters(&self) -> impl Iterator<Item = &Arc<FilterConfig>> {
-        let host = self.routes.first().map(|route| &*route.filters.host);
-        let own = self.routes.iter().flat_map(|route| &*route.filters.own);
-        host.unwrap_or_default().iter().chain(own)
+        let of_routes = self.routes.iter().flat_map(|route| &*route.filters.own);
+        self.own_filters().iter().chain(of_routes)
     }
 
     /// The first route that matches.
