@@ -25,7 +25,8 @@ use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::ResourceId;
 use crate::validation::Validator;
-use crate::value::name::Name;
+use crate::value::http::is_lookalike_of;
+use crate::value::name::{Name, ResourceName};
 
 /// The maximum length of one `filters` list.
 const FILTERS_MAX: usize = 32;
@@ -156,6 +157,30 @@ impl FilterKind {
             (Self::Wasm(own), Self::Wasm(other)) => own.is_version_of(other),
             _ => self.type_name() == other.type_name(),
         }
+    }
+
+    /// The clusters that the settings name as targets of the filter's own requests.
+    pub fn clusters(&self) -> Vec<&ResourceName> {
+        match self {
+            Self::ExtAuthz(settings) => settings.clusters().collect(),
+            Self::Wasm(settings) => settings.clusters().collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Whether the filter passes a verified identity to the upstream in the header `name`, or in one
+    /// that `name` imitates with `_`. A route that skips the filter must still remove it.
+    pub fn vouches_for(&self, name: &http::HeaderName) -> bool {
+        let trusted = match self {
+            Self::ApiKey(settings) => settings.trusted_headers(),
+            Self::BasicAuth(settings) => settings.trusted_headers(),
+            Self::Jwt(settings) => settings.trusted_headers(),
+            Self::ExtAuthz(settings) => {
+                return settings.upstream_headers.matches_lookalike(name.as_str());
+            }
+            _ => &[],
+        };
+        trusted.iter().any(|own| is_lookalike_of(own, name))
     }
 }
 
@@ -290,6 +315,15 @@ impl RouteFilters {
     pub fn skips(&self, filter: &FilterConfig) -> bool {
         let mut names = self.skip.iter().map(Name::as_str);
         names.any(|name| name == &*filter.id.name || name == filter.kind.type_name())
+    }
+
+    /// The filters of `listener` and of the virtual host that the route skips.
+    pub fn skipped<'a>(
+        &'a self,
+        listener: &'a [Arc<FilterConfig>],
+    ) -> impl Iterator<Item = &'a Arc<FilterConfig>> {
+        let inherited = listener.iter().chain(&*self.host);
+        inherited.filter(|filter| self.skips(filter))
     }
 
     /// The filters that run for the route on a listener with the filters `listener`, in order.

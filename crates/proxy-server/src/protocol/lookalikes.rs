@@ -18,13 +18,6 @@ pub(crate) fn remove_lookalikes(
     }
 }
 
-/// Whether two names are the same to a server that treats `_` as `-`.
-pub(crate) fn is_lookalike_of(name: &HeaderName, other: &HeaderName) -> bool {
-    let (name, other) = (name.as_str(), other.as_str());
-    let plain = |byte| if byte == b'_' { b'-' } else { byte };
-    name.len() == other.len() && name.bytes().map(plain).eq(other.bytes().map(plain))
-}
-
 /// The name with `-` for each `_`; `None` if it has no underscore.
 pub(super) fn normalized(name: &HeaderName) -> Option<HeaderName> {
     let name = name.as_str();

@@ -4,8 +4,9 @@ use std::cell::Cell;
 use std::pin::pin;
 use std::time::Duration;
 
-use http::StatusCode;
+use http::{StatusCode, header};
 use proxy_config::compiled::Cluster;
+use proxy_config::filter::FilterConfig;
 use proxy_filters::Response;
 use tokio::time::Instant;
 
@@ -20,6 +21,7 @@ use crate::http::request::deadlines::{Deadline, Timeout, within};
 use crate::http::request::head::CowHead;
 use crate::net::timer::Timer;
 use crate::protocol::grpc;
+use crate::protocol::lookalikes::is_proxy_controlled;
 use crate::protocol::message::Framing;
 
 /// How long the filters may wait over a local reply. The request's own deadline cannot serve here,
@@ -47,6 +49,9 @@ impl<'a> FilterChain<'a> {
         let mut body_prefix_bytes = 0;
         let (listener, route) = (&context.listener.filters, &context.route.filters);
         if !listener.is_empty() || !route.is_empty() {
+            for config in route.skipped(listener) {
+                remove_forgeries(config, context);
+            }
             for config in route.chain(listener) {
                 let filter = Configured::for_request(config, context);
                 body_prefix_bytes = body_prefix_bytes.max(filter.body_prefix_bytes());
@@ -195,6 +200,17 @@ impl<'a> FilterChain<'a> {
         let filtered = within(timer, || deadline, filtering).await;
         reply.body = filtered.map_err(timeout_reply)??;
         Ok(())
+    }
+}
+
+/// Removes the headers that the upstream trusts because a filter that does not run would set them.
+fn remove_forgeries(skipped: &FilterConfig, context: &mut RequestContext<'_>) {
+    let names = context.head.headers.keys();
+    let forged = names.filter(|name| {
+        skipped.kind.vouches_for(name) && **name != header::HOST && !is_proxy_controlled(name)
+    });
+    for name in forged.cloned().collect::<Vec<_>>() {
+        context.head.headers_mut().remove(name);
     }
 }
 

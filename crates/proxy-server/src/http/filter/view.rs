@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use http::{HeaderMap, HeaderName, Method, Version};
 use proxy_config::compiled::{ResourceName, Route};
-use proxy_config::{Conditions, RequestPath, RequestView, normalize_host};
+use proxy_config::{Conditions, RequestPath, RequestView, is_lookalike_of, normalize_host};
 use proxy_filters::{BodyChunk, Claims, FilterLog, InvalidEdit, Request, RequestEdit};
 use tls::PeerIdentity;
 use tokio::time::Instant;
@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use crate::http::request::context::RequestContext;
 use crate::http::request::filter_data::{EditedPath, FilterData};
 use crate::http::request::forwarded::client_address;
-use crate::protocol::lookalikes::is_lookalike_of;
 use crate::protocol::message::{Framing, PATH_BYTES_MAX};
 
 impl RequestContext<'_> {
