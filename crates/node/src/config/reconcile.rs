@@ -48,7 +48,8 @@ impl Reconciler {
         // A revision that made the compiler panic would do so again.
         let mut panicked_at = None;
         loop {
-            let needs_retry = self.active.borrow().has_failed_listeners();
+            let needs_retry = self.active.borrow().has_failed_listeners()
+                || !self.proxy.filter_errors().borrow().is_empty();
             tokio::select! {
                 update = source.next() => {
                     self.phase.park_if_stopping().await;

@@ -186,6 +186,7 @@ impl Node {
             dns: Arc::clone(&data_plane.dns),
             active: data_plane.active.subscribe(),
             cluster_errors: data_plane.proxy.cluster_errors(),
+            filter_errors: data_plane.proxy.filter_errors(),
             membership: outputs.membership.subscribe(),
             load: outputs.load.subscribe(),
             task_failures: self.tasks.watch_failures(),

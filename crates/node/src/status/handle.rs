@@ -8,7 +8,7 @@ use lifecycle::TaskFailure;
 use mesh_gossip::{Gossip, NodeMetadata, NodeState, RefusedResource, Warning};
 use model::ConfigRevision;
 use proxy_dns::DnsDiscovery;
-use proxy_server::ClusterError;
+use proxy_server::{ClusterError, FilterError};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Store};
 use tokio::sync::watch;
@@ -37,6 +37,7 @@ pub(crate) struct StatusSources {
     pub(crate) dns: Arc<DnsDiscovery>,
     pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
     pub(crate) cluster_errors: watch::Receiver<Vec<ClusterError>>,
+    pub(crate) filter_errors: watch::Receiver<Vec<FilterError>>,
     pub(crate) membership: watch::Receiver<MembershipStatus>,
     pub(crate) load: watch::Receiver<Load>,
     pub(crate) task_failures: watch::Receiver<Vec<TaskFailure>>,
@@ -126,7 +127,8 @@ impl StatusHandle {
             })
     }
 
-    /// The resources that failed to compile, and the clusters whose TLS files are unusable.
+    /// The resources that failed to compile, the clusters whose TLS files are unusable, and the
+    /// filters that failed to start.
     pub(super) fn refused(&self, active: &ActiveConfig) -> Vec<RefusedResource> {
         let errors = self.sources.cluster_errors.borrow();
         let clusters = errors.iter().map(|it| RefusedResource {
@@ -134,7 +136,12 @@ impl StatusHandle {
             fault: it.error.to_string(),
         });
         let rejected = active.compiled.rejected.iter().map(metadata::refused);
-        rejected.chain(clusters).collect()
+        let errors = self.sources.filter_errors.borrow();
+        let filters = errors.iter().map(|it| RefusedResource {
+            resource: it.filter.resource.to_string(),
+            fault: it.message.clone(),
+        });
+        rejected.chain(clusters).chain(filters).collect()
     }
 
     /// Invalid registrations, and names that fail to resolve.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use lifecycle::TaskFailure;
 use mesh_gossip::Peers;
 use model::NodeId;
-use proxy_server::ClusterError;
+use proxy_server::{ClusterError, FilterError};
 use store_raft::{Integrity, RaftStatus};
 use tokio::sync::watch;
 use tokio::sync::watch::error::RecvError;
@@ -83,6 +83,7 @@ struct Batched {
     peers: watch::Receiver<Arc<Peers>>,
     task_failures: watch::Receiver<Vec<TaskFailure>>,
     cluster_errors: watch::Receiver<Vec<ClusterError>>,
+    filter_errors: watch::Receiver<Vec<FilterError>>,
 }
 
 impl Batched {
@@ -94,6 +95,7 @@ impl Batched {
             peers: sources.gossip.peers(),
             task_failures: sources.task_failures.clone(),
             cluster_errors: sources.cluster_errors.clone(),
+            filter_errors: sources.filter_errors.clone(),
         }
     }
 
@@ -115,6 +117,7 @@ impl Batched {
             Ok(()) = self.peers.changed() => {}
             Ok(()) = self.task_failures.changed() => {}
             Ok(()) = self.cluster_errors.changed() => {}
+            Ok(()) = self.filter_errors.changed() => {}
             else => std::future::pending().await,
         }
         tokio::time::sleep(BATCH_DELAY).await;

@@ -37,6 +37,7 @@ pub struct ProxyServer {
     certificates: Arc<Certificates>,
     filters: Arc<NodeFilters>,
     span_exporter: Exporter,
+    filter_errors: watch::Sender<Vec<FilterError>>,
     metrics: ProxyMetrics,
     cluster_updates: ClusterUpdates,
     /// The listeners that are currently bound.
@@ -94,6 +95,7 @@ impl ProxyServer {
             certificates,
             filters,
             span_exporter,
+            filter_errors: watch::Sender::default(),
             bound: Mutex::default(),
             outcomes: watch::Sender::default(),
         })
@@ -187,8 +189,8 @@ impl ProxyServer {
     }
 
     /// The filters whose settings could not be applied. Every [`ProxyServer::apply`] retries them.
-    pub fn filter_errors(&self) -> Vec<FilterError> {
-        self.filters.errors()
+    pub fn filter_errors(&self) -> watch::Receiver<Vec<FilterError>> {
+        self.filter_errors.subscribe()
     }
 
     /// Closes all listeners, gives in-flight work `drain_timeout` to finish, stops the workers, and
@@ -222,7 +224,15 @@ impl ProxyServer {
         let (filters, config) = (self.filters.clone(), config.clone());
         // After a panic the workers lack the new filters, whose requests then fail.
         let starting = spawn_blocking(move || filters.apply(&config.filters));
-        starting.await.unwrap_or_default()
+        let changes = starting.await.unwrap_or_default();
+        let errors = self.filters.errors();
+        self.filter_errors.send_if_modified(|known| {
+            for error in errors.iter().filter(|error| !known.contains(error)) {
+                tracing::error!(error = %error.message, "failed to apply a filter");
+            }
+            std::mem::replace(known, errors) != *known
+        });
+        changes
     }
 
     /// Loads the listeners' certificates on the blocking thread pool.
