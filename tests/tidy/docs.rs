@@ -1,5 +1,6 @@
 //! References from the documentation: to tests, files and headings.
 
+use std::collections::BTreeSet;
 use std::fs::read_to_string;
 use std::path::Path;
 
@@ -23,6 +24,25 @@ fn every_test_named_in_the_guarantees_exists() {
         .filter(|name| !code.contains(&format!("fn {name}(")))
         .collect();
     assert!(missing.is_empty(), "no such tests: {missing:?}");
+}
+
+#[test]
+fn the_metrics_reference_lists_exactly_the_metrics_of_filters() {
+    let page = read_to_string(root().join("docs/metrics.md")).unwrap();
+    let (_, section) = page.split_once("## Filters").unwrap();
+    let rows = section.lines().take_while(|line| !line.starts_with("## "));
+    let listed: BTreeSet<&str> = rows
+        .filter_map(|row| row.strip_prefix("| `skein_")?.split('`').next())
+        .map(|name| name.trim_end_matches("_total"))
+        .collect();
+    let files = SourceFile::all();
+    let sources = files.iter().filter(|file| !file.is_test());
+    let defined: BTreeSet<&str> = sources
+        .flat_map(|file| file.without_tests().split(": Metric = Metric {").skip(1))
+        .filter_map(|definition| definition.split('"').nth(1))
+        .collect();
+    assert!(defined.contains("filter_requests"), "{defined:?}");
+    assert_eq!(listed, defined);
 }
 
 /// The text of a page outside its code blocks.

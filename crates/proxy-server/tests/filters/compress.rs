@@ -100,13 +100,16 @@ async fn the_guide_example_compresses_with_each_encoding() {
                 .proxy
                 .metric(name, &format!("encoding=\"{encoding}\"")) as usize
         };
-        assert_eq!(bytes("compress_input_bytes_total"), 2 * document.len());
-        assert_eq!(bytes("compress_output_bytes_total"), received);
+        assert_eq!(
+            bytes("skein_compress_input_bytes_total"),
+            2 * document.len()
+        );
+        assert_eq!(bytes("skein_compress_output_bytes_total"), received);
     }
     assert_eq!(gateway.results("compress", "compressed"), 6);
     gateway
         .proxy
-        .wait_for_metric("compress_active_responses", "", 0.0)
+        .wait_for_metric("skein_compress_active_responses", "", 0.0)
         .await;
 }
 

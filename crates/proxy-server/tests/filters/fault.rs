@@ -53,7 +53,7 @@ async fn a_client_that_disconnects_returns_its_permit() {
     let delayed = |count| {
         gateway
             .proxy
-            .wait_for_metric("fault_delayed_requests", "", count)
+            .wait_for_metric("skein_fault_delayed_requests", "", count)
     };
     let mut client = gateway.proxy.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -70,7 +70,10 @@ async fn without_a_store_it_expires_after_the_filter_starts() {
         "[fault: { abort: { status: 503 }, for: 50ms }]",
     ))
     .await;
-    gateway.proxy.wait_for_metric("fault_active", "", 0.0).await;
+    gateway
+        .proxy
+        .wait_for_metric("skein_fault_active", "", 0.0)
+        .await;
     gateway.get(Protocol::Http1, "/", &[]).await.assert_ok();
     assert_eq!(gateway.results("fault", "expired"), 1);
 }

@@ -103,7 +103,10 @@ async fn the_guide_accepts_a_valid_token_and_explains_a_rejection() {
         (3, 6)
     );
     assert_eq!(key_server.seen().len(), 1);
-    assert_eq!(gateway.proxy.metric("jwks_fetches_total", "success"), 1.0);
+    assert_eq!(
+        gateway.proxy.metric("skein_jwks_fetches_total", "success"),
+        1.0
+    );
 }
 
 #[tokio::test]

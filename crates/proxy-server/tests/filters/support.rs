@@ -243,7 +243,8 @@ impl Gateway {
             format!("result=\"{result}\""),
         ];
         let series = metrics.lines().filter(|line| {
-            line.starts_with("filter_requests_total{") && labels.iter().all(|it| line.contains(it))
+            line.starts_with("skein_filter_requests_total{")
+                && labels.iter().all(|it| line.contains(it))
         });
         series
             .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())

@@ -79,7 +79,10 @@ fn rows(markdown: &str) -> impl Iterator<Item = (&str, &str)> {
 #[test]
 fn the_reference_lists_every_metric_and_aliases_match_their_replacements() {
     let metrics = scrape();
-    let (reference, aliases) = PAGE.split_once("## Deprecated aliases").unwrap();
+    // These exist only for a configured filter, so `tidy::docs` checks them against the source.
+    let (before_filters, rest) = PAGE.split_once("## Filters").unwrap();
+    let page = before_filters.to_owned() + rest.split_once("\n## ").unwrap().1;
+    let (reference, aliases) = page.split_once("## Deprecated aliases").unwrap();
     let is_metric = |(_, kind): &(&str, &str)| ["counter", "gauge", "histogram"].contains(kind);
     let types: BTreeMap<&str, &str> = rows(reference).filter(is_metric).collect();
     let aliases: BTreeMap<&str, &str> = rows(aliases).collect();

@@ -57,7 +57,8 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, filters: &NodeFilters)
             MetricValue::Gauge(_) => MetricType::Gauge,
             MetricValue::Histogram { .. } => MetricType::Histogram,
         };
-        let mut family = encoder.encode_descriptor(metric.name, metric.help, None, metric_type)?;
+        let name = format!("skein_{}", metric.name);
+        let mut family = encoder.encode_descriptor(&name, metric.help, None, metric_type)?;
         for (labels, value) in series {
             let mut series = family.encode_family(labels)?;
             match value {
