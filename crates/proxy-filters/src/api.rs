@@ -1,5 +1,6 @@
 //! The interface between filters and the proxy.
 
+pub(crate) mod body;
 pub(crate) mod factory;
 pub(crate) mod filter;
 pub(crate) mod log;

@@ -19,8 +19,9 @@ use http::{HeaderValue, Method, StatusCode};
 use proxy_config::filter::FilterId;
 use proxy_config::filter::compress::{Compress, Encoding};
 
+use crate::api::body::BodyFilter;
 use crate::api::factory::{FilterFactory, StartError, WorkerContext};
-use crate::api::filter::{BodyFilter, Decision, Filter, Response};
+use crate::api::filter::{Decision, Filter, Response};
 use crate::api::metrics::{Metric, MetricSink, MetricValue, Results};
 use crate::api::request::Request;
 use crate::headers::{add_vary, list_items};

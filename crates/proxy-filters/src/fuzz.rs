@@ -10,6 +10,7 @@ type Target = fn(&[u8]);
 /// The targets by name.
 pub const TARGETS: &[(&str, Target)] = &[
     ("accept_encoding", accept_encoding),
+    ("ext_authz_response", crate::ext_authz::fuzz_response),
     ("jwt", jwt::fuzz::token),
     ("jwks", jwt::fuzz::key_set),
     ("htpasswd", basic_auth::fuzz::htpasswd),

@@ -37,10 +37,9 @@ use std::sync::Arc;
 
 use proxy_config::filter::{FilterConfig, FilterKind};
 
+pub use api::body::{BodyChunk, BodyFilter};
 pub use api::factory::{ClusterClient, FilterFactory, StartError, WorkerContext};
-pub use api::filter::{
-    BodyChunk, BodyFilter, ConnectionDecision, Decision, Filter, LocalFuture, Response,
-};
+pub use api::filter::{ConnectionDecision, Decision, Filter, LocalFuture, Response};
 pub use api::log::{FilterLog, PluginProperties, Verdict};
 pub use api::metrics::{Metric, MetricSink, MetricValue, Results};
 pub use api::reply::{Flag, Reply};

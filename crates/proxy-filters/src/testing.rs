@@ -14,8 +14,9 @@ use proxy_config::{Conditions, ConfigSet, HeaderList, RequestView};
 use tls::PeerIdentity;
 use tokio::time::Instant;
 
+use crate::api::body::BodyChunk;
 use crate::api::factory::{ClusterClient, FilterFactory, WorkerContext};
-use crate::api::filter::{BodyChunk, Decision, LocalFuture};
+use crate::api::filter::{Decision, LocalFuture};
 use crate::api::log::FilterLog;
 use crate::api::metrics::{Metric, MetricSink, MetricValue};
 use crate::api::reply::Reply;

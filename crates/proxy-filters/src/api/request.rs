@@ -10,7 +10,7 @@ use proxy_config::compiled::{ResourceName, Route};
 use tls::PeerIdentity;
 use tokio::time::Instant;
 
-use super::filter::BodyChunk;
+use super::body::BodyChunk;
 use super::log::FilterLog;
 
 /// The claims of a verified token.

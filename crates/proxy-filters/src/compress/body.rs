@@ -13,7 +13,7 @@ use tokio::task::coop;
 
 use super::encoder::Encoder;
 use super::headers::remove_digests;
-use crate::api::filter::{BodyChunk, BodyFilter};
+use crate::api::body::{BodyChunk, BodyFilter};
 use crate::api::reply::{Flag, Reply};
 use crate::permits::Permit;
 

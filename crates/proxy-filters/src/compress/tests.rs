@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::api::filter::BodyChunk;
+use crate::api::body::BodyChunk;
 use crate::testing::{TestRequest, compile_filter, worker_without_clusters};
 
 type Headers<'a> = &'a [(&'a str, &'a str)];

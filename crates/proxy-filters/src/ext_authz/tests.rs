@@ -15,7 +15,7 @@ use prost::Message as _;
 use tls::PeerIdentity;
 
 use super::*;
-use crate::api::filter::BodyChunk;
+use crate::api::body::BodyChunk;
 use crate::api::metrics::MetricValue;
 use crate::testing::{self, CallResult, TestRequest};
 
