@@ -20,6 +20,7 @@ use crate::health_reports::{Outbox, Published};
 use crate::membership::{LEFT_KEY, Membership, UpdateContext};
 use crate::metrics::GossipMetrics;
 use crate::peers::{Liveness, Peer, Peers};
+use crate::shares::{self, PeerShares, SHARES_KEY};
 use crate::transport::socket::Link;
 
 /// A pause of this process longer than this many intervals is a stall.
@@ -74,6 +75,8 @@ pub(crate) struct LocalState {
 pub(crate) struct Channels {
     pub(crate) local_state: watch::Receiver<LocalState>,
     pub(crate) reports: watch::Receiver<Published>,
+    pub(crate) shares: watch::Receiver<String>,
+    pub(crate) peer_shares: watch::Sender<PeerShares>,
     pub(crate) leave: watch::Receiver<bool>,
     pub(crate) rejected: mpsc::Receiver<SocketAddr>,
     pub(crate) seeds: watch::Receiver<Arc<Seeds>>,
@@ -139,6 +142,7 @@ impl Driver {
                     self.push_due = true;
                 }
                 Ok(()) = self.channels.reports.changed() => self.write_reports(&engine).await,
+                Ok(()) = self.channels.shares.changed() => self.write_shares(&engine).await,
                 Some(from) = self.channels.rejected.recv() => self.record_reject(from),
                 Ok(()) = self.channels.leave.changed() => break,
                 event = engine.event() => match event {
@@ -172,6 +176,17 @@ impl Driver {
             .inc_by(writes.reports.len() as u64);
         // A lease renewal can wait for the next round.
         self.push_due |= !writes.reports.is_empty();
+    }
+
+    /// Shares have their own budget, so their pushes neither wait for others nor delay them.
+    async fn write_shares(&mut self, engine: &Engine) {
+        let value = self.channels.shares.borrow_and_update().clone();
+        let values = BTreeMap::from([(SHARES_KEY.to_owned(), value)]);
+        engine.set_values(&values).await;
+        let alive = self.alive_addrs();
+        if alive.len() <= shares::PUSH_PEERS_MAX {
+            alive.into_iter().for_each(|address| engine.gossip(address));
+        }
     }
 
     async fn restart(&mut self, error: &str) -> Engine {
@@ -287,6 +302,10 @@ impl Driver {
         self.counters
             .reports_decoded
             .inc_by(self.membership.take_decoded());
+        let shares = self.membership.shares();
+        if shares != *self.channels.peer_shares.borrow() {
+            self.channels.peer_shares.send_replace(shares);
+        }
         if peers.is_same(&self.channels.peers.borrow()) {
             return;
         }

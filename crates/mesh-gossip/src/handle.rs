@@ -24,6 +24,7 @@ use crate::health_reports::Published;
 use crate::metadata::{NodeMetadata, PublishError};
 use crate::metrics::GossipMetrics;
 use crate::peers::Peers;
+use crate::shares::{PeerShares, ShareBudget};
 use crate::transport::socket::Link;
 
 /// The time between gossip rounds. A dead node's last heartbeats keep spreading for several rounds,
@@ -101,6 +102,8 @@ pub struct Gossip {
     address: SocketAddr,
     local_state: watch::Sender<LocalState>,
     reports: watch::Sender<Published>,
+    shares: watch::Sender<String>,
+    peer_shares: watch::Receiver<PeerShares>,
     started: Instant,
     leave: watch::Sender<bool>,
     peers: watch::Receiver<Arc<Peers>>,
@@ -134,6 +137,8 @@ impl Gossip {
             mesh_id,
         });
         let reports = watch::Sender::new(Published::default());
+        let shares = watch::Sender::default();
+        let (peer_shares, peer_shares_rx) = watch::channel(PeerShares::new());
         let (leave, leave_rx) = watch::channel(false);
         let (peers, peers_rx) = watch::channel(Arc::default());
         let (wrong_key, wrong_key_rx) = watch::channel(None);
@@ -152,6 +157,8 @@ impl Gossip {
         let channels = Channels {
             local_state: local_state_rx,
             reports: reports.subscribe(),
+            shares: shares.subscribe(),
+            peer_shares,
             leave: leave_rx,
             rejected,
             seeds: seeds.clone(),
@@ -169,6 +176,8 @@ impl Gossip {
             address,
             local_state,
             reports,
+            shares,
+            peer_shares: peer_shares_rx,
             started: Instant::now(),
             leave,
             peers: peers_rx,
@@ -217,6 +226,23 @@ impl Gossip {
             *before = published;
             changed
         });
+    }
+
+    /// Replaces this node's rate limit shares; an empty string withdraws them. Peers may miss a
+    /// value that is replaced soon. The caller must stay within [`Gossip::share_budget`].
+    pub fn publish_shares(&self, shares: String) {
+        self.shares.send_replace(shares);
+    }
+
+    /// How large and how frequent this node's shares may be in the current mesh.
+    pub fn share_budget(&self) -> ShareBudget {
+        let alive = self.peers.borrow().alive().count();
+        ShareBudget::new(alive, self.peer_shares.borrow().len())
+    }
+
+    /// Subscribes to the rate limit shares of the other nodes.
+    pub fn peer_shares(&self) -> watch::Receiver<PeerShares> {
+        self.peer_shares.clone()
     }
 
     /// Subscribes to the list of all other nodes.

@@ -1,4 +1,5 @@
-//! Encrypted gossip over UDP: membership, failure detection, node metadata and health reports.
+//! Encrypted gossip over UDP: membership, failure detection, node metadata, health reports and the
+//! shares of rate limits.
 //!
 //! This is the only crate that uses chitchat. Gossip carries soft state only, never anything that
 //! must not be lost, and makes no decisions about config, Raft or routing.
@@ -15,6 +16,7 @@ mod membership;
 mod metadata;
 mod metrics;
 mod peers;
+mod shares;
 mod transport;
 
 pub use crypto::keys::{KEYS_MAX, KeyError, KeyParseError, KeyRing};
@@ -27,3 +29,4 @@ pub use metadata::{
 };
 pub use metrics::{DropReason, GossipMetrics};
 pub use peers::{Liveness, Peer, Peers};
+pub use shares::{PeerShares, ShareBudget};

@@ -11,6 +11,7 @@ use model::{MeshId, NodeId};
 use crate::health_reports::Inbox;
 use crate::metadata::{IDENTITY_KEY, NodeMetadata, STATE_KEY};
 use crate::peers::{Liveness, Peer, Peers};
+use crate::shares::{PeerShares, SHARES_KEY};
 
 /// The gossip key that a node sets when it leaves gracefully.
 pub(crate) const LEFT_KEY: &str = "left";
@@ -67,6 +68,7 @@ struct Incarnation {
     left: bool,
     metadata: Option<NodeMetadata>,
     reports: Inbox,
+    shares: Option<Arc<str>>,
     /// The last published peer; rebuilt only when something changes.
     published: Option<Arc<Peer>>,
 }
@@ -85,6 +87,16 @@ impl Membership {
     /// How many reports were decoded since the last call.
     pub(crate) fn take_decoded(&mut self) -> u64 {
         std::mem::take(&mut self.decoded)
+    }
+
+    /// The rate limit shares of the peers that were alive and not foreign at the last update.
+    pub(crate) fn shares(&self) -> PeerShares {
+        let is_alive = |peer: &Arc<Peer>| peer.liveness == Liveness::Alive && !peer.foreign;
+        let incarnations = self.incarnations.values();
+        incarnations
+            .filter(|incarnation| incarnation.published.as_ref().is_some_and(is_alive))
+            .filter_map(|incarnation| incarnation.shares.clone())
+            .collect()
     }
 
     /// Updates the view from chitchat's current node states and returns the peer list.
@@ -176,6 +188,7 @@ impl Incarnation {
             left: false,
             metadata: None,
             reports: Inbox::default(),
+            shares: None,
             published: None,
         }
     }
@@ -187,7 +200,13 @@ impl Incarnation {
         if self.version == version {
             return 0;
         }
-        self.version = version;
+        let previous = std::mem::replace(&mut self.version, version);
+        let shares = state.get(SHARES_KEY);
+        self.shares = shares.filter(|value| !value.is_empty()).map(Arc::from);
+        // Shares change many times a second, which must not wake the subscribers of the peer list.
+        if previous.is_some_and(|previous| only_shares_changed(state, previous)) {
+            return 0;
+        }
         self.left = state.contains_key(LEFT_KEY);
         if let Some(identity) = state.get(IDENTITY_KEY) {
             match NodeMetadata::decode(identity, state.get(STATE_KEY)) {
@@ -284,6 +303,14 @@ impl Incarnation {
             ..peer.clone()
         }
     }
+}
+
+/// Whether all other keys are as they were when the state's `monotonic_property` was `previous`.
+fn only_shares_changed(state: &NodeState, previous: (u64, u64)) -> bool {
+    let (gc_version, max_version) = previous;
+    let mut keys = state.key_values_including_deleted();
+    state.last_gc_version() == gc_version
+        && keys.all(|(key, value)| value.version <= max_version || key == SHARES_KEY)
 }
 
 #[cfg(test)]

@@ -730,3 +730,21 @@ async fn a_node_that_restarts_with_its_clock_set_back_and_dies_is_down() {
     let peers = until(&a, "the end", |peers| !is(peers, 2, Liveness::Alive)).await;
     assert!(is(&peers, 2, Liveness::Down), "{peers:?}");
 }
+
+#[tokio::test]
+async fn shares_reach_every_peer_and_can_be_withdrawn() {
+    let nodes = converged(3).await;
+    let largest = "x".repeat(nodes[0].share_budget().bytes);
+    for value in [&*largest, ""] {
+        nodes[0].publish_shares(value.to_owned());
+        for node in &nodes[1..] {
+            let mut shares = node.peer_shares();
+            let arrived = shares.wait_for(|shares| match value {
+                "" => shares.is_empty(),
+                _ => *shares == [Arc::from(value)],
+            });
+            let arrived = tokio::time::timeout(TIMEOUT, arrived).await;
+            assert!(arrived.unwrap().is_ok());
+        }
+    }
+}

@@ -161,6 +161,18 @@ impl KeyRing {
         self.keys.iter().any(|key| key.id == published)
     }
 
+    /// A secret for hashing rate limit keys, which nodes have in common if their first keys are
+    /// equal. It reveals nothing about that key.
+    pub fn hash_secret(&self) -> [u8; 16] {
+        // The secret is key stream. Like the nonce of the key id, this one is in no datagram.
+        let mut secret = [0; 16];
+        self.primary()
+            .cipher
+            .encrypt_in_place_detached(&XNonce::from([0xfe; 24]), &[], &mut secret)
+            .expect("16 bytes are within the cipher's limit");
+        secret
+    }
+
     /// The key used for encryption.
     pub(crate) fn primary(&self) -> &Key {
         &self.keys[0]

@@ -298,3 +298,19 @@ fn nodes_that_chitchat_forgets_are_removed() {
     assert_eq!(fixture.update(1, &[]).iter().count(), 0);
     assert!(fixture.membership.incarnations.is_empty());
 }
+
+#[test]
+fn shares_come_from_live_peers_and_leave_the_peer_list_unchanged() {
+    let mut fixture = Fixture::new();
+    let mut node = fake_node(2, 1, "b");
+    let before = fixture.update(0, &[&node]);
+    node.state.set(SHARES_KEY, "usage");
+    assert!(fixture.update(1, &[&node]).is_same(&before));
+    assert_eq!(fixture.membership.shares(), [Arc::from("usage")]);
+
+    node.state.set(LEFT_KEY, "1");
+    node.state.set(SHARES_KEY, "more usage");
+    let after = fixture.update(2, &[&node]);
+    assert_eq!(liveness(&after, 2), Some((Liveness::Left, 1)));
+    assert!(fixture.membership.shares().is_empty());
+}

@@ -113,3 +113,11 @@ fn debug_output_has_ids_only() {
     let shown = format!("{:?}", KeyRing::parse(HEX).unwrap());
     assert!(shown.len() < 60, "{shown}");
 }
+
+#[test]
+fn the_hash_secret_depends_only_on_the_first_key() {
+    let [old, new] = ["11", "22"].map(|byte| byte.repeat(KEY_BYTES));
+    let secret = |text: &str| KeyRing::parse(text).unwrap().hash_secret();
+    assert_eq!(secret(&old), secret(&format!("{old}\n{new}")));
+    assert_ne!(secret(&old), secret(&new));
+}
