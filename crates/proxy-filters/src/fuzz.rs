@@ -14,6 +14,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("jwt", jwt::fuzz::token),
     ("jwks", jwt::fuzz::key_set),
     ("htpasswd", basic_auth::fuzz::htpasswd),
+    ("rate_limit_shares", crate::rate_limit::fuzz::shares),
 ];
 
 /// The chosen encoding is one that the header mentions, and does not depend on the losers.
