@@ -6,5 +6,6 @@ mod fault;
 mod health_check;
 mod overload;
 mod pacing;
+mod rate_limit;
 mod registration;
 mod routing;

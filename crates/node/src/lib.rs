@@ -11,6 +11,7 @@
 //! | `state` | Handles to shared state: node info, phase, store and active config |
 //! | `secrets` | Sealing of Secrets, and the data keys |
 //! | `discovery` | DNS names, registered endpoints and health checks |
+//! | `rate_limits` | Exchanging the shares of mesh-wide rate limits |
 //! | `config` | Admission, config sources and the reconciler |
 //! | `membership` | Bootstrapping, joining and rejoining the store cluster |
 //! | `backup` | Scheduled snapshots |
@@ -29,6 +30,7 @@ mod last_known_good;
 mod membership;
 mod net;
 mod options;
+mod rate_limits;
 mod runtime;
 mod secrets;
 mod state;

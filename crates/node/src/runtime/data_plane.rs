@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mesh_gossip::KeyRing;
 use proxy_dns::DnsDiscovery;
 use proxy_filters::NodeContext;
+use proxy_filters::shares::ShareExchange;
 use proxy_server::{ProxyOptions, ProxyServer};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -24,6 +25,7 @@ use crate::state::active_config::ActiveConfig;
 #[derive(Clone)]
 pub(super) struct DataPlane {
     pub(super) proxy: Arc<ProxyServer>,
+    pub(super) shares: Arc<ShareExchange>,
     pub(super) gossip_keys: KeyRing,
     pub(super) data_keys: DataKeys,
     pub(super) active: watch::Sender<Arc<ActiveConfig>>,
@@ -39,6 +41,7 @@ impl DataPlane {
             None => KeyRing::development(),
         };
         let data_keys = DataKeys::load(&options.data_dir, gossip_keys.clone());
+        let shares = Arc::new(ShareExchange::new(gossip_keys.hash_secret()));
         let proxy = Arc::new(ProxyServer::start(ProxyOptions {
             workers: options.workers,
             connections: file_limit::clients_max(),
@@ -47,6 +50,7 @@ impl DataPlane {
             node: NodeContext {
                 name: options.name.to_string().into(),
                 cache_dir: Some(options.data_dir.join("filters")),
+                shares: shares.clone(),
                 ..NodeContext::default()
             },
             ..ProxyOptions::default()
@@ -68,6 +72,7 @@ impl DataPlane {
         }
         Ok(Self {
             proxy,
+            shares,
             gossip_keys,
             data_keys,
             active: watch::Sender::new(Arc::new(active)),

@@ -17,6 +17,7 @@ use crate::config::store_source::StoreSource;
 use crate::discovery::health::HealthTask;
 use crate::discovery::{dns, registrations};
 use crate::membership::{Membership, MembershipStatus, known_peers};
+use crate::rate_limits;
 use crate::runtime::node::{Node, TaskOutputs};
 use crate::secrets::data_keys::{self, Rotation};
 use crate::state::phase::PhaseHandle;
@@ -31,6 +32,7 @@ pub(super) fn start(node: &Node, status: StatusHandle, outputs: TaskOutputs) {
     node.mesh_executor.enter(|| {
         start_persistence_tasks(node);
         start_status_tasks(node, status, outputs.load);
+        start_rate_limit_tasks(node);
         node.certificates.spawn_reloaders(&node.tasks);
         let (dns, gossip) = (node.data_plane.dns.clone(), node.gossip.clone());
         node.tasks
@@ -154,6 +156,14 @@ fn start_status_tasks(node: &Node, status: StatusHandle, load: watch::Sender<Loa
         let statuses = store.opened().await.status_watch();
         events::log_raft(statuses).await;
     });
+}
+
+fn start_rate_limit_tasks(node: &Node) {
+    let (exchange, gossip) = (&node.data_plane.shares, &node.gossip);
+    let publish = rate_limits::publish(exchange.clone(), gossip.clone());
+    node.tasks.spawn("rate limit publisher", publish);
+    let receive = rate_limits::receive(exchange.clone(), gossip.peer_shares());
+    node.tasks.spawn("rate limit receiver", receive);
 }
 
 /// Records the first task failure of a component that supervises its own tasks.
