@@ -5,16 +5,11 @@ use crate::harness::skein;
 #[test]
 fn the_smoke_test_passes() {
     let result = skein(&["demo", "--smoke"]).ok();
-    assert!(
-        result
-            .stderr
-            .contains("writes resume after the leader is killed"),
-        "{}",
-        result.stderr
-    );
-    assert!(
-        result.stderr.contains("smoke test passed"),
-        "{}",
-        result.stderr
-    );
+    for step in [
+        "a mesh-wide rate limit of 5 admits",
+        "writes resume after the leader is killed",
+        "smoke test passed",
+    ] {
+        assert!(result.stderr.contains(step), "{}", result.stderr);
+    }
 }

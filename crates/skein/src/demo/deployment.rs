@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use control_api::v1;
+use model::Version;
 use serde_json::{Value, json};
 use store_api::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use store_client::{Client, ClientOptions};
@@ -194,12 +195,17 @@ impl Deployment {
         Ok(Client::new(self.layout.endpoints(), options)?)
     }
 
-    /// Whether all nodes belong to the same mesh and it has a quorum.
+    /// Whether all nodes belong to the same mesh, it has a quorum, and its cluster version allows
+    /// the filters of the quickstart.
     pub(crate) async fn is_formed(&self) -> bool {
         let mut meshes = Vec::new();
         for session in &self.per_node {
             match session.status().await {
-                Ok(status) if status.has_quorum && status.nodes.len() == self.nodes.len() => {
+                Ok(status)
+                    if status.has_quorum
+                        && status.nodes.len() == self.nodes.len()
+                        && status.cluster_version == Version::CURRENT.to_string() =>
+                {
                     meshes.push(status.mesh_id);
                 }
                 _ => return false,

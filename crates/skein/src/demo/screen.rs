@@ -40,6 +40,7 @@ pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], elapsed: Duration) 
     ));
     line(format_args!("  skein status"));
     line(format_args!("  skein explain http://{web}/"));
+    line(format_args!("\n{}", rate_limit_hint(layout)));
     line(format_args!(
         "\n  # shift most traffic to green on all three nodes, without a restart"
     ));
@@ -61,4 +62,13 @@ pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], elapsed: Duration) 
          and process ids: {dir}/demo.json"
     ));
     text
+}
+
+fn rate_limit_hint(layout: &Layout) -> String {
+    let nodes = (0..layout.nodes.len()).map(|node| layout.web(node).to_string());
+    format!(
+        "  # exceed a rate limit of 5 requests a minute, which the three nodes share\n  \
+         for i in 1 2 3; do for node in {}; do curl $node/limited; done; done",
+        nodes.collect::<Vec<_>>().join(" ")
+    )
 }

@@ -4,8 +4,10 @@
 
 use std::time::{Duration, Instant};
 
+use hyper::StatusCode;
+
 use super::deployment::Deployment;
-use super::traffic::Traffic;
+use super::traffic::{Traffic, status_of};
 use super::writer::Writer;
 use crate::error::CommandError;
 use crate::output::Output;
@@ -14,6 +16,10 @@ use crate::output::Output;
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Responses required from each node before a step passes.
 const RESPONSES_MIN: u64 = 40;
+/// What the quickstart allows a client at `/limited`, on all nodes together.
+const RATE_LIMIT: usize = 5;
+/// Pause between requests to `/limited`, as a person would leave.
+const RATE_LIMIT_PAUSE: Duration = Duration::from_millis(150);
 
 /// Starts the deployment and runs the scenario.
 pub(crate) async fn run(
@@ -48,10 +54,39 @@ pub(crate) async fn run(
         })
         .await?;
 
+    exceed_rate_limit(deployment, &mut steps).await?;
     change_split(deployment, &traffic, &mut steps).await?;
     lose_upstream(deployment, &traffic, &mut steps).await?;
     lose_leader(deployment, &traffic, &writes, &mut steps).await?;
     check_totals(deployment, &traffic, writes, &mut steps).await
+}
+
+/// Sends requests to the nodes in turn until each rejects them, and checks that the nodes counted
+/// together.
+async fn exceed_rate_limit(
+    deployment: &Deployment,
+    steps: &mut Steps<'_, '_>,
+) -> Result<(), CommandError> {
+    let addresses = deployment.web_addresses();
+    let (mut admitted, mut rejected_in_a_row) = (0, 0);
+    for address in addresses.iter().cycle() {
+        let status = status_of(*address, "/limited").await;
+        match status.map_err(|error| CommandError::failed(format!("{address}: {error}")))? {
+            StatusCode::TOO_MANY_REQUESTS => rejected_in_a_row += 1,
+            StatusCode::OK => (admitted, rejected_in_a_row) = (admitted + 1, 0),
+            status => return Err(CommandError::failed(format!("{address}/limited: {status}"))),
+        }
+        if rejected_in_a_row == addresses.len() || admitted == RATE_LIMIT * addresses.len() {
+            break;
+        }
+        tokio::time::sleep(RATE_LIMIT_PAUSE).await;
+    }
+    let result = format!("a mesh-wide rate limit of {RATE_LIMIT} admits {admitted} requests");
+    if admitted < RATE_LIMIT || rejected_in_a_row == 0 {
+        return Err(CommandError::failed(result));
+    }
+    steps.done(&format!("{result}, then all nodes respond with 429"));
+    Ok(())
 }
 
 /// Changes the traffic split and checks that all nodes follow.

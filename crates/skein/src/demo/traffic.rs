@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
-use hyper::Request;
+use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -135,6 +136,15 @@ async fn send_forever(address: SocketAddr, tally: Arc<Mutex<Tally>>) {
     }
 }
 
+/// Sends one GET for `path` on a new connection, and returns the status of the response.
+pub(crate) async fn status_of(address: SocketAddr, path: &str) -> Result<StatusCode, String> {
+    let exchange = async { send(&mut connect(address).await?, path).await };
+    match tokio::time::timeout(TIMEOUT, exchange).await {
+        Ok(response) => Ok(response?.status()),
+        Err(_) => Err(format!("no response within {TIMEOUT:?}")),
+    }
+}
+
 type Sender = SendRequest<Empty<Bytes>>;
 
 /// Sends one GET and returns the name of the upstream that served it.
@@ -143,14 +153,7 @@ async fn request(address: SocketAddr, pooled: &mut Option<Sender>) -> Result<Str
         Some(sender) => sender,
         None => connect(address).await?,
     };
-    let request = Request::get("/")
-        .header("host", "demo.local")
-        .body(Empty::new())
-        .map_err(|error| error.to_string())?;
-    let response = sender
-        .send_request(request)
-        .await
-        .map_err(|error| format!("{error:?}"))?;
+    let response = send(&mut sender, "/").await?;
     let status = response.status();
     let closes = response
         .headers()
@@ -169,6 +172,15 @@ async fn request(address: SocketAddr, pooled: &mut Option<Sender>) -> Result<Str
         *pooled = Some(sender);
     }
     Ok(text.rsplit(' ').next().unwrap_or_default().to_owned())
+}
+
+async fn send(sender: &mut Sender, path: &str) -> Result<Response<Incoming>, String> {
+    let request = Request::get(path)
+        .header("host", "demo.local")
+        .body(Empty::new())
+        .map_err(|error| error.to_string())?;
+    let response = sender.send_request(request).await;
+    response.map_err(|error| format!("{error:?}"))
 }
 
 async fn connect(address: SocketAddr) -> Result<Sender, String> {
