@@ -12,6 +12,7 @@
 //! | `secrets` | Sealing of Secrets, and the data keys |
 //! | `discovery` | DNS names, registered endpoints and health checks |
 //! | `rate_limits` | Exchanging the shares of mesh-wide rate limits |
+//! | `plugins` | Admitting, caching and deleting the modules of plugins |
 //! | `config` | Admission, config sources and the reconciler |
 //! | `membership` | Bootstrapping, joining and rejoining the store cluster |
 //! | `backup` | Scheduled snapshots |
@@ -30,6 +31,7 @@ mod last_known_good;
 mod membership;
 mod net;
 mod options;
+mod plugins;
 mod rate_limits;
 mod runtime;
 mod secrets;

@@ -1,8 +1,8 @@
 //! Config admission: the leader validates each config change before proposing it.
 //!
 //! Admission applies the command to a copy of the committed config, then links and compiles the
-//! result, at a cost proportional to the change. It also validates endpoint registrations and seals
-//! the private keys of Secrets. It never writes to the store.
+//! result, at a cost proportional to the change. It also validates endpoint registrations and
+//! plugins, and seals the private keys of Secrets. It never writes to the store.
 
 mod canonical;
 
@@ -10,11 +10,14 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, Version};
-use proxy_config::{Change, ConfigSet, Diagnostic, ResourceId, check_registration, newer_than};
+use proxy_config::{
+    Change, ConfigSet, Diagnostic, ResourceId, Validated, check_registration, newer_than,
+};
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp};
 use store_server::{Admission, AdmissionError};
 
 use crate::config::cache::ConfigCache;
+use crate::plugins;
 use crate::secrets::data_keys::DataKeys;
 use crate::secrets::seal::{self, Purpose};
 
@@ -64,25 +67,36 @@ impl ConfigAdmission {
     fn validate(&self, image: &Image, command: &Command) -> Result<(), AdmissionError> {
         check_versions(image, command)?;
         check_registrations(command)?;
-        let mut newest = self.cache.at_least(image);
-        let base = newest.set.clone();
-        let results = match command {
-            Command::Put(put) => vec![put_into(base, put)?],
-            Command::Delete(delete) => vec![delete_from(base, image, delete)],
+        match command {
+            Command::Put(put) => self.validate_branch(image, &[Op::Put(put.clone())]),
+            Command::Delete(delete) => self.validate_branch(image, &[Op::Delete(delete.clone())]),
             Command::Txn(txn) => {
-                let success = apply_ops(&base, image, &txn.success)?;
-                let failure = apply_ops(&base, image, &txn.failure)?;
-                success.into_iter().chain(failure).collect()
+                self.validate_branch(image, &txn.success)?;
+                self.validate_branch(image, &txn.failure)
             }
-            _ => Vec::new(),
-        };
+            _ => Ok(()),
+        }
+    }
+
+    /// Validates the state that `ops` would produce from the committed one.
+    fn validate_branch(&self, image: &Image, ops: &[Op]) -> Result<(), AdmissionError> {
+        let mut newest = self.cache.at_least(image);
         // In a conflict, the changed resource must get the error. So compare with the committed
         // config, not with the last one admitted here (of which a new leader has none).
-        for result in results {
-            let checked = newest.checked.next(&result);
-            newest.expected = Some(checked.map_err(|errors| refusal_for(&errors))?);
+        let (committed, before) = (newest.set.clone(), newest.checked.clone());
+        let after = apply_ops(&committed, image, ops)?.map(|set| before.next(&set));
+        let after = after.transpose().map_err(|errors| refusal_for(&errors))?;
+        if after.is_some() {
+            newest.expected.clone_from(&after);
         }
-        Ok(())
+        // Loading a module takes long, and the reconciler needs the cache.
+        drop(newest);
+        let config = after.as_ref().map_or(&committed, Validated::resources);
+        reject_any(&plugins::admission::check_chunk_writes(image, ops, config))?;
+        match &after {
+            Some(after) => reject_any(&plugins::admission::check_config(image, &before, after)),
+            None => Ok(()),
+        }
     }
 }
 
@@ -112,11 +126,7 @@ fn check_versions(image: &Image, command: &Command) -> Result<(), AdmissionError
         }
         _ => {}
     }
-    if errors.is_empty() {
-        Ok(())
-    } else {
-        Err(refusal_for(&errors))
-    }
+    reject_any(&errors)
 }
 
 /// Rejects invalid endpoint registrations in any branch of a transaction.
@@ -127,11 +137,7 @@ fn check_registrations(command: &Command) -> Result<(), AdmissionError> {
         Command::Txn(txn) => collect_registration_errors(txn, &mut errors),
         _ => {}
     }
-    if errors.is_empty() {
-        Ok(())
-    } else {
-        Err(refusal_for(&errors))
-    }
+    reject_any(&errors)
 }
 
 fn collect_registration_errors(txn: &TxnOp, errors: &mut Vec<Diagnostic>) {
@@ -231,6 +237,14 @@ fn is_config(key: &[u8]) -> bool {
 
 fn writes_config(txn: &TxnOp) -> bool {
     txn.writes_below(CONFIG_PREFIX.as_bytes())
+}
+
+fn reject_any(errors: &[Diagnostic]) -> Result<(), AdmissionError> {
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(refusal_for(errors))
+    }
 }
 
 fn refusal_for(errors: &[Diagnostic]) -> AdmissionError {

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 
 use crate::last_known_good::{ConfigWriter, LastKnownGood};
 use crate::options::NodeOptions;
+use crate::plugins::cache::ModuleCache;
 use crate::state::active_config::ActiveConfig;
 use crate::state::info::NodeInfo;
 
@@ -31,6 +32,7 @@ pub(crate) fn restore(options: &NodeOptions) -> ActiveConfig {
 pub(crate) async fn run(
     info: Arc<NodeInfo>,
     writer: Arc<ConfigWriter>,
+    modules: Arc<ModuleCache>,
     mut active: watch::Receiver<Arc<ActiveConfig>>,
 ) {
     let mut saved: Option<Arc<ActiveConfig>> = None;
@@ -45,8 +47,13 @@ pub(crate) async fn run(
         let mut failed = false;
         if !newest.is_from_disk && !is_saved {
             let (writer, config) = (Arc::clone(&writer), Arc::clone(&newest));
+            let modules = Arc::clone(&modules);
             let saving = info.with_data_dir(move |_| {
-                writer.save(config.compiled.applied(), config.mesh_id, config.revision())
+                // In this order, a crash never leaves a config without its modules.
+                let resources = config.compiled.applied();
+                modules.save(resources);
+                let saved = writer.save(resources, config.mesh_id, config.revision());
+                saved.inspect(|()| modules.prune(resources))
             });
             match saving.await {
                 Ok(()) => saved = Some(newest),

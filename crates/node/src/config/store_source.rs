@@ -8,6 +8,7 @@ use tokio::sync::watch;
 
 use crate::config::cache::ConfigCache;
 use crate::config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
+use crate::plugins::cache::ModuleCache;
 use crate::state::images::{ImageStream, VerifiedImage};
 use crate::state::info::NodeInfo;
 use crate::state::store::StoreHandle;
@@ -20,6 +21,7 @@ pub(crate) struct StoreSource {
     info: Arc<NodeInfo>,
     store: StoreHandle,
     cache: ConfigCache,
+    modules: Arc<ModuleCache>,
     /// Whether the node was already serving a config when the control plane started.
     is_serving: bool,
     /// `None` until the store is open.
@@ -31,12 +33,14 @@ impl StoreSource {
         info: Arc<NodeInfo>,
         store: StoreHandle,
         cache: ConfigCache,
+        modules: Arc<ModuleCache>,
         is_serving: bool,
     ) -> Self {
         Self {
             info,
             store,
             cache,
+            modules,
             is_serving,
             images: None,
         }
@@ -44,6 +48,8 @@ impl StoreSource {
 
     async fn open(&self) -> ImageStream {
         let store = self.store.opened().await;
+        // Before the first update, whose plugins need their modules.
+        self.modules.attach(store.images());
         if !self.is_serving && store.image().config_revision().0 == 0 {
             skip_history(store.images(), store.caught_up(), CATCH_UP_TIMEOUT).await;
         }

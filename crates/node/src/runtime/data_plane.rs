@@ -16,6 +16,7 @@ use crate::config::persist;
 use crate::discovery::dns;
 use crate::discovery::registrations::Registrations;
 use crate::options::NodeOptions;
+use crate::plugins::cache::ModuleCache;
 use crate::runtime::error::RunError;
 use crate::runtime::file_limit;
 use crate::secrets::data_keys::DataKeys;
@@ -28,6 +29,7 @@ pub(super) struct DataPlane {
     pub(super) shares: Arc<ShareExchange>,
     pub(super) gossip_keys: KeyRing,
     pub(super) data_keys: DataKeys,
+    pub(super) modules: Arc<ModuleCache>,
     pub(super) active: watch::Sender<Arc<ActiveConfig>>,
     pub(super) registrations: Arc<Registrations>,
     pub(super) dns: Arc<DnsDiscovery>,
@@ -42,11 +44,13 @@ impl DataPlane {
         };
         let data_keys = DataKeys::load(&options.data_dir, gossip_keys.clone());
         let shares = Arc::new(ShareExchange::new(gossip_keys.hash_secret()));
+        let modules = Arc::new(ModuleCache::new(&options.data_dir));
         let proxy = Arc::new(ProxyServer::start(ProxyOptions {
             workers: options.workers,
             connections: file_limit::clients_max(),
             data_dir: Some(options.data_dir.clone()),
             private_keys: Arc::new(data_keys.clone()),
+            modules: modules.clone(),
             node: NodeContext {
                 name: options.name.to_string().into(),
                 cache_dir: Some(options.data_dir.join("filters")),
@@ -75,6 +79,7 @@ impl DataPlane {
             shares,
             gossip_keys,
             data_keys,
+            modules,
             active: watch::Sender::new(Arc::new(active)),
             registrations: Arc::new(registrations),
             dns: Arc::new(dns),

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use lifecycle::TaskFailure;
+use store_mvcc::Image;
 use store_raft::Store;
 use store_server::StoreServer;
 use tokio::sync::watch;
@@ -17,6 +18,7 @@ use crate::config::store_source::StoreSource;
 use crate::discovery::health::HealthTask;
 use crate::discovery::{dns, registrations};
 use crate::membership::{Membership, MembershipStatus, known_peers};
+use crate::plugins::collector::Collector;
 use crate::rate_limits;
 use crate::runtime::node::{Node, TaskOutputs};
 use crate::secrets::data_keys::{self, Rotation};
@@ -62,6 +64,14 @@ pub(super) fn start_store_server(node: &Node, store: &Store, server: &StoreServe
         server: server.clone(),
     };
     node.tasks.spawn("data key rotation", rotation.run());
+    let cache = node.config_cache.clone();
+    let collector = Collector {
+        store: store.clone(),
+        writer: server.writer(),
+        limits: node.info.options.limits.clone(),
+        config: move |image: &Image| cache.at_least(image).set.clone(),
+    };
+    node.tasks.spawn("module collector", collector.run());
     let store = store.clone();
     monitor(
         node,
@@ -77,6 +87,7 @@ fn start_config_tasks(node: &Node) {
         info.clone(),
         node.store_handle(),
         node.config_cache.clone(),
+        data_plane.modules.clone(),
         data_plane.has_config(),
     );
     let reconciler = Reconciler {
@@ -129,7 +140,7 @@ fn start_persistence_tasks(node: &Node) {
     let (writer, active) = (node.config_writer.clone(), data_plane.active.subscribe());
     tasks.spawn(
         "last-known-good config",
-        persist::run(info.clone(), writer, active),
+        persist::run(info.clone(), writer, data_plane.modules.clone(), active),
     );
     let endpoints = registrations::persist(data_plane.registrations.clone(), info.clone());
     tasks.spawn("endpoint cache", endpoints);

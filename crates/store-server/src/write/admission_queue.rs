@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::MODULE_PREFIX;
 use store_api::errors;
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Command, CommandError, Outcome, Proposal, touches_config};
@@ -65,7 +66,10 @@ impl AdmissionQueue {
         let mut guard = self.serial.clone().lock_owned().await;
         for _ in 0..ADMISSION_ATTEMPTS_MAX {
             let image = store.image();
-            let config_guard = touches_config(&command).then(|| image.config_revision());
+            // Whether a module may change depends on the config too.
+            let is_guarded =
+                touches_config(&command) || command.writes_below(MODULE_PREFIX.as_bytes());
+            let config_guard = is_guarded.then(|| image.config_revision());
             let has_version = image.meta().version.is_some();
             let (admission, candidate) = (self.admission.clone(), command.clone());
             // Validation continues if the caller is dropped, and holds the lock until it finishes.

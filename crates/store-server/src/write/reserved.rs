@@ -3,11 +3,14 @@
 //! They go by key prefix and apply to puts, deletes, compares and every branch of a transaction.
 //! The values are validated by admission.
 
-use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, RESERVED_PREFIX};
+use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, MODULE_PREFIX, RESERVED_PREFIX};
 use store_mvcc::{Command, Compare, CompareTarget, DeleteOp, Op, PutOp, RangeEnd, TxnOp};
 
 use crate::alarms;
 use crate::write::admission::AdmissionError;
+
+/// The prefixes below `/skein/` that clients can write.
+const WRITABLE: [&str; 3] = [CONFIG_PREFIX, ENDPOINT_PREFIX, MODULE_PREFIX];
 
 /// The path of a command to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,7 +112,7 @@ fn check_put(put: &PutOp) -> Result<(), AdmissionError> {
             "a config key cannot have a lease; put it without one",
         ));
     }
-    if below(RESERVED_PREFIX) && !below(CONFIG_PREFIX) && !below(ENDPOINT_PREFIX) {
+    if below(RESERVED_PREFIX) && !WRITABLE.into_iter().any(below) {
         return Err(reject(
             &put.key,
             "keys below /skein/ are reserved; use another prefix",
@@ -118,10 +121,10 @@ fn check_put(put: &PutOp) -> Result<(), AdmissionError> {
     Ok(())
 }
 
-/// A delete whose range includes any config or endpoints is left to admission.
+/// A delete whose range includes any config, endpoints or modules is left to admission.
 fn check_delete(delete: &DeleteOp) -> Result<(), AdmissionError> {
     let meets = |prefix: &str| delete.range.intersects_prefix(prefix.as_bytes());
-    if meets(RESERVED_PREFIX) && !meets(CONFIG_PREFIX) && !meets(ENDPOINT_PREFIX) {
+    if meets(RESERVED_PREFIX) && !WRITABLE.into_iter().any(meets) {
         let remedy = "keys below /skein/ are reserved; exclude them from the range";
         return Err(reject(delete.range.start(), remedy));
     }
