@@ -6,6 +6,7 @@ mod fault;
 mod health_check;
 mod overload;
 mod pacing;
+mod plugins;
 mod rate_limit;
 mod registration;
 mod routing;

@@ -29,6 +29,7 @@ use crate::cmd::member::MemberCommand;
 use crate::cmd::member::downgrade::DowngradeCommand;
 use crate::cmd::member::list::Members;
 use crate::cmd::node::Node;
+use crate::cmd::plugin::PluginCommand;
 use crate::cmd::register::Register;
 use crate::cmd::secret::SecretCommand;
 use crate::demo::Demo;
@@ -91,6 +92,8 @@ pub(crate) enum Command {
     Role(RoleCommand),
     #[command(subcommand)]
     Secret(SecretCommand),
+    #[command(subcommand)]
+    Plugin(PluginCommand),
     Peers(Remote<Peers>),
     Graph(Remote<GraphCommand>),
     Explain(Remote<Explain>),
@@ -125,6 +128,7 @@ impl Command {
             Self::User(command) => command.run(),
             Self::Role(command) => command.run(),
             Self::Secret(command) => command.run(),
+            Self::Plugin(command) => command.run(),
             Self::Peers(command) => command.run(),
             Self::Graph(command) => command.run(),
             Self::Explain(command) => command.run(),

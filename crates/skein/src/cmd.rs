@@ -14,5 +14,6 @@ pub(crate) mod kv;
 pub(crate) mod man;
 pub(crate) mod member;
 pub(crate) mod node;
+pub(crate) mod plugin;
 pub(crate) mod register;
 pub(crate) mod secret;

@@ -4,7 +4,7 @@ pub(crate) mod apply;
 mod changes;
 mod documents;
 mod manifest;
-mod resources;
+pub(crate) mod resources;
 mod selector;
 mod validate;
 mod wait;

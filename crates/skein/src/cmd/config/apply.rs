@@ -73,10 +73,7 @@ impl MeshCommand for Apply {
         let report = send(session, request, mode).await;
         let mut report = report.map_err(|error| loaded.locate(error))?;
         report.warnings = loaded.warnings(age::unix_seconds(SystemTime::now()));
-        if let Some(timeout) = self.wait {
-            let revision = report.config_revision;
-            report.set_applied(wait::wait(session, revision, timeout, output).await?);
-        }
+        report.wait(session, self.wait, output).await?;
         output.show(&report)
     }
 }
@@ -103,7 +100,7 @@ pub(crate) enum Mode {
     DryRun,
 }
 
-/// The result of `apply` and `config delete`.
+/// The result of `apply`, `config delete`, `plugin add` and `plugin remove`.
 #[derive(Debug, Serialize)]
 pub(crate) struct ApplyReport {
     dry_run: bool,
@@ -123,6 +120,19 @@ impl ApplyReport {
     /// Whether nothing was affected, as when deleting a resource that does not exist.
     pub(crate) fn is_empty(&self) -> bool {
         self.changes.is_empty()
+    }
+
+    /// With a `timeout`, waits until every live node has applied the change.
+    pub(crate) async fn wait(
+        &mut self,
+        session: &Session,
+        timeout: Option<Duration>,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
+        if let Some(timeout) = timeout {
+            self.set_applied(wait::wait(session, self.config_revision, timeout, output).await?);
+        }
+        Ok(())
     }
 
     fn set_applied(&mut self, applied: Applied) {

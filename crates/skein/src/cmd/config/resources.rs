@@ -95,7 +95,7 @@ fn key(reference: &v1::ResourceRef) -> String {
 }
 
 /// Reads the resources of the selected namespace, or of all namespaces.
-async fn read_all(session: &Session) -> Result<RangeResponse, CommandError> {
+pub(crate) async fn read_all(session: &Session) -> Result<RangeResponse, CommandError> {
     let prefix = match session.namespace() {
         Some(namespace) => format!("{CONFIG_PREFIX}{namespace}/"),
         None => CONFIG_PREFIX.to_owned(),
