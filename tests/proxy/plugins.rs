@@ -137,7 +137,8 @@ fn the_leader_rejects_bad_modules_and_configs_and_protects_those_in_use() {
     assert_refused(put_chunk(SHOWCASE, "junk"), "Plugin/tour");
     let delete_modules = || mesh.skein(&["del", "--prefix", "/skein/modules/"]);
     assert_refused(delete_modules(), "Plugin/tour");
-    assert_refused(mesh.skein(&["plugin", "remove", "tour"]), "is in use");
+    let in_use = "remove these filters first\n  VirtualHost/all: filters[0].wasm.plugin\n";
+    assert_refused(mesh.skein(&["plugin", "remove", "tour"]), in_use);
     assert!(replies_with(&mesh.nodes[0], TEAPOT));
 
     // The module stays until the last Plugin that names it is removed.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use super::{Linked, Rejection};
 use crate::diagnostic::nearest;
+use crate::kind::Kind;
 use crate::kind::dependency::{Claim, Dependency, Rule};
 use crate::kind::resource::{Resource, ResourceId};
 use crate::validation::Report;
@@ -89,6 +90,7 @@ fn not_found(linked: &Linked, referrer: &Resource, dependency: &Dependency<'_>) 
     let written = dependency.written.to_string();
     let remedy = match nearest(&written, known.iter().map(String::as_str)) {
         Some(closest) => format!("did you mean `{closest}`?"),
+        None if kind == Kind::Plugin => "add it with `skein plugin add NAME FILE`".to_owned(),
         None => format!("add a {kind} with this name, or refer to another"),
     };
     format!("there is no {kind} `{written}`; {remedy}")

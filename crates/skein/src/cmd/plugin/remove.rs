@@ -1,14 +1,14 @@
 //! `skein plugin remove`: deletes a Plugin, and its module unless another Plugin names it.
 
 use control_api::v1;
-use proxy_config::{ModuleId, Reference};
+use proxy_config::{ModuleId, Reference, ResourceId};
 use store_api::etcdserverpb::DeleteRangeRequest;
 use store_client::{ClientError, prefix_end};
 
 use super::stored;
 use crate::client::session::{MeshCommand, Session};
 use crate::cmd::config::apply::{self, Mode};
-use crate::error::{CommandError, ErrorKind};
+use crate::error::{CommandError, DiagnosticLine, ErrorKind};
 use crate::output::Output;
 
 /// Remove a plugin that no filter uses
@@ -35,10 +35,7 @@ impl MeshCommand for Remove {
         };
         let report = apply::send(session, request, Mode::Applied).await;
         let report = report.map_err(|error| match error.kind {
-            ErrorKind::Refused => CommandError {
-                message: format!("{id} is in use; remove these filters first"),
-                ..error
-            },
+            ErrorKind::Refused => in_use(&id, error),
             _ => error,
         })?;
         if report.is_empty() {
@@ -51,6 +48,18 @@ impl MeshCommand for Remove {
         }
         output.show(&report)
     }
+}
+
+/// The leader reports each reference as unresolved, as it would be after the removal. Only its
+/// position helps here.
+fn in_use(id: &ResourceId, mut refusal: CommandError) -> CommandError {
+    for DiagnosticLine { text, .. } in &mut refusal.diagnostics {
+        if let Some(end) = text.find(": there is no Plugin") {
+            text.truncate(end);
+        }
+    }
+    refusal.message = format!("{id} is in use; remove these filters first");
+    refusal
 }
 
 /// A failure does not fail the command, because the leader eventually deletes unused modules.
