@@ -104,7 +104,12 @@ struct Checks<'a> {
     /// The Plugins that newly name it.
     plugins: Vec<&'a Resource>,
     /// One filter for each of the distinct new settings.
-    filters: Vec<(Arc<FilterId>, Arc<Wasm>)>,
+    filters: Vec<NewFilter>,
+}
+
+struct NewFilter {
+    id: Arc<FilterId>,
+    settings: Arc<Wasm>,
 }
 
 /// Loads the modules of the Plugins and `wasm` filters that differ between two configs. It runs
@@ -129,8 +134,9 @@ pub(crate) fn check_config(
             && let Some(module) = module_of(settings, new)
         {
             let filters = &mut by_module.entry(module).or_default().filters;
-            if filters.iter().all(|(_, known)| known != settings) {
-                filters.push((filter.id.clone(), settings.clone()));
+            if filters.iter().all(|known| known.settings != *settings) {
+                let (id, settings) = (filter.id.clone(), settings.clone());
+                filters.push(NewFilter { id, settings });
             }
         }
     }
@@ -159,19 +165,22 @@ impl Checks<'_> {
                 Err(text) => Some(diagnostic(plugin.id(), "sha256", text)),
             })
             .collect();
-        if !errors.is_empty() {
+        if !errors.is_empty() || self.filters.is_empty() {
             return errors;
         }
-        let filters = self.filters.iter();
-        filters
-            .filter_map(|(filter, settings)| match &module {
-                Ok(module) => {
-                    let error = proxy_wasm::check_config(module, settings).err()?;
-                    Some(filter_diagnostic(filter, &error.to_string()))
-                }
-                Err(text) => Some(filter_diagnostic(filter, text)),
-            })
-            .collect()
+        let settings = self.filters.iter().map(|filter| &*filter.settings);
+        let results = module.and_then(|module| {
+            proxy_wasm::check_configs(&module, settings).map_err(|error| error.to_string())
+        });
+        let error_of = |(index, filter): (usize, &NewFilter)| {
+            let text = match &results {
+                Ok(results) => results[index].as_ref().err()?.to_string(),
+                Err(text) => text.clone(),
+            };
+            Some(filter_diagnostic(&filter.id, &text))
+        };
+        let filters = self.filters.iter().enumerate();
+        filters.filter_map(error_of).collect()
     }
 }
 
