@@ -66,8 +66,8 @@ pub async fn terminate_signal() -> std::io::Result<&'static str> {
 }
 
 /// From now on, the signals that make other daemons reload or reopen their logs do not end the
-/// process. SIGUSR2 is logged as ignored; the caller may listen for SIGHUP and SIGUSR1. Call it on a
-/// runtime.
+/// process. SIGUSR2 is logged as ignored; the caller may listen for SIGHUP and SIGUSR1. Call it on
+/// a runtime.
 ///
 /// # Errors
 /// When the process cannot install signal handlers.

@@ -102,8 +102,8 @@ impl DataPlane {
     }
 }
 
-/// Reopens the access log files on SIGUSR1, as Envoy and nginx do, and on SIGHUP, which is what most
-/// logrotate scripts send.
+/// Reopens the access log files on SIGUSR1, as Envoy and nginx do, and on SIGHUP, which is what
+/// most logrotate scripts send.
 fn reopen_logs_on_signal(proxy: &Arc<ProxyServer>) -> std::io::Result<()> {
     for (name, kind) in [
         ("SIGUSR1", SignalKind::user_defined1()),

@@ -1,7 +1,7 @@
 //! Log formats: text with Envoy's command operators.
 //!
-//! An operator is `%NAME(argument):length%`, where the argument and the length are optional. `%%` is
-//! a percent sign.
+//! An operator is `%NAME(argument):length%`, where the argument and the length are optional. `%%`
+//! is a percent sign.
 
 use std::fmt;
 use std::str::FromStr;

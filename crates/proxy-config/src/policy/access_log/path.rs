@@ -1,7 +1,7 @@
 //! The destination of an access log.
 //!
-//! Every node opens the path, perhaps as root, and clients influence what is written. So only a file
-//! that is named like a log is accepted. The proxy checks the rest when it opens the file.
+//! Every node opens the path, perhaps as root, and clients influence what is written. So only a
+//! file that is named like a log is accepted. The proxy checks the rest when it opens the file.
 
 use std::fmt;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! The argument of `%START_TIME(…)%`: `strftime` specifiers, with Envoy's for fractions of a second.
+//! The argument of `%START_TIME(…)%`: `strftime` specifiers, with Envoy's for fractions of a
+//! second.
 
 use std::fmt::Write as _;
 use std::str::FromStr;

@@ -48,7 +48,8 @@ pub(super) fn open(path: &Path, data_dir: Option<&Path>) -> Result<File, OpenErr
     }
 }
 
-/// Opens a canonical path step by step, so that no symbolic link can be put in after it was checked.
+/// Opens a canonical path step by step, so that no symbolic link can be put in after it was
+/// checked.
 fn open_directory(path: &Path) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut directory = openat(CWD, "/", flags, Mode::empty())?;

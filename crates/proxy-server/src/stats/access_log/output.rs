@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 
 use super::file;
 
-/// The capacity of a writer's queue; further buffers are dropped. On a tick, every worker may submit
-/// one for each log.
+/// The capacity of a writer's queue; further buffers are dropped. On a tick, every worker may
+/// submit one for each log.
 const QUEUE_BUFFERS: usize = 256;
 /// The interval between attempts to open a file.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
