@@ -15,8 +15,9 @@ pub use crate::kind::listener::{
     HttpListener, Listener, Protocol, TcpListener, TlsPassthrough, UdpListener,
 };
 pub use crate::kind::plugin::Plugin;
+pub use crate::kind::virtual_host::action::Action;
 pub use crate::kind::virtual_host::mirror::Mirror;
-pub use crate::kind::virtual_host::route::{Action, Route, RouteLimits};
+pub use crate::kind::virtual_host::route::{Route, RouteLimits};
 pub use crate::kind::virtual_host::router::{RouteMatch, Router};
 pub use crate::pipeline::clusters::{ClusterChange, Clusters};
 pub use crate::pipeline::compile::CompiledConfig;

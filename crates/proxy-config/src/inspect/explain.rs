@@ -133,17 +133,7 @@ impl Explanation {
         };
         let mut text = route.action.describe(&url);
         if *route.rewrite != Rewrite::default() {
-            let change = &route.rewrite.host;
-            let host = match change {
-                HostChange::FromHeader(name) if is_header_mutated(http, route, name.as_str()) => {
-                    &format!("{name} after header mutations")
-                }
-                _ => change.apply(&host_header, |name| request.header(name.as_str())),
-            };
-            match route.rewrite.path.apply(&path) {
-                Ok(path) => text.push_str(&format!(", as {path} for host {host}{change}")),
-                Err(error) => text = format!("respond 500: {error}"),
-            }
+            text = with_rewrite(&text, http, route, request, &url);
         }
         if let Some(rejection) = upgrade_rejection(route, request) {
             text = format!("respond {rejection}");
@@ -186,6 +176,27 @@ impl Explanation {
             }
         }
         self.omitted_routes = count - self.tried.len();
+    }
+}
+
+/// Appends the rewritten path and host to the description of a route's action.
+fn with_rewrite(
+    action: &str,
+    http: &HttpListener,
+    route: &Route,
+    request: &ExplainRequest,
+    url: &RequestUrl<'_>,
+) -> String {
+    let change = &route.rewrite.host;
+    let host = match change {
+        HostChange::FromHeader(name) if is_header_mutated(http, route, name.as_str()) => {
+            &format!("{name} after header mutations")
+        }
+        _ => change.apply(url.host, |name| request.header(name.as_str())),
+    };
+    match route.rewrite.path.apply(url.path) {
+        Ok(path) => format!("{action}, as {path} for host {host}{change}"),
+        Err(error) => format!("respond 500: {error}"),
     }
 }
 

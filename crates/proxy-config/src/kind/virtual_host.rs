@@ -1,5 +1,6 @@
 //! The `VirtualHost` kind: the routes for a set of domains.
 
+pub(crate) mod action;
 pub(crate) mod expect;
 pub(crate) mod mirror;
 pub(crate) mod route;

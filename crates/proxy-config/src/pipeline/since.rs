@@ -17,7 +17,7 @@ use crate::syntax::tree::json::parse_json;
 use crate::syntax::tree::{Node, Value};
 
 /// A kind, field or keyword that was added after version 0.1.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 struct Addition {
     kind: String,
     /// The field, without list indexes, such as `routes.mirror`. Empty for the kind itself.
@@ -56,12 +56,16 @@ fn collect_additions(
     found: &mut Vec<Addition>,
 ) {
     if let Some(since) = schema["x-since"].as_str() {
-        found.push(Addition {
+        let addition = Addition {
             kind: kind.to_owned(),
             path: path.to_owned(),
             keyword: schema["const"].as_str().map(str::to_owned),
             since: since.parse().expect("x-since is a version"),
-        });
+        };
+        // A type that has several forms is reached once for each.
+        if !found.contains(&addition) {
+            found.push(addition);
+        }
     }
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
         let dot = if path.is_empty() { "" } else { "." };

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::diagnostic::suggest;
 use crate::kind::cluster::split::Split;
-use crate::kind::virtual_host::route::Action;
+use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::matching::RequestView;
 use crate::matching::headers::HeaderList;

@@ -4,24 +4,24 @@
 //! place, because each function destructures the spec or the compiled route without `..`.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::kind::cluster::split::{RouteSubset, Split, Targets, cluster_dependency};
+use crate::kind::cluster::split::{RouteSubset, Targets, cluster_dependency};
 use crate::kind::context::CompileContext;
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::Dependency;
 use crate::kind::filter::{FilterList, FilterSpec, RouteFilters};
+use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::mirror::{Mirror, MirrorSpec};
 use crate::matching::spec::MatchSpec;
-use crate::policy::direct_response::{DirectResponse, RespondSpec};
+use crate::policy::direct_response::RespondSpec;
 use crate::policy::hash::{HashPolicy, HashSpec};
 use crate::policy::headers::{HeaderChanges, HeadersSpec};
-use crate::policy::redirect::{Redirect, RedirectSpec, RequestUrl};
+use crate::policy::redirect::RedirectSpec;
 use crate::policy::retry::RetrySpec;
 use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
 use crate::policy::rewrite::{Rewrite, RewriteSpec};
@@ -452,64 +452,4 @@ pub struct RouteLimits {
     pub grpc_timeout_max: Option<Duration>,
     /// The maximum size of a request body in bytes; `None` means no limit.
     pub body: Option<u64>,
-}
-/// What a route does with a request.
-#[derive(Debug)]
-pub enum Action {
-    /// Forwards the request to one of several clusters.
-    Forward(Split),
-    /// Responds with a redirect.
-    Redirect(Box<Redirect>),
-    /// Responds directly, without an upstream.
-    Respond(DirectResponse),
-}
-
-impl Action {
-    /// The target clusters, if the action forwards.
-    pub fn split(&self) -> Option<&Split> {
-        match self {
-            Self::Forward(split) => Some(split),
-            Self::Redirect(_) | Self::Respond(_) => None,
-        }
-    }
-
-    /// `redirect` or `respond`, for the access log; `None` if the action forwards.
-    pub fn local_reply_kind(&self) -> Option<&'static str> {
-        match self {
-            Self::Forward(_) => None,
-            Self::Redirect(_) => Some("redirect"),
-            Self::Respond(_) => Some("respond"),
-        }
-    }
-
-    /// The status of the local reply; `None` if the action forwards.
-    pub fn status(&self) -> Option<u16> {
-        match self {
-            Self::Forward(_) => None,
-            Self::Redirect(redirect) => Some(redirect.status),
-            Self::Respond(respond) => Some(respond.status),
-        }
-    }
-
-    /// A short description of what happens to a request for `url`.
-    pub fn describe(&self, url: &RequestUrl<'_>) -> String {
-        match self {
-            Self::Redirect(redirect) => match redirect.location(url) {
-                Ok(location) => format!("{self} to {location}"),
-                Err(error) => format!("respond 500: {error}"),
-            },
-            Self::Forward(_) => format!("forward to {self}"),
-            Self::Respond(_) => self.to_string(),
-        }
-    }
-}
-
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Forward(split) => split.fmt(f),
-            Self::Redirect(redirect) => write!(f, "redirect {}", redirect.status),
-            Self::Respond(respond) => write!(f, "respond {}", respond.status),
-        }
-    }
 }

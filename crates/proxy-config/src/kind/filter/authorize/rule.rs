@@ -113,7 +113,7 @@ pub struct RuleSpec {
     ///
     /// Default: no exception.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unless: Option<Box<RuleSpec>>,
+    pub unless: Option<Box<Self>>,
 }
 
 /// Reads a list that is written without a value as empty rather than absent, so that removing its

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::kind::cluster::split::Split;
-use crate::kind::virtual_host::route::Action;
+use crate::kind::virtual_host::action::Action;
 use crate::matching::conditions::PathCondition;
 use crate::matching::headers::HeaderList;
 use crate::matching::value::{HeaderCondition, QueryCondition, ValueCondition};
