@@ -195,7 +195,7 @@ fn plugin_error(plugin: &Resource, module: &[u8]) -> Option<Diagnostic> {
 }
 
 fn filter_diagnostic(filter: &FilterId, text: &str) -> Diagnostic {
-    let route = filter.route.map(|index| format!("routes[{index}]."));
+    let route = filter.route.as_ref().map(|key| format!("routes[{key}]."));
     let path = format!("{}filters", route.unwrap_or_default());
     let text = format!("filter `{}`: {text}", filter.name);
     diagnostic(&filter.resource, &path, &text)

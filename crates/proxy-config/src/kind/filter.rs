@@ -18,6 +18,7 @@ pub mod wasm;
 use std::fmt;
 use std::sync::Arc;
 
+use http::header;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -151,12 +152,14 @@ macro_rules! filters {
 use filters;
 
 impl FilterKind {
-    /// Whether both are of the same type and, if they are plugins, run the same plugin.
+    /// Whether both run the same plugin with the same settings, and differ at most in its module.
     pub fn is_version_of(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Wasm(own), Self::Wasm(other)) => own.is_version_of(other),
-            _ => self.type_name() == other.type_name(),
-        }
+        matches!((self, other), (Self::Wasm(own), Self::Wasm(other)) if own.is_version_of(other))
+    }
+
+    /// Whether requests continue without the filter if it cannot start.
+    pub fn fails_open(&self) -> bool {
+        matches!(self, Self::Wasm(wasm) if wasm.settings.fail_open)
     }
 
     /// The clusters that the settings name as targets of the filter's own requests.
@@ -168,19 +171,31 @@ impl FilterKind {
         }
     }
 
-    /// Whether the filter passes a verified identity to the upstream in the header `name`, or in one
-    /// that `name` imitates with `_`. A route that skips the filter must still remove it.
+    /// Whether the filter passes a verified identity to the upstream in any header.
+    pub fn vouches_for_any(&self) -> bool {
+        matches!(self, Self::ExtAuthz(_)) || !self.trusted_headers().is_empty()
+    }
+
+    /// Whether it does so in the header `name`, or in one that `name` imitates with `_`. The proxy
+    /// removes such a header from the client's request, even on a route that skips the filter.
     pub fn vouches_for(&self, name: &http::HeaderName) -> bool {
-        let trusted = match self {
+        if let Self::ExtAuthz(settings) = self {
+            // An upstream verifies credentials itself, and another filter may need them.
+            let is_credential = matches!(*name, header::AUTHORIZATION | header::COOKIE);
+            return !is_credential && settings.upstream_headers.matches_lookalike(name.as_str());
+        }
+        self.trusted_headers()
+            .iter()
+            .any(|own| is_lookalike_of(own, name))
+    }
+
+    fn trusted_headers(&self) -> &[http::HeaderName] {
+        match self {
             Self::ApiKey(settings) => settings.trusted_headers(),
             Self::BasicAuth(settings) => settings.trusted_headers(),
             Self::Jwt(settings) => settings.trusted_headers(),
-            Self::ExtAuthz(settings) => {
-                return settings.upstream_headers.matches_lookalike(name.as_str());
-            }
             _ => &[],
-        };
-        trusted.iter().any(|own| is_lookalike_of(own, name))
+        }
     }
 }
 
@@ -208,6 +223,14 @@ impl FilterSpec {
                 format_args!("`{name}` is another type of filter; choose a different name"),
             );
         }
+        let first_jwt = specs.iter().position(|spec| spec.jwt.is_some());
+        for (index, spec) in specs[..first_jwt.unwrap_or(0)].iter().enumerate() {
+            at.item(index).reject_if(
+                spec.authorize.as_ref().is_some_and(|it| it.uses_claims())
+                    || spec.rate_limit.as_ref().is_some_and(|it| it.uses_claims()),
+                "this uses claims before any token is verified; move the filter after `jwt`",
+            );
+        }
         if specs.iter().all(|spec| spec.types().count() == 1) {
             at.unique(Self::names(specs));
         }
@@ -225,17 +248,17 @@ impl FilterSpec {
         specs.iter().enumerate().flat_map(references).collect()
     }
 
-    /// Compiles the list of the resource in `context`, or of its route at the index `route`.
+    /// Compiles the list of the resource in `context`, or of its route `route`.
     pub(crate) fn compile_all(
         specs: &[Self],
-        route: Option<usize>,
+        route: Option<&RouteKey>,
         context: &CompileContext<'_>,
     ) -> Option<FilterList> {
         let mut compiled = Vec::with_capacity(specs.len());
         for (spec, name) in specs.iter().zip(Self::names(specs)) {
             let id = FilterId {
                 resource: context.resource.id(),
-                route,
+                route: route.cloned(),
                 name: name.into(),
             };
             compiled.push(Arc::new(FilterConfig {
@@ -279,8 +302,8 @@ pub struct FilterConfig {
 pub struct FilterId {
     /// The listener or virtual host.
     pub resource: ResourceId,
-    /// The position of the route, if the filter belongs to one.
-    pub route: Option<usize>,
+    /// The route, if the filter belongs to one.
+    pub route: Option<RouteKey>,
     /// The name, which is unique in its list.
     pub name: Arc<str>,
 }
@@ -288,9 +311,27 @@ pub struct FilterId {
 impl fmt::Display for FilterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {}", self.name, self.resource)?;
-        match self.route {
-            Some(index) => write!(f, " routes[{index}]"),
+        match &self.route {
+            Some(route) => write!(f, " routes[{route}]"),
             None => Ok(()),
+        }
+    }
+}
+
+/// Identifies a route in its virtual host. Only a name survives the insertion of another route.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum RouteKey {
+    /// The position of a route without a name.
+    Index(usize),
+    /// The route's name.
+    Name(Name),
+}
+
+impl fmt::Display for RouteKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Index(index) => index.fmt(f),
+            Self::Name(name) => name.fmt(f),
         }
     }
 }
@@ -315,15 +356,6 @@ impl RouteFilters {
     pub fn skips(&self, filter: &FilterConfig) -> bool {
         let mut names = self.skip.iter().map(Name::as_str);
         names.any(|name| name == &*filter.id.name || name == filter.kind.type_name())
-    }
-
-    /// The filters of `listener` and of the virtual host that the route skips.
-    pub fn skipped<'a>(
-        &'a self,
-        listener: &'a [Arc<FilterConfig>],
-    ) -> impl Iterator<Item = &'a Arc<FilterConfig>> {
-        let inherited = listener.iter().chain(&*self.host);
-        inherited.filter(|filter| self.skips(filter))
     }
 
     /// The filters that run for the route on a listener with the filters `listener`, in order.

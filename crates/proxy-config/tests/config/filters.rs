@@ -51,6 +51,18 @@ fn mistakes_in_a_list_are_reported_with_their_position() {
             "{ name: jwt, compress: {} }",
             "`jwt` is another type of filter",
         ),
+        (
+            "{ authorize: { allow: [{ name: office }] } }",
+            "the rule has only a name",
+        ),
+        (
+            "{ jwt: { audiences: [], jwks: { url: 'http://127.0.0.1/' } } }",
+            "the list is empty",
+        ),
+        (
+            "{ authorize: { deny: [{ claims: { a: b } }] } }, { jwt: { jwks: { url: 'http://127.0.0.1/' } } }",
+            "move the filter after `jwt`",
+        ),
         ("{ authorize: {} }", "there are no rules"),
         (
             "{ authorize: { allow: [{ client_ips: [] }] } }",
@@ -58,7 +70,7 @@ fn mistakes_in_a_list_are_reported_with_their_position() {
         ),
         (
             "{ authorize: { allow: [{ client_ips: null }] } }",
-            "client_ips: the condition is empty",
+            "found nothing",
         ),
         ("{ authorize: { allow: [null] } }", "allow[0]"),
         (

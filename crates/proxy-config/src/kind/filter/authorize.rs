@@ -28,11 +28,7 @@ pub struct AuthorizeSpec {
     /// The rules of which a request must match one. `[]` denies every request.
     ///
     /// Default: every request that is not denied.
-    #[serde(
-        default,
-        deserialize_with = "rule::present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow: Option<Vec<RuleSpec>>,
     /// The rules of which a request must match none. They take precedence over `allow`.
     ///
@@ -59,6 +55,11 @@ impl AuthorizeSpec {
         }
     }
 
+    pub(super) fn uses_claims(&self) -> bool {
+        let mut rules = self.lists().into_iter().flat_map(|(_, rules)| rules);
+        rules.any(RuleSpec::uses_claims)
+    }
+
     fn lists(&self) -> [(&'static str, &[RuleSpec]); 2] {
         let allow = self.allow.as_deref().unwrap_or_default();
         [("allow", allow), ("deny", &self.deny)]
@@ -78,6 +79,11 @@ impl FilterSettings for AuthorizeSpec {
             at.max_entries(rules.len(), RULES_MAX, "list several values in one rule");
             for (index, rule) in rules.iter().enumerate() {
                 rule.validate(at.item(index));
+                // A stray `-` after the name would otherwise allow everyone.
+                at.item(index).reject_if(
+                    field == "allow" && rule.name.is_some() && !rule.has_conditions(),
+                    "the rule has only a name; add its conditions, or write `{}` to allow everyone",
+                );
             }
         }
     }

@@ -261,7 +261,14 @@ where
         }
 
         fn visit_seq<A: SeqAccess<'de>>(self, input: A) -> Result<Vec<T>, A::Error> {
-            Vec::deserialize(SeqAccessDeserializer::new(input))
+            let items = Vec::deserialize(SeqAccessDeserializer::new(input))?;
+            // Read as absent, an empty `audiences` would accept every audience.
+            match items.is_empty() {
+                true => Err(Error::custom(
+                    "the list is empty; add a value, or remove the field",
+                )),
+                false => Ok(items),
+            }
         }
     }
 

@@ -67,6 +67,13 @@ pub enum RateLimitScope {
     Mesh,
 }
 
+impl RateLimitSpec {
+    pub(super) fn uses_claims(&self) -> bool {
+        let parts = self.by.compile().unwrap_or_default();
+        parts.iter().any(|part| matches!(part, KeyPart::Claim(_)))
+    }
+}
+
 impl FilterSettings for RateLimitSpec {
     type Compiled = RateLimit;
 

@@ -197,9 +197,8 @@ impl Wasm {
         self.settings.clusters.iter().flatten()
     }
 
-    /// Whether both use the plugin with the same name.
     pub(super) fn is_version_of(&self, other: &Self) -> bool {
-        self.plugin.name == other.plugin.name
+        self.plugin.name == other.plugin.name && self.settings == other.settings
     }
 }
 

@@ -14,7 +14,7 @@ use crate::kind::cluster::split::{RouteSubset, Targets, cluster_dependency};
 use crate::kind::context::CompileContext;
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::Dependency;
-use crate::kind::filter::{FilterList, FilterSpec, RouteFilters};
+use crate::kind::filter::{FilterList, FilterSpec, RouteFilters, RouteKey};
 use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::mirror::{Mirror, MirrorSpec};
 use crate::matching::spec::MatchSpec;
@@ -376,7 +376,11 @@ impl<'a> RouteCompiler<'a> {
             hash: hash.iter().filter_map(HashSpec::compile).collect(),
             mirror: mirrors.collect::<Option<_>>()?,
             headers: self.headers(headers),
-            filters: self.filters(index, filters, skip_filters)?,
+            filters: self.filters(
+                &name.clone().map_or(RouteKey::Index(index), RouteKey::Name),
+                filters,
+                skip_filters,
+            )?,
         })
     }
 
@@ -390,7 +394,7 @@ impl<'a> RouteCompiler<'a> {
 
     fn filters(
         &self,
-        index: usize,
+        route: &RouteKey,
         own: &[FilterSpec],
         skip: &[Name],
     ) -> Option<Arc<RouteFilters>> {
@@ -399,7 +403,7 @@ impl<'a> RouteCompiler<'a> {
         }
         Some(Arc::new(RouteFilters {
             host: self.host_filters.host.clone(),
-            own: FilterSpec::compile_all(own, Some(index), self.context)?,
+            own: FilterSpec::compile_all(own, Some(route), self.context)?,
             skip: skip.into(),
         }))
     }

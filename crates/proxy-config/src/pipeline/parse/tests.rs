@@ -45,7 +45,8 @@ fn reports_every_unknown_field_with_position_and_suggestion() {
              did you mean `path_prefix`? (in.yaml:6:12)",
             "VirtualHost/shop: routes[0].time_out: unknown field `time_out`; \
              did you mean `timeout`? (in.yaml:8:3)",
-            "VirtualHost/shop: routes[1].colour: unknown field `colour`; use one of: match, to, \
+            "VirtualHost/shop: routes[1].colour: unknown field `colour`; use one of: name, \
+             match, filters, skip_filters, to, \
              rewrite, redirect, respond, timeout, idle_timeout, max_stream_duration, \
              grpc_timeout_max, max_request_body, retry, upgrades, hash, mirror, subset, headers \
              (in.yaml:10:3)",

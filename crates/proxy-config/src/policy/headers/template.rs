@@ -63,7 +63,7 @@ pub enum Variable {
     Method,
     /// The client certificate's values for this `x-forwarded-client-cert` key, joined by `,`.
     ClientCertificate(&'static str),
-    /// The values of a request header as received, joined by `, `.
+    /// The values of a request header before any edit in `headers`, joined by `, `.
     RequestHeader(HeaderName),
 }
 
@@ -246,7 +246,7 @@ impl Eq for HeaderTemplate {}
 text_form!(
     HeaderTemplate,
     "A header value with variables. `%%` is a literal percent sign. The variables have Envoy's \
-     names: `%REQ(name)%` (a request header as received, or `:authority`, `:path`, `:method`), \
+     names: `%REQ(name)%` (a request header after any filters, or `:authority`, `:path`, `:method`), \
      `%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%` (the client, after trusted hops), \
      `%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%` (the peer), `%PROTOCOL%`, `%START_TIME%`, \
      `%VIRTUAL_HOST_NAME%` and `%UPSTREAM_CLUSTER%`. From the client certificate: \

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::identity::IdentityPattern;
@@ -29,41 +29,24 @@ pub struct RuleSpec {
     /// The client's address, after `trusted_hops`, must be in one of these ranges.
     ///
     /// Default: any address.
-    #[serde(
-        default,
-        alias = "cidrs",
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, alias = "cidrs", skip_serializing_if = "Option::is_none")]
     pub client_ips: Option<Vec<Network>>,
     /// The client's verified certificate must have one of these identities.
     ///
     /// Default: any client, with or without a certificate.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identities: Option<Vec<IdentityPattern>>,
     /// The token that an earlier `jwt` filter verified must have each of these claims, with the given
     /// value or one of a list of values. A claim that is a list needs to contain the value, and so do
     /// the space-separated `scope` and `scp`. `a.b` names a nested claim.
     ///
     /// Default: any request, with or without a token.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claims: Option<BTreeMap<String, Value>>,
     /// The method must be one of these.
     ///
     /// Default: any method.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub methods: Option<Vec<Method>>,
     /// The path must be exactly this.
     ///
@@ -94,36 +77,18 @@ pub struct RuleSpec {
     /// Header conditions, as for a route.
     ///
     /// Default: none.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub headers: Option<Vec<HeaderSpec>>,
     /// Query parameter conditions, as for a route.
     ///
     /// Default: none.
-    #[serde(
-        default,
-        deserialize_with = "present",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub query: Option<Vec<QuerySpec>>,
     /// The rule does not match a request that meets all of these conditions.
     ///
     /// Default: no exception.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unless: Option<Box<Self>>,
-}
-
-/// Reads a list that is written without a value as empty rather than absent, so that removing its
-/// last entry cannot widen what is allowed.
-pub(super) fn present<'de, D, T>(input: D) -> Result<Option<T>, D::Error>
-where
-    D: Deserializer<'de>,
-    T: Deserialize<'de> + Default,
-{
-    Option::deserialize(input).map(|value| Some(value.unwrap_or_default()))
 }
 
 impl RuleSpec {
@@ -156,11 +121,19 @@ impl RuleSpec {
                 "an exception has only conditions; remove `name` and `unless` from it",
             );
             at.reject_if(
-                unless.client_ips.is_none() && !unless.needs_request(),
+                !unless.has_conditions(),
                 "the exception covers every request; add a condition, or remove it",
             );
             unless.validate(at);
         }
+    }
+
+    pub(super) fn has_conditions(&self) -> bool {
+        self.client_ips.is_some() || self.unless.is_some() || self.needs_request()
+    }
+
+    pub(super) fn uses_claims(&self) -> bool {
+        self.claims.is_some() || self.unless.as_deref().is_some_and(Self::uses_claims)
     }
 
     /// Whether any condition is about more than the client's address.
