@@ -160,8 +160,12 @@ async fn call(
         connection = pool.replace(connection).await?;
         result = connection.send(request).await;
     }
-    let response = result.map_err(|error| Error::caused_by("the request failed", &error))?;
-    let response = read_response(response, body_bytes_max).await?;
+    let response = result.map_err(|error| match error.is_parse() {
+        true => Error::caused_by("the response is invalid", &error).in_response(),
+        false => Error::caused_by("the request failed", &error),
+    })?;
+    let response = read_response(response, body_bytes_max).await;
+    let response = response.map_err(Error::in_response)?;
     pool.release(connection);
     Ok(response)
 }

@@ -36,7 +36,10 @@ pub enum Error {
     /// The response body exceeds the limit.
     #[error("the response body is too large")]
     BodyTooLarge,
-    /// The request could not be sent, or its response was incomplete.
+    /// The server did respond, but the response is malformed or incomplete.
+    #[error("{0}")]
+    InvalidResponse(String),
+    /// The request could not be sent, or there was no response.
     #[error("{0}")]
     Failed(String),
 }
@@ -50,5 +53,13 @@ impl Error {
             text.push_str(&cause.to_string());
         }
         Self::Failed(text)
+    }
+
+    /// The same error, for a server that has started to respond.
+    pub(crate) fn in_response(self) -> Self {
+        match self {
+            Self::Failed(text) => Self::InvalidResponse(text),
+            other => other,
+        }
     }
 }

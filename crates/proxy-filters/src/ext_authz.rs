@@ -151,7 +151,7 @@ impl Checker {
         };
         result.map_err(|error| match error {
             // The service did respond, and this may be a denial.
-            Error::BodyTooLarge => Failure::invalid(error.to_string()),
+            Error::BodyTooLarge | Error::InvalidResponse(_) => Failure::invalid(error.to_string()),
             Error::Timeout | Error::Failed(_) => Failure::unavailable(error.to_string()),
         })
     }

@@ -27,19 +27,23 @@ pub(super) enum ExchangeError {
 
 impl From<ExchangeError> for Error {
     fn from(error: ExchangeError) -> Self {
-        Self::Failed(match error {
-            ExchangeError::TooLarge => return Self::BodyTooLarge,
-            ExchangeError::Body(cause) => format!("the response is incomplete: {cause}"),
+        match error {
+            ExchangeError::TooLarge => Self::BodyTooLarge,
+            ExchangeError::Body(cause) => {
+                Self::InvalidResponse(format!("the response is incomplete: {cause}"))
+            }
             ExchangeError::Head(ResponseError::Malformed(cause)) => {
-                format!("the response is invalid: {cause}")
+                Self::InvalidResponse(format!("the response is invalid: {cause}"))
             }
             ExchangeError::Head(ResponseError::NotProcessed | ResponseError::Refused) => {
-                "the endpoint refused the request".to_owned()
+                Self::Failed("the endpoint refused the request".to_owned())
             }
             ExchangeError::Head(ResponseError::ConnectionClosed | ResponseError::StreamReset) => {
-                "the endpoint closed the connection or stream before it responded".to_owned()
+                Self::Failed(
+                    "the endpoint closed the connection or stream before it responded".to_owned(),
+                )
             }
-        })
+        }
     }
 }
 
