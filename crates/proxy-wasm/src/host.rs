@@ -63,8 +63,8 @@ pub struct Host {
     source: Arc<dyn ModuleSource>,
     /// By digest.
     modules: InUse<Arc<str>, Module>,
-    /// By plugin, so that shared data outlives a new module or config.
-    shared: InUse<ResourceName, Shared>,
+    /// By the filter's namespace and the plugin, so that shared data outlives a new module or config.
+    shared: InUse<(Arc<str>, ResourceName), Shared>,
 }
 
 impl Host {
@@ -94,7 +94,12 @@ impl Host {
                     filter: id.clone(),
                     node: node.name.clone(),
                 }),
-                shared: self.shared.get_or(name, || Ok(Shared::default()))?,
+                // A tenant that uses another's plugin must not reach that one's data.
+                shared: self
+                    .shared
+                    .get_or(&(settings.settings.namespace.clone(), name.clone()), || {
+                        Ok(Shared::default())
+                    })?,
                 metrics: Metrics::new(node.workers),
             };
             Factory::start(Arc::new(plugin), node.workers)

@@ -21,9 +21,11 @@ use crate::journal::{Event, Position, diverged};
 use crate::plugin::Plugin;
 use crate::state::State;
 
-/// Starting may consume the fuel of this many callbacks, and at least [`START_FUEL_MIN`].
+/// Starting may consume the fuel of this many callbacks, within the bounds below.
 const START_FUEL_FACTOR: u64 = 20;
 const START_FUEL_MIN: u64 = 500_000_000;
+/// Admission starts plugins too, and other config changes wait for that.
+const START_FUEL_MAX: u64 = 2_000_000_000;
 /// After this many failures without a success, the plugin's own state is the likely cause.
 const FAILURES_IN_A_ROW_MAX: u32 = 3;
 
@@ -35,6 +37,8 @@ pub(crate) struct Vm {
     pub(crate) failed_requests: u32,
     /// The ticks that have failed since one succeeded.
     pub(crate) failed_ticks: u32,
+    /// Undoing a callback has left the root context waiting for a response that will never come.
+    pub(crate) has_lost_response: bool,
     /// It ran out of memory, and undoing the callback freed little.
     is_full: bool,
     /// A callback could not be undone, so no other may run.
@@ -44,7 +48,7 @@ pub(crate) struct Vm {
 impl Vm {
     /// Instantiates the module, and runs the initialization of its language's runtime.
     pub(crate) fn load(plugin: Arc<Plugin>) -> Result<Self, LoadError> {
-        let fuel = START_FUEL_MIN.max(START_FUEL_FACTOR * plugin.settings.fuel);
+        let fuel = (START_FUEL_FACTOR * plugin.settings.fuel).clamp(START_FUEL_MIN, START_FUEL_MAX);
         let mut store = new_store(plugin);
         store.set_fuel(fuel).map_err(LoadError::new)?;
         let mut vm = Self {
@@ -53,6 +57,7 @@ impl Vm {
             checkpoint: Checkpoint::default(),
             failed_requests: 0,
             failed_ticks: 0,
+            has_lost_response: false,
             is_full: false,
             is_lost: false,
         };
@@ -90,7 +95,7 @@ impl Vm {
     /// Whether new requests are better served by a new instance.
     pub(crate) fn needs_restart(&self) -> bool {
         let failures = self.failed_requests.max(self.failed_ticks);
-        self.is_lost || self.is_full || failures >= FAILURES_IN_A_ROW_MAX
+        self.is_lost || self.is_full || self.has_lost_response || failures >= FAILURES_IN_A_ROW_MAX
     }
 
     /// Runs a callback for the context in its first argument. If it fails, the instance is as it

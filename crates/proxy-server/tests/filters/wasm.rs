@@ -139,3 +139,28 @@ async fn request_that_runs_out_of_fuel_fails_alone() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_plugin_sees_the_path_that_was_routed() {
+    let gateway = start(Server::ok().await, guide_example(GUIDE)).await;
+    let response = gateway.get(Protocol::Http1, "/%74eapot", &[]).await;
+    assert_eq!(response.status, 418);
+}
+
+#[tokio::test]
+async fn namespaces_do_not_share_a_plugins_data() {
+    let other = "---\n{ kind: VirtualHost, name: api, namespace: shop, domains: [shop.test], \
+                 filters: [{ wasm: { plugin: default/showcase, config: tag=red } }], \
+                 routes: [{ respond: { status: 200 } }] }";
+    let gateway = start(
+        Server::ok().await,
+        &(guide_example(GUIDE).to_owned() + other),
+    )
+    .await;
+    for host in ["api.example.com", "shop.test"] {
+        let response = gateway
+            .get(Protocol::Http1, "/count", &[("host", host)])
+            .await;
+        assert_eq!(response.body, "1\n", "{host}");
+    }
+}

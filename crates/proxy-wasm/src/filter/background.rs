@@ -130,7 +130,7 @@ fn deliver_response(vm: &mut Vm, ticket: Ticket, result: Result<Response, Error>
     vm.state().call_response = response;
     let arguments = [ROOT_CONTEXT, ticket.token, headers, body, trailers];
     if ticket.context == ROOT_CONTEXT {
-        call_root(vm, Callback::HttpCallResponse, arguments);
+        vm.has_lost_response |= !call_root(vm, Callback::HttpCallResponse, arguments);
     } else if let Err(failure) = vm.call(Callback::HttpCallResponse, arguments) {
         vm.fail_request(ticket.context, failure.name());
     }
@@ -144,7 +144,7 @@ fn as_in_envoy(result: Result<Response, Error>) -> Option<Response> {
         Ok(response) => return Some(response),
         Err(Error::BodyTooLarge) => return None,
         Err(Error::Timeout) => (StatusCode::GATEWAY_TIMEOUT, "upstream request timeout"),
-        Err(Error::Failed(error)) => {
+        Err(Error::Failed(error) | Error::InvalidResponse(error)) => {
             tracing::debug!(%error, "an HTTP call of a plugin failed");
             (StatusCode::SERVICE_UNAVAILABLE, "upstream unavailable")
         }

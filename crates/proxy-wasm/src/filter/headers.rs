@@ -196,7 +196,8 @@ fn request_fields(request: &dyn Request) -> Fields {
     let scheme = request.scheme().as_bytes();
     let mut fields = Fields::sized_for(request.headers());
     fields.load(":authority", &[request.host().as_bytes()]);
-    let target = [request.forwarded_path(), request.query()];
+    // The path that the route matched, so that another spelling cannot evade a plugin's check.
+    let target = [request.path(), request.query()];
     fields.load(":path", &target.map(str::as_bytes));
     fields.load(":method", &[request.method().as_str().as_bytes()]);
     fields.load(":scheme", &[scheme]);

@@ -177,6 +177,16 @@ fn failing_tick_does_not_fail_requests() {
 }
 
 #[test]
+fn failure_in_the_response_to_a_root_call_restarts_the_plugin() {
+    let call = http_call().replace("(call $header #0 'cluster')", "'auth'");
+    let functions = format!("(on configure (drop {call}) #1) (on http_call_response unreachable)");
+    on_worker(async {
+        let running = Running::start(&functions, "");
+        eventually(async || running.count("plugin_restarts") > 0).await;
+    });
+}
+
+#[test]
 fn fail_open_continues_without_the_plugins_edits_and_loses_no_data() {
     let body = "(on request_body (if (local.get 2) (then unreachable)) #1)";
     on_worker(async {
