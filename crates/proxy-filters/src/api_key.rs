@@ -11,11 +11,11 @@ use proxy_config::filter::credentials::Source;
 use subtle::ConstantTimeEq;
 
 use crate::api::factory::{FilterFactory, StartError, WorkerContext};
-use crate::api::filter::{Decision, Filter};
+use crate::api::filter::{Decision, Filter, Response};
 use crate::api::metrics::MetricSink;
 use crate::api::request::Request;
 use crate::credentials::{
-    AuthResults, Authenticator, Identity, Presented, auth_results, challenge, unauthorized,
+    AuthResults, Authenticator, Identity, Presented, auth_results, challenge, redact, unauthorized,
 };
 use crate::node::NodeContext;
 
@@ -86,12 +86,21 @@ impl Filter for ApiKeyFilter {
                     None => "unknown API key",
                 }
             }
-            Presented::Anonymous => return authenticator.allow_anonymous(request),
+            Presented::Anonymous => return authenticator.allow_anonymous(),
             Presented::Missing => "missing API key",
             Presented::Conflicting => "conflicting credentials",
         };
         let challenge = challenge(scheme, &[("realm", request.host())]);
         authenticator.reject(unauthorized(rule, rule, challenge))
+    }
+
+    fn on_response<'a>(
+        &'a self,
+        request: &'a dyn Request,
+        _: &'a mut Response<'_>,
+    ) -> Decision<'a> {
+        redact(&self.shared.settings.policy, request);
+        Decision::Continue
     }
 }
 

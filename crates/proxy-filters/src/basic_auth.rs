@@ -67,7 +67,7 @@ impl Filter for BasicAuthFilter {
         let users = &self.shared.users;
         let (login, source) = match self.authenticator().find(request) {
             Presented::Credentials { value, source } => (users.login(&value), source),
-            Presented::Anonymous => return self.authenticator().allow_anonymous(request),
+            Presented::Anonymous => return self.authenticator().allow_anonymous(),
             Presented::Missing => return self.reject("missing credentials"),
             Presented::Conflicting => return self.reject("conflicting credentials"),
         };

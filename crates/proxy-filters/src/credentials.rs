@@ -64,9 +64,7 @@ pub(crate) struct Authenticator<'a> {
 impl<'a> Authenticator<'a> {
     /// Finds the credentials in the first source that has any, and keeps all out of the access log.
     pub(crate) fn find(self, request: &dyn Request) -> Presented<'_> {
-        for source in &self.policy.sources {
-            source::redact(source, request);
-        }
+        redact(self.policy, request);
         for (index, source) in self.policy.sources.iter().enumerate() {
             match source::find(source, request) {
                 Ok(Some(value)) => {
@@ -104,20 +102,23 @@ impl<'a> Authenticator<'a> {
                 return self.reject(Reply::reject(status, Flag::Denied, rule, rule));
             }
         }
-        self.remove_trusted_headers(request);
         for (name, value) in &identity.headers {
             request.headers_mut().insert(name, value.clone());
         }
         if let Some(user) = &identity.user {
-            request.log().user = Some(user.clone());
+            let mut log = request.log();
+            log.user = Some(user.clone());
+            log.user_header = match verified {
+                Source::Header { name, .. } => Some(name.clone()),
+                _ => None,
+            };
         }
         self.results.count(self.worker, "allowed");
         Decision::Continue
     }
 
     /// Lets a request without credentials pass.
-    pub(crate) fn allow_anonymous(self, request: &mut dyn Request) -> Decision<'a> {
-        self.remove_trusted_headers(request);
+    pub(crate) fn allow_anonymous(self) -> Decision<'a> {
         self.results.count(self.worker, "anonymous");
         Decision::Continue
     }
@@ -128,11 +129,13 @@ impl<'a> Authenticator<'a> {
             .count(self.worker, if has_failed { "failed" } else { "denied" });
         Decision::Reply(reply)
     }
+}
 
-    fn remove_trusted_headers(self, request: &mut dyn Request) {
-        for name in &self.policy.trusted_headers {
-            request.remove_header(name);
-        }
+/// Keeps the credentials in the query out of the access log and traces. Filters also call this for
+/// the response, because an earlier filter may have replied before they saw the request.
+pub(crate) fn redact(policy: &CredentialPolicy, request: &dyn Request) {
+    for source in &policy.sources {
+        source::redact(source, request);
     }
 }
 

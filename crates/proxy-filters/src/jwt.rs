@@ -17,10 +17,10 @@ use proxy_config::filter::FilterId;
 use proxy_config::filter::jwt::Jwt;
 
 use crate::api::factory::{FilterFactory, StartError, WorkerContext};
-use crate::api::filter::{Decision, Filter};
+use crate::api::filter::{Decision, Filter, Response};
 use crate::api::metrics::MetricSink;
 use crate::api::request::Request;
-use crate::credentials::{AuthResults, Authenticator, Presented, auth_results};
+use crate::credentials::{AuthResults, Authenticator, Presented, auth_results, redact};
 use crate::jwks::RemoteKeys;
 use crate::node::NodeContext;
 use cache::TokenCache;
@@ -96,6 +96,15 @@ impl Filter for JwtFilter {
             self.decide(request, outcome)
         }))
     }
+
+    fn on_response<'a>(
+        &'a self,
+        request: &'a dyn Request,
+        _: &'a mut Response<'_>,
+    ) -> Decision<'a> {
+        redact(&self.shared.settings.policy, request);
+        Decision::Continue
+    }
 }
 
 impl JwtFilter {
@@ -156,7 +165,7 @@ impl JwtFilter {
                 request.set_claims(token.claims.clone());
                 authenticator.allow(request, source, &token.identity)
             }
-            Outcome::Anonymous => authenticator.allow_anonymous(request),
+            Outcome::Anonymous => authenticator.allow_anonymous(),
             Outcome::Rejected(rejection) => authenticator.reject(rejection.reply(request.host())),
         }
     }

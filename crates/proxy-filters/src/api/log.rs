@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use http::HeaderName;
 use proxy_config::filter::FilterId;
 
 /// What filters record about one request.
@@ -15,6 +16,8 @@ pub struct FilterLog {
     pub would_reject: Option<Verdict>,
     /// The authenticated user: a token's subject, a user name, or the name of an API key.
     pub user: Option<Arc<str>>,
+    /// The header whose credentials identified `user`, if it was a header. It is not logged.
+    pub user_header: Option<HeaderName>,
     /// The query to log and trace instead of the received one, which holds credentials. With its
     /// `?`, or empty.
     pub redacted_query: Option<Box<str>>,

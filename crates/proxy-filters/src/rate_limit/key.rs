@@ -50,7 +50,10 @@ impl KeyHasher {
                     let route = request.route();
                     write_value(&mut hasher, Some(route.virtual_host.namespace.as_bytes()));
                     write_value(&mut hasher, Some(route.virtual_host.name.as_bytes()));
-                    hasher.write(&(route.index as u64).to_le_bytes());
+                    write_value(&mut hasher, route.name.as_deref().map(str::as_bytes));
+                    if route.name.is_none() {
+                        hasher.write(&(route.index as u64).to_le_bytes());
+                    }
                 }
                 KeyPart::Header(name) => write_header(&mut hasher, request, name),
                 KeyPart::Claim(name) => write_claim(&mut hasher, request, name),
@@ -73,6 +76,15 @@ fn write_header(hasher: &mut SipHasher13, request: &dyn Request, name: &HeaderNa
     if name == header::HOST {
         let host = normalize_host(request.host()).ok();
         return write_value(hasher, host.as_deref().map(str::as_bytes));
+    }
+    // An earlier filter has verified this header and may have removed it.
+    let log = request.log();
+    if let Some(user) = log
+        .user
+        .as_deref()
+        .filter(|_| log.user_header.as_ref() == Some(name))
+    {
+        return write_value(hasher, Some(user.as_bytes()));
     }
     // The upstream may read either of two values, so the other could select a fresh bucket.
     let mut values = request.headers().get_all(name).iter();

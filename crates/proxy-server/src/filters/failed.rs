@@ -1,4 +1,5 @@
-//! Takes the place of a filter that could not be started. It fails closed.
+//! Takes the place of a filter that could not be started. It fails closed, unless it is a
+//! plugin with `fail_open`.
 
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -12,11 +13,14 @@ use proxy_filters::{
 
 const RULE: &str = "failed to start";
 
-pub(super) struct Failed;
+#[derive(Clone, Copy, Default)]
+pub(super) struct Failed {
+    pub(super) fails_open: bool,
+}
 
 impl FilterFactory for Failed {
     fn for_worker(self: Arc<Self>, _: &WorkerContext) -> Rc<dyn Filter> {
-        Rc::new(Self)
+        Rc::new(*self)
     }
 
     fn metrics(&self, _: &mut dyn MetricSink) {}
@@ -24,6 +28,9 @@ impl FilterFactory for Failed {
 
 impl Filter for Failed {
     fn on_request<'a>(&'a self, _: &'a mut dyn Request) -> Decision<'a> {
+        if self.fails_open {
+            return Decision::Continue;
+        }
         let (status, message) = (
             StatusCode::INTERNAL_SERVER_ERROR,
             "a filter failed to start",

@@ -15,7 +15,7 @@ pub(crate) struct NodeFilter {
     pub(crate) id: Arc<FilterId>,
     pub(crate) kind: FilterKind,
     pub(crate) factory: Arc<dyn FilterFactory>,
-    /// Set if the filter could not be started. `factory` then rejects every request.
+    /// Set if the filter could not be started. `factory` is then [`Failed`].
     pub(crate) error: Option<StartError>,
 }
 
@@ -123,6 +123,7 @@ impl NodeFilters {
             let running = state.running.get(&config.id);
             let consequence = match running.is_some_and(|filter| filter.error.is_none()) {
                 true => "its previous version keeps running",
+                false if config.kind.fails_open() => "requests continue without it",
                 false => "its requests fail",
             };
             FilterError {
@@ -161,20 +162,23 @@ impl NodeFilters {
     }
 }
 
-/// What runs instead of a filter that failed to start: its previous version, or else a filter that
-/// fails closed.
+/// What runs instead of a filter that failed to start: the previous version of its plugin, or else a
+/// filter that fails closed.
 fn fallback(
     config: &FilterConfig,
     previous: Option<&Arc<NodeFilter>>,
     error: StartError,
 ) -> Arc<NodeFilter> {
-    // An id names a position, so the previous filter there may have had another purpose.
+    // An id names a position, so a previous filter with other settings may have protected another
+    // route, or less.
     let is_same_filter = |filter: &&Arc<NodeFilter>| filter.kind.is_version_of(&config.kind);
     previous.filter(is_same_filter).cloned().unwrap_or_else(|| {
         Arc::new(NodeFilter {
             id: config.id.clone(),
             kind: config.kind.clone(),
-            factory: Arc::new(Failed),
+            factory: Arc::new(Failed {
+                fails_open: config.kind.fails_open(),
+            }),
             error: Some(error),
         })
     })

@@ -49,7 +49,7 @@ impl WorkerFilters {
         found.unwrap_or_else(|| {
             Rc::new(WorkerFilter {
                 id: config.id.clone(),
-                filter: Rc::new(Failed),
+                filter: Rc::new(Failed::default()),
                 _node: None,
             })
         })

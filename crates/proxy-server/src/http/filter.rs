@@ -10,6 +10,7 @@ mod body_limit;
 pub(crate) mod body_prefix;
 pub(crate) mod chain;
 mod configured;
+mod forgeries;
 mod header_edits;
 mod stage;
 #[cfg(test)]

@@ -151,24 +151,26 @@ async fn filter_request<W: ResponseWriter, B: RequestBody>(
     client: &mut Client<'_, W>,
     body: &mut B,
 ) -> Result<(), Outcome> {
-    if filters.body_prefix_bytes() > 0 {
+    let mut prefix = filters.body_prefix();
+    let mut start = 0;
+    loop {
+        let end = prefix.map_or(filters.len(), |prefix| prefix.position);
+        let filtering = filters.on_request(start..end, context, client.timer);
+        let filtered = unless_disconnected(client.writer, body, filtering).await;
+        filtered
+            .ok_or(Outcome::Disconnected)?
+            .map_err(Outcome::Reply)?;
+        let Some(prefix) = prefix.take() else {
+            return Ok(());
+        };
         // Boxed, to keep the future of every other request small.
-        let reading = Box::pin(read_prefix(
-            context,
-            client,
-            body,
-            filters.body_prefix_bytes(),
-        ));
+        let reading = Box::pin(read_prefix(context, client, body, prefix.bytes));
         reading.await.map_err(|error| match error {
             PrefixError::Disconnected => Outcome::Disconnected,
             PrefixError::Reply(reply) => Outcome::Reply(reply),
         })?;
+        start = end;
     }
-    let filtering = filters.on_request(context, client.timer);
-    let filtered = unless_disconnected(client.writer, body, filtering).await;
-    filtered
-        .ok_or(Outcome::Disconnected)?
-        .map_err(Outcome::Reply)
 }
 
 /// The clusters that the route forwards to, or the local reply that it sends instead.

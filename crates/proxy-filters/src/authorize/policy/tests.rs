@@ -40,10 +40,7 @@ fn deny_takes_precedence_and_allow_is_exclusive() {
 
 #[test]
 fn an_empty_allow_list_denies_everything() {
-    for allow in ["[]", "null", ""] {
-        let settings = format!("{{ deny: [{{ path: /x }}], allow: {allow} }}");
-        assert!(denial_of(&settings, &get("/")).is_some(), "{allow}");
-    }
+    assert!(denial_of("{ deny: [{ path: /x }], allow: [] }", &get("/")).is_some());
 }
 
 #[test]

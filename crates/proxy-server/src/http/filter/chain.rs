@@ -1,18 +1,19 @@
 //! Selects the filters of a request, and runs their hooks in order.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::pin::pin;
 use std::time::Duration;
 
-use http::{StatusCode, header};
+use http::StatusCode;
 use proxy_config::compiled::Cluster;
-use proxy_config::filter::FilterConfig;
 use proxy_filters::Response;
 use tokio::time::Instant;
 
 use super::body::BodyFilters;
 use super::body_limit::BodyLimit;
 use super::configured::Configured;
+use super::forgeries::remove_forgeries;
 use super::header_edits::HeaderEdits;
 use super::stage::{Decision, Stage};
 use crate::http::reply::{LocalReply, ReplyReason};
@@ -21,7 +22,6 @@ use crate::http::request::deadlines::{Deadline, Timeout, within};
 use crate::http::request::head::CowHead;
 use crate::net::timer::Timer;
 use crate::protocol::grpc;
-use crate::protocol::lookalikes::is_proxy_controlled;
 use crate::protocol::message::Framing;
 
 /// How long the filters may wait over a local reply. The request's own deadline cannot serve here,
@@ -35,8 +35,15 @@ pub(crate) struct FilterChain<'a> {
     /// How many filters, from the end, have seen a response. None of them sees a second one.
     responded: Cell<usize>,
     has_header_edits: bool,
-    /// The most that a filter wants to see of the request body in advance.
-    body_prefix_bytes: usize,
+    body_prefix: Option<BodyPrefix>,
+}
+
+/// How much of the request body the filters want to see in advance.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BodyPrefix {
+    /// The first filter that wants any. Those before it can reject a request without the cost.
+    pub(crate) position: usize,
+    pub(crate) bytes: usize,
 }
 
 impl<'a> FilterChain<'a> {
@@ -46,15 +53,19 @@ impl<'a> FilterChain<'a> {
         if let Some(filter) = BodyLimit::for_request(context) {
             filters.push(Box::new(filter));
         }
-        let mut body_prefix_bytes = 0;
+        let mut body_prefix: Option<BodyPrefix> = None;
         let (listener, route) = (&context.listener.filters, &context.route.filters);
         if !listener.is_empty() || !route.is_empty() {
-            for config in route.skipped(listener) {
-                remove_forgeries(config, context);
+            if let Some(filter) = remove_forgeries(context) {
+                filters.push(Box::new(filter));
             }
             for config in route.chain(listener) {
                 let filter = Configured::for_request(config, context);
-                body_prefix_bytes = body_prefix_bytes.max(filter.body_prefix_bytes());
+                if let bytes @ 1.. = filter.body_prefix_bytes() {
+                    let position = filters.len();
+                    let prefix = body_prefix.get_or_insert(BodyPrefix { position, bytes });
+                    prefix.bytes = prefix.bytes.max(bytes);
+                }
                 filters.push(Box::new(filter));
             }
         }
@@ -70,7 +81,7 @@ impl<'a> FilterChain<'a> {
             filters,
             responded: Cell::new(0),
             has_header_edits,
-            body_prefix_bytes,
+            body_prefix,
         }
     }
 
@@ -90,20 +101,24 @@ impl<'a> FilterChain<'a> {
         self.filters.is_empty()
     }
 
-    /// How much of the request body must be read before [`Self::on_request`].
-    pub(crate) fn body_prefix_bytes(&self) -> usize {
-        self.body_prefix_bytes
+    pub(crate) fn len(&self) -> usize {
+        self.filters.len()
     }
 
-    /// Runs [`Stage::on_request`] until a filter replies.
+    pub(crate) fn body_prefix(&self) -> Option<BodyPrefix> {
+        self.body_prefix
+    }
+
+    /// Runs [`Stage::on_request`] of the filters at `positions`, until one replies.
     pub(crate) async fn on_request(
         &self,
+        positions: Range<usize>,
         context: &mut RequestContext<'_>,
         timer: &mut Timer,
     ) -> Result<(), Box<LocalReply>> {
         let deadlines = context.deadlines.clone();
         let mut has_waited = false;
-        for filter in &self.filters {
+        for filter in &self.filters[positions] {
             let decision = filter.on_request(context);
             has_waited |= matches!(decision, Decision::Wait(_));
             resolve(decision, timer, || deadlines.before_attempt()).await?;
@@ -200,17 +215,6 @@ impl<'a> FilterChain<'a> {
         let filtered = within(timer, || deadline, filtering).await;
         reply.body = filtered.map_err(timeout_reply)??;
         Ok(())
-    }
-}
-
-/// Removes the headers that the upstream trusts because a filter that does not run would set them.
-fn remove_forgeries(skipped: &FilterConfig, context: &mut RequestContext<'_>) {
-    let names = context.head.headers.keys();
-    let forged = names.filter(|name| {
-        skipped.kind.vouches_for(name) && **name != header::HOST && !is_proxy_controlled(name)
-    });
-    for name in forged.cloned().collect::<Vec<_>>() {
-        context.head.headers_mut().remove(name);
     }
 }
 

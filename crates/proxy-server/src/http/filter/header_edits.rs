@@ -1,7 +1,8 @@
 //! The filter for the request and response header edits in the config.
 //!
 //! Edits apply from the listener to the virtual host, the route and the cluster, so the most
-//! specific level wins. Their variables describe the request as the client sent it.
+//! specific level wins. Their variables describe the request as the configured filters left it, so
+//! they never bring back a forged header or a credential that those removed.
 
 use std::fmt::Display;
 use std::io::Write as _;
@@ -11,7 +12,7 @@ use std::time::SystemTime;
 use http::HeaderName;
 use proxy_config::Headers as _;
 use proxy_config::compiled::{Cluster, HeaderChange, HeaderChanges, Variable};
-use proxy_filters::Response;
+use proxy_filters::{Request as _, Response};
 use tls::PeerIdentity;
 
 use super::stage::{Decision, Stage};
@@ -143,6 +144,10 @@ impl Variables<'_> {
             Variable::Endpoint => append(out, response.map(|response| response.endpoint)),
             Variable::Status => append(out, response.map(|response| response.status)),
             Variable::Host => out.extend_from_slice(target.host.as_bytes()),
+            Variable::Path if context.filter_data.is_some() => {
+                out.extend_from_slice(context.forwarded_path().as_bytes());
+                out.extend_from_slice(context.query().as_bytes());
+            }
             Variable::Path => {
                 out.extend_from_slice(target.path.full().as_bytes());
                 out.extend_from_slice(target.query.as_bytes());
@@ -164,7 +169,7 @@ impl Variables<'_> {
         } else if SUPPLIED.contains(&name.as_str()) {
             append(out, trusted.value(name.as_str()));
         } else if !trusted.hides(name.as_str()) {
-            let values = self.context.received.headers.get_all(name);
+            let values = self.context.head.headers.get_all(name);
             for (index, value) in values.iter().enumerate() {
                 out.extend_from_slice(if index > 0 { b", " } else { b"" });
                 out.extend_from_slice(value.as_bytes());

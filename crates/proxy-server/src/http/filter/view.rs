@@ -37,7 +37,8 @@ impl RequestContext<'_> {
 
     fn edit_path(&mut self, target: &str) -> Result<(), InvalidEdit> {
         let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
-        if path == self.forwarded_path() && query == self.query() {
+        let is_same_path = path == self.path() || path == self.forwarded_path();
+        if is_same_path && query == self.query() {
             return Ok(());
         }
         // The rules for a target that a client sends.
@@ -50,7 +51,14 @@ impl RequestContext<'_> {
         {
             return Err(InvalidEdit);
         }
-        let path = RequestPath::new(path, rules).map_err(|_| InvalidEdit)?;
+        // An unchanged path keeps the client's spelling.
+        let path = if is_same_path {
+            self.forwarded_path()
+        } else {
+            path
+        }
+        .to_owned();
+        let path = RequestPath::new(&path, rules).map_err(|_| InvalidEdit)?;
         self.filter_data_mut().path = Some(EditedPath {
             forwarded: path.full().to_owned(),
             normalized: path.normalized.into_owned(),

@@ -22,6 +22,7 @@ use super::upload_state::UploadState;
 use crate::cluster::Upstream;
 use crate::context::{Routing, Worker};
 use crate::protocol::grpc;
+use crate::protocol::hop_by_hop::named_by_connection;
 use crate::protocol::message::{Framing, RequestHead};
 
 /// A request with a valid head, as a downstream connection hands it to the pipeline.
@@ -160,8 +161,11 @@ impl<'a> RequestContext<'a> {
     /// The first call prepares the request for configured filters.
     pub(crate) fn filter_data_mut(&mut self) -> &mut FilterData {
         self.filter_data.get_or_insert_with(|| {
-            // Copying the head drops a forged certificate, which a filter might trust or pass on.
-            if !self.head.trusts_xfcc() && self.head.headers.contains_key(X_FORWARDED_CLIENT_CERT) {
+            // Copying the head drops what the upstream will not get, so that no filter relies on it.
+            let headers = &self.head.headers;
+            if (!self.head.trusts_xfcc() && headers.contains_key(X_FORWARDED_CLIENT_CERT))
+                || !named_by_connection(headers).is_empty()
+            {
                 self.head.headers_mut();
             }
             Box::new(FilterData {

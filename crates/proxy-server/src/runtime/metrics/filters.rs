@@ -78,7 +78,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, filters: &NodeFilters)
 
 fn identify(filter: &NodeFilter) -> Labels {
     let id = &filter.id;
-    let route = id.route.map(|index| index.to_string());
+    let route = id.route.as_ref().map(ToString::to_string);
     vec![
         ("resource", id.resource.to_string()),
         ("route", route.unwrap_or_default()),

@@ -1,0 +1,71 @@
+//! Removes what a client sent in the headers that an upstream trusts because filters set them.
+//!
+//! This happens once, before any filter runs, and also for the filters that the route skips.
+
+use std::task::{Context, Poll};
+
+use http::{HeaderMap, HeaderName, header};
+use proxy_config::filter::FilterKind;
+use proxy_filters::{BodyChunk, BodyFilter};
+
+use super::stage::{BodyStage, Stage};
+use crate::http::reply::LocalReply;
+use crate::http::request::context::RequestContext;
+use crate::protocol::lookalikes::is_proxy_controlled;
+use crate::protocol::message::Framing;
+
+/// Cleans the request head. Returns the stage that cleans its trailers, if it may have any.
+pub(super) fn remove_forgeries(context: &mut RequestContext<'_>) -> Option<ForgedTrailers> {
+    let (listener, route) = (context.listener, context.route);
+    let all = [&listener.filters, &route.filters.host, &route.filters.own];
+    let kinds = all
+        .into_iter()
+        .flat_map(|list| list.iter().map(|it| &it.kind));
+    let vouching = kinds.filter(|kind| kind.vouches_for_any());
+    vouching.clone().next()?;
+    for name in forged(&context.head.headers, &vouching) {
+        context.head.headers_mut().remove(name);
+    }
+    (context.framing != Framing::Empty).then(|| ForgedTrailers(vouching.cloned().collect()))
+}
+
+fn forged<'a>(
+    fields: &HeaderMap,
+    filters: &(impl Iterator<Item = &'a FilterKind> + Clone),
+) -> Vec<HeaderName> {
+    let is_forged = |name: &&HeaderName| {
+        filters.clone().any(|filter| filter.vouches_for(name))
+            && **name != header::HOST
+            && !is_proxy_controlled(name)
+    };
+    fields.keys().filter(is_forged).cloned().collect()
+}
+
+/// Removes those names from the trailers, which some servers merge into the headers.
+#[derive(Clone)]
+pub(super) struct ForgedTrailers(Vec<FilterKind>);
+
+impl Stage for ForgedTrailers {
+    fn request_body(&self, _: &RequestContext<'_>) -> Option<BodyStage> {
+        Some(Box::new(self.clone()))
+    }
+}
+
+impl BodyFilter<LocalReply> for ForgedTrailers {
+    fn poll_chunk(
+        &mut self,
+        _: &mut Context<'_>,
+        chunk: &mut BodyChunk,
+    ) -> Poll<Result<(), Box<LocalReply>>> {
+        if let Some(trailers) = &mut chunk.trailers {
+            for name in forged(trailers, &self.0.iter()) {
+                trailers.remove(name);
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn preserves_length(&self) -> bool {
+        true
+    }
+}
