@@ -3,6 +3,7 @@
 mod authentication;
 mod dns;
 mod fault;
+mod gateway;
 mod health_check;
 mod overload;
 mod pacing;
