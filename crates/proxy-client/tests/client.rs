@@ -237,7 +237,7 @@ async fn a_reused_connection_that_closes_does_not_fail_the_call() {
 async fn a_bad_response_on_a_new_connection_is_an_error_and_is_not_retried() {
     for (response, expected) in [
         ("", "the request failed"),
-        ("SSH-2.0\r\n\r\n", "the request failed"),
+        ("SSH-2.0\r\n\r\n", "the response is invalid"),
         (
             "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nshort",
             "incomplete",

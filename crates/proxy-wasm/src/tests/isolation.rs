@@ -182,7 +182,9 @@ fn failure_in_the_response_to_a_root_call_restarts_the_plugin() {
     let functions = format!("(on configure (drop {call}) #1) (on http_call_response unreachable)");
     on_worker(async {
         let running = Running::start(&functions, "");
-        eventually(async || running.count("plugin_restarts") > 0).await;
+        eventually(async || running.count("plugin_failures reason=trap") > 0).await;
+        assert!(running.send(&[]).await.reply.is_none());
+        assert_eq!(running.count("plugin_restarts"), 1);
     });
 }
 
