@@ -40,44 +40,55 @@ pub fn newer_than(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
 }
 
 fn additions(root: &Json) -> Vec<Addition> {
-    let mut found = Vec::new();
+    let mut walk = SchemaWalk {
+        root,
+        open: Vec::new(),
+        found: Vec::new(),
+    };
     for schema in root["oneOf"].as_array().into_iter().flatten() {
-        let kind = schema["title"].as_str().unwrap_or_default();
-        collect_additions(root, schema, kind, "", &mut found);
+        walk.visit(schema, schema["title"].as_str().unwrap_or_default(), "");
     }
-    found
+    walk.found
 }
 
-fn collect_additions(
-    root: &Json,
-    schema: &Json,
-    kind: &str,
-    path: &str,
-    found: &mut Vec<Addition>,
-) {
-    if let Some(since) = schema["x-since"].as_str() {
-        let addition = Addition {
-            kind: kind.to_owned(),
-            path: path.to_owned(),
-            keyword: schema["const"].as_str().map(str::to_owned),
-            since: since.parse().expect("x-since is a version"),
-        };
-        // A type that has several forms is reached once for each.
-        if !found.contains(&addition) {
-            found.push(addition);
+/// Collects the additions in a JSON Schema.
+struct SchemaWalk<'a> {
+    root: &'a Json,
+    /// The definitions that lead to the current one. A type may contain itself.
+    open: Vec<&'a str>,
+    found: Vec<Addition>,
+}
+
+impl<'a> SchemaWalk<'a> {
+    fn visit(&mut self, schema: &'a Json, kind: &str, path: &str) {
+        if let Some(since) = schema["x-since"].as_str() {
+            let addition = Addition {
+                kind: kind.to_owned(),
+                path: path.to_owned(),
+                keyword: schema["const"].as_str().map(str::to_owned),
+                since: since.parse().expect("x-since is a version"),
+            };
+            // A type that has several forms is reached once for each.
+            if !self.found.contains(&addition) {
+                self.found.push(addition);
+            }
         }
-    }
-    for (name, field) in schema["properties"].as_object().into_iter().flatten() {
-        let dot = if path.is_empty() { "" } else { "." };
-        collect_additions(root, field, kind, &format!("{path}{dot}{name}"), found);
-    }
-    let definition = schema["$ref"]
-        .as_str()
-        .and_then(|to| root.pointer(&to[1..]));
-    let forms = ["anyOf", "oneOf"].map(|key| schema[key].as_array());
-    let forms = forms.into_iter().flatten().flatten();
-    for inner in forms.chain(definition).chain(schema.get("items")) {
-        collect_additions(root, inner, kind, path, found);
+        for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+            let dot = if path.is_empty() { "" } else { "." };
+            self.visit(field, kind, &format!("{path}{dot}{name}"));
+        }
+        let forms = ["anyOf", "oneOf"].map(|key| schema[key].as_array());
+        let forms = forms.into_iter().flatten().flatten();
+        for inner in forms.chain(schema.get("items")) {
+            self.visit(inner, kind, path);
+        }
+        if let Some(target) = schema["$ref"].as_str().filter(|it| !self.open.contains(it))
+            && let Some(definition) = self.root.pointer(&target[1..])
+        {
+            self.open.push(target);
+            self.visit(definition, kind, path);
+            self.open.pop();
+        }
     }
 }
 
@@ -162,7 +173,10 @@ mod tests {
                 } },
                 { "title": "Listener", "x-since": "0.3" },
             ],
-            "$defs": { "Route": { "properties": { "mirror": { "x-since": "0.2" } } } },
+            "$defs": { "Route": { "properties": {
+                "mirror": { "x-since": "0.2" },
+                "fallback": { "$ref": "#/$defs/Route" },
+            } } },
         }))
     }
 
@@ -241,9 +255,19 @@ mod tests {
                 "Cluster.probe.healthy_statuses",
                 "Cluster.probe.hold_new_endpoints",
                 "Cluster.tls.pinned_sha256",
+                "Defaults.access_log.fields",
+                "Defaults.access_log.format",
+                "Defaults.access_log.path",
+                "Defaults.access_log.when",
                 "Defaults.lenient_urls",
+                "Defaults.tracing",
+                "Listener.filters",
                 "Listener.lenient_urls",
                 "Plugin.",
+                "VirtualHost.filters",
+                "VirtualHost.routes.filters",
+                "VirtualHost.routes.name",
+                "VirtualHost.routes.skip_filters",
             ]
         );
     }
