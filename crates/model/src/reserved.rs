@@ -11,3 +11,6 @@ pub const ENDPOINT_PREFIX: &str = "/skein/endpoints/";
 
 /// The chunks of plugins' modules: `/skein/modules/<namespace>/<sha256>/<index>`.
 pub const MODULE_PREFIX: &str = "/skein/modules/";
+
+/// Records that only Skein itself writes: identities, tokens, CAs and managed certificates.
+pub const INTERNAL_PREFIX: &str = "/skein/internal/";
