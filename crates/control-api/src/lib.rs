@@ -1,29 +1,44 @@
 //! Skein's control API (`skein.v1`): applying config and inspecting the mesh.
 //!
-//! Contains the messages, clients and server traits generated from `proto/control.proto`, and the
-//! constants that both sides share. The node implements the services, and the CLI calls them.
+//! Contains the messages, clients and server traits generated from `proto/`, and the constants
+//! that both sides share. The node implements the services, and the CLI calls them.
 
 mod tolerance;
 
 pub use tolerance::failure_tolerance;
 
-/// The generated messages, clients and servers of the package `skein.v1`. The fields are documented
-/// in `proto/control.proto`.
-pub mod v1 {
-    // Generated code keeps its generator's style.
-    #![allow(
-        missing_docs,
-        unreachable_pub,
-        unused_qualifications,
-        elided_lifetimes_in_paths
-    )]
-    #![allow(
-        clippy::all,
-        clippy::use_self,
-        clippy::or_fun_call,
-        clippy::too_many_lines
-    )]
-    include!("generated/skein.v1.rs");
+/// Declares a module with the generated messages, clients and servers of one package.
+macro_rules! package {
+    ($(#[$doc:meta])* $name:ident, $file:literal) => {
+        $(#[$doc])*
+        // Generated code keeps its generator's style.
+        #[allow(missing_docs, unreachable_pub, unused_qualifications, elided_lifetimes_in_paths)]
+        #[allow(clippy::all, clippy::use_self, clippy::or_fun_call, clippy::too_many_lines)]
+        pub mod $name {
+            include!($file);
+        }
+    };
+}
+
+package! {
+    /// Config and mesh status. The fields are documented in `proto/control.proto`.
+    v1, "generated/skein.v1.rs"
+}
+package! {
+    /// Tokens, identities and the built-in CA: `proto/identity.proto`.
+    identity, "generated/skein.identity.v1.rs"
+}
+package! {
+    /// The stream from servers to agents: `proto/agent.proto`.
+    agent, "generated/skein.agent.v1.rs"
+}
+package! {
+    /// Automatic certificates: `proto/certificate.proto`.
+    certificate, "generated/skein.certificate.v1.rs"
+}
+package! {
+    /// The keys for a complete backup: `proto/backup.proto`.
+    backup, "generated/skein.backup.v1.rs"
 }
 
 /// The prefix of the error message for a rejected config. The resource, path, error and remedy

@@ -21,7 +21,7 @@ const HEADER: &[u8] = b"\
 ";
 
 /// The `.proto` files of one crate.
-struct ScriptedPeer {
+struct ProtoCrate {
     name: &'static str,
     files: &'static [&'static str],
     /// Generate `BTreeMap`s, so that responses have a stable order.
@@ -30,8 +30,8 @@ struct ScriptedPeer {
     descriptors: bool,
 }
 
-const CRATES: &[ScriptedPeer] = &[
-    ScriptedPeer {
+const CRATES: &[ProtoCrate] = &[
+    ProtoCrate {
         name: "store-api",
         files: &[
             "etcdserverpb.proto",
@@ -42,9 +42,15 @@ const CRATES: &[ScriptedPeer] = &[
         ordered_maps: false,
         descriptors: true,
     },
-    ScriptedPeer {
+    ProtoCrate {
         name: "control-api",
-        files: &["control.proto"],
+        files: &[
+            "control.proto",
+            "identity.proto",
+            "agent.proto",
+            "certificate.proto",
+            "backup.proto",
+        ],
         ordered_maps: true,
         descriptors: false,
     },
@@ -83,7 +89,7 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
 
 /// Returns the generated files by name.
 fn generate(
-    target: &ScriptedPeer,
+    target: &ProtoCrate,
     protos: &Path,
 ) -> Result<BTreeMap<String, Vec<u8>>, Box<dyn Error>> {
     let mut descriptors = protox::compile(target.files, [protos])?;
