@@ -128,6 +128,11 @@ impl StoreServer {
         registry.register_collector(Box::new(self.calls.clone()));
     }
 
+    /// The store that these services run on.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
     /// The write path, for the node's own services.
     pub fn writer(&self) -> Writer {
         self.writer.clone()

@@ -8,6 +8,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod admission_queue;
+pub(crate) mod internal;
 pub(crate) mod quota;
 pub(crate) mod reserved;
 
@@ -227,41 +228,10 @@ impl Writer {
         caller: Caller,
         command: Command,
     ) -> Result<WriteOutcome, WriteError> {
-        let Inner {
-            store,
-            versions,
-            quota,
-            lease_clock,
-            limits,
-            ..
-        } = &*self.inner;
-        let command = lease_clock.stamp(command, &store.image(), limits);
-        versions
-            .check_command(&command)
-            .map_err(WriteError::Final)?;
-        alarms::check_write(&store.image(), &caller, &command).map_err(WriteError::Final)?;
-        let route = route(&command).map_err(|error| WriteError::Final(error.to_status()))?;
-        let outcome = match route {
-            Route::Direct => match command {
-                Command::Compact { revision } => {
-                    compaction::compact(store, caller, revision).await?
-                }
-                command => {
-                    quota.check(&command).map_err(WriteError::Final)?;
-                    let proposal = Proposal {
-                        caller,
-                        ..Proposal::new(command)
-                    };
-                    store.propose(&proposal).await?
-                }
-            },
-            Route::Admission => {
-                versions.initialize().await;
-                self.inner
-                    .admission_queue
-                    .run(store, quota, caller, command)
-                    .await?
-            }
+        let outcome = if internal::is_own_write(&caller, &command) {
+            self.propose_internal(command).await?
+        } else {
+            self.propose_checked(caller, command).await?
         };
         let Outcome {
             revision,
@@ -278,6 +248,58 @@ impl Writer {
             revision,
             config_revision,
             response: command_response,
+        })
+    }
+
+    async fn propose_internal(&self, command: Command) -> Result<Outcome, WriteError> {
+        let store = &self.inner.store;
+        self.inner.versions.initialize().await;
+        internal::check_version(&store.image()).map_err(WriteError::Final)?;
+        Ok(store.propose(&Proposal::internal(command)).await?)
+    }
+
+    async fn propose_checked(
+        &self,
+        caller: Caller,
+        command: Command,
+    ) -> Result<Outcome, WriteError> {
+        let Inner {
+            store,
+            versions,
+            quota,
+            lease_clock,
+            limits,
+            ..
+        } = &*self.inner;
+        let command = lease_clock.stamp(command, &store.image(), limits);
+        versions
+            .check_command(&command)
+            .map_err(WriteError::Final)?;
+        alarms::check_write(&store.image(), &caller, &command).map_err(WriteError::Final)?;
+        let route = route(&command).map_err(|error| WriteError::Final(error.to_status()))?;
+        Ok(match route {
+            Route::Direct => match command {
+                Command::Compact { revision } => {
+                    compaction::compact(store, caller, revision).await?
+                }
+                command => {
+                    quota.check(&command).map_err(WriteError::Final)?;
+                    let proposal = Proposal {
+                        caller,
+                        ..Proposal::new(command)
+                    };
+                    store.propose(&proposal).await?
+                }
+            },
+            Route::Admission => {
+                internal::check_deletes(&store.image(), &command)
+                    .map_err(|error| WriteError::Final(error.to_status()))?;
+                versions.initialize().await;
+                self.inner
+                    .admission_queue
+                    .run(store, quota, caller, command)
+                    .await?
+            }
         })
     }
 }

@@ -28,7 +28,7 @@ use crate::membership::changes::MembershipChanges;
 use crate::membership::join_handler::{JoinHandler, JoinRejection, member_to_pb};
 use crate::request::error::WriteError;
 use crate::request::response::{CommandResponse, WriteOutcome};
-use crate::write::Writer;
+use crate::write::{Writer, internal};
 
 /// Serves the other members, and nodes that want to join.
 #[derive(Clone)]
@@ -240,9 +240,10 @@ impl ForwardService {
             let unknown = Status::unimplemented(format!("skein: {error}"));
             WriteError::Final(Proposed::No.mark(unknown))
         })?;
-        // Only the leader itself may propose as the system caller.
+        // Apart from writes of internal keys, only the leader itself acts as the system caller.
+        let is_own_write = internal::is_own_write(&proposal.caller, &proposal.command);
         let caller = match proposal.caller {
-            Caller::Internal => Caller::Anonymous,
+            Caller::Internal if !is_own_write => Caller::Anonymous,
             caller => caller,
         };
         self.writer.submit_as_leader(caller, proposal.command).await
