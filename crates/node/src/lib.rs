@@ -10,6 +10,7 @@
 //! | `net` | Sockets and certificates of the node's own ports |
 //! | `state` | Handles to shared state: node info, phase, store and active config |
 //! | `secrets` | Sealing of Secrets, and the data keys |
+//! | `records` | The node's own replicated state, below `/skein/internal/` |
 //! | `discovery` | DNS names, registered endpoints and health checks |
 //! | `rate_limits` | Exchanging the shares of mesh-wide rate limits |
 //! | `plugins` | Admitting, caching and deleting the modules of plugins |
@@ -33,6 +34,7 @@ mod net;
 mod options;
 mod plugins;
 mod rate_limits;
+mod records;
 mod runtime;
 mod secrets;
 mod state;

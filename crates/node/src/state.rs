@@ -7,4 +7,5 @@ pub(crate) mod active_config;
 pub(crate) mod images;
 pub(crate) mod info;
 pub(crate) mod phase;
+pub(crate) mod records;
 pub(crate) mod store;

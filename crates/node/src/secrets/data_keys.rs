@@ -6,6 +6,7 @@
 mod ring;
 mod rotation;
 mod sharing;
+mod transit;
 
 use std::fmt;
 use std::io;
@@ -17,7 +18,6 @@ use mesh_gossip::KeyRing;
 use proxy_config::PrivateKey;
 use proxy_config::compiled::ResourceName;
 use proxy_server::PrivateKeys;
-use store_server::DataKeyStore;
 use tls::{LoadError, PemSource};
 use tokio::sync::watch;
 
@@ -26,16 +26,12 @@ pub(crate) use ring::check_round_trip;
 use ring::{DataKey, DataKeyRing, KeyRingError};
 pub(crate) use rotation::Rotation;
 pub(crate) use sharing::replicate;
+pub(crate) use transit::Transit;
 
 /// The file's name in the data directory.
 const FILE: &str = "data-keys";
 /// The name given to a corrupt file.
 const CORRUPT_FILE: &str = "data-keys.damaged";
-/// The authenticated context of an envelope of data keys, so that it cannot pass for another kind.
-const KEYS_CONTEXT: &str = "skein data keys 1";
-/// Marks a config value that is sealed for forwarding to the leader. With the resource's key
-/// appended, it is also the envelope's context.
-const FORWARDED_PREFIX: &str = "skein config 1 ";
 /// How long a write of a Secret waits for a data key. A leader has one soon after its election.
 const SEAL_WAIT: Duration = Duration::from_secs(5);
 
@@ -47,7 +43,7 @@ struct Inner {
     path: PathBuf,
     gossip: KeyRing,
     state: Mutex<State>,
-    /// Notified when `State::sealing` is set.
+    /// Notified when `State::sealing` or `State::shared` is set.
     may_seal: Condvar,
     /// The version of the ring.
     version: watch::Sender<usize>,
@@ -61,6 +57,9 @@ struct State {
     is_unread: bool,
     /// The key to seal with, which a quorum has on disk. Set only on the leader.
     sealing: Option<DataKey>,
+    /// The newest key that another server is known to have on disk.
+    shared: Option<DataKey>,
+    transit: Transit,
 }
 
 /// The data keys cannot be used.
@@ -85,7 +84,8 @@ pub enum DataKeyError {
 }
 
 impl DataKeys {
-    /// Loads the keys in `data_dir`. `gossip` encrypts them between nodes.
+    /// Loads the keys in `data_dir`. `gossip` encrypts them between nodes, unless
+    /// [`set_transit`](Self::set_transit) says otherwise.
     ///
     /// This never fails, because traffic must not wait and other nodes have the same keys. A
     /// corrupt file is renamed. An unreadable file is left in place and read again before the next
@@ -118,7 +118,7 @@ impl DataKeys {
             state: Mutex::new(State {
                 ring,
                 is_unread,
-                sealing: None,
+                ..State::default()
             }),
             may_seal: Condvar::new(),
         }))
@@ -142,45 +142,35 @@ impl DataKeys {
     /// Seals the private key of a Secret for storage. Blocks for up to [`SEAL_WAIT`] if there is no
     /// sealing key yet, as on a new leader.
     pub(crate) fn seal(&self, secret: &ResourceName, pem: &str) -> Option<PrivateKey> {
+        let key = self.wait_for_key(|state| state.sealing.clone())?;
+        Some(key.seal(secret, pem))
+    }
+
+    /// Like [`seal`](Self::seal), with a key that the leader has too, and passes on to all members.
+    pub(crate) fn seal_on_follower(&self, secret: &ResourceName, pem: &str) -> Option<PrivateKey> {
+        let key = self.wait_for_key(|state| {
+            let key = state.sealing.clone().or_else(|| state.shared.clone());
+            key.filter(|key| !state.ring.is_retired(key.id()))
+        })?;
+        Some(key.seal(secret, pem))
+    }
+
+    fn wait_for_key(&self, find: impl Fn(&State) -> Option<DataKey>) -> Option<DataKey> {
         let start = Instant::now();
         let mut state = self.state();
-        while state.sealing.is_none() {
+        loop {
+            if let Some(key) = find(&state) {
+                return Some(key);
+            }
             let remaining = SEAL_WAIT.checked_sub(start.elapsed())?;
             let waited = self.0.may_seal.wait_timeout(state, remaining);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
-        let sealing = state.sealing.as_ref()?;
-        Some(sealing.seal(secret, pem))
     }
 
-    /// Seals a resource's value under the gossip key, for forwarding to the leader.
-    pub(crate) fn seal_forwarded(&self, key: &str, value: &[u8]) -> Vec<u8> {
-        let envelope = self
-            .0
-            .gossip
-            .seal_envelope(&format!("{FORWARDED_PREFIX}{key}"), value);
-        [FORWARDED_PREFIX.as_bytes(), &envelope].concat()
-    }
-
-    /// Reverses [`seal_forwarded`](Self::seal_forwarded). Returns `None` if the value is not
-    /// sealed.
-    ///
-    /// # Errors
-    /// The value was sealed under another gossip key.
-    pub(crate) fn open_forwarded(
-        &self,
-        key: &str,
-        value: &[u8],
-    ) -> Option<Result<Vec<u8>, &'static str>> {
-        let envelope = value.strip_prefix(FORWARDED_PREFIX.as_bytes())?;
-        let opened = self
-            .0
-            .gossip
-            .open_envelope(&format!("{FORWARDED_PREFIX}{key}"), envelope);
-        Some(opened.ok_or(
-            "the node that forwarded this change uses a different gossip key; use the same \
-             --gossip-key-file on all nodes",
-        ))
+    /// All keys, as the contents of a `data-keys` file.
+    pub(crate) fn text(&self) -> String {
+        self.state().ring.text()
     }
 
     /// Seals a private key under a throwaway data key.
@@ -219,29 +209,6 @@ impl DataKeys {
             ring.add(key);
             Ok(())
         })
-    }
-
-    /// All keys, in an encrypted envelope for another node.
-    fn export(&self) -> Vec<u8> {
-        let text = self.state().ring.text();
-        self.0.gossip.seal_envelope(KEYS_CONTEXT, text.as_bytes())
-    }
-
-    /// Merges and saves the keys from another node. Returns the version of that node's ring.
-    fn import(&self, envelope: &[u8]) -> Result<usize, String> {
-        let text = self.0.gossip.open_envelope(KEYS_CONTEXT, envelope);
-        let text = text.and_then(|text| String::from_utf8(text).ok());
-        let text = text.ok_or(
-            "received data keys that are sealed under a different gossip key; use the same \
-             --gossip-key-file on all nodes",
-        )?;
-        let received = DataKeyRing::parse(&text).map_err(|error| error.to_string())?;
-        let version = received.version();
-        let merged = self.update(|ring| {
-            ring.merge(received);
-            Ok(())
-        });
-        merged.map(|()| version).map_err(|error| error.to_string())
     }
 
     /// Updates the ring, on disk first.
@@ -294,13 +261,6 @@ impl DataKeys {
 impl fmt::Debug for DataKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "DataKeys({:?})", self.state().ring)
-    }
-}
-
-impl DataKeyStore for DataKeys {
-    fn share(&self, sealed: &[u8]) -> Result<Vec<u8>, String> {
-        self.import(sealed)?;
-        Ok(self.export())
     }
 }
 
@@ -405,6 +365,8 @@ impl DataKeyFile {
 
 #[cfg(test)]
 mod tests {
+    use store_server::DataKeyStore;
+
     use super::*;
 
     fn node(dir: &Path, gossip: &str) -> DataKeys {

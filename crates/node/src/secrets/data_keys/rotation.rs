@@ -1,4 +1,5 @@
-//! Data key rotation: the leader reseals all Secrets, then every node purges the retired key.
+//! Data key rotation: the leader reseals all Secrets and records, then every node purges the
+//! retired key.
 //!
 //! A node purges a key once nothing that it holds is sealed under it. There is no coordinator: the
 //! current leader does whatever remains, so a rotation survives the failure of any node.
@@ -20,6 +21,7 @@ use super::{DataKeyError, DataKeys};
 use crate::blocking;
 use crate::last_known_good::LastKnownGood;
 use crate::state::info::NodeInfo;
+use crate::state::records::{self, Change, Record};
 
 /// How often to check for remaining work during a rotation.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,7 +80,24 @@ impl DataKeys {
         private_key.is_some_and(|key| self.plaintext_to_seal(&secret.name(), key).is_some())
     }
 
-    /// One command for each Secret in `image` that needs resealing.
+    /// One command for each record in `image` that needs resealing. Without a sealing key, the
+    /// command is empty: it only shows that work remains.
+    fn reseal_records(&self, image: &Image) -> Vec<Command> {
+        let sealing = self.state().sealing.clone();
+        let reseal = |(key, record): (String, Record)| {
+            let name = records::sealing_name(&key);
+            let plaintext = self.plaintext_to_seal(&name, record.secret.as_ref()?)?;
+            let mut change = Change::new().expect(&key, record.revision);
+            if let Some(sealing) = &sealing {
+                change = change.put(&key, &record.value, Some(sealing.seal(&name, &plaintext)));
+            }
+            Some(change.into_command())
+        };
+        let all = records::list(image, "");
+        all.into_iter().filter_map(reseal).collect()
+    }
+
+    /// One command for each Secret and record in `image` that needs resealing.
     fn reseal_commands(&self, image: &Image) -> Vec<Command> {
         let config = KeyRange::prefix(CONFIG_PREFIX);
         let kvs = image.live(&config);
@@ -97,7 +116,7 @@ impl DataKeys {
                 failure: Vec::new(),
             })
         });
-        commands.collect()
+        commands.chain(self.reseal_records(image)).collect()
     }
 
     /// Whether the last-known-good config needs a retired key. Blocks.
