@@ -1,18 +1,21 @@
 //! The event loop that drives the engine and publishes the peer list.
 //!
 //! It writes this node's state, contacts seeds and pushes updates outside chitchat's own rounds,
-//! suspends failure detection after this process stalls, and restarts a failed engine.
+//! pings suspects, suspends failure detection after this process stalls, and restarts a failed
+//! engine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
-use model::MeshId;
+use model::{MeshId, NodeId};
 use rand::seq::IndexedRandom;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
+use crate::clock;
+use crate::detector::TICKS_PER_INTERVAL;
 use crate::discovery::known_peers::KnownPeers;
 use crate::discovery::seeds::Seeds;
 use crate::engine::{Engine, Event, LocalNode};
@@ -21,6 +24,7 @@ use crate::membership::{LEFT_KEY, Membership, UpdateContext};
 use crate::metrics::GossipMetrics;
 use crate::peers::{Liveness, Peer, Peers};
 use crate::shares::{self, PeerShares, SHARES_KEY};
+use crate::transport::ping::PingMessage;
 use crate::transport::socket::Link;
 
 /// A pause of this process longer than this many intervals is a stall.
@@ -32,6 +36,9 @@ const FREEZE_INTERVALS: u32 = 6;
 
 /// Local changes are pushed immediately to at most this many peers, which spread them further.
 const PUSH_PEERS_MAX: usize = 32;
+
+/// Maximum number of pings per tick of the failure detector; a random sample beyond that.
+const PINGS_MAX: usize = 512;
 
 /// Maximum number of pushes per interval.
 const PUSHES_PER_INTERVAL: u32 = 5;
@@ -77,6 +84,7 @@ pub(crate) struct Channels {
     pub(crate) reports: watch::Receiver<Published>,
     pub(crate) shares: watch::Receiver<String>,
     pub(crate) peer_shares: watch::Sender<PeerShares>,
+    pub(crate) removed: watch::Receiver<BTreeSet<NodeId>>,
     pub(crate) leave: watch::Receiver<bool>,
     pub(crate) rejected: mpsc::Receiver<SocketAddr>,
     pub(crate) seeds: watch::Receiver<Arc<Seeds>>,
@@ -118,7 +126,7 @@ impl Driver {
             outbox: Outbox::default(),
             known_peers: KnownPeers::default(),
             last_seed: None,
-            last_awake: Instant::now(),
+            last_awake: clock::now(),
             frozen_until: None,
             last_push: None,
             push_due: false,
@@ -131,10 +139,21 @@ impl Driver {
         let mut engine = self.start_engine().await;
         let mut tick = tokio::time::interval(self.local.interval);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut detect = tokio::time::interval(self.local.interval / TICKS_PER_INTERVAL);
+        detect.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             let push_at = self.next_push();
             tokio::select! {
                 _ = tick.tick() => self.contact_seeds(&engine),
+                _ = detect.tick() => {
+                    if !self.detect_failures(&engine).await {
+                        continue;
+                    }
+                }
+                Ok(()) = self.channels.removed.changed() => {
+                    let removed = self.channels.removed.borrow_and_update().clone();
+                    self.membership.set_removed(removed);
+                }
                 () = sleep_until(push_at) => self.push(&engine),
                 Ok(()) = self.channels.local_state.changed() => {
                     let values = Arc::clone(&self.channels.local_state.borrow_and_update().values);
@@ -163,6 +182,17 @@ impl Driver {
         self.outbox = Outbox::default();
         self.channels.reports.mark_changed();
         Engine::start(&self.link, self.local, &values).await
+    }
+
+    /// Pings the suspects. Returns whether a peer's liveness changed.
+    async fn detect_failures(&mut self, engine: &Engine) -> bool {
+        let pongs = self.link.take_pongs();
+        let detection = engine.detect(&mut self.membership, &pongs).await;
+        for suspect in detection.suspects.sample(&mut rand::rng(), PINGS_MAX) {
+            self.link
+                .send_ping(suspect.address, PingMessage::Ping(suspect.id));
+        }
+        detection.changed
     }
 
     async fn write_reports(&mut self, engine: &Engine) {
@@ -226,14 +256,15 @@ impl Driver {
         let spacing = self.local.interval / PUSHES_PER_INTERVAL;
         self.push_due.then(|| {
             self.last_push
-                .map_or_else(Instant::now, |last| last + spacing)
+                .map_or_else(clock::now, |last| last + spacing)
         })
     }
 
     fn push(&mut self, engine: &Engine) {
         self.push_due = false;
-        self.last_push = Some(Instant::now());
-        for address in self.alive_addrs().sample(&mut rand::rng(), PUSH_PEERS_MAX) {
+        self.last_push = Some(clock::now());
+        let alive = self.alive_addrs();
+        for address in alive.sample(&mut rand::rng(), push_fanout(alive.len())) {
             engine.gossip(*address);
         }
     }
@@ -255,7 +286,7 @@ impl Driver {
             return;
         }
         if let Some(seed) = self.channels.seeds.borrow().reachable.get(&from) {
-            self.reject = Some((WrongKeyError { seed: seed.clone() }, Instant::now()));
+            self.reject = Some((WrongKeyError { seed: seed.clone() }, clock::now()));
         }
     }
 
@@ -265,7 +296,7 @@ impl Driver {
         if self.link.has_heard() {
             self.reject = None;
         } else if let Some((wrong_key, at)) = &self.reject
-            && at.elapsed() >= self.local.interval * REJECT_INTERVALS
+            && clock::now() - *at >= self.local.interval * REJECT_INTERVALS
         {
             self.channels
                 .wrong_key
@@ -274,7 +305,7 @@ impl Driver {
     }
 
     fn detect_stall(&mut self) {
-        let now = Instant::now();
+        let now = clock::now();
         let late = now.duration_since(self.last_awake);
         self.last_awake = now;
         if late > self.local.interval * STALL_INTERVALS {
@@ -290,7 +321,7 @@ impl Driver {
 
     async fn publish_peers(&mut self, engine: &Engine) {
         let context = UpdateContext {
-            now: Instant::now(),
+            now: clock::now(),
             wall: SystemTime::now(),
             frozen: self.frozen_until.is_some(),
             mesh_id: self.channels.local_state.borrow().mesh_id,
@@ -334,6 +365,13 @@ impl Driver {
     }
 }
 
+/// The number of peers that a change is pushed to. A new config revision makes every node push at
+/// once, and each push costs two digests of the whole mesh. So the number falls with the square of
+/// the mesh's size, which keeps the total cost level.
+fn push_fanout(peers: usize) -> usize {
+    (PUSH_PEERS_MAX.pow(3) / peers.max(1).pow(2)).clamp(1, PUSH_PEERS_MAX)
+}
+
 /// Returns up to [`SEED_CALLS_MAX`] of the sorted `silent` seeds, starting after `last` and
 /// wrapping around.
 fn next_seeds(silent: &[SocketAddr], last: Option<SocketAddr>) -> impl Iterator<Item = SocketAddr> {
@@ -353,6 +391,11 @@ async fn sleep_until(instant: Option<Instant>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pushes_reach_all_of_a_small_mesh_and_few_of_a_large_one() {
+        assert_eq!([0, 32, 50, 100, 1000].map(push_fanout), [32, 32, 13, 3, 1]);
+    }
 
     #[test]
     fn silent_seeds_are_contacted_round_robin() {

@@ -17,13 +17,15 @@ use model::NodeId;
 use tokio::sync::{Notify, watch};
 
 use crate::health_reports::{LEASE_KEY, Writes};
-use crate::membership::NodeSnapshot;
+use crate::membership::{Detection, Membership, NodeSnapshot};
+use crate::transport::ping::{IncarnationId, PING_KEY};
 use crate::transport::socket::{Link, SealedTransport};
 
 /// The chitchat cluster id. All meshes share it; they are distinguished by key and mesh id.
 const CLUSTER: &str = "skein";
 
-/// A node is dead after this many mean heartbeat intervals of silence.
+/// Chitchat considers a node dead after this many mean heartbeat intervals of silence. That decides
+/// which nodes it gossips with, and the liveness of 0.1 peers; `detector` decides for the others.
 const PHI_THRESHOLD: f64 = 9.0;
 
 /// Size of the failure detector's sampling window.
@@ -31,9 +33,6 @@ const PHI_THRESHOLD: f64 = 9.0;
 /// Chitchat adds a prior of five intervals. A small window therefore keeps the mean between half an
 /// interval and one, however many nodes relay heartbeats: at 300 ms a node is suspected after 1.35
 /// to 2.7 s of silence. A larger window would cause false positives in a busy mesh.
-///
-/// `examples/detection.rs` measures this. With all cores busy, 3 nodes detected a failure in 2.1 to
-/// 2.7 s and 20 nodes in 3.0 to 3.6 s, without false positives.
 const SAMPLES: usize = 5;
 
 /// Gaps between heartbeats longer than this many intervals are outages and are not sampled.
@@ -88,8 +87,12 @@ impl Engine {
             .iter()
             .map(|(key, value)| (key.clone(), value.clone()))
             // Present from the first message, so that no peer mistakes this node for a 0.1 node.
-            .chain([(LEASE_KEY.to_owned(), "0".to_owned())])
+            .chain([LEASE_KEY, PING_KEY].map(|key| (key.to_owned(), "0".to_owned())))
             .collect();
+        link.set_incarnation(IncarnationId {
+            node: local.node,
+            generation: local.generation,
+        });
         let transport = SealedTransport(Arc::clone(link));
         let handle = spawn_chitchat(config(local), values, &transport)
             .await
@@ -154,6 +157,21 @@ impl Engine {
             .with_chitchat(|chitchat| {
                 let visit = visit.take().expect("called once");
                 visit(snapshots(chitchat))
+            })
+            .await
+    }
+
+    /// Advances the failure detector with the current heartbeats.
+    pub(crate) async fn detect(
+        &self,
+        membership: &mut Membership,
+        pongs: &HashSet<IncarnationId>,
+    ) -> Detection {
+        self.handle
+            .with_chitchat(|chitchat| {
+                let states = chitchat.node_states().iter();
+                let heartbeats = states.map(|(id, state)| (id, u64::from(state.heartbeat())));
+                membership.detect(heartbeats, pongs)
             })
             .await
     }

@@ -3,18 +3,20 @@
 //! Publishing never blocks on the network. It sets the desired state, which the driver writes to
 //! the engine; a newer state replaces one that is still pending.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use lifecycle::{TaskFailure, Tasks};
 use mesh_health::Reports;
-use model::MeshId;
+use model::{MeshId, NodeId};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 
+use crate::clock;
 use crate::crypto::keys::KeyRing;
 use crate::discovery::addresses::{Addresses, SeedError};
 use crate::discovery::seeds::{self, Seeds};
@@ -25,6 +27,7 @@ use crate::metadata::{NodeMetadata, PublishError};
 use crate::metrics::GossipMetrics;
 use crate::peers::Peers;
 use crate::shares::{PeerShares, ShareBudget};
+use crate::transport::network::DatagramSocket;
 use crate::transport::socket::Link;
 
 /// The time between gossip rounds. A dead node's last heartbeats keep spreading for several rounds,
@@ -100,6 +103,11 @@ pub enum StartError {
 #[derive(Debug)]
 pub struct Gossip {
     address: SocketAddr,
+    /// Weak, so that the port is free once gossip has stopped.
+    link: Weak<Link>,
+    /// Whether [`Gossip::set_keys`] has been called.
+    keys_are_managed: AtomicBool,
+    removed: watch::Sender<BTreeSet<NodeId>>,
     local_state: watch::Sender<LocalState>,
     reports: watch::Sender<Published>,
     shares: watch::Sender<String>,
@@ -127,8 +135,22 @@ impl Gossip {
             return Err(StartError::Seed(seed.clone()));
         }
         let (socket, addresses) = bind(config.bind, config.metadata.identity.gossip_addr)?;
-        let address = addresses.advertised;
+        Self::launch(config, socket, addresses)
+    }
 
+    /// Like [`Gossip::start`], on a socket that is already bound to `config.bind`. The simulation
+    /// uses it to replace the network.
+    pub fn start_on(config: GossipConfig, socket: impl DatagramSocket) -> Result<Self, StartError> {
+        let addresses = Addresses::new(config.bind, config.metadata.identity.gossip_addr);
+        Self::launch(config, socket, addresses)
+    }
+
+    fn launch(
+        config: GossipConfig,
+        socket: impl DatagramSocket,
+        addresses: Addresses,
+    ) -> Result<Self, StartError> {
+        let address = addresses.advertised;
         let mut values = BTreeMap::new();
         insert_metadata(&mut values, &config.metadata, address)?;
         let mesh_id = config.metadata.identity.mesh_id;
@@ -138,6 +160,7 @@ impl Gossip {
         });
         let reports = watch::Sender::new(Published::default());
         let shares = watch::Sender::default();
+        let removed = watch::Sender::default();
         let (peer_shares, peer_shares_rx) = watch::channel(PeerShares::new());
         let (leave, leave_rx) = watch::channel(false);
         let (peers, peers_rx) = watch::channel(Arc::default());
@@ -159,6 +182,7 @@ impl Gossip {
             reports: reports.subscribe(),
             shares: shares.subscribe(),
             peer_shares,
+            removed: removed.subscribe(),
             leave: leave_rx,
             rejected,
             seeds: seeds.clone(),
@@ -166,7 +190,7 @@ impl Gossip {
             wrong_key,
         };
         let tasks = Tasks::default();
-        let driver = Driver::new(link, local, counters.clone(), channels);
+        let driver = Driver::new(Arc::clone(&link), local, counters.clone(), channels);
         tasks.spawn("gossip driver", driver.run());
         if !names.is_empty() {
             let resolver = seeds::keep_resolved(fixed, names, addresses, resolved);
@@ -174,11 +198,14 @@ impl Gossip {
         }
         Ok(Self {
             address,
+            link: Arc::downgrade(&link),
+            keys_are_managed: AtomicBool::new(false),
+            removed,
             local_state,
             reports,
             shares,
             peer_shares: peer_shares_rx,
-            started: Instant::now(),
+            started: clock::now(),
             leave,
             peers: peers_rx,
             wrong_key: wrong_key_rx,
@@ -197,6 +224,25 @@ impl Gossip {
     /// once and never contacted. A DNS name is listed only after it has been resolved.
     pub fn unreachable_seeds(&self) -> Vec<SeedError> {
         self.seeds.borrow().unreachable.clone()
+    }
+
+    /// Replaces the keys, from the next datagram on. It also disables [`Gossip::wrong_key`]: a node
+    /// whose keys are outdated keeps running until it is given the current ones.
+    pub fn set_keys(&self, keys: KeyRing) {
+        self.keys_are_managed.store(true, Ordering::Relaxed);
+        if let Some(link) = self.link.upgrade() {
+            link.set_keys(keys);
+        }
+    }
+
+    /// Replaces the set of nodes that were removed from the mesh. They disappear from the peers,
+    /// with their health reports and rate limit shares. Only a new key stops them from gossiping.
+    pub fn set_removed(&self, nodes: BTreeSet<NodeId>) {
+        self.removed.send_if_modified(|removed| {
+            let changed = *removed != nodes;
+            *removed = nodes;
+            changed
+        });
     }
 
     /// Replaces this node's metadata; peers receive it within a round. The closure runs under a
@@ -220,7 +266,7 @@ impl Gossip {
     /// Call it about once a second even if nothing changed: peers ignore the reports
     /// [`mesh_health::REPORT_LEASE`] after the last renewal.
     pub fn publish_reports(&self, reports: &Reports) {
-        let published = Published::new(reports.clone(), self.started.elapsed());
+        let published = Published::new(reports.clone(), clock::now() - self.started);
         self.reports.send_if_modified(|before| {
             let changed = *before != published;
             *before = published;
@@ -250,8 +296,8 @@ impl Gossip {
         self.peers.clone()
     }
 
-    /// Resolves if a seed rejects this node's key before any peer has accepted it. Otherwise it
-    /// never resolves.
+    /// Resolves if a seed rejects this node's key before any peer has accepted it, unless
+    /// [`Gossip::set_keys`] has been called. Otherwise it never resolves.
     pub async fn wrong_key(&self) -> WrongKeyError {
         let mut wrong_key = self.wrong_key.clone();
         let error = wrong_key
@@ -260,8 +306,8 @@ impl Gossip {
             .ok()
             .and_then(|error| error.clone());
         match error {
-            Some(error) => error,
-            None => std::future::pending().await,
+            Some(error) if !self.keys_are_managed.load(Ordering::Relaxed) => error,
+            _ => std::future::pending().await,
         }
     }
 

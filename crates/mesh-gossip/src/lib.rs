@@ -4,7 +4,9 @@
 //! This is the only crate that uses chitchat. Gossip carries soft state only, never anything that
 //! must not be lost, and makes no decisions about config, Raft or routing.
 
+mod clock;
 mod crypto;
+mod detector;
 mod discovery;
 mod driver;
 mod engine;
@@ -16,6 +18,7 @@ mod membership;
 mod metadata;
 mod metrics;
 mod peers;
+mod probe;
 mod shares;
 mod transport;
 
@@ -29,4 +32,6 @@ pub use metadata::{
 };
 pub use metrics::{DropReason, GossipMetrics};
 pub use peers::{Liveness, Peer, Peers};
+pub use probe::{ProbeError, probe};
 pub use shares::{PeerShares, ShareBudget};
+pub use transport::network::DatagramSocket;

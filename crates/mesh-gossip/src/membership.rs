@@ -1,17 +1,20 @@
 //! Derives the peer list from chitchat's node states: which incarnation represents each node, and
 //! whether it is alive, down or has left. Does no I/O and reads no clock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use chitchat::{ChitchatId, NodeState};
 use model::{MeshId, NodeId};
 
+use crate::detector::{self, Detector, Evidence};
 use crate::health_reports::Inbox;
 use crate::metadata::{IDENTITY_KEY, NodeMetadata, STATE_KEY};
 use crate::peers::{Liveness, Peer, Peers};
 use crate::shares::{PeerShares, SHARES_KEY};
+use crate::transport::ping::{IncarnationId, PING_KEY};
 
 /// The gossip key that a node sets when it leaves gracefully.
 pub(crate) const LEFT_KEY: &str = "left";
@@ -43,12 +46,29 @@ pub(crate) struct UpdateContext {
     pub(crate) mesh_id: Option<MeshId>,
 }
 
+/// A ping that is due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Suspect {
+    pub(crate) id: IncarnationId,
+    pub(crate) address: SocketAddr,
+}
+
+/// The outcome of one tick of the failure detector.
+#[derive(Debug, Default)]
+pub(crate) struct Detection {
+    pub(crate) suspects: Vec<Suspect>,
+    /// Whether a peer came alive or went down.
+    pub(crate) changed: bool,
+}
+
 /// Every incarnation of every node that chitchat knows.
 #[derive(Debug)]
 pub(crate) struct Membership {
     local: NodeId,
     interval: Duration,
     incarnations: BTreeMap<ChitchatId, Incarnation>,
+    /// Nodes that were removed from the mesh, and are ignored.
+    removed: BTreeSet<NodeId>,
     /// Reports decoded since [`Membership::take_decoded`].
     decoded: u64,
 }
@@ -57,6 +77,9 @@ pub(crate) struct Membership {
 #[derive(Debug)]
 struct Incarnation {
     first_seen: Instant,
+    detector: Detector,
+    /// Set if it responds to pings. Otherwise chitchat's failure detector decides.
+    ping_id: Option<IncarnationId>,
     /// The start of its current uninterrupted time alive.
     live_since: Option<Instant>,
     /// When it was first seen alive.
@@ -80,8 +103,44 @@ impl Membership {
             local,
             interval,
             incarnations: BTreeMap::new(),
+            removed: BTreeSet::new(),
             decoded: 0,
         }
+    }
+
+    /// Replaces the set of nodes that later updates leave out.
+    pub(crate) fn set_removed(&mut self, removed: BTreeSet<NodeId>) {
+        self.removed = removed;
+    }
+
+    /// Advances the failure detector by one tick. `heartbeats` must be sorted by id.
+    pub(crate) fn detect<'a>(
+        &mut self,
+        heartbeats: impl Iterator<Item = (&'a ChitchatId, u64)>,
+        pongs: &HashSet<IncarnationId>,
+    ) -> Detection {
+        let mut detection = Detection::default();
+        let timeout = detector::timeout_ticks(self.incarnations.len() + 1);
+        let mut heartbeats = heartbeats.peekable();
+        for (id, incarnation) in &mut self.incarnations {
+            while heartbeats.next_if(|(other, _)| *other < id).is_some() {}
+            let Some((_, heartbeat)) = heartbeats.next_if(|(other, _)| *other == id) else {
+                continue;
+            };
+            let ping_id = incarnation.ping_id.filter(|_| !incarnation.left);
+            let pong = ping_id.is_some_and(|id| pongs.contains(&id));
+            let detector = &mut incarnation.detector;
+            let was_alive = detector.is_alive();
+            let is_suspect = detector.tick(Evidence { heartbeat, pong }, timeout);
+            if let Some(ping_id) = ping_id {
+                detection.changed |= detector.is_alive() != was_alive;
+                detection.suspects.extend(is_suspect.then_some(Suspect {
+                    id: ping_id,
+                    address: id.gossip_advertise_addr,
+                }));
+            }
+        }
+        detection
     }
 
     /// How many reports were decoded since the last call.
@@ -112,6 +171,9 @@ impl Membership {
             let Ok(node) = snapshot.id.node_id.parse::<NodeId>() else {
                 continue;
             };
+            if self.removed.contains(&node) {
+                continue;
+            }
             known.insert(snapshot.id);
             if !self.incarnations.contains_key(snapshot.id) {
                 self.incarnations
@@ -120,7 +182,7 @@ impl Membership {
             let Some(incarnation) = self.incarnations.get_mut(snapshot.id) else {
                 continue;
             };
-            self.decoded += incarnation.read(node, snapshot.state, context.now);
+            self.decoded += incarnation.read(node, snapshot, context.now);
             let Some(liveness) = incarnation.update_liveness(snapshot.live, self.interval, context)
             else {
                 continue;
@@ -181,6 +243,8 @@ impl Incarnation {
     fn new(now: Instant) -> Self {
         Self {
             first_seen: now,
+            detector: Detector::default(),
+            ping_id: None,
             live_since: None,
             first_alive: None,
             ended: None,
@@ -195,7 +259,8 @@ impl Incarnation {
 
     /// Reads the state if it changed, keeping the previous metadata if the new one is invalid.
     /// Returns the number of reports decoded.
-    fn read(&mut self, node: NodeId, state: &NodeState, now: Instant) -> u64 {
+    fn read(&mut self, node: NodeId, snapshot: NodeSnapshot<'_>, now: Instant) -> u64 {
+        let state = snapshot.state;
         let version = Some(state.monotonic_property());
         if self.version == version {
             return 0;
@@ -208,6 +273,10 @@ impl Incarnation {
             return 0;
         }
         self.left = state.contains_key(LEFT_KEY);
+        if state.contains_key(PING_KEY) {
+            let generation = snapshot.id.generation_id;
+            self.ping_id = Some(IncarnationId { node, generation });
+        }
         if let Some(identity) = state.get(IDENTITY_KEY) {
             match NodeMetadata::decode(identity, state.get(STATE_KEY)) {
                 Ok(metadata) if metadata.identity.node_id == node => self.metadata = Some(metadata),
@@ -230,6 +299,7 @@ impl Incarnation {
         interval: Duration,
         context: UpdateContext,
     ) -> Option<Liveness> {
+        let live = self.ping_id.map_or(live, |_| self.detector.is_alive());
         let was_live = self.live_since.is_some();
         if !self.left && (live || (context.frozen && was_live)) {
             self.live_since.get_or_insert(context.now);

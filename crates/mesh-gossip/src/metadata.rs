@@ -160,6 +160,8 @@ pub struct NodeState {
     pub workers: usize,
     /// Worker utilization, in percent.
     pub load_percent: u8,
+    /// The store revision of the newest ACME challenge that the node responds to; 0 if it has none.
+    pub challenge_revision: i64,
 }
 
 /// A resource that a node failed to apply; its previous version stays active there.

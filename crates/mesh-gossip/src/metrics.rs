@@ -82,7 +82,7 @@ impl GossipMetrics {
             ),
             (
                 "rejects_sent",
-                "Rejects sent in response to datagrams sealed with an unknown key",
+                "Rejects sent in response to probes and to datagrams sealed with an unknown key",
                 &self.rejects,
             ),
             (

@@ -1,5 +1,7 @@
 //! The encrypted UDP transport under chitchat: sockets, fragmentation and rate limits.
 
 pub(crate) mod fragment;
+pub(crate) mod network;
+pub(crate) mod ping;
 pub(crate) mod rate_limit;
 pub(crate) mod socket;

@@ -5,7 +5,7 @@
     reason = "test helpers fail their test by panicking"
 )]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 
 use mesh_gossip::{
     DropReason, GOSSIP_INTERVAL, Gossip, GossipConfig, HEARD_WITHIN_INTERVALS, Identity, KeyRing,
-    Liveness, NamedAddrs, NodeMetadata, NodeState, Peer, Peers, SeedError, StartError,
+    Liveness, NamedAddrs, NodeMetadata, NodeState, Peer, Peers, ProbeError, SeedError, StartError,
+    probe,
 };
 use mesh_health::{Report, Reports, Verdict};
 use model::{ConfigRevision, MeshId, NodeId};
@@ -747,4 +748,71 @@ async fn shares_reach_every_peer_and_can_be_withdrawn() {
             assert!(arrived.unwrap().is_ok());
         }
     }
+}
+
+#[tokio::test]
+async fn changing_keys_locks_out_a_node_until_it_gets_the_new_key() {
+    let (old, new) = ([1; 32], [2; 32]);
+    let ring = |keys: &[[u8; 32]]| KeyRing::from_keys(keys).unwrap();
+    let start = |id, seeds: &[&Gossip]| {
+        let keys = ring(&[old]);
+        Gossip::start(GossipConfig {
+            keys,
+            ..config(id, seeds)
+        })
+        .unwrap()
+    };
+    let a = start(1, &[]);
+    let b = start(2, &[&a]);
+    let before = until(&a, "convergence", |peers| is(peers, 2, Liveness::Alive)).await;
+    for stage in [&[old, new][..], &[new, old], &[new]] {
+        for node in [&a, &b] {
+            node.set_keys(ring(stage));
+            let received = || node.counters().received();
+            until_count("gossip continues", received, received() + 6).await;
+        }
+    }
+    assert_eq!(a.counters().dropped(DropReason::UnknownKey), 0);
+    assert_eq!(b.counters().dropped(DropReason::UnknownKey), 0);
+    let since = |peers: &Peers| peers.peer(NodeId(2)).unwrap().since;
+    assert_eq!(since(&a.peers().borrow()), since(&before));
+
+    let stale = start(3, &[&a]);
+    stale.set_keys(ring(&[old]));
+    let refused = || a.counters().dropped(DropReason::UnknownKey);
+    tokio::select! {
+        error = stale.wrong_key() => panic!("a node with managed keys gave up: {error}"),
+        () = until_count("the old key is refused", refused, 8) => {}
+    }
+    assert!(a.peers().borrow().peer(NodeId(3)).is_none());
+    stale.set_keys(ring(&[new]));
+    until(&b, "the return", |peers| is(peers, 3, Liveness::Alive)).await;
+}
+
+#[tokio::test]
+async fn a_removed_node_disappears_with_its_shares_although_it_keeps_gossiping() {
+    let nodes = converged(3).await;
+    nodes[2].publish_shares("usage".to_owned());
+    let mut shares = nodes[0].peer_shares();
+    shares.wait_for(|shares| shares.len() == 1).await.unwrap();
+    nodes[0].set_removed(BTreeSet::from([NodeId(3)]));
+    let peers = until(&nodes[0], "removal", |peers| {
+        peers.peer(NodeId(3)).is_none()
+    })
+    .await;
+    assert_eq!(peers.alive_ids(), BTreeSet::from([NodeId(2)]));
+    assert!(shares.borrow().is_empty());
+}
+
+#[tokio::test]
+async fn a_probe_needs_no_key_and_names_a_silent_port() {
+    let node = start(1, &[]);
+    probe(node.address(), TIMEOUT).await.unwrap();
+    assert_eq!(node.counters().dropped(DropReason::UnknownKey), 0);
+    assert_eq!(node.counters().dropped(DropReason::Malformed), 0);
+
+    let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let address = silent.local_addr().unwrap();
+    let error = probe(address, TEST_INTERVAL).await.unwrap_err();
+    assert!(matches!(error, ProbeError::NoResponse(target) if target == address));
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! sealed  version=1  kind=1  key id (4)  boot id (16)  counter (8)  ciphertext  tag (16)
 //! reject  version=1  kind=2  boot id (16)  counter (8)
+//! probe   version=1  kind=3  boot id (16)  counter (8)
 //! ```
 //!
 //! The boot id and the counter form XChaCha20's 24-byte nonce. Each process picks a random boot id
@@ -10,7 +11,8 @@
 //! as associated data.
 //!
 //! A reject is the response to a datagram with an unknown key id. It is not encrypted, echoes the
-//! nonce to prove that the datagram was received, and is shorter than any sealed datagram.
+//! nonce to prove that the datagram was received, and is shorter than any sealed datagram. A
+//! probe asks for a reject, to test reachability. It has the same size, so it cannot amplify.
 
 use chacha20poly1305::{AeadInPlace, Tag, XNonce};
 
@@ -25,6 +27,7 @@ pub(crate) const OVERHEAD: usize = HEADER + TAG;
 const VERSION: u8 = 1;
 const SEALED: u8 = 1;
 const REJECT: u8 = 2;
+const PROBE: u8 = 3;
 const HEADER: usize = 30;
 const TAG: usize = 16;
 const REJECT_BYTES: usize = 26;
@@ -69,6 +72,8 @@ pub(crate) enum Datagram {
     },
     /// The receiver of our datagram with this nonce does not have our key.
     Reject(Nonce),
+    /// A request for a reject with this nonce.
+    Probe(Nonce),
 }
 
 /// Why a sealed datagram could not be opened.
@@ -113,6 +118,7 @@ pub(crate) fn parse_header(datagram: &[u8]) -> Option<Datagram> {
         (VERSION, REJECT) if datagram.len() == REJECT_BYTES => {
             Some(Datagram::Reject(Nonce::from_bytes(rest.try_into().ok()?)))
         }
+        (VERSION, PROBE) => Some(Datagram::Probe(Nonce::from_bytes(rest.try_into().ok()?))),
         _ => None,
     }
 }
@@ -143,8 +149,17 @@ pub(crate) fn open<'a>(
 
 /// Builds the reject for the datagram with `nonce`, whose key is unknown.
 pub(crate) fn reject(nonce: Nonce) -> [u8; REJECT_BYTES] {
+    unsealed(REJECT, nonce)
+}
+
+/// Builds a probe.
+pub(crate) fn probe(nonce: Nonce) -> [u8; REJECT_BYTES] {
+    unsealed(PROBE, nonce)
+}
+
+fn unsealed(kind: u8, nonce: Nonce) -> [u8; REJECT_BYTES] {
     let mut bytes = [0; REJECT_BYTES];
-    bytes[..2].copy_from_slice(&[VERSION, REJECT]);
+    bytes[..2].copy_from_slice(&[VERSION, kind]);
     bytes[2..].copy_from_slice(&nonce.to_bytes());
     bytes
 }

@@ -125,7 +125,7 @@ impl KeyRing {
     /// Parses the contents of a key file.
     pub fn parse(text: &str) -> Result<Self, KeyParseError> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        let mut keys: Vec<Key> = Vec::new();
+        let mut numbered = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.split('#').next().unwrap_or_default().trim();
             if line.is_empty() {
@@ -133,7 +133,22 @@ impl KeyRing {
             }
             let bytes = from_hex(line).or_else(|| from_base64(line));
             let bytes = bytes.and_then(|bytes| bytes.try_into().ok());
-            let key = Key::new(bytes.ok_or(KeyParseError::Line(number))?);
+            numbered.push((number, bytes.ok_or(KeyParseError::Line(number))?));
+        }
+        Self::from_lines(numbered)
+    }
+
+    /// A ring of these keys, of which the first encrypts. Errors count them as lines.
+    pub fn from_keys(keys: &[[u8; KEY_BYTES]]) -> Result<Self, KeyParseError> {
+        Self::from_lines((1..).zip(keys.iter().copied()))
+    }
+
+    fn from_lines(
+        lines: impl IntoIterator<Item = (usize, [u8; KEY_BYTES])>,
+    ) -> Result<Self, KeyParseError> {
+        let mut keys: Vec<Key> = Vec::new();
+        for (number, bytes) in lines {
+            let key = Key::new(bytes);
             if keys.iter().any(|other| other.id == key.id) {
                 return Err(KeyParseError::Repeated(number));
             }

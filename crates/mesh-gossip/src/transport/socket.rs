@@ -1,10 +1,12 @@
 //! The encrypted UDP socket between chitchat and the network.
 //!
 //! It fragments and seals outgoing messages, opens and reassembles incoming ones, and counts drops.
-//! The only queues are the kernel's socket buffer (gossip repeats what overflows) and a short one
-//! for rejects.
+//! The only queues are the kernel's socket buffer (gossip repeats what overflows) and bounded ones
+//! for rejects and pongs.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
+use std::future::poll_fn;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,18 +15,24 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
-use tokio::net::UdpSocket;
+use tokio::io::ReadBuf;
 use tokio::sync::mpsc;
 
+use crate::clock;
 use crate::crypto::datagram::{self, BootId, DATAGRAM_MAX, Datagram, Nonce, OpenError};
 use crate::crypto::keys::{KeyId, KeyRing};
 use crate::crypto::replay::ReplayFilter;
 use crate::metrics::{DropReason, GossipMetrics};
 use crate::transport::fragment::{MESSAGE_MAX, Reassembler, Reassembly, split};
+use crate::transport::network::DatagramSocket;
+use crate::transport::ping::{IncarnationId, PingMessage};
 use crate::transport::rate_limit::TokenBucket;
 
 /// Capacity of the reject queue. Further rejects are dropped, since one is enough.
 const REJECTS_MAX: usize = 8;
+
+/// Maximum number of pongs that wait for the failure detector's next tick. Further ones are dropped.
+const PONGS_MAX: usize = 2048;
 
 /// A reject must match one of this many most recently sent datagrams.
 const REJECT_WINDOW: u64 = 4096;
@@ -33,7 +41,8 @@ const REJECT_WINDOW: u64 = 4096;
 /// of an older one is attributed to its source address.
 const DESTINATIONS_MAX: usize = 256;
 
-/// Rate limit for rejects: a burst of this many, then one per [`REJECT_INTERVAL`].
+/// Rate limit for rejects: a burst of this many, then one per [`REJECT_INTERVAL`]. Probes have a
+/// budget of their own, because a removed node that keeps running uses up the other.
 const REJECT_BURST: u32 = 20;
 const REJECT_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -56,8 +65,11 @@ const FRAGMENTS_PER_YIELD: usize = 16;
 /// The state that outlives an engine restart: the socket, the keys and the nonce counter.
 #[derive(Debug)]
 pub(crate) struct Link {
-    socket: UdpSocket,
-    keys: KeyRing,
+    socket: Box<dyn DatagramSocket>,
+    keys: Mutex<KeyRing>,
+    /// The running engine's incarnation, for which pings are answered.
+    incarnation: Mutex<Option<IncarnationId>>,
+    pongs: Mutex<HashSet<IncarnationId>>,
     boot: BootId,
     datagrams: AtomicU64,
     messages: AtomicU32,
@@ -72,14 +84,16 @@ pub(crate) struct Link {
 impl Link {
     /// Wraps `socket`. The returned channel yields the address of each node that rejected our key.
     pub(crate) fn new(
-        socket: UdpSocket,
+        socket: impl DatagramSocket,
         keys: KeyRing,
         counters: GossipMetrics,
     ) -> (Arc<Self>, mpsc::Receiver<SocketAddr>) {
         let (rejects, rejected) = mpsc::channel(REJECTS_MAX);
         let link = Self {
-            socket,
-            keys,
+            socket: Box::new(socket),
+            keys: Mutex::new(keys),
+            incarnation: Mutex::default(),
+            pongs: Mutex::default(),
             boot: BootId(rand::random()),
             datagrams: AtomicU64::new(0),
             messages: AtomicU32::new(0),
@@ -96,28 +110,89 @@ impl Link {
         self.heard.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn set_keys(&self, keys: KeyRing) {
+        *lock(&self.keys) = keys;
+    }
+
+    fn keys(&self) -> KeyRing {
+        lock(&self.keys).clone()
+    }
+
+    pub(crate) fn set_incarnation(&self, id: IncarnationId) {
+        *lock(&self.incarnation) = Some(id);
+    }
+
+    /// The incarnations that have responded to a ping since the last call.
+    pub(crate) fn take_pongs(&self) -> HashSet<IncarnationId> {
+        std::mem::take(&mut lock(&self.pongs))
+    }
+
+    /// Sends a ping or a pong without waiting. One that the socket cannot take is lost.
+    pub(crate) fn send_ping(&self, to: SocketAddr, message: PingMessage) {
+        let number = self.messages.fetch_add(1, Ordering::Relaxed);
+        let (keys, mut datagram) = (self.keys(), Vec::new());
+        for (header, bytes) in split(number, &message.encode()) {
+            datagram::seal(
+                keys.primary(),
+                self.next_nonce(),
+                &[&header, bytes],
+                &mut datagram,
+            );
+            self.record_send(self.socket.try_send_to(&datagram, to), to);
+        }
+    }
+
+    fn receive_ping(&self, from: SocketAddr, message: PingMessage) {
+        match message {
+            PingMessage::Ping(id) => {
+                if *lock(&self.incarnation) == Some(id) {
+                    self.send_ping(from, PingMessage::Pong(id));
+                }
+            }
+            PingMessage::Pong(id) => {
+                let mut pongs = lock(&self.pongs);
+                if pongs.len() < PONGS_MAX {
+                    pongs.insert(id);
+                }
+            }
+        }
+    }
+
+    fn next_nonce(&self) -> Nonce {
+        Nonce {
+            boot: self.boot,
+            counter: self.datagrams.fetch_add(1, Ordering::Relaxed) + 1,
+        }
+    }
+
+    /// Counts the outcome of a send, and returns whether it succeeded.
+    fn record_send(&self, outcome: io::Result<usize>, to: SocketAddr) -> bool {
+        match outcome {
+            Ok(sent) => {
+                self.counters.sent.inc();
+                self.counters.sent_bytes.inc_by(sent as u64);
+                true
+            }
+            Err(error) => {
+                tracing::debug!(%to, %error, "gossip datagram not sent");
+                self.counters.count_dropped(DropReason::Unsent, 1);
+                false
+            }
+        }
+    }
+
     async fn send(&self, to: SocketAddr, message: &[u8], datagram: &mut Vec<u8>) {
         let number = self.messages.fetch_add(1, Ordering::Relaxed);
+        let keys = self.keys();
         for (index, (header, bytes)) in split(number, message).enumerate() {
-            let counter = self.datagrams.fetch_add(1, Ordering::Relaxed) + 1;
-            let nonce = Nonce {
-                boot: self.boot,
-                counter,
-            };
-            datagram::seal(self.keys.primary(), nonce, &[&header, bytes], datagram);
+            let nonce = self.next_nonce();
+            datagram::seal(keys.primary(), nonce, &[&header, bytes], datagram);
             if !self.has_heard() {
-                self.remember_destination(counter, to);
+                self.remember_destination(nonce.counter, to);
             }
-            match self.socket.send_to(datagram, to).await {
-                Ok(sent) => {
-                    self.counters.sent.inc();
-                    self.counters.sent_bytes.inc_by(sent as u64);
-                }
-                Err(error) => {
-                    tracing::debug!(%to, %error, "gossip datagram not sent");
-                    self.counters.count_dropped(DropReason::Unsent, 1);
-                    return;
-                }
+            let outcome = poll_fn(|cx| self.socket.poll_send_to(cx, datagram, to)).await;
+            if !self.record_send(outcome, to) {
+                return;
             }
             if index % FRAGMENTS_PER_YIELD == FRAGMENTS_PER_YIELD - 1 {
                 tokio::task::yield_now().await;
@@ -125,13 +200,8 @@ impl Link {
         }
     }
 
-    fn destinations(&self) -> MutexGuard<'_, VecDeque<(u64, SocketAddr)>> {
-        let destinations = self.destinations.lock();
-        destinations.unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn remember_destination(&self, counter: u64, to: SocketAddr) {
-        let mut destinations = self.destinations();
+        let mut destinations = lock(&self.destinations);
         if destinations.len() == DESTINATIONS_MAX {
             destinations.pop_front();
         }
@@ -139,7 +209,7 @@ impl Link {
     }
 
     fn destination(&self, nonce: Nonce) -> Option<SocketAddr> {
-        let destinations = self.destinations();
+        let destinations = lock(&self.destinations);
         let found = destinations.iter().find(|(sent, _)| *sent == nonce.counter);
         found.map(|(_, to)| *to)
     }
@@ -150,6 +220,10 @@ impl Link {
         nonce.boot == self.boot
             && (sent.saturating_sub(REJECT_WINDOW) + 1..=sent).contains(&nonce.counter)
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The chitchat transport. Every socket that it opens shares one link.
@@ -168,6 +242,7 @@ pub(crate) struct SealedSocket {
     replay_filter: ReplayFilter,
     reassembler: Reassembler,
     reject_limit: TokenBucket,
+    probe_limit: TokenBucket,
     log_limit: TokenBucket,
     /// Whether this node's digest exceeds [`DIGEST_MAX`].
     digest_too_large: bool,
@@ -197,9 +272,11 @@ impl Socket for SealedSocket {
     /// Never fails. Cancel-safe: it only awaits before a datagram has been taken.
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         loop {
-            match self.link.socket.recv_from(&mut self.inbound).await {
-                Ok((length, from)) => {
-                    if let Some(message) = self.accept(length, from, Instant::now()) {
+            let mut buffer = ReadBuf::new(&mut self.inbound);
+            match poll_fn(|cx| self.link.socket.poll_recv_from(cx, &mut buffer)).await {
+                Ok(from) => {
+                    let length = buffer.filled().len();
+                    if let Some(message) = self.accept(length, from, clock::now()) {
                         return Ok((from, message));
                     }
                 }
@@ -214,12 +291,13 @@ impl Socket for SealedSocket {
 
 impl SealedSocket {
     pub(crate) fn new(link: Arc<Link>) -> Self {
-        let now = Instant::now();
+        let now = clock::now();
         Self {
             link,
             replay_filter: ReplayFilter::default(),
             reassembler: Reassembler::default(),
             reject_limit: TokenBucket::new(REJECT_BURST, REJECT_INTERVAL, now),
+            probe_limit: TokenBucket::new(REJECT_BURST, REJECT_INTERVAL, now),
             log_limit: TokenBucket::new(LOG_BURST, LOG_INTERVAL, now),
             digest_too_large: false,
             // One extra byte, to detect oversized datagrams.
@@ -249,7 +327,9 @@ impl SealedSocket {
                 .count_dropped(DropReason::Incomplete, expired);
         }
         match datagram::parse_header(&self.inbound[..length]) {
-            Some(Datagram::Sealed { key, nonce }) => match self.unseal(length, key, nonce, now) {
+            Some(Datagram::Sealed { key, nonce }) => match self
+                .unseal(length, key, nonce, from, now)
+            {
                 Ok(message) => return message,
                 Err(reason) => {
                     if reason == DropReason::UnknownKey && self.reject_limit.try_take(now).is_some()
@@ -265,6 +345,11 @@ impl SealedSocket {
                 let _ = self.link.rejects.try_send(destination);
             }
             Some(Datagram::Reject(_)) => self.record_drop(DropReason::StrayReject, from),
+            Some(Datagram::Probe(nonce)) => {
+                if self.probe_limit.try_take(now).is_some() {
+                    self.reject(nonce, from);
+                }
+            }
             None => self.record_drop(DropReason::Malformed, from),
         }
         None
@@ -275,16 +360,17 @@ impl SealedSocket {
         length: usize,
         key: KeyId,
         nonce: Nonce,
+        from: SocketAddr,
         now: Instant,
     ) -> Result<Option<ChitchatMessage>, DropReason> {
         if nonce.boot == self.link.boot {
             return Err(DropReason::Own);
         }
-        let fragment = datagram::open(&self.link.keys, key, nonce, &mut self.inbound[..length])
+        let fragment = datagram::open(&self.link.keys(), key, nonce, &mut self.inbound[..length])
             .map_err(|error| match error {
-                OpenError::UnknownKey => DropReason::UnknownKey,
-                OpenError::Forged => DropReason::Forged,
-            })?;
+            OpenError::UnknownKey => DropReason::UnknownKey,
+            OpenError::Forged => DropReason::Forged,
+        })?;
         if !self.replay_filter.admit(nonce, now) {
             return Err(DropReason::Replayed);
         }
@@ -294,6 +380,10 @@ impl SealedSocket {
             Reassembly::Incomplete => return Ok(None),
             Reassembly::Invalid => return Err(DropReason::Misfit),
         };
+        if let Some(message) = PingMessage::decode(&bytes) {
+            self.link.receive_ping(from, message);
+            return Ok(None);
+        }
         let message =
             ChitchatMessage::deserialize(&mut &bytes[..]).map_err(|_| DropReason::Undecodable)?;
         if self.digest_too_large && matches!(message, ChitchatMessage::Syn { .. }) {
@@ -318,7 +408,7 @@ impl SealedSocket {
         self.link.counters.count_dropped(reason, 1);
         // It is normal for a node to be in its own seed list.
         if reason != DropReason::Own
-            && let Some(unlogged) = self.log_limit.try_take(Instant::now())
+            && let Some(unlogged) = self.log_limit.try_take(clock::now())
         {
             tracing::warn!(?reason, %peer, unlogged, "gossip datagram dropped");
         }

@@ -75,6 +75,7 @@ impl StatusHandle {
             store_stopped: sources.store.state().stop_reason().is_some(),
             workers: sources.info.options.workers,
             load_percent,
+            challenge_revision: 0,
         };
         let identity = metadata::identity(&sources.info, sources.gossip.address());
         NodeMetadata { identity, state }
