@@ -41,6 +41,8 @@ pub(crate) struct Node {
     pub(crate) data: PathBuf,
     log: PathBuf,
     access_log: PathBuf,
+    /// `node`, or `init` or `join` with their own arguments.
+    subcommand: Vec<String>,
     arguments: Vec<String>,
     /// The TLS flags that `skein` commands need to reach the node.
     pub(crate) tls: Vec<String>,
@@ -60,9 +62,7 @@ impl Mesh {
 
     /// Configures `count` nodes without starting them.
     pub(crate) fn prepare(count: usize) -> Self {
-        BUILT.call_once(rustix::fs::sync);
-        let subnet = Subnet::claim();
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let Self { subnet, dir, .. } = Self::empty();
         let key = dir.path().join("gossip.key");
         skein::skein(&["keygen", "-o", key.to_str().expect("UTF-8")]).ok();
         let ips: Vec<IpAddr> = (1..=count)
@@ -84,6 +84,16 @@ impl Mesh {
         Self { subnet, dir, nodes }
     }
 
+    /// Reserves a subnet and a directory, without any node.
+    pub(crate) fn empty() -> Self {
+        BUILT.call_once(rustix::fs::sync);
+        Self {
+            nodes: Vec::new(),
+            subnet: Subnet::claim(),
+            dir: tempfile::tempdir().expect("a temporary directory"),
+        }
+    }
+
     /// Adds arguments to all nodes for their next start.
     pub(crate) fn with(self, arguments: &[&str]) -> Self {
         let nodes = self.nodes.into_iter();
@@ -100,10 +110,12 @@ impl Mesh {
             })
         };
         until("the running nodes form one mesh", || {
-            self.running().all(|node| formed(node.overview()))
+            let mut servers = self.running().filter(|node| !node.is_agent());
+            servers.all(|node| formed(node.overview()))
         });
         until("all running nodes serve clients", || {
-            self.running().all(|node| formed(node.status()))
+            let mut servers = self.running().filter(|node| !node.is_agent());
+            servers.all(|node| formed(node.status()))
         });
     }
 
@@ -115,9 +127,21 @@ impl Mesh {
 
     /// Runs a `skein` command against the whole mesh.
     pub(crate) fn skein(&self, arguments: &[&str]) -> CommandOutput {
-        let endpoints = self.endpoints();
-        let tls: Vec<&str> = self.nodes[0].tls.iter().map(String::as_str).collect();
-        skein::skein(&[arguments, &tls, &["--endpoints", &endpoints]].concat())
+        let connection = self.connection_flags();
+        let connection: Vec<&str> = connection.iter().map(String::as_str).collect();
+        skein::skein(&[arguments, &connection].concat())
+    }
+
+    fn connection_flags(&self) -> Vec<String> {
+        let is_secure_server =
+            |node: &&Node| node.tls.is_empty() && node.has_credentials() && !node.is_agent();
+        match self.running().find(is_secure_server) {
+            Some(node) => node.connection_flags(),
+            None => {
+                let endpoints = ["--endpoints".to_owned(), self.endpoints()];
+                [&self.nodes[0].tls[..], &endpoints].concat()
+            }
+        }
     }
 
     /// Applies `yaml` and waits until all live nodes have applied it.
@@ -139,8 +163,9 @@ impl Mesh {
 
     /// Runs `skein` against the whole mesh with `input` on its standard input.
     pub(crate) fn skein_with_input(&self, arguments: &[&str], input: &[u8]) -> CommandOutput {
-        let endpoints = self.endpoints();
-        skein::skein_with_input(&[arguments, &["--endpoints", &endpoints]].concat(), input)
+        let connection = self.connection_flags();
+        let connection: Vec<&str> = connection.iter().map(String::as_str).collect();
+        skein::skein_with_input(&[arguments, &connection].concat(), input)
     }
 
     /// The proxy address of every node for this port.
@@ -208,6 +233,7 @@ impl Node {
             data,
             access_log: log.with_extension("access"),
             log,
+            subcommand: vec!["node".to_owned()],
             arguments,
             tls: Vec::new(),
             child: None,
@@ -219,6 +245,18 @@ impl Node {
         self.arguments
             .extend(arguments.iter().map(|&argument| argument.to_owned()));
         self
+    }
+
+    /// Replaces `node` on the command line of the next start, for example with `join TOKEN`.
+    pub(crate) fn set_subcommand(&mut self, words: &[&str]) {
+        self.subcommand = words.iter().map(|&word| word.to_owned()).collect();
+    }
+
+    /// Removes a flag and its value for the next start.
+    pub(crate) fn unset(&mut self, flag: &str) {
+        let index = self.arguments.iter().position(|argument| argument == flag);
+        let index = index.expect("the flag is set");
+        self.arguments.drain(index..index + 2);
     }
 
     /// Changes the value of a flag for the next start.
@@ -263,6 +301,7 @@ impl Node {
     fn start_in(&mut self, mut shell: Command, script: &str) {
         let binary = skein::command();
         shell.args(["-c", script]).arg(binary.get_program());
+        shell.env_remove("SKEIN_DATA_DIR");
         shell.env_remove("SKEIN_LOG").stdin(Stdio::null());
         self.start_by(shell);
     }
@@ -294,7 +333,7 @@ impl Node {
             file.expect("a log file")
         };
         let child = command
-            .arg("node")
+            .args(&self.subcommand)
             .args(&self.arguments)
             .env("SKEIN_PARENT_PID", std::process::id().to_string())
             .stdout(open(&self.access_log))
@@ -307,7 +346,7 @@ impl Node {
     /// on timeout.
     pub(crate) fn run_to_exit(&self) -> CommandOutput {
         let mut command = skein::command();
-        command.arg("node").args(&self.arguments);
+        command.args(&self.subcommand).args(&self.arguments);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("skein runs");
         let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -376,10 +415,38 @@ impl Node {
         std::fs::read_to_string(&self.access_log).unwrap_or_default()
     }
 
-    /// Runs a `skein` command against this node alone.
+    /// The directory with the node's key, certificate and `ca.pem`, if it uses the built-in CA.
+    pub(crate) fn credentials(&self) -> PathBuf {
+        self.data.join("credentials")
+    }
+
+    fn has_credentials(&self) -> bool {
+        self.credentials().join("identity.json").exists()
+    }
+
+    /// Whether it was set up by `init` or `join` as an agent, and so has no client port.
+    pub(crate) fn is_agent(&self) -> bool {
+        let identity = std::fs::read(self.credentials().join("identity.json"));
+        let identity = serde_json::from_slice::<Value>(&identity.unwrap_or_default());
+        identity.is_ok_and(|identity| identity["role"] == "agent")
+    }
+
+    fn connection_flags(&self) -> Vec<String> {
+        if self.tls.is_empty() && self.has_credentials() {
+            vec!["--data-dir".to_owned(), self.data.display().to_string()]
+        } else {
+            self.tls.clone()
+        }
+    }
+
+    /// Runs a `skein` command against this node alone; from an agent, against its servers.
     pub(crate) fn skein(&self, arguments: &[&str]) -> CommandOutput {
-        let tls: Vec<&str> = self.tls.iter().map(String::as_str).collect();
-        skein::skein(&[arguments, &tls, &["--endpoints", &self.client()]].concat())
+        let mut connection = self.connection_flags();
+        if !self.is_agent() {
+            connection.extend(["--endpoints".to_owned(), self.client()]);
+        }
+        let connection: Vec<&str> = connection.iter().map(String::as_str).collect();
+        skein::skein(&[arguments, &connection].concat())
     }
 
     /// Returns `skein status` from this node, or `None` if it does not respond.
@@ -421,8 +488,11 @@ impl Node {
         values.sum()
     }
 
-    /// Fetches a page from the admin port.
+    /// Fetches a page from the admin port, with the node's own credentials if it has any.
     pub(crate) fn admin(&self, path: &str) -> Option<super::Response> {
+        if self.has_credentials() {
+            return super::https_get(self.address(9901), &self.credentials(), path).ok();
+        }
         super::get(self.address(9901), "admin", path).ok()
     }
 }

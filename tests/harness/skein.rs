@@ -63,6 +63,11 @@ pub(crate) fn command_of(binary: &Path) -> Command {
         .env_remove("SKEIN_USER")
         .env_remove("SKEIN_PASSWORD")
         .env_remove("SKEIN_PASSWORD_FILE")
+        .env_remove("SKEIN_DATA_DIR")
+        .env_remove("SKEIN_CONTEXT")
+        .env_remove("SKEIN_TOKEN")
+        // Hides the caller's logins.
+        .env("XDG_CONFIG_HOME", "/dev/null")
         // Other tests and their nodes load the machine.
         .env("SKEIN_TIMEOUT", "20s")
         .stdin(Stdio::null());

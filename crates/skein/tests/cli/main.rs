@@ -47,6 +47,10 @@ fn skein<A: AsRef<OsStr>>(arguments: &[A]) -> Command {
         .args(arguments)
         .env_remove("SKEIN_ENDPOINTS")
         .env_remove("SKEIN_TIMEOUT")
+        .env_remove("SKEIN_DATA_DIR")
+        .env_remove("SKEIN_CONTEXT")
+        // Hides the caller's logins.
+        .env("XDG_CONFIG_HOME", "/dev/null")
         .stdin(Stdio::null());
     command
 }

@@ -1,0 +1,169 @@
+//! A mesh made by `skein init` and `skein join`, and logins to it.
+
+use std::ops::{Deref, DerefMut};
+use std::path::PathBuf;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use super::mesh::{Mesh, Node};
+use super::skein::{self, CommandOutput};
+use super::{until, until_some};
+
+/// A mesh with the built-in CA. Its nodes are named `n1`, `n2` and so on.
+pub(crate) struct SecureMesh {
+    mesh: Mesh,
+    node_flags: Vec<String>,
+    /// The number of nodes prepared so far, including those that never joined.
+    prepared: u8,
+}
+
+/// An operator's machine: a config directory for the contexts of `skein login`.
+pub(crate) struct Login {
+    config: TempDir,
+}
+
+impl SecureMesh {
+    /// Starts `servers` servers and waits until all are voters.
+    pub(crate) fn start(servers: usize) -> Self {
+        Self::start_with(servers, &[], &[])
+    }
+
+    /// Like [`Self::start`], with flags for `init` alone and flags for every node.
+    pub(crate) fn start_with(servers: usize, init_flags: &[&str], node_flags: &[&str]) -> Self {
+        let mut mesh = Self {
+            mesh: Mesh::empty(),
+            node_flags: node_flags.iter().map(|&flag| flag.to_owned()).collect(),
+            prepared: 0,
+        };
+        let founder = mesh.prepare(&[&["init"], init_flags].concat());
+        mesh.add(founder);
+        let token = mesh.init_token();
+        for _ in 1..servers {
+            let server = mesh.prepare_join(&token);
+            mesh.add(server);
+        }
+        mesh
+    }
+
+    /// The server token that `init` printed.
+    pub(crate) fn init_token(&self) -> String {
+        until_some("`init` prints a token", || {
+            let printed = self.nodes[0].access_log();
+            let mut words = printed.split_whitespace();
+            Some(words.find(|word| word.starts_with("skein1_"))?.to_owned())
+        })
+    }
+
+    /// Runs `skein token create --role ROLE` with more flags, and returns the token.
+    #[track_caller]
+    pub(crate) fn token(&self, role: &str, flags: &[&str]) -> String {
+        let created = self.skein(&[&["token", "create", "--role", role], flags].concat());
+        created.ok().stdout.trim().to_owned()
+    }
+
+    /// Configures the next node to run `skein join TOKEN`, without starting or adding it.
+    pub(crate) fn prepare_join(&mut self, token: &str) -> Node {
+        self.prepare(&["join", token])
+    }
+
+    fn prepare(&mut self, subcommand: &[&str]) -> Node {
+        self.prepared += 1;
+        let (name, ip) = (format!("n{}", self.prepared), self.subnet.ip(self.prepared));
+        let flags: Vec<&str> = self.node_flags.iter().map(String::as_str).collect();
+        let node = Node::new(&name, ip.into(), self.dir.path());
+        let mut node = node.with(&["--advertise", &ip.to_string()]).with(&flags);
+        for port in ["client", "peer", "gossip", "admin"] {
+            node.unset(&format!("--{port}-addr"));
+        }
+        node.set_subcommand(subcommand);
+        node
+    }
+
+    /// Starts `node`, waits until it is ready (and a voter, if a server), and returns its index.
+    pub(crate) fn add(&mut self, mut node: Node) -> usize {
+        node.start();
+        self.nodes.push(node);
+        let index = self.nodes.len() - 1;
+        let node = &self.nodes[index];
+        until(&format!("{} is ready", node.name), || {
+            node.admin("/ready").is_some_and(|page| page.status == 200)
+        });
+        self.wait_formed();
+        if !node.is_agent() {
+            until(&format!("{} is a voter", node.name), || self.is_voter(node));
+        }
+        index
+    }
+
+    fn is_voter(&self, node: &Node) -> bool {
+        let listed = self.skein(&["members", "-o", "json"]);
+        listed.code == 0 && {
+            let listed = listed.json();
+            let mut members = listed["members"].as_array().expect("members").iter();
+            members.any(|member| member["name"] == *node.name && member["role"] != "learner")
+        }
+    }
+
+    /// Adds a server with a new token, and returns its index.
+    pub(crate) fn add_server(&mut self) -> usize {
+        let token = self.token("server", &[]);
+        let server = self.prepare_join(&token);
+        self.add(server)
+    }
+
+    /// Adds an agent with a token created with `token_flags`, and returns its index.
+    pub(crate) fn add_agent(&mut self, token_flags: &[&str]) -> usize {
+        let token = self.token("agent", token_flags);
+        let agent = self.prepare_join(&token);
+        self.add(agent)
+    }
+
+    /// Logs in as `admin` or `viewer` on a new machine.
+    #[track_caller]
+    pub(crate) fn login(&self, role: &str) -> Login {
+        let login = Login::empty();
+        login.skein(&["login", &self.token(role, &[])]).ok();
+        login
+    }
+}
+
+impl Deref for SecureMesh {
+    type Target = Mesh;
+
+    fn deref(&self) -> &Mesh {
+        &self.mesh
+    }
+}
+
+impl DerefMut for SecureMesh {
+    fn deref_mut(&mut self) -> &mut Mesh {
+        &mut self.mesh
+    }
+}
+
+impl Login {
+    /// A machine without any context.
+    pub(crate) fn empty() -> Self {
+        let config = tempfile::tempdir().expect("a temporary directory");
+        Self { config }
+    }
+
+    /// A command for the binary on this machine.
+    pub(crate) fn command(&self) -> Command {
+        let mut command = skein::command();
+        command.env("XDG_CONFIG_HOME", self.config.path());
+        command
+    }
+
+    /// Runs `skein` on this machine, without any connection flag.
+    pub(crate) fn skein(&self, arguments: &[&str]) -> CommandOutput {
+        let output = self.command().args(arguments).output();
+        output.expect("skein runs").into()
+    }
+
+    /// The credentials directory of the context `default`.
+    pub(crate) fn credentials(&self) -> PathBuf {
+        self.config.path().join("skein/contexts/default")
+    }
+}
