@@ -46,5 +46,6 @@ pub use options::{NodeOptions, OptionsError, SnapshotSchedule, TlsFiles};
 pub use runtime::error::RunError;
 pub use runtime::run;
 pub use secrets::data_keys::{DataKeyError, DataKeyFile};
+pub use secrets::missing::Undecryptable;
 pub use secrets::seal::{secret_warning, validate_secret};
 pub use store_server::{HistoryLimits, Limits, PasswordError, hash_password};

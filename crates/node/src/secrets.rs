@@ -1,4 +1,5 @@
 //! Validation and encryption of Secrets, and the data keys that encrypt them.
 
 pub(crate) mod data_keys;
+pub(crate) mod missing;
 pub(crate) mod seal;

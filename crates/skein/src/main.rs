@@ -13,6 +13,7 @@ mod demo;
 mod error;
 mod output;
 mod parent;
+mod prompt;
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();

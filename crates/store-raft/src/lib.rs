@@ -30,7 +30,7 @@ mod wire;
 
 pub use backup::archive::{ArchiveInfo, ArchiveReadError, PendingArchive, read_archive};
 pub use backup::recover::{RecoverError, SurvivingState, UncommittedEntry};
-pub use backup::restore::{NewCluster, RestoreError, restore, restore_with};
+pub use backup::restore::{NewCluster, RestoreError, create_cluster, prepare_restore, restore};
 pub use config::timings::{Timings, TimingsError};
 pub use config::{CORRUPTION_CHECK_INTERVAL, SnapshotLimits, StoreConfig};
 pub use error::StartError;

@@ -1,4 +1,5 @@
 //! The `skein.v1` control services on the client port, which the CLI calls.
 
 pub(crate) mod config;
+pub(crate) mod keys;
 pub(crate) mod mesh;

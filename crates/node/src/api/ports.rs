@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use admin::{AdminServer, AdminSource};
 use control_api::MESSAGE_BYTES_MAX;
+use control_api::backup::keys_server::KeysServer;
 use control_api::v1::config_server::ConfigServer;
 use control_api::v1::mesh_server::MeshServer;
 use futures_util::future::join_all;
@@ -25,6 +26,7 @@ use tokio::time::timeout;
 
 use crate::api::admin_pages::AdminPages;
 use crate::api::control::config::ConfigService;
+use crate::api::control::keys::KeysService;
 use crate::api::control::mesh::MeshService;
 use crate::config::admission::ConfigAdmission;
 use crate::net::certificates::Certificates;
@@ -146,11 +148,18 @@ impl Ports {
             keys: self.api.data_keys.clone(),
         };
         let config = ConfigServer::new(config).with_limits(CONTROL_MESSAGES);
+        let is_exposed = self.api.info.options.addresses.client.exposed().is_some();
+        let keys = KeysServer::new(KeysService {
+            server: server.clone(),
+            keys: self.api.data_keys.clone(),
+            is_confidential: self.api.certificates.client.is_some() || !is_exposed,
+        });
         let pages = Arc::clone(&self.api.admin_pages);
         server.register(&mut pages.registry());
         let metrics: MetricsText = Arc::new(move || pages.metrics());
         let control = Services::default()
             .with(config)
+            .with(keys)
             .with(self.api.mesh_server());
         self.client.open(server.client_services(metrics, control));
     }

@@ -20,6 +20,7 @@ use crate::config::cache::ConfigCache;
 use crate::plugins;
 use crate::secrets::data_keys::DataKeys;
 use crate::secrets::seal::{self, Purpose};
+use crate::state::records;
 
 /// The most errors listed in one rejection; the rest are only counted.
 const REPORTED_ERRORS_MAX: usize = 20;
@@ -66,6 +67,7 @@ impl Admission for ConfigAdmission {
 impl ConfigAdmission {
     fn validate(&self, image: &Image, command: &Command) -> Result<(), AdmissionError> {
         check_versions(image, command)?;
+        check_downgrade(image, command)?;
         check_registrations(command)?;
         match command {
             Command::Put(put) => self.validate_branch(image, &[Op::Put(put.clone())]),
@@ -127,6 +129,18 @@ fn check_versions(image: &Image, command: &Command) -> Result<(), AdmissionError
         _ => {}
     }
     reject_any(&errors)
+}
+
+/// Rejects a downgrade to a version without the built-in CA, whose nodes could not authenticate.
+fn check_downgrade(image: &Image, command: &Command) -> Result<(), AdmissionError> {
+    let is_to_first =
+        matches!(command, Command::SetClusterVersion(op) if op.version == Version::FIRST);
+    if is_to_first && !records::list(image, "identity/").is_empty() {
+        return Err(refusal(
+            "this mesh uses the built-in CA, which version 0.1 does not have",
+        ));
+    }
+    Ok(())
 }
 
 /// Rejects invalid endpoint registrations in any branch of a transaction.

@@ -346,6 +346,19 @@ impl DataKeyFile {
         read(file).map(Self)
     }
 
+    /// Parses the contents of a data key file.
+    ///
+    /// # Errors
+    /// A line is malformed.
+    pub fn parse(text: &str) -> Result<Self, KeyRingError> {
+        DataKeyRing::parse(text).map(Self)
+    }
+
+    /// The contents of the file.
+    pub fn text(&self) -> String {
+        self.0.text()
+    }
+
     /// Whether the file contains the key with this id.
     pub fn has(&self, id: &str) -> bool {
         self.0.find(id).is_some()

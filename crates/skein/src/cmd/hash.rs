@@ -2,7 +2,7 @@
 //!
 //! Credentials are never taken from the command line, which other local users can see.
 
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use base64::Engine;
@@ -11,16 +11,15 @@ use proxy_config::filter::api_key::KeyHash;
 use proxy_config::filter::basic_auth::BCRYPT_COSTS;
 use rand::TryRng;
 use rand::rngs::SysRng;
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use serde::Serialize;
 
 use crate::client::runner::run_local;
 use crate::error::CommandError;
 use crate::output::{Format, Output, Report};
+use crate::prompt::{Entries, read_credential};
 
 /// bcrypt ignores the rest of a longer password.
 const PASSWORD_BYTES_MAX: usize = 72;
-const LINE_BYTES_MAX: usize = 8192;
 /// SHA-256 is fast, so a shorter key can be guessed from its hash.
 const KEY_BYTES_ADVISED: usize = 20;
 
@@ -35,7 +34,7 @@ impl HashCommand {
     pub(crate) fn run(self) -> ExitCode {
         match self {
             Self::Password(command) => run_local(command.output, |output| {
-                output.show(&command.hash(&read_credential("password")?)?)
+                output.show(&command.hash(&read_credential("password", Entries::Two)?)?)
             }),
             Self::ApiKey(command) => run_local(command.output, |output| command.run(output)),
         }
@@ -109,7 +108,7 @@ impl ApiKey {
         if self.generate {
             return output.show(&generate_key()?);
         }
-        let key = read_credential("API key")?;
+        let key = read_credential("API key", Entries::Two)?;
         let report = hash_key(&key)?;
         if key.len() < KEY_BYTES_ADVISED {
             output
@@ -143,48 +142,6 @@ fn generate_key() -> Result<HashReport, CommandError> {
         hash: KeyHash::of(key.as_bytes()).to_string(),
         key: Some(key),
     })
-}
-
-/// Reads the first line of standard input. At a terminal, it asks twice and echoes nothing.
-fn read_credential(name: &str) -> Result<Vec<u8>, CommandError> {
-    let stdin = io::stdin();
-    if !stdin.is_terminal() {
-        return first_line(stdin.lock(), name);
-    }
-    let original = tcgetattr(&stdin).map_err(io::Error::from)?;
-    let mut silent = original.clone();
-    silent.local_modes.remove(LocalModes::ECHO);
-    silent.local_modes.insert(LocalModes::ECHONL);
-    tcsetattr(&stdin, OptionalActions::Now, &silent).map_err(io::Error::from)?;
-    let ask = |verb: &str| -> Result<Vec<u8>, CommandError> {
-        write!(io::stderr(), "{verb} the {name}: ")?;
-        first_line(stdin.lock(), name)
-    };
-    let confirmed = ask("Enter").and_then(|first| match ask("Repeat")? == first {
-        true => Ok(first),
-        false => Err(CommandError::failed("the two entries differ; try again")),
-    });
-    tcsetattr(&stdin, OptionalActions::Now, &original).map_err(io::Error::from)?;
-    confirmed
-}
-
-fn first_line(input: impl BufRead, name: &str) -> Result<Vec<u8>, CommandError> {
-    let mut line = Vec::new();
-    let read = input
-        .take(LINE_BYTES_MAX as u64)
-        .read_until(b'\n', &mut line);
-    read.map_err(|error| CommandError::failed(format!("failed to read the {name}: {error}")))?;
-    line.pop_if(|last| *last == b'\n');
-    line.pop_if(|last| *last == b'\r');
-    match line.len() {
-        0 => Err(CommandError::failed(format!(
-            "the {name} is empty; give it as the first line of standard input"
-        ))),
-        LINE_BYTES_MAX => Err(CommandError::failed(format!(
-            "the {name} is too long; use fewer than {LINE_BYTES_MAX} bytes"
-        ))),
-        _ => Ok(line),
-    }
 }
 
 #[derive(Serialize)]
@@ -246,15 +203,5 @@ mod tests {
             format!("key:  {key}\nhash: {}\n", KeyHash::of(key.as_bytes()))
         );
         assert_ne!(generate_key().unwrap().key.unwrap(), key);
-    }
-
-    #[test]
-    fn input_is_one_line_without_its_ending() {
-        for input in [" a b", " a b\n", " a b\r\nmore"] {
-            assert_eq!(first_line(input.as_bytes(), "key").unwrap(), b" a b");
-        }
-        for input in ["", "\nmore", &"x".repeat(10_000)] {
-            assert!(first_line(input.as_bytes(), "key").is_err());
-        }
     }
 }

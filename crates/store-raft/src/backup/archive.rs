@@ -43,6 +43,15 @@ pub struct ArchiveInfo {
     pub bytes: u64,
     /// The file's SHA-256 checksum.
     pub sha256: [u8; 32],
+    /// Opaque bytes that were added with [`PendingArchive::with_attachment`].
+    pub attachment: Option<Bytes>,
+}
+
+/// A further field of [`pb::ArchiveMeta`]. Readers that do not know it skip it.
+#[derive(Message)]
+struct Attachment {
+    #[prost(bytes = "bytes", optional, tag = "100")]
+    bytes: Option<Bytes>,
 }
 
 /// An error from reading an archive.
@@ -81,6 +90,8 @@ pub fn read_archive(path: &Path) -> Result<(ArchiveInfo, Image), ArchiveReadErro
         }
     }
     let image = snapshot::read(contents).map_err(|error| corrupt(&error))?;
+    let attachment =
+        Attachment::decode(contents.meta().clone()).map_err(|error| corrupt(&error))?;
     let info = ArchiveInfo {
         written_by: meta.written_by,
         taken: UNIX_EPOCH + Duration::from_millis(meta.taken_ms),
@@ -89,6 +100,7 @@ pub fn read_archive(path: &Path) -> Result<(ArchiveInfo, Image), ArchiveReadErro
         index: contents.index(),
         bytes: archive.bytes(),
         sha256: archive.sha256(),
+        attachment: attachment.bytes,
     };
     Ok((info, image))
 }
@@ -147,6 +159,19 @@ impl PendingArchive {
             index,
             meta,
             bytes,
+        }
+    }
+
+    /// Adds bytes that the store does not interpret, under the archive's checksum.
+    #[must_use]
+    pub fn with_attachment(self, bytes: Bytes) -> Self {
+        let attachment = Attachment { bytes: Some(bytes) }.encode_to_vec();
+        let meta = Bytes::from([&self.meta[..], &attachment].concat());
+        let bytes = archive_bytes(self.index, &meta, snapshot::record_bytes(&self.image));
+        Self {
+            meta,
+            bytes,
+            ..self
         }
     }
 

@@ -67,30 +67,24 @@ pub fn restore(
     bump: Option<NonZeroU32>,
     add: impl FnOnce(&Path) -> io::Result<()>,
 ) -> Result<(NewCluster, ArchiveInfo, Image), RestoreError> {
-    restore_with(archive, data_dir, bump, |image| image, add)
+    let (info, image) = read_archive(archive)?;
+    let image = prepare_restore(image, bump)?;
+    let created = create_cluster(&image, info.index, data_dir, add)?;
+    Ok((created, info, image))
 }
 
-/// Like [`restore`], but passes the archive's state through `edit` first.
+/// The first step of [`restore`] after reading the archive: checks the version and applies `bump`.
 ///
 /// # Errors
 /// [`RestoreError`].
-pub fn restore_with(
-    archive: &Path,
-    data_dir: &Path,
-    bump: Option<NonZeroU32>,
-    edit: impl FnOnce(Image) -> Image,
-    add: impl FnOnce(&Path) -> io::Result<()>,
-) -> Result<(NewCluster, ArchiveInfo, Image), RestoreError> {
-    let (info, image) = read_archive(archive)?;
-    let image = edit(image);
+pub fn prepare_restore(image: Image, bump: Option<NonZeroU32>) -> Result<Image, RestoreError> {
     let image = match bump {
         Some(bump) => bumped(&image, bump)?,
         None => image,
     };
     check_version(Version::CURRENT, &image)
         .map_err(|error| RestoreError::Version(error.to_string()))?;
-    let created = create_cluster(&image, info.index, data_dir, add)?;
-    Ok((created, info, image))
+    Ok(image)
 }
 
 /// The live keys at a later revision, without history. Every revision needs a write, so this one
@@ -124,7 +118,10 @@ fn bumped(image: &Image, bump: NonZeroU32) -> Result<Image, RestoreError> {
 
 /// Creates `data_dir` for the only member of a new mesh, with `image` as the state at log index
 /// `index`. Blocks.
-pub(crate) fn create_cluster(
+///
+/// # Errors
+/// [`RestoreError`].
+pub fn create_cluster(
     image: &Image,
     index: u64,
     data_dir: &Path,

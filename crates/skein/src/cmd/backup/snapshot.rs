@@ -1,5 +1,6 @@
 //! `skein snapshot`: saves, inspects and restores snapshot files. `store-raft` defines the format.
 
+mod keys;
 mod restore;
 mod save;
 mod status;

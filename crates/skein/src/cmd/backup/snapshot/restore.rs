@@ -6,14 +6,12 @@ use std::io::{self, Write};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
-use model::{CONFIG_PREFIX, MeshId, NodeId};
-use node::DataKeyFile;
-use proxy_config::resource::Spec;
-use proxy_config::{ResourceId, parse_value};
+use model::{MeshId, NodeId};
+use node::{DataKeyFile, Undecryptable};
 use serde::Serialize;
-use store_mvcc::{Image, KeyRange};
-use store_raft::{RestoreError, restore_with};
+use store_raft::{ArchiveInfo, RestoreError, create_cluster, prepare_restore, read_archive};
 
+use super::keys::PassphraseSource;
 use super::status::unreadable;
 use crate::cmd::backup::root_password::{self, ResetRootPassword};
 use crate::error::{CommandError, ErrorKind};
@@ -41,10 +39,12 @@ pub(crate) struct Restore {
     /// a revision reused
     #[arg(long, value_name = "N")]
     bump_revision: Option<NonZeroU32>,
-    /// The `data-keys` file of any node of the original mesh; required to decrypt the private keys
-    /// of Secrets
+    /// The `data-keys` file of any node of the original mesh; required to decrypt the CA and the
+    /// Secrets, unless the snapshot was saved with --with-keys
     #[arg(long, value_name = "FILE")]
     data_key_file: Option<PathBuf>,
+    #[command(flatten)]
+    passphrase: PassphraseSource,
     #[command(flatten)]
     root_password: ResetRootPassword,
     /// Output format for results and errors
@@ -74,54 +74,48 @@ struct RestoreReport {
     root_password_reset: bool,
 }
 
-/// Returns the Secrets whose private keys the new mesh cannot decrypt.
-fn without_key(image: &Image, keys: Option<&DataKeyFile>) -> Vec<String> {
-    let can_open = |id: &str| keys.is_some_and(|keys| keys.has(id));
-    let config = KeyRange::prefix(CONFIG_PREFIX);
-    let closed = image.live(&config).filter_map(|entry| {
-        let key = str::from_utf8(&entry.key).ok()?;
-        let id = ResourceId::from_key(key).filter(|id| id.kind == proxy_config::Kind::Secret)?;
-        let secret = parse_value(key, &entry.value).ok()?;
-        let Spec::Secret(spec) = secret.spec else {
-            return None;
-        };
-        let private_key = spec.private_key?;
-        let (data_key, _) = private_key.sealed()?;
-        (!can_open(data_key)).then(|| id.to_string())
-    });
-    closed.collect()
-}
-
 impl Restore {
-    pub(super) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let keys = self.data_key_file.as_deref().map(DataKeyFile::read);
-        let keys = keys.transpose();
-        let keys =
-            keys.map_err(|error| CommandError::failed(format!("--data-key-file: {error}")))?;
-        // Runs before the directory is marked complete, so that no node can start without the keys.
-        let add = |dir: &Path| match &keys {
-            Some(keys) => keys.add_to(dir).map_err(io::Error::other),
-            None => Ok(()),
-        };
-        let new_password = self.root_password.read()?;
-        let root_password_reset = new_password.is_some();
-        let edit = |image: Image| match new_password {
-            Some(password) => {
-                let auth = password.set_in(image.auth());
-                image.with_auth(auth)
-            }
-            None => image,
-        };
-        let restored = restore_with(&self.file, &self.data_dir, self.bump_revision, edit, add);
-        let (identity, info, image) = restored.map_err(|error| match error {
-            RestoreError::Archive(error) => unreadable(&self.file, &error),
+    /// The keys from `--data-key-file`, or else those in the snapshot.
+    fn data_keys(&self, info: &ArchiveInfo) -> Result<Option<DataKeyFile>, CommandError> {
+        match (&self.data_key_file, &info.attachment) {
+            (Some(file), _) => DataKeyFile::read(file)
+                .map(Some)
+                .map_err(|error| CommandError::failed(format!("--data-key-file: {error}"))),
+            (None, Some(encrypted)) => self.passphrase.read()?.decrypt(encrypted).map(Some),
+            (None, None) => Ok(None),
+        }
+    }
+
+    fn error(&self, error: RestoreError) -> CommandError {
+        match error {
             RestoreError::Version(text) => CommandError::new(
                 ErrorKind::Refused,
                 format!("{}: {text}", self.file.display()),
             ),
             error => CommandError::failed(error.to_string()),
-        })?;
-        let secrets_without_key = without_key(&image, keys.as_ref());
+        }
+    }
+
+    pub(super) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let new_password = self.root_password.read()?;
+        let root_password_reset = new_password.is_some();
+        let read = read_archive(&self.file);
+        let (info, mut image) = read.map_err(|error| unreadable(&self.file, &error))?;
+        let keys = self.data_keys(&info)?;
+        if let Some(password) = new_password {
+            let auth = password.set_in(image.auth());
+            image = image.with_auth(auth);
+        }
+        let image =
+            prepare_restore(image, self.bump_revision).map_err(|error| self.error(error))?;
+        // Runs before the directory is marked complete, so that no node can start without the keys.
+        let add = |dir: &Path| match &keys {
+            Some(keys) => keys.add_to(dir).map_err(io::Error::other),
+            None => Ok(()),
+        };
+        let created = create_cluster(&image, info.index, &self.data_dir, add);
+        let identity = created.map_err(|error| self.error(error))?;
+        let secrets_without_key = Undecryptable::find(&image, keys.as_ref()).secrets;
         output.show(&RestoreReport {
             file: self.file.display().to_string(),
             data_dir: self.data_dir.display().to_string(),
@@ -156,7 +150,7 @@ impl Report for RestoreReport {
         if !self.secrets_without_key.is_empty() {
             writeln!(
                 out,
-                "Snapshots do not contain data keys, so the private keys of these Secrets cannot \
+                "The data keys are missing, so the private keys of these Secrets cannot \
                  be decrypted: {}.",
                 self.secrets_without_key.join(", "),
             )?;

@@ -7,12 +7,17 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use control_api::backup::ExportRequest;
+use control_api::backup::keys_client::KeysClient;
 use lifecycle::terminate_signal;
+use node::{DataKeyFile, Undecryptable};
 use store_api::etcdserverpb::RangeRequest;
 use store_client::{Client, ClientError, Tried};
 use store_disk::PartialFile;
+use store_raft::{PendingArchive, read_archive};
 
-use super::status::SnapshotReport;
+use super::keys::{Passphrase, PassphraseSource};
+use super::status::{SnapshotReport, unreadable};
 use crate::client::session::{MeshCommand, Session};
 use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
@@ -25,6 +30,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 Examples:
   skein snapshot save nightly.skein
   skein snapshot save nightly.skein --force --endpoints 10.0.0.2:2379
+  skein snapshot save nightly.skein --with-keys --passphrase-file passphrase.txt
   skein snapshot save last.skein --local   # one node's copy, when there is no quorum
 
 The snapshot contains everything except the membership, so protect it like the store itself. The
@@ -38,6 +44,16 @@ pub(crate) struct Save {
     /// Save the contacted node's local copy: works without a quorum, but may be stale
     #[arg(long)]
     local: bool,
+    /// Include the data keys, encrypted with a passphrase, so that this file alone restores the CA
+    /// and the Secrets. Implied by --passphrase-file
+    #[arg(long)]
+    with_keys: bool,
+    #[command(flatten)]
+    passphrase: PassphraseSource,
+    /// Take the keys from a node's `data-keys` file instead of asking the node, which needs
+    /// authentication to be enabled. Implies --with-keys
+    #[arg(long, value_name = "FILE")]
+    data_key_file: Option<PathBuf>,
 }
 
 /// The error of saving from one endpoint.
@@ -59,9 +75,13 @@ impl From<ClientError> for SaveError {
 impl MeshCommand for Save {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         self.check_target()?;
+        let has_key_flag =
+            self.passphrase.passphrase_file.is_some() || self.data_key_file.is_some();
+        let passphrase = (self.with_keys || has_key_flag).then(|| self.passphrase.read_new());
+        let passphrase = passphrase.transpose()?;
         // Dropping the future removes the temporary file.
         let result = tokio::select! {
-            result = self.save(session, output) => result,
+            result = self.save(session, passphrase.as_ref(), output) => result,
             signal = terminate_signal() => Err(interrupted(signal)),
         };
         output.progress("");
@@ -108,6 +128,7 @@ impl Save {
     async fn save(
         &self,
         session: &Session,
+        passphrase: Option<&Passphrase>,
         output: &mut Output<'_>,
     ) -> Result<(SnapshotReport, PartialFile), CommandError> {
         let mut all = Vec::new();
@@ -120,7 +141,7 @@ impl Save {
         }
         for endpoint in &endpoints {
             let client = session.client_for(endpoint)?;
-            match self.save_from(&client, endpoint, output).await {
+            match self.save_from(&client, endpoint, passphrase, output).await {
                 Ok(saved) => return Ok(saved),
                 // Start over: snapshots of two nodes cannot be spliced.
                 Err(SaveError::Unavailable(tried)) => all.extend(tried),
@@ -138,6 +159,7 @@ impl Save {
         &self,
         client: &Client,
         endpoint: &str,
+        passphrase: Option<&Passphrase>,
         output: &mut Output<'_>,
     ) -> Result<(SnapshotReport, PartialFile), SaveError> {
         if !self.local {
@@ -149,6 +171,11 @@ impl Save {
             };
             client.range(any).await?;
         }
+        // Before the download, so that a refusal does not waste it.
+        let keys = match passphrase {
+            Some(passphrase) => Some((self.data_keys(client).await?, passphrase)),
+            None => None,
+        };
         let fatal = |error: std::io::Error| SaveError::Fatal(write_error(&self.file, &error));
         let mut stream = client.snapshot().await?;
         let mut file = PartialFile::create(&self.file).map_err(fatal)?;
@@ -162,6 +189,16 @@ impl Save {
                 last_report = Some(Instant::now());
             }
         }
+        if let Some((keys, passphrase)) = keys {
+            output.progress("adding the keys");
+            let encrypted = passphrase.encrypt(&keys);
+            let (download, target) = (file.path().to_owned(), self.file.clone());
+            let archive = blocking(move || with_keys(&download, &target, &keys, encrypted)).await;
+            let archive = archive.map_err(SaveError::Fatal)?;
+            drop(file);
+            file = PartialFile::create(&self.file).map_err(fatal)?;
+            file = archive.write(file).map_err(fatal)?;
+        }
         output.progress("verifying");
         let file = blocking(move || file.sync().map(|()| file)).await;
         let file = file.map_err(fatal)?;
@@ -170,6 +207,36 @@ impl Save {
         let checked = blocking(move || SnapshotReport::read(&unfinished, &path)).await;
         Ok((checked.map_err(SaveError::Fatal)?, file))
     }
+
+    async fn data_keys(&self, client: &Client) -> Result<DataKeyFile, SaveError> {
+        let failed = |text| SaveError::Fatal(CommandError::failed(text));
+        if let Some(file) = &self.data_key_file {
+            let keys = DataKeyFile::read(file);
+            return keys.map_err(|error| failed(format!("--data-key-file: {error}")));
+        }
+        let call = |channel| async move { KeysClient::new(channel).export(ExportRequest {}).await };
+        let text = client.read(call).await?.into_inner().data_keys;
+        DataKeyFile::parse(&text).map_err(|error| failed(format!("the node's keys: {error}")))
+    }
+}
+
+/// The downloaded snapshot with the `encrypted` form of `keys`, which must decrypt all of it.
+fn with_keys(
+    download: &Path,
+    target: &Path,
+    keys: &DataKeyFile,
+    encrypted: Vec<u8>,
+) -> Result<PendingArchive, CommandError> {
+    let (info, image) = read_archive(download).map_err(|error| unreadable(target, &error))?;
+    let missing = Undecryptable::find(&image, Some(keys));
+    if let Some(first) = missing.secrets.iter().chain(&missing.records).next() {
+        return Err(CommandError::failed(format!(
+            "the data keys do not decrypt {first}, so nothing was saved; if the key is being \
+             rotated, try again"
+        )));
+    }
+    let archive = PendingArchive::new(image, info.index, info.mesh_id, info.node_id, info.taken);
+    Ok(archive.with_attachment(encrypted.into()))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

@@ -57,6 +57,7 @@ pub(super) struct SnapshotReport {
     taken_unix: u64,
     mesh_id: Option<MeshId>,
     node_id: NodeId,
+    has_keys: bool,
 }
 
 impl SnapshotReport {
@@ -72,6 +73,7 @@ impl SnapshotReport {
             index: _,
             bytes,
             sha256,
+            attachment,
         } = info;
         let agreed = image.meta().version;
         Ok(Self {
@@ -89,6 +91,7 @@ impl SnapshotReport {
             taken_unix: age::unix_seconds(taken),
             mesh_id,
             node_id,
+            has_keys: attachment.is_some(),
         })
     }
 }
@@ -119,6 +122,9 @@ impl Report for SnapshotReport {
             self.config_revision
         )?;
         writeln!(out, "  {} keys, {} leases", self.keys, self.leases)?;
+        if self.has_keys {
+            writeln!(out, "  includes the data keys, encrypted with a passphrase")?;
+        }
         writeln!(out, "  {} bytes, hash {:08x}", self.bytes, self.hash)?;
         writeln!(out, "  sha256 {}", self.sha256)?;
         writeln!(

@@ -1,0 +1,39 @@
+//! `skein.backup.v1.Keys`: gives the data keys to `skein snapshot save --with-keys`.
+
+use control_api::backup::keys_server::Keys;
+use control_api::backup::{ExportRequest, ExportResponse};
+use store_server::{StoreServer, caller_of};
+use tonic::{Request, Response, Status};
+
+use crate::secrets::data_keys::DataKeys;
+
+/// Exports one server's data keys.
+#[derive(Clone)]
+pub(crate) struct KeysService {
+    pub(crate) server: StoreServer,
+    pub(crate) keys: DataKeys,
+    /// Whether the client port uses TLS, or listens on loopback only.
+    pub(crate) is_confidential: bool,
+}
+
+impl Keys for KeysService {
+    async fn export(
+        &self,
+        request: Request<ExportRequest>,
+    ) -> Result<Response<ExportResponse>, Status> {
+        // The local image, so that a backup is possible without a quorum.
+        let image = self.server.store().image();
+        // Without authentication, every client counts as root.
+        if !image.auth().is_enabled() || !self.is_confidential {
+            return Err(Status::failed_precondition(
+                "skein: a node sends its data keys only with authentication enabled, and over TLS \
+                 or loopback; on a node, use --data-key-file DATA_DIR/data-keys",
+            ));
+        }
+        let checked = image.auth().check_root(&caller_of(&request));
+        checked.map_err(|_| store_api::errors::permission_denied())?;
+        tracing::info!("exported the data keys for a backup");
+        let data_keys = self.keys.text();
+        Ok(Response::new(ExportResponse { data_keys }))
+    }
+}
