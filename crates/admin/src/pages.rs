@@ -6,6 +6,8 @@ use http_body_util::Full;
 use serde_json::{Value, json};
 use telemetry::Exposition;
 
+use crate::access::{Access, Grant};
+
 /// Supplies the content of the admin pages. The methods may block, and may be called concurrently.
 pub trait AdminSource: Send + Sync + 'static {
     /// All metrics in OpenMetrics text.
@@ -45,13 +47,21 @@ pub(crate) struct Query {
     pub(crate) method: Method,
     pub(crate) path: String,
     pub(crate) exposition: Exposition,
-    /// Whether the client may read the config and the status.
-    pub(crate) is_trusted: bool,
+    pub(crate) grant: Grant,
 }
 
 /// Builds the response to one request.
 pub(crate) fn respond(query: &Query, source: &dyn AdminSource) -> Response<Full<Bytes>> {
     let (method, path) = (&query.method, query.path.as_str());
+    let required = match path {
+        "/ready" => Access::Health,
+        "/config_dump" | "/status" => Access::Full,
+        _ => Access::Metrics,
+    };
+    if let Err(error) = query.grant.check(required) {
+        let body = json!({ "error": error });
+        return build_response(StatusCode::FORBIDDEN, JSON, body.to_string());
+    }
     if !matches!(
         path,
         "/" | "/ready" | "/metrics" | "/config_dump" | "/status"
@@ -69,12 +79,8 @@ pub(crate) fn respond(query: &Query, source: &dyn AdminSource) -> Response<Full<
     }
     match path {
         "/" => build_response(StatusCode::OK, TEXT, INDEX.to_owned()),
-        "/ready" => ready(source.readiness()),
+        "/ready" => ready(source.readiness(), query.grant),
         "/metrics" => metrics(query.exposition, source),
-        _ if !query.is_trusted => {
-            let error = json!({ "error": UNTRUSTED });
-            build_response(StatusCode::FORBIDDEN, JSON, error.to_string())
-        }
         "/config_dump" => build_response(StatusCode::OK, JSON, pretty(&source.config_dump())),
         _ => build_response(StatusCode::OK, JSON, pretty(&source.status())),
     }
@@ -82,11 +88,9 @@ pub(crate) fn respond(query: &Query, source: &dyn AdminSource) -> Response<Full<
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
-const UNTRUSTED: &str = "only /ready and /metrics are served to remote clients; connect over \
-    loopback, or start the node with --admin-trusted-ca-file and present a client certificate";
 
 /// `fault` and `why` are deprecated aliases of `error` and `reason`.
-fn ready(readiness: Readiness) -> Response<Full<Bytes>> {
+fn ready(readiness: Readiness, grant: Grant) -> Response<Full<Bytes>> {
     let (status, body) = match readiness {
         Readiness::Ready { warning } => (
             StatusCode::OK,
@@ -96,6 +100,11 @@ fn ready(readiness: Readiness) -> Response<Full<Bytes>> {
             StatusCode::SERVICE_UNAVAILABLE,
             json!({ "ready": false, "reason": reason, "why": reason }),
         ),
+    };
+    let body = if grant.includes_details() {
+        body
+    } else {
+        json!({ "ready": status.is_success() })
     };
     build_response(status, JSON, body.to_string())
 }
@@ -156,24 +165,45 @@ mod tests {
     }
 
     fn status_of(method: Method, path: &str, source: &FixedSource) -> StatusCode {
-        respond(&query(method, path, true), source).status()
+        respond(&query(method, path, FULL), source).status()
     }
 
-    fn query(method: Method, path: &str, is_trusted: bool) -> Query {
+    const FULL: Grant = Grant::ByAddress(Access::Full);
+
+    fn query(method: Method, path: &str, grant: Grant) -> Query {
         Query {
             method,
             path: path.to_owned(),
             exposition: Exposition::default(),
-            is_trusted,
+            grant,
         }
     }
 
     #[test]
     fn untrusted_clients_get_only_readiness_and_metrics() {
         let source = FixedSource(Readiness::Ready { warning: None });
-        let status = |path| respond(&query(Method::GET, path, false), &source).status();
+        let remote = Grant::ByAddress(Access::Metrics);
+        let status = |path| respond(&query(Method::GET, path, remote), &source).status();
         assert_eq!(["/ready", "/metrics"].map(status), [200; 2]);
         assert_eq!(["/config_dump", "/status"].map(status), [403; 2]);
+    }
+
+    #[tokio::test]
+    async fn anonymous_clients_of_a_secure_mesh_get_only_the_readiness_status() {
+        let source = FixedSource(Readiness::NotReady("listener web cannot bind".into()));
+        let get = |path, access| {
+            respond(
+                &query(Method::GET, path, Grant::ByIdentity(access)),
+                &source,
+            )
+        };
+        let paths = ["/", "/metrics", "/config_dump", "/status", "/ready"];
+        let statuses = |access| paths.map(|path| get(path, access).status());
+        assert_eq!(statuses(Access::Health), [403, 403, 403, 403, 503]);
+        assert_eq!(statuses(Access::Metrics), [200, 200, 403, 403, 503]);
+        assert_eq!(statuses(Access::Full), [200, 200, 200, 200, 503]);
+        let body = get("/ready", Access::Metrics).into_body().collect().await;
+        assert_eq!(body.unwrap().to_bytes(), r#"{"ready":false}"#);
     }
 
     #[test]
@@ -194,7 +224,7 @@ mod tests {
     #[tokio::test]
     async fn readiness_keeps_the_released_field_names_beside_the_standard_ones() {
         let body = async |readiness| {
-            let collected = ready(readiness).into_body().collect().await.unwrap();
+            let collected = ready(readiness, FULL).into_body().collect().await.unwrap();
             serde_json::from_slice::<Value>(&collected.to_bytes()).unwrap()
         };
         let warning = Some("no store".to_owned());

@@ -1,4 +1,4 @@
-//! The accept loop of the admin port, and its access control.
+//! The accept loop of the admin port.
 //!
 //! The number of connections, the size of a request head and the time to send it are limited, so a
 //! slow or hostile client cannot exhaust the port.
@@ -16,11 +16,12 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use prometheus_client::metrics::counter::Counter;
 use telemetry::Exposition;
-use tls::{Credentials, ServerStream};
+use tls::{Acceptor, ServerStream};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
+use crate::access::{AdminGuard, Grant};
 use crate::pages::{AdminSource, Query, respond};
 
 /// At this limit a new connection closes the oldest, so idle ones cannot block `/ready`.
@@ -44,7 +45,9 @@ pub struct AdminServer {
     /// The source of the pages.
     pub source: Arc<dyn AdminSource>,
     /// The port's certificates; `None` for plaintext.
-    pub tls: Option<Arc<Credentials>>,
+    pub tls: Option<Acceptor>,
+    /// Decides what each client may read; `None` leaves that to its address.
+    pub guard: Option<Arc<dyn AdminGuard>>,
     /// Whether non-loopback clients may read the config and the status.
     pub trusts_remote_clients: bool,
     /// Counts connections that do not speak the port's protocol.
@@ -64,7 +67,9 @@ impl AdminServer {
                 Ok((stream, client)) => {
                     let protocol_mismatches = self.protocol_mismatches.clone();
                     let stream = match &self.tls {
-                        Some(tls) => tls.accept(stream, move || _ = protocol_mismatches.inc()),
+                        Some(tls) => {
+                            ServerStream::accept(stream, tls, move || _ = protocol_mismatches.inc())
+                        }
                         None => ServerStream::plain(stream),
                     };
                     let (server, permits) = (self.clone(), Arc::clone(&permits));
@@ -89,24 +94,23 @@ impl AdminServer {
         }
     }
 
-    fn trusts(&self, client: IpAddr) -> bool {
-        self.trusts_remote_clients || client.to_canonical().is_loopback()
-    }
-
     async fn serve_connection(
         &self,
         stream: ServerStream,
         client: IpAddr,
         permits: Arc<Semaphore>,
     ) {
-        let (source, is_trusted) = (Arc::clone(&self.source), self.trusts(client));
+        let (source, guard) = (Arc::clone(&self.source), self.guard.clone());
+        let by_address = Grant::by_address(client, self.trusts_remote_clients);
+        let identity = stream.client_identity();
         let service = service_fn(move |request: Request<_>| {
             let header = |name: &str| request.headers().get(name)?.to_str().ok();
+            let access = guard.as_ref().and_then(|guard| guard.access(&identity));
             let query = Query {
                 method: request.method().clone(),
                 path: request.uri().path().to_owned(),
                 exposition: Exposition::negotiate(header),
-                is_trusted,
+                grant: access.map_or(by_address, Grant::ByIdentity),
             };
             handle_request(query, Arc::clone(&source), Arc::clone(&permits))
         });
@@ -168,6 +172,7 @@ mod tests {
         AdminServer {
             source: Arc::new(Up),
             tls: None,
+            guard: None,
             trusts_remote_clients: false,
             protocol_mismatches: Counter::default(),
         }
@@ -217,7 +222,7 @@ mod tests {
             method: http::Method::GET,
             path: "/metrics".into(),
             exposition: Exposition::default(),
-            is_trusted: true,
+            grant: Grant::ByAddress(crate::Access::Full),
         };
         let request = handle_request(query, source.clone(), permits.clone());
         // Poll the request once, then drop it.
@@ -271,12 +276,5 @@ mod tests {
         let second = idle[1].try_read(&mut [0]);
         assert!(second.is_err(), "it is still open: {second:?}");
         serving.abort();
-    }
-
-    #[test]
-    fn only_loopback_clients_are_trusted_by_default() {
-        let trusts = |ip: &str| server().trusts(ip.parse().unwrap());
-        assert!(trusts("127.0.0.2") && trusts("::1") && trusts("::ffff:127.0.0.1"));
-        assert!(!trusts("192.0.2.1") && !trusts("::ffff:192.0.2.1"));
     }
 }

@@ -20,14 +20,14 @@ mod timeout;
 
 pub use connection::Protocols;
 pub use gzip::decompressed;
-pub use identity::CommonName;
+pub use identity::{CommonName, peer};
 pub use memory::backlog::{TrackedResponseBody, tracked};
 pub use memory::budget::Reservation;
 pub use methods::{answers_stream, asks_stream, both_stream, buffer_request, unary};
 pub use metrics::{CallMetrics, MethodInfo};
 pub use serve::{Port, serve};
 pub use service::{
-    Answering, Call, Handler, InProcess, MessageLimits, Service, Services, method, no_such_method,
-    reject,
+    Answering, Call, Handler, InProcess, MessageLimits, Revoked, Service, Services, method,
+    no_such_method, reject,
 };
 pub use timeout::{TIMEOUT_HEADER, response_timeout};

@@ -5,6 +5,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -12,7 +14,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use lifecycle::Shutdown;
 use prometheus_client::metrics::counter::Counter;
 use socket2::{SockRef, TcpKeepalive};
-use tls::{Credentials, ServerStream};
+use tls::{Acceptor, ServerStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -45,6 +47,10 @@ const UNSENT_BYTES: u32 = 128 << 10;
 /// and could not know whether the call was processed.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
+/// How long a connection stays open after its client's identity is revoked, so that the client can
+/// receive the error that says so.
+const REVOCATION_GRACE: Duration = Duration::from_secs(1);
+
 /// The default limit of concurrent calls per connection.
 const CALLS_MAX: u32 = 200;
 
@@ -53,8 +59,8 @@ const CALLS_MAX: u32 = 200;
 pub struct Port {
     /// The protocols that the port accepts.
     pub protocols: Protocols,
-    /// The TLS credentials; `None` for plain text.
-    pub tls: Option<Arc<Credentials>>,
+    /// The TLS settings; `None` for plain text.
+    pub tls: Option<Acceptor>,
     /// The limit of concurrent calls per HTTP/2 connection.
     pub calls_max: u32,
     /// Counts connections that use a protocol that the port does not accept.
@@ -172,9 +178,9 @@ impl Accepted {
         let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES);
         match &self.port.tls {
             None => ServerStream::plain(stream),
-            Some(credentials) => {
+            Some(acceptor) => {
                 let mismatches = self.mismatches.clone();
-                credentials.accept(stream, move || mismatches.record())
+                ServerStream::accept(stream, acceptor, move || mismatches.record())
             }
         }
     }
@@ -194,14 +200,22 @@ impl Accepted {
             is_http2 = connection.is_http2() => is_http2.map_err(|_| CloseReason::Lost)?,
             () = &mut drain => return Ok(()),
         };
-        let handler = with_identity(Arc::clone(&self.handler), identity.common_name());
+        let is_mesh_port = self.port.tls.as_ref().is_some_and(Acceptor::is_mesh);
+        let handler = with_identity(Arc::clone(&self.handler), &identity, is_mesh_port);
         // Boxed, so that a connection allocates the state of only one protocol.
-        if is_http2 {
+        let serving: BoxFuture<'_, _> = if is_http2 {
             let (calls_max, budget) = (self.port.calls_max, self.budget.clone());
-            Box::pin(http2::serve(connection, calls_max, handler, budget, drain)).await
+            Box::pin(http2::serve(connection, calls_max, handler, budget, drain))
         } else {
-            let served = Box::pin(serve_http1(connection, handler, drain)).await;
-            served.map_err(|_| CloseReason::Lost)
+            Box::pin(serve_http1(connection, handler, drain).map_err(|_| CloseReason::Lost))
+        };
+        let Some(revoked) = self.handler.revoked(&identity) else {
+            return serving.await;
+        };
+        tokio::select! {
+            biased;
+            () = revoked.then(|()| tokio::time::sleep(REVOCATION_GRACE)) => Ok(()),
+            ended = serving => ended,
         }
     }
 }
@@ -264,6 +278,35 @@ mod tests {
         read.unwrap();
         assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
         assert!(TcpStream::connect(address).await.is_err());
+    }
+
+    /// Never responds, and revokes every client.
+    struct Revoking;
+
+    impl Handler for Revoking {
+        fn handle(&self, _: Call) -> Answering {
+            Box::pin(std::future::pending())
+        }
+
+        fn revoked(&self, _: &tls::ClientIdentity) -> Option<crate::Revoked> {
+            Some(Box::pin(async {}))
+        }
+    }
+
+    #[tokio::test]
+    async fn closes_the_connection_of_a_revoked_client_with_calls_in_flight() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (_stop, shutdown) = ShutdownTrigger::new();
+        let port = Port::plain(Protocols::Http1Or2);
+        let served = tokio::spawn(serve(listener, port, Arc::new(Revoking), shutdown));
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let request = b"POST /a HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n\r\n";
+        client.write_all(request).await.unwrap();
+        let mut response = [0];
+        let read = tokio::time::timeout(Duration::from_secs(60), client.read(&mut response));
+        assert_eq!(read.await.unwrap().unwrap(), 0);
+        served.abort();
     }
 
     /// The test blocks the only thread, so nothing is accepted and the backlog has to hold them

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use tls::ClientIdentity;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
@@ -18,10 +19,19 @@ pub type Call = http::Request<Body>;
 /// The future of a response.
 pub type Answering = Pin<Box<dyn Future<Output = http::Response<Body>> + Send>>;
 
+/// Resolves when the identity of a connection's client is no longer accepted.
+pub type Revoked = Pin<Box<dyn Future<Output = ()> + Send>>;
+
 /// Handles calls: a set of services, or middleware around them.
 pub trait Handler: Send + Sync + 'static {
     /// Starts handling `call`.
     fn handle(&self, call: Call) -> Answering;
+
+    /// Called once for each connection, on the port's outermost handler. Shortly after the future
+    /// resolves, the connection is closed, which also ends the streams that it has open.
+    fn revoked(&self, _client: &ClientIdentity) -> Option<Revoked> {
+        None
+    }
 }
 
 /// A gRPC service.

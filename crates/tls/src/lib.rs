@@ -9,6 +9,7 @@ mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod load;
+mod mesh;
 mod port;
 mod provider;
 mod proxy;
@@ -19,6 +20,9 @@ mod x509;
 
 pub use error::connection::{TlsError, TlsErrorKind};
 pub use load::material::{check_ca, check_pair, check_valid_at};
+pub use mesh::credentials::{Anchor, MeshCredentials, MeshMaterial};
+pub use mesh::peer::{KeyHash, PeerCertificate, ServerCheck, ServerRejection};
+pub use port::acceptor::Acceptor;
 pub use port::client_identity::ClientIdentity;
 pub use port::credentials::{CertificateStatus, Credentials, PortKind, RELOAD_INTERVAL};
 pub use port::dial_error::was_refused;

@@ -81,6 +81,7 @@ impl Api {
         let admin = AdminServer {
             source: self.admin_pages.clone(),
             tls: self.certificates.admin.clone(),
+            guard: None,
             trusts_remote_clients: options.trusts_remote_admin_clients(),
             protocol_mismatches: admin_mismatches,
         };

@@ -9,7 +9,10 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;
 use telemetry::Registry;
-use tls::{CertificateStatus, Credentials, Dialer, LoadError, PortKind, date};
+use tls::{
+    Acceptor, CertificateStatus, Credentials, Dialer, LoadError, MeshCredentials, PortKind,
+    ServerCheck, date,
+};
 
 use crate::options::NodeOptions;
 
@@ -19,10 +22,10 @@ const EXPIRY_WARNING: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The certificates of each port; `None` means plaintext. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Certificates {
-    pub(crate) client: Option<Arc<Credentials>>,
-    /// Also presented when connecting to other nodes' peer ports.
-    pub(crate) peer: Option<Arc<Credentials>>,
-    pub(crate) admin: Option<Arc<Credentials>>,
+    pub(crate) client: Option<Acceptor>,
+    pub(crate) peer: Option<Acceptor>,
+    pub(crate) admin: Option<Acceptor>,
+    dialer: Option<Dialer>,
 }
 
 impl Certificates {
@@ -35,16 +38,30 @@ impl Certificates {
         let peer = peer.map(|files| Credentials::load_for_peers(files, &host));
         let admin = options.admin_files();
         let admin = admin.map(|files| Credentials::load(files, PortKind::Clients));
+        let (client, peer) = (client.transpose()?, peer.transpose()?);
         Ok(Self {
-            client: client.transpose()?,
-            peer: peer.transpose()?,
-            admin: admin.transpose()?,
+            client: client.map(Acceptor::files),
+            peer: peer.clone().map(Acceptor::files),
+            admin: admin.transpose()?.map(Acceptor::files),
+            dialer: peer.map(Dialer::peers),
         })
+    }
+
+    /// Adds the certificate from the mesh's built-in CA to every port. Other servers must pass
+    /// `check`. The admin port also serves plain HTTP, for health checks.
+    pub(crate) fn with_mesh(self, mesh: Arc<MeshCredentials>, check: ServerCheck) -> Self {
+        let files = |port: Option<Acceptor>| port?.file_credentials().cloned();
+        Self {
+            client: Some(Acceptor::for_clients(mesh.clone(), files(self.client))),
+            peer: Some(Acceptor::for_peers(mesh.clone(), files(self.peer))),
+            admin: Some(Acceptor::for_clients(mesh.clone(), files(self.admin)).with_plaintext()),
+            dialer: Some(Dialer::mesh(mesh, check).logging_failures()),
+        }
     }
 
     /// The TLS client for other nodes' peer ports; `None` for plaintext.
     pub(crate) fn dialer(&self) -> Option<Dialer> {
-        self.peer.clone().map(Dialer::peers)
+        self.dialer.clone()
     }
 
     /// Spawns a task for each port that reloads its files when they change.
@@ -74,11 +91,16 @@ impl Certificates {
         }
     }
 
+    /// The ports that have certificate files.
     fn ports(&self) -> impl Iterator<Item = (&'static str, &Arc<Credentials>)> {
-        let client = self.client.iter().map(|it| ("client", it));
-        let peer = self.peer.iter().map(|it| ("peer", it));
-        let admin = self.admin.iter().map(|it| ("admin", it));
-        client.chain(peer).chain(admin)
+        let ports = [
+            ("client", &self.client),
+            ("peer", &self.peer),
+            ("admin", &self.admin),
+        ];
+        ports
+            .into_iter()
+            .filter_map(|(name, port)| Some((name, port.as_ref()?.file_credentials()?)))
     }
 }
 

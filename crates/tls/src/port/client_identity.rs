@@ -6,24 +6,78 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::x509::subject::common_name;
+use crate::mesh::peer::PeerCertificate;
 
 /// The identity of the client of one connection. It is known before the first byte of a request can
-/// be read. The default is an anonymous client.
+/// be read. The default is an anonymous client without TLS.
 #[derive(Debug, Clone, Default)]
-pub struct ClientIdentity(Option<Arc<OnceLock<String>>>);
+pub struct ClientIdentity(Option<Arc<OnceLock<Handshake>>>);
+
+/// What a completed handshake established.
+#[derive(Debug)]
+pub(crate) struct Handshake {
+    pub(crate) proof: Proof,
+    /// Whether the port presented its mesh certificate.
+    pub(crate) is_mesh_tls: bool,
+}
+
+/// The certificate that a client proved to hold.
+#[derive(Debug)]
+pub(crate) enum Proof {
+    None,
+    /// One from the port's CA file.
+    File {
+        common_name: Option<String>,
+    },
+    Mesh(PeerCertificate),
+}
 
 impl ClientIdentity {
     /// An identity with this Common Name, for callers that have no connection, such as tests.
     pub fn with_common_name(name: &str) -> Self {
-        Self(Some(Arc::new(OnceLock::from(name.to_owned()))))
+        let common_name = Some(name.to_owned());
+        Self::completed(Proof::File { common_name }, false)
     }
 
-    /// The Common Name in the subject of the verified client certificate; of several, the last.
-    /// `None` without TLS, before the handshake has completed, without a certificate, and if the
-    /// name is missing or empty.
+    /// An identity with this mesh certificate, for callers that have no connection, such as tests.
+    pub fn with_certificate(certificate: PeerCertificate) -> Self {
+        Self::completed(Proof::Mesh(certificate), true)
+    }
+
+    /// The Common Name in the subject of a certificate from the port's CA file; of several, the
+    /// last. `None` without such a certificate, before the handshake has completed, and if the name
+    /// is missing or empty.
     pub fn common_name(&self) -> Option<&str> {
-        self.0.as_ref()?.get().map(String::as_str)
+        match &self.handshake()?.proof {
+            Proof::File { common_name } => common_name.as_deref(),
+            Proof::None | Proof::Mesh(_) => None,
+        }
+    }
+
+    /// The client's certificate, if it is from the mesh's CA.
+    pub fn certificate(&self) -> Option<&PeerCertificate> {
+        match &self.handshake()?.proof {
+            Proof::Mesh(certificate) => Some(certificate),
+            Proof::None | Proof::File { .. } => None,
+        }
+    }
+
+    /// Whether the client has a certificate from the port's CA file.
+    pub fn has_file_certificate(&self) -> bool {
+        self.handshake()
+            .is_some_and(|handshake| matches!(handshake.proof, Proof::File { .. }))
+    }
+
+    /// Whether the connection uses TLS.
+    pub fn is_tls(&self) -> bool {
+        self.handshake().is_some()
+    }
+
+    /// Whether the port presented its mesh certificate on this connection. If not, the connection
+    /// is in plaintext or has passed the checks of the port's certificate files.
+    pub fn is_mesh_tls(&self) -> bool {
+        self.handshake()
+            .is_some_and(|handshake| handshake.is_mesh_tls)
     }
 
     /// A handle for a handshake to fill.
@@ -31,10 +85,19 @@ impl ClientIdentity {
         Self(Some(Arc::default()))
     }
 
-    /// Records the certificate that the handshake verified.
-    pub(crate) fn set(&self, verified: &[u8]) {
-        if let (Some(cell), Some(name)) = (&self.0, common_name(verified)) {
-            cell.get_or_init(|| name);
+    pub(crate) fn set(&self, handshake: Handshake) {
+        if let Some(cell) = &self.0 {
+            cell.get_or_init(|| handshake);
         }
+    }
+
+    fn completed(proof: Proof, is_mesh_tls: bool) -> Self {
+        let identity = Self::pending();
+        identity.set(Handshake { proof, is_mesh_tls });
+        identity
+    }
+
+    fn handshake(&self) -> Option<&Handshake> {
+        self.0.as_ref()?.get()
     }
 }

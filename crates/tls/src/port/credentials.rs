@@ -13,14 +13,11 @@ use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use tokio::net::TcpStream;
 
 use crate::clock::now;
 use crate::load::material::{LocalCertificate, Material, check_peer};
 use crate::load::pem_contents::Purpose;
 use crate::load::reload::{Reloadable, Source};
-use crate::port::handshake_limit::HandshakeLimit;
-use crate::port::server_stream::ServerStream;
 use crate::provider::provider;
 use crate::source::{Contents, LoadError, TlsFiles};
 use crate::verify::ca::{ClientVerifier, ExpectedNames, ServerVerifier};
@@ -53,7 +50,6 @@ pub struct CertificateStatus {
 /// The certificates of one port.
 pub struct Credentials {
     port: Reloadable<Port>,
-    handshakes: Arc<HandshakeLimit>,
 }
 
 /// The source of a port's certificates.
@@ -67,6 +63,7 @@ struct Port {
 struct Loaded {
     server: Arc<ServerConfig>,
     client: Option<Arc<ClientConfig>>,
+    client_verifier: Option<Arc<ClientVerifier>>,
     expires: u64,
 }
 
@@ -119,28 +116,12 @@ impl Credentials {
     fn load_port(port: Port) -> Result<Arc<Self>, LoadError> {
         Ok(Arc::new(Self {
             port: Reloadable::load(port)?,
-            handshakes: Arc::default(),
         }))
     }
 
     /// Whether every client must present a certificate from a trusted CA.
     pub fn verifies_clients(&self) -> bool {
         self.files().trusted_ca.is_some()
-    }
-
-    /// Wraps an accepted connection. The handshake runs when it is first read or written.
-    /// `on_failure` is called once if the handshake fails, unless the client sent nothing, as a TCP
-    /// health check does.
-    pub fn accept(
-        &self,
-        stream: TcpStream,
-        on_failure: impl FnOnce() + Send + 'static,
-    ) -> ServerStream {
-        let config = Arc::clone(&self.port.current().server);
-        // Without a peer address, the connection is already closed.
-        let from = stream.peer_addr().ok();
-        let permit = from.and_then(|from| self.handshakes.try_acquire(from.ip()));
-        ServerStream::tls(stream, config, permit, Box::new(on_failure))
     }
 
     /// The current status.
@@ -168,6 +149,14 @@ impl Credentials {
     /// Rereads the files once.
     pub(crate) fn reload(&self) {
         self.port.reload();
+    }
+
+    pub(crate) fn server(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.port.current().server)
+    }
+
+    pub(crate) fn client_verifier(&self) -> Option<Arc<ClientVerifier>> {
+        self.port.current().client_verifier.clone()
     }
 
     pub(crate) fn client(&self) -> Option<Arc<ClientConfig>> {
@@ -241,27 +230,42 @@ fn build(
     let builder = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider supports the default versions");
-    let builder = match (&files.trusted_ca, &material.roots) {
+    let client_verifier = match (&files.trusted_ca, &material.roots) {
         (Some(file), Some(roots)) => {
-            let clients =
-                ClientVerifier::new(file, Arc::clone(roots), ExpectedNames::any(), false)?;
-            builder.with_client_cert_verifier(Arc::new(clients))
+            let names = ExpectedNames::any();
+            Some(Arc::new(ClientVerifier::new(
+                file,
+                Arc::clone(roots),
+                names,
+                false,
+            )?))
         }
-        _ => builder.with_no_client_auth(),
+        _ => None,
+    };
+    let builder = match &client_verifier {
+        Some(verifier) => builder.with_client_cert_verifier(verifier.clone()),
+        None => builder.with_no_client_auth(),
     };
     let mut server = builder.with_cert_resolver(identity.resolver());
-    server.alpn_protocols = match peer_host {
-        None => vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()],
-        Some(_) => vec![b"h2".to_vec()],
-    };
+    server.alpn_protocols = application_protocols(peer_host.is_some());
     // No resumption: every handshake verifies the certificates against the current CA.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     Ok(Loaded {
         server: Arc::new(server),
         client: client.map(Arc::new),
+        client_verifier,
         expires: identity.not_after,
     })
+}
+
+/// The ALPN names that a port offers.
+pub(crate) fn application_protocols(is_for_peers: bool) -> Vec<Vec<u8>> {
+    if is_for_peers {
+        vec![b"h2".to_vec()]
+    } else {
+        vec![b"h2".to_vec(), b"http/1.1".to_vec(), b"http/1.0".to_vec()]
+    }
 }
 
 /// Builds the rustls config for connections to a node's ports.
@@ -292,9 +296,11 @@ mod tests {
     use std::path::Path;
 
     use rcgen::{CertificateParams, KeyPair};
+    use tokio::net::TcpStream;
 
     use super::*;
     use crate::source::PemSource;
+    use crate::{Acceptor, ServerStream};
 
     /// A new certificate and its key, in PEM.
     fn pair() -> (String, String) {
@@ -376,7 +382,7 @@ mod tests {
     }
 
     /// The Common Name that a port learns from a client that dials it by DNS name.
-    async fn learned_name(port: &Credentials, client: TlsFiles) -> Option<String> {
+    async fn learned_name(port: &Arc<Credentials>, client: TlsFiles) -> Option<String> {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -393,7 +399,11 @@ mod tests {
             let _ = stream.read(&mut [0]).await;
         };
         let accept = async {
-            let mut stream = port.accept(listener.accept().await.unwrap().0, || ());
+            let (port, (stream, _)) = (
+                Acceptor::files(port.clone()),
+                listener.accept().await.unwrap(),
+            );
+            let mut stream = ServerStream::accept(stream, &port, || ());
             let identity = stream.client_identity();
             assert_eq!(identity.common_name(), None);
             let _ = stream.read(&mut [0]).await;
@@ -442,12 +452,13 @@ mod tests {
         let credentials = Credentials::load(files(dir.path()), PortKind::Clients).unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
+        let port = Acceptor::files(credentials);
         let failures = Arc::<AtomicUsize>::default();
         let accept = async || {
             let client = TcpStream::connect(address).await.unwrap();
             let (stream, _) = listener.accept().await.unwrap();
             let counted = Arc::clone(&failures);
-            let stream = credentials.accept(stream, move || {
+            let stream = ServerStream::accept(stream, &port, move || {
                 counted.fetch_add(1, Ordering::Relaxed);
             });
             (client, stream)
@@ -455,8 +466,7 @@ mod tests {
         let started = accept().await;
         // Take all remaining permits without opening that many sockets.
         let here = address.ip();
-        let others: Vec<_> =
-            std::iter::from_fn(|| credentials.handshakes.try_acquire(here)).collect();
+        let others: Vec<_> = std::iter::from_fn(|| port.permit(here)).collect();
         let (mut client, stream) = accept().await;
         assert_eq!(failures.load(Ordering::Relaxed), 1);
         assert_eq!(client.read(&mut [0; 1]).await.unwrap(), 0, "it is closed");

@@ -3,9 +3,10 @@
 
 use std::io;
 
-use rustls::{AlertDescription, CertificateError, InvalidMessage};
+use rustls::{AlertDescription, CertificateError, InvalidMessage, OtherError};
 
 use crate::error::advice::advice;
+use crate::mesh::peer::ServerRejection;
 
 /// The prefix of every error in which the server rejected this client's certificate.
 const REFUSED: &str = "TLS handshake rejected: ";
@@ -23,6 +24,8 @@ pub(crate) struct DialTarget {
     pub(crate) authority: String,
     pub(crate) ca_setting: &'static str,
     pub(crate) cert_setting: &'static str,
+    /// Whether the certificates are from the mesh's CA, so that no setting supplies them.
+    pub(crate) is_mesh: bool,
 }
 
 impl DialTarget {
@@ -38,7 +41,17 @@ impl DialTarget {
                 _ => error,
             };
         };
-        io::Error::new(error.kind(), self.describe(tls_error))
+        if let rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) =
+            tls_error
+            && let Some(rejection) = cause.downcast_ref::<ServerRejection>()
+        {
+            return io::Error::new(error.kind(), rejection.clone());
+        }
+        let text = self.is_mesh.then(|| describe_in_mesh(tls_error)).flatten();
+        io::Error::new(
+            error.kind(),
+            text.unwrap_or_else(|| self.describe(tls_error)),
+        )
     }
 
     /// The error for a plaintext connection that received a TLS alert.
@@ -53,6 +66,7 @@ impl DialTarget {
             authority,
             ca_setting,
             cert_setting,
+            ..
         } = self;
         if let Some(advice) = advice(error) {
             return format!("{authority}: {advice}");
@@ -119,6 +133,32 @@ impl DialTarget {
     }
 }
 
+/// The errors whose remedy differs with the built-in CA.
+fn describe_in_mesh(error: &rustls::Error) -> Option<String> {
+    Some(match error {
+        rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "the port speaks plain text, so it is not that of a mesh with the built-in CA; check \
+             the address"
+                .to_owned()
+        }
+        rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => format!(
+            "{REFUSED}by the server's clock, this machine's certificate has expired or is not \
+             valid yet; check the clocks of both machines"
+        ),
+        rustls::Error::AlertReceived(AlertDescription::UnknownCA) => format!(
+            "{REFUSED}the server no longer trusts the root that signed this machine's \
+             certificate; it must be renewed"
+        ),
+        rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            format!("{REFUSED}the port requires a certificate; use the server's client port")
+        }
+        rustls::Error::AlertReceived(alert) => {
+            format!("the server aborted the TLS handshake ({alert:?}); check its log")
+        }
+        _ => return None,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,6 +168,7 @@ mod tests {
             authority: "a:1".to_owned(),
             ca_setting: "--cacert",
             cert_setting: "--cert and --key",
+            is_mesh: false,
         };
         call.explain(io::Error::new(io::ErrorKind::InvalidData, error))
             .to_string()

@@ -3,6 +3,7 @@
 //! TLS errors are rewritten to name their likely cause. The caller sets the timeout. Plaintext
 //! passes through unchanged, except that the first received byte is checked for a TLS alert.
 
+use std::fmt;
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -22,6 +23,8 @@ use tower_service::Service;
 use crate::clock::now;
 use crate::load::material::{Material, system_roots};
 use crate::load::pem_contents::Purpose;
+use crate::mesh::credentials::{Anchor, MESH_SERVER_NAME, MeshCredentials};
+use crate::mesh::peer::ServerCheck;
 use crate::port::credentials::{Credentials, client_config};
 use crate::port::dial_error::DialTarget;
 use crate::source::{Contents, LoadError, TlsFiles, system_cas};
@@ -40,16 +43,43 @@ pub struct Dialer {
     cert_setting: &'static str,
     /// The last error logged for each peer.
     logged: Option<Arc<Mutex<Vec<LoggedError>>>>,
+    fallback: Option<Arc<Fallback>>,
 }
 
 /// A peer's authority and the error message.
 type LoggedError = (String, String);
 
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 enum Mode {
     Plain,
     Fixed(Arc<ClientConfig>),
     Reloading(Arc<Credentials>),
+    Mesh(Arc<MeshCredentials>, ServerCheck),
+    Enrollment(Arc<ClientConfig>),
+}
+
+impl fmt::Debug for Mode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Plain => "Plain",
+            Self::Fixed(_) => "Fixed",
+            Self::Reloading(_) => "Reloading",
+            Self::Mesh(..) => "Mesh",
+            Self::Enrollment(_) => "Enrollment",
+        })
+    }
+}
+
+/// The dialer to use after a failed handshake.
+struct Fallback {
+    dialer: Dialer,
+    is_allowed: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl fmt::Debug for Fallback {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.dialer.fmt(f)
+    }
 }
 
 impl Dialer {
@@ -60,6 +90,7 @@ impl Dialer {
             ca_setting: "--cacert",
             cert_setting: "--cert and --key",
             logged: None,
+            fallback: None,
         }
     }
 
@@ -108,6 +139,52 @@ impl Dialer {
             cert_setting: identity.map_or("", |(certificate, _)| certificate.setting),
             mode: Mode::Reloading(credentials),
             logged: Some(Arc::default()),
+            fallback: None,
+        }
+    }
+
+    /// Connects to the servers of a mesh with the built-in CA, using whichever `credentials` are
+    /// active at the time. A server must have a valid certificate that `check` accepts.
+    pub fn mesh(credentials: Arc<MeshCredentials>, check: ServerCheck) -> Self {
+        Self {
+            mode: Mode::Mesh(credentials, check),
+            ..Self::plain()
+        }
+    }
+
+    /// Connects to the servers of a mesh in order to get a certificate, and so presents none. The
+    /// dates of the server's certificate are left to `check`, which can then report a wrong clock.
+    ///
+    /// # Errors
+    /// [`LoadError`] if the roots of `anchor` are malformed.
+    pub fn enrollment(anchor: Anchor, check: ServerCheck) -> Result<Self, LoadError> {
+        Ok(Self {
+            mode: Mode::Enrollment(Arc::new(anchor.client_config(check)?)),
+            ..Self::plain()
+        })
+    }
+
+    /// Logs a TLS failure once per peer.
+    #[must_use]
+    pub fn logging_failures(self) -> Self {
+        Self {
+            logged: Some(Arc::default()),
+            ..self
+        }
+    }
+
+    /// After a failed handshake, connects again with `dialer` if `is_allowed` returns true. Until
+    /// it returns false, connections are only as secure as those of `dialer`.
+    #[must_use]
+    pub fn with_fallback(
+        self,
+        dialer: Self,
+        is_allowed: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
+        let is_allowed = Box::new(is_allowed);
+        Self {
+            fallback: Some(Arc::new(Fallback { dialer, is_allowed })),
+            ..self
         }
     }
 
@@ -119,7 +196,8 @@ impl Dialer {
     fn config(&self) -> Option<Arc<ClientConfig>> {
         match &self.mode {
             Mode::Plain => None,
-            Mode::Fixed(config) => Some(Arc::clone(config)),
+            Mode::Fixed(config) | Mode::Enrollment(config) => Some(Arc::clone(config)),
+            Mode::Mesh(mesh, check) => Some(Arc::new(mesh.client_config(Arc::clone(check)))),
             Mode::Reloading(credentials) => credentials.client(),
         }
     }
@@ -138,12 +216,34 @@ impl Dialer {
         let host = uri.host().ok_or_else(malformed)?;
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let port = uri.port_u16().ok_or_else(malformed)?;
-        let stream = TcpStream::connect((host, port)).await?;
+        let authority = uri.authority().map_or("", |authority| authority.as_str());
+        let mut stream = TcpStream::connect((host, port)).await?;
+        let mut dialer = self;
+        if let Some(fallback) = dialer.fallback.take().filter(|it| (it.is_allowed)()) {
+            // This failure is expected.
+            dialer.logged = None;
+            if let Ok(stream) = Box::pin(dialer.open(stream, host, authority)).await {
+                return Ok(stream);
+            }
+            stream = TcpStream::connect((host, port)).await?;
+            dialer = fallback.dialer.clone();
+        }
+        dialer.open(stream, host, authority).await
+    }
+
+    async fn open(
+        self,
+        stream: TcpStream,
+        host: &str,
+        authority: &str,
+    ) -> io::Result<ClientStream> {
         stream.set_nodelay(true)?;
+        let is_mesh = matches!(self.mode, Mode::Mesh(..) | Mode::Enrollment(_));
         let target = DialTarget {
-            authority: uri.authority().map(ToString::to_string).unwrap_or_default(),
+            authority: authority.to_owned(),
             ca_setting: self.ca_setting,
             cert_setting: self.cert_setting,
+            is_mesh,
         };
         let Some(config) = self.config() else {
             let has_read = false;
@@ -153,7 +253,7 @@ impl Dialer {
                 None,
             ));
         };
-        let name = ServerName::try_from(host.to_owned());
+        let name = ServerName::try_from(if is_mesh { MESH_SERVER_NAME } else { host }.to_owned());
         let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         match TlsConnector::from(config).connect(name, stream).await {
             Ok(stream) => Ok(ClientStream(

@@ -6,19 +6,19 @@
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::{FallibleAccept, TlsStream};
 
 use crate::error::connection::TlsError;
 use crate::error::warning_limit::WarningLimit;
+use crate::port::acceptor::{Acceptor, Selection};
 use crate::port::client_identity::ClientIdentity;
 use crate::port::handshake_limit::Permit;
 
@@ -60,39 +60,37 @@ impl ServerStream {
         self.1.clone()
     }
 
-    /// A TLS connection. Without a handshake permit it is closed immediately.
-    pub(crate) fn tls(
+    /// Wraps a connection to a port with TLS. The handshake runs when the stream is first read or
+    /// written. `on_failure` is called once if it fails, unless the client sent nothing, as a TCP
+    /// health check does. Above the port's limit of handshakes, the connection is closed.
+    pub fn accept(
         stream: TcpStream,
-        config: Arc<ServerConfig>,
-        permit: Option<Permit>,
-        on_failure: FailureCallback,
+        acceptor: &Acceptor,
+        on_failure: impl FnOnce() + Send + 'static,
     ) -> Self {
-        let Some(permit) = permit else {
+        // Without a peer address, the connection is already closed.
+        let from = stream.peer_addr().ok();
+        let permit = from.and_then(|from| acceptor.permit(from.ip()));
+        if permit.is_none() && !acceptor.allows_plaintext() {
             on_failure();
             return Self(State::Closed, ClientIdentity::default());
-        };
+        }
+        let identity = ClientIdentity::pending();
         let handshake = Box::new(PendingHandshake {
             step: Step::Peek(stream),
-            config,
+            acceptor: acceptor.clone(),
+            identity: identity.clone(),
             deadline: Box::pin(tokio::time::sleep(HANDSHAKE_TIMEOUT)),
-            on_failure: Some(on_failure),
-            _permit: permit,
+            on_failure: Some(Box::new(on_failure)),
+            permit,
         });
-        Self(State::Handshaking(handshake), ClientIdentity::pending())
+        Self(State::Handshaking(handshake), identity)
     }
 
     /// Drives the handshake. Once ready, the stream is either established or closed.
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let State::Handshaking(handshake) = &mut self.0 {
-            self.0 = match ready!(handshake.poll(context)) {
-                Some(stream) => {
-                    if let Some([verified, ..]) = stream.get_ref().1.peer_certificates() {
-                        self.1.set(verified);
-                    }
-                    State::Tls(Box::new(stream))
-                }
-                None => State::Closed,
-            };
+            self.0 = ready!(handshake.poll(context));
         }
         Poll::Ready(())
     }
@@ -101,109 +99,133 @@ impl ServerStream {
 /// A connection whose handshake has not completed.
 struct PendingHandshake {
     step: Step,
-    config: Arc<ServerConfig>,
+    acceptor: Acceptor,
+    identity: ClientIdentity,
     deadline: Pin<Box<Sleep>>,
     on_failure: Option<FailureCallback>,
-    _permit: Permit,
+    /// Without one, only plaintext is served.
+    permit: Option<Permit>,
 }
 
 enum Step {
     /// Peeking at the first bytes to see whether they are TLS.
     Peek(TcpStream),
-    Handshake(Box<FallibleAccept<TcpStream>>),
+    /// Reading the ClientHello, whose server name selects the certificates.
+    Hello(Box<LazyConfigAcceptor<TcpStream>>),
+    Handshake(Box<FallibleAccept<TcpStream>>, Selection),
     /// Sending the rest of this reply.
     Reject(TcpStream, &'static [u8]),
     /// Discarding input until EOF, up to this many bytes.
     Linger(TcpStream, usize),
-    Done,
+    Done(State),
+}
+
+const CLOSED: Step = Step::Done(State::Closed);
+
+/// The result of polling a [`Step`].
+enum Progress {
+    Pending(Step),
+    Next(Step),
 }
 
 impl PendingHandshake {
-    /// Resolves to the established connection, or `None` if the handshake failed.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<TlsStream<TcpStream>>> {
+    /// Resolves to the established connection, or to a closed one if the handshake failed.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<State> {
         if self.deadline.as_mut().poll(context).is_ready() {
             // A client that sends nothing may be a health check, so only a stalled handshake
             // counts.
-            if matches!(self.step, Step::Handshake(_)) {
+            if matches!(self.step, Step::Hello(_) | Step::Handshake(..)) {
                 self.report_failure();
             }
-            return Poll::Ready(None);
+            return Poll::Ready(State::Closed);
         }
+        let mut step = std::mem::replace(&mut self.step, CLOSED);
         loop {
-            match std::mem::replace(&mut self.step, Step::Done) {
-                Step::Peek(stream) => {
-                    let mut first = [0; 3];
-                    let mut peeked = ReadBuf::new(&mut first);
-                    let Poll::Ready(result) = stream.poll_peek(context, &mut peeked) else {
-                        self.step = Step::Peek(stream);
-                        return Poll::Pending;
-                    };
-                    if !matches!(result, Ok(1..)) {
-                        return Poll::Ready(None);
-                    }
-                    self.step = self.start(stream, first);
+            let progress = match step {
+                Step::Peek(stream) => self.peek(stream, context),
+                Step::Hello(hello) => self.read_hello(hello, context),
+                Step::Handshake(accept, selection) => self.finish(accept, selection, context),
+                Step::Reject(stream, reply) => reject(stream, reply, context),
+                Step::Linger(stream, left) => linger(stream, left, context),
+                Step::Done(state) => return Poll::Ready(state),
+            };
+            match progress {
+                Progress::Next(next) => step = next,
+                Progress::Pending(same) => {
+                    self.step = same;
+                    return Poll::Pending;
                 }
-                Step::Handshake(mut accept) => match Pin::new(&mut accept).poll(context) {
-                    Poll::Pending => {
-                        self.step = Step::Handshake(accept);
-                        return Poll::Pending;
-                    }
-                    Poll::Ready(Ok(stream)) => return Poll::Ready(Some(stream)),
-                    Poll::Ready(Err((error, stream))) => {
-                        log_failure(&error, &stream);
-                        self.report_failure();
-                        self.step = Step::Reject(stream, &[]);
-                    }
-                },
-                Step::Reject(mut stream, reply) if reply.is_empty() => {
-                    let Poll::Ready(_) = Pin::new(&mut stream).poll_shutdown(context) else {
-                        self.step = Step::Reject(stream, reply);
-                        return Poll::Pending;
-                    };
-                    self.step = Step::Linger(stream, LINGER_BYTES_MAX);
-                }
-                Step::Reject(mut stream, reply) => {
-                    match Pin::new(&mut stream).poll_write(context, reply) {
-                        Poll::Pending => {
-                            self.step = Step::Reject(stream, reply);
-                            return Poll::Pending;
-                        }
-                        Poll::Ready(Ok(count)) => self.step = Step::Reject(stream, &reply[count..]),
-                        Poll::Ready(Err(_)) => return Poll::Ready(None),
-                    }
-                }
-                Step::Linger(mut stream, left) => {
-                    let mut scratch = [0; 1024];
-                    let mut read = ReadBuf::new(&mut scratch);
-                    let Poll::Ready(result) = Pin::new(&mut stream).poll_read(context, &mut read)
-                    else {
-                        self.step = Step::Linger(stream, left);
-                        return Poll::Pending;
-                    };
-                    let count = read.filled().len();
-                    if result.is_err() || count == 0 || count > left {
-                        return Poll::Ready(None);
-                    }
-                    self.step = Step::Linger(stream, left - count);
-                }
-                Step::Done => return Poll::Ready(None),
             }
         }
     }
 
+    fn peek(&mut self, stream: TcpStream, context: &mut Context<'_>) -> Progress {
+        let mut first = [0; 3];
+        match stream.poll_peek(context, &mut ReadBuf::new(&mut first)) {
+            Poll::Pending => Progress::Pending(Step::Peek(stream)),
+            Poll::Ready(Ok(1..)) => Progress::Next(self.start(stream, first)),
+            Poll::Ready(_) => Progress::Next(CLOSED),
+        }
+    }
+
     fn start(&mut self, stream: TcpStream, first: [u8; 3]) -> Step {
-        if first[0] == HANDSHAKE {
-            let acceptor = TlsAcceptor::from(Arc::clone(&self.config));
-            return Step::Handshake(Box::new(acceptor.accept(stream).into_fallible()));
+        let is_tls = first[0] == HANDSHAKE;
+        if is_tls && self.permit.is_some() {
+            let reader = rustls::server::Acceptor::default();
+            return Step::Hello(Box::new(LazyConfigAcceptor::new(reader, stream)));
+        }
+        if !is_tls && self.acceptor.allows_plaintext() {
+            return Step::Done(State::Plain(stream));
         }
         self.report_failure();
-        // The HTTP/2 preface looks like an HTTP/1.1 request with the method PRI.
-        let reply = if first[0].is_ascii_uppercase() && &first != b"PRI" {
-            HTTP_REJECTION
-        } else {
-            ALERT_REJECTION
-        };
-        Step::Reject(stream, reply)
+        match first {
+            _ if is_tls => CLOSED,
+            // The HTTP/2 preface looks like an HTTP/1.1 request with the method PRI.
+            [b'A'..=b'Z', ..] if &first != b"PRI" => Step::Reject(stream, HTTP_REJECTION),
+            _ => Step::Reject(stream, ALERT_REJECTION),
+        }
+    }
+
+    fn read_hello(
+        &mut self,
+        mut hello: Box<LazyConfigAcceptor<TcpStream>>,
+        context: &mut Context<'_>,
+    ) -> Progress {
+        Progress::Next(match Pin::new(&mut *hello).poll(context) {
+            Poll::Pending => return Progress::Pending(Step::Hello(hello)),
+            Poll::Ready(Ok(start)) => {
+                let selection = self.acceptor.select(start.client_hello().server_name());
+                let accept = start.into_stream(selection.config.clone());
+                Step::Handshake(Box::new(accept.into_fallible()), selection)
+            }
+            Poll::Ready(Err(error)) => match hello.take_io() {
+                Some(stream) => self.fail(&error, stream),
+                None => CLOSED,
+            },
+        })
+    }
+
+    fn finish(
+        &mut self,
+        mut accept: Box<FallibleAccept<TcpStream>>,
+        selection: Selection,
+        context: &mut Context<'_>,
+    ) -> Progress {
+        Progress::Next(match Pin::new(&mut accept).poll(context) {
+            Poll::Pending => return Progress::Pending(Step::Handshake(accept, selection)),
+            Poll::Ready(Ok(stream)) => {
+                self.identity.set(selection.outcome(stream.get_ref().1));
+                Step::Done(State::Tls(Box::new(stream)))
+            }
+            Poll::Ready(Err((error, stream))) => self.fail(&error, stream),
+        })
+    }
+
+    /// rustls has already sent its alert.
+    fn fail(&mut self, error: &io::Error, stream: TcpStream) -> Step {
+        log_failure(error, &stream);
+        self.report_failure();
+        Step::Reject(stream, &[])
     }
 
     fn report_failure(&mut self) {
@@ -211,6 +233,33 @@ impl PendingHandshake {
             on_failure();
         }
     }
+}
+
+fn reject(mut stream: TcpStream, reply: &'static [u8], context: &mut Context<'_>) -> Progress {
+    if reply.is_empty() {
+        return match Pin::new(&mut stream).poll_shutdown(context) {
+            Poll::Pending => Progress::Pending(Step::Reject(stream, reply)),
+            Poll::Ready(_) => Progress::Next(Step::Linger(stream, LINGER_BYTES_MAX)),
+        };
+    }
+    match Pin::new(&mut stream).poll_write(context, reply) {
+        Poll::Pending => Progress::Pending(Step::Reject(stream, reply)),
+        Poll::Ready(Ok(count)) => Progress::Next(Step::Reject(stream, &reply[count..])),
+        Poll::Ready(Err(_)) => Progress::Next(CLOSED),
+    }
+}
+
+fn linger(mut stream: TcpStream, left: usize, context: &mut Context<'_>) -> Progress {
+    let mut scratch = [0; 1024];
+    let mut read = ReadBuf::new(&mut scratch);
+    let Poll::Ready(result) = Pin::new(&mut stream).poll_read(context, &mut read) else {
+        return Progress::Pending(Step::Linger(stream, left));
+    };
+    let count = read.filled().len();
+    if result.is_err() || count == 0 || count > left {
+        return Progress::Next(CLOSED);
+    }
+    Progress::Next(Step::Linger(stream, left - count))
 }
 
 /// Logs a failed handshake: as a warning if the operator can fix its cause.
@@ -232,11 +281,9 @@ impl AsyncRead for ServerStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let State::Plain(stream) = &mut self.0 {
-            return Pin::new(stream).poll_read(context, buffer);
-        }
         ready!(self.poll_open(context));
         match &mut self.0 {
+            State::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             State::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
             // A failed handshake reads as EOF.
             _ => Poll::Ready(Ok(())),
@@ -254,11 +301,9 @@ impl AsyncWrite for ServerStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if let State::Plain(stream) = &mut self.0 {
-            return Pin::new(stream).poll_write(context, bytes);
-        }
         ready!(self.poll_open(context));
         match &mut self.0 {
+            State::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
             State::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
             _ => Poll::Ready(Err(broken_pipe())),
         }
@@ -269,11 +314,9 @@ impl AsyncWrite for ServerStream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let State::Plain(stream) = &mut self.0 {
-            return Pin::new(stream).poll_write_vectored(context, slices);
-        }
         ready!(self.poll_open(context));
         match &mut self.0 {
+            State::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             State::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             _ => Poll::Ready(Err(broken_pipe())),
         }

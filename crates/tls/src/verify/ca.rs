@@ -113,7 +113,7 @@ fn accept_trusted_self_signed(
     })
 }
 
-/// The signature methods that both verifiers share, delegated to rustls.
+/// The signature methods that the verifiers share, delegated to rustls.
 macro_rules! signatures_as_usual {
     () => {
         fn verify_tls12_signature(
@@ -139,6 +139,8 @@ macro_rules! signatures_as_usual {
         }
     };
 }
+
+pub(crate) use signatures_as_usual;
 
 /// Verifies client certificates.
 #[derive(Debug)]

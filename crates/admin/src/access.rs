@@ -1,0 +1,75 @@
+//! What a client of the admin port may read.
+
+use std::net::IpAddr;
+
+use tls::ClientIdentity;
+
+/// The pages that a client may read. Each level includes the ones before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// `/ready`, without the reason for its status.
+    Health,
+    /// `/metrics`.
+    Metrics,
+    /// The config and the status.
+    Full,
+}
+
+/// Decides access by the client's certificate.
+pub trait AdminGuard: Send + Sync + 'static {
+    /// Called for every request, so that a revoked identity loses access on open connections too.
+    /// `None` leaves the decision to the client's address.
+    fn access(&self, client: &ClientIdentity) -> Option<Access>;
+}
+
+/// A client's access, and the rule that decided it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Grant {
+    ByIdentity(Access),
+    ByAddress(Access),
+}
+
+impl Grant {
+    pub(crate) fn by_address(client: IpAddr, trusts_remote_clients: bool) -> Self {
+        if trusts_remote_clients || client.to_canonical().is_loopback() {
+            Self::ByAddress(Access::Full)
+        } else {
+            Self::ByAddress(Access::Metrics)
+        }
+    }
+
+    /// Returns the message for the client if it has less than `required`.
+    pub(crate) fn check(self, required: Access) -> Result<(), &'static str> {
+        match self {
+            Self::ByIdentity(access) | Self::ByAddress(access) if access >= required => Ok(()),
+            Self::ByIdentity(_) => Err(
+                "this page needs the certificate of an admin, viewer or server of the mesh; \
+                 connect over https with the files that `skein env` names",
+            ),
+            Self::ByAddress(_) => Err(
+                "only /ready and /metrics are served to remote clients; connect over loopback, or \
+                 start the node with --admin-trusted-ca-file and present a client certificate",
+            ),
+        }
+    }
+
+    /// Whether `/ready` includes its reason, which can name resources, files and other nodes.
+    pub(crate) fn includes_details(self) -> bool {
+        matches!(self, Self::ByAddress(_) | Self::ByIdentity(Access::Full))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_clients_are_trusted_by_default() {
+        let trusts = |ip: &str| {
+            let grant = Grant::by_address(ip.parse().unwrap(), false);
+            grant.check(Access::Full).is_ok()
+        };
+        assert!(trusts("127.0.0.2") && trusts("::1") && trusts("::ffff:127.0.0.1"));
+        assert!(!trusts("192.0.2.1") && !trusts("::ffff:192.0.2.1"));
+    }
+}
