@@ -2,7 +2,7 @@
 //! dead voter with its successor, and removes members that have been dead for a long time.
 //!
 //! It makes one change at a time, and no change reduces the number of working voters. Whether a
-//! member is dead comes from gossip, through [`Liveness`].
+//! member is dead comes from the node, through [`Liveness`].
 
 mod dead_members;
 
@@ -29,7 +29,7 @@ pub const VOTERS_MAX: usize = 7;
 /// dead third gains nothing, and it may come back.
 pub const VOTERS_MIN: usize = 3;
 
-/// The node's view of the other members, from gossip.
+/// The node's view of the other members, from gossip or from their peer ports.
 pub trait Liveness: Send + Sync + 'static {
     /// The state of a member. Must accept ids that it has never seen.
     fn state(&self, id: NodeId) -> MemberState;
