@@ -2,9 +2,10 @@
 //! panics.
 
 use rustls::pki_types::CertificateDer;
-use webpki::EndEntityCert;
+use webpki::{EndEntityCert, KeyUsage};
 
 use crate::load::pem_blocks::blocks;
+use crate::mesh::chain::Roots;
 use crate::x509::subject::common_name;
 use crate::x509::validity::Validity;
 use crate::x509::xfcc::{PeerIdentity, xfcc_values};
@@ -23,11 +24,19 @@ fn pem_file(bytes: &[u8]) {
     }
 }
 
+/// No certificate leads to a root whose key is unknown.
+fn mesh_chain(bytes: &[u8]) {
+    let sent = [CertificateDer::from(bytes)];
+    let verified = Roots::fingerprint([0; 32]).verify(&sent[0], &sent, KeyUsage::client_auth());
+    assert!(verified.is_err());
+}
+
 /// The XFCC element is a valid header value, and no name in it can inject another field.
 fn certificate(bytes: &[u8]) {
     let _ = Validity::of(bytes);
     assert_ne!(common_name(bytes).as_deref(), Some(""));
     pem_file(bytes);
+    mesh_chain(bytes);
     pem_file(&[b"-----BEGIN A-----\n", bytes, b"\n-----END A-----"].concat());
     let der = CertificateDer::from(bytes);
     let xfcc = PeerIdentity::from_certificate(&der).xfcc_element();

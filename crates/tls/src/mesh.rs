@@ -4,3 +4,6 @@ pub(crate) mod chain;
 pub(crate) mod credentials;
 pub(crate) mod peer;
 pub(crate) mod verifier;
+
+#[cfg(test)]
+mod tests;
