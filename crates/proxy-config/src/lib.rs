@@ -61,6 +61,7 @@ pub use pipeline::diff::{ListenerDiff, diff};
 pub use pipeline::parse::lenient::{decode_text, parse_put, parse_settings};
 pub use pipeline::parse::{parse_documents, parse_sources, parse_value};
 pub use pipeline::schema::json_schema;
+pub use pipeline::selection::{NodeClass, Selection, SelectorTerms};
 pub use pipeline::set::{Change, ConfigSet};
 pub use pipeline::since::newer_than;
 pub use policy::headers::template::{HeaderTemplate, Variable};

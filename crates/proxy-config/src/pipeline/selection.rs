@@ -1,0 +1,273 @@
+//! The resources that one node needs, as a config of their own. This is what an agent receives.
+//!
+//! If the whole config is consistent, so is a selection from it, and both compile to the same
+//! listeners, routes and clusters for that node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use imbl::OrdMap;
+use model::NodeName;
+
+use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::{Kind, Spec};
+use crate::pipeline::set::ConfigSet;
+use crate::value::name::ResourceName;
+use crate::value::selector::{NodeSelector, TargetNode};
+
+/// The node names and labels that a config's selectors mention. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct SelectorTerms {
+    source: ConfigSet,
+    names: Counts<NodeName>,
+    labels: Counts<(String, String)>,
+}
+
+/// What a config's selectors can tell about a node. Nodes of one class get the same [`Selection`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NodeClass {
+    /// `None` if no selector mentions the name.
+    name: Option<NodeName>,
+    labels: BTreeMap<String, String>,
+}
+
+/// The part of a config that the nodes of one class need. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Selection {
+    class: NodeClass,
+    source: ConfigSet,
+    selected: ConfigSet,
+    /// The selected HTTP listeners.
+    http_listeners: BTreeSet<ResourceName>,
+    /// The Secrets and Plugins that selected resources refer to.
+    references: Counts<ResourceId>,
+    /// The services of the selected clusters.
+    services: Counts<ResourceName>,
+}
+
+impl SelectorTerms {
+    /// Moves to `config`, at a cost proportional to the change.
+    pub fn advance(&mut self, config: &ConfigSet) {
+        let before = std::mem::replace(&mut self.source, config.clone());
+        for id in config.changed_since(&before) {
+            for (set, step) in [(&before, Step::Remove), (config, Step::Add)] {
+                match set.resource(&id).and_then(|resource| resource.nodes()) {
+                    Some(NodeSelector::Names(names)) => {
+                        self.names.count(names.iter().cloned(), step);
+                    }
+                    Some(NodeSelector::Labels(labels)) => self.labels.count(labels.clone(), step),
+                    None => {}
+                }
+            }
+        }
+    }
+
+    /// Whether a selector names this node.
+    pub fn mentions(&self, name: &NodeName) -> bool {
+        self.names.contains(name)
+    }
+
+    /// The class of `node` under this config.
+    pub fn class_of(&self, node: &TargetNode) -> NodeClass {
+        let labels = node.labels.clone().into_iter();
+        NodeClass {
+            name: self.mentions(&node.node).then(|| node.node.clone()),
+            labels: labels.filter(|label| self.labels.contains(label)).collect(),
+        }
+    }
+}
+
+impl NodeClass {
+    fn is_selected_by(&self, resource: &Resource) -> bool {
+        match resource.nodes() {
+            None => true,
+            Some(NodeSelector::Names(names)) => {
+                self.name.as_ref().is_some_and(|name| names.contains(name))
+            }
+            Some(NodeSelector::Labels(labels)) => labels
+                .iter()
+                .all(|(key, value)| self.labels.get(key) == Some(value)),
+        }
+    }
+}
+
+impl Selection {
+    /// The selection from an empty config.
+    pub fn new(class: NodeClass) -> Self {
+        Self {
+            class,
+            source: ConfigSet::default(),
+            selected: ConfigSet::default(),
+            http_listeners: BTreeSet::new(),
+            references: Counts::default(),
+            services: Counts::default(),
+        }
+    }
+
+    /// The selected resources. A virtual host names only the listeners that are among them.
+    pub fn resources(&self) -> &ConfigSet {
+        &self.selected
+    }
+
+    /// Whether a selected cluster uses the endpoints that are registered for `service`.
+    pub fn uses_service(&self, service: &ResourceName) -> bool {
+        self.services.contains(service)
+    }
+
+    /// The services that only one of the two selections uses.
+    pub fn services_changed_since<'a>(
+        &'a self,
+        older: &'a Self,
+    ) -> impl Iterator<Item = ResourceName> + 'a {
+        self.services.toggled_since(&older.services)
+    }
+
+    /// Moves to `config`. The cost is proportional to the change, except that every virtual host is
+    /// revisited when the nodes gain or lose an HTTP listener.
+    pub fn advance(&mut self, config: &ConfigSet) {
+        let before = std::mem::replace(&mut self.source, config.clone());
+        let references_before = self.references.clone();
+        let mut changed: BTreeSet<ResourceId> = config.changed_since(&before).collect();
+        if self.update_http_listeners(&changed) {
+            changed.extend(config.of_kind(Kind::VirtualHost).map(|host| host.id()));
+        }
+        for id in changed.iter().filter(|id| !is_on_demand(id.kind)) {
+            self.update(id);
+        }
+        changed.extend(self.references.toggled_since(&references_before));
+        for id in changed.iter().filter(|id| is_on_demand(id.kind)) {
+            if !self.references.contains(id) {
+                self.selected.remove(id);
+            } else if !self.is_unreadable(id) {
+                self.selected.adopt(id, config);
+            }
+        }
+    }
+
+    /// Returns whether the set changed.
+    fn update_http_listeners(&mut self, changed: &BTreeSet<ResourceId>) -> bool {
+        let mut is_changed = false;
+        for id in changed.iter().filter(|id| id.kind == Kind::Listener) {
+            if self.is_unreadable(id) {
+                continue;
+            }
+            let is_selected = self.source.resource(id).is_some_and(|listener| {
+                matches!(&listener.spec, Spec::Listener(spec) if spec.is_http())
+                    && self.class.is_selected_by(listener)
+            });
+            is_changed |= match is_selected {
+                true => self.http_listeners.insert(id.name.clone()),
+                false => self.http_listeners.remove(&id.name),
+            };
+        }
+        is_changed
+    }
+
+    /// A stored value that does not parse keeps its previous version, as in linking.
+    fn is_unreadable(&self, id: &ResourceId) -> bool {
+        let entry = self.source.entry(id);
+        entry.is_some_and(|entry| entry.content.is_err())
+    }
+
+    fn update(&mut self, id: &ResourceId) {
+        if self.is_unreadable(id) {
+            return;
+        }
+        self.count_uses(id, Step::Remove);
+        match self.source.resource(id).cloned() {
+            Some(resource) if self.class.is_selected_by(&resource) => self.select(&resource),
+            _ => drop(self.selected.remove(id)),
+        }
+        self.count_uses(id, Step::Add);
+    }
+
+    fn select(&mut self, resource: &Resource) {
+        let id = resource.id();
+        let Spec::VirtualHost(host) = &resource.spec else {
+            return self.selected.adopt(&id, &self.source);
+        };
+        let mut listeners = host.listeners.clone();
+        let is_served = match &mut listeners {
+            None => !self.http_listeners.is_empty(),
+            Some(named) => {
+                let namespace = resource.namespace();
+                named.retain(|name| self.http_listeners.contains(&name.resolve(namespace)));
+                !named.is_empty()
+            }
+        };
+        if !is_served {
+            self.selected.remove(&id);
+        } else if listeners == host.listeners {
+            self.selected.adopt(&id, &self.source);
+        } else {
+            // Keeping the other listeners would pull in their Secrets.
+            let mut narrowed = resource.clone();
+            if let Spec::VirtualHost(host) = &mut narrowed.spec {
+                host.listeners = listeners;
+            }
+            self.selected.insert(narrowed);
+        }
+    }
+
+    /// Counts what the selected version of `id` uses.
+    fn count_uses(&mut self, id: &ResourceId, step: Step) {
+        let Some(resource) = self.selected.resource(id) else {
+            return;
+        };
+        let references = resource.spec.references(resource.namespace());
+        let targets = references.into_iter().map(|reference| reference.target);
+        let on_demand = targets.filter(|target| is_on_demand(target.kind));
+        self.references.count(on_demand, step);
+        if let Spec::Cluster(cluster) = &resource.spec {
+            let service = cluster.service.as_ref();
+            let service = service.map(|service| service.resolve(resource.namespace()));
+            self.services.count(service, step);
+        }
+    }
+}
+
+/// Whether a kind has no selector, and is needed only where another resource refers to it.
+fn is_on_demand(kind: Kind) -> bool {
+    matches!(kind, Kind::Secret | Kind::Plugin)
+}
+
+/// A persistent multiset.
+#[derive(Debug, Clone)]
+struct Counts<K: Ord + Clone>(OrdMap<K, usize>);
+
+#[derive(Clone, Copy)]
+enum Step {
+    Add,
+    Remove,
+}
+
+impl<K: Ord + Clone> Default for Counts<K> {
+    fn default() -> Self {
+        Self(OrdMap::new())
+    }
+}
+
+impl<K: Ord + Clone> Counts<K> {
+    fn contains(&self, key: &K) -> bool {
+        self.0.contains_key(key)
+    }
+
+    fn count(&mut self, keys: impl IntoIterator<Item = K>, step: Step) {
+        for key in keys {
+            let count = self.0.get(&key).copied().unwrap_or(0);
+            match step {
+                Step::Add => self.0.insert(key, count + 1),
+                Step::Remove if count > 1 => self.0.insert(key, count - 1),
+                Step::Remove => self.0.remove(&key),
+            };
+        }
+    }
+
+    /// The keys that only one of the two contains.
+    fn toggled_since<'a>(&'a self, older: &'a Self) -> impl Iterator<Item = K> + 'a {
+        let changed = super::set::changed(&older.0, &self.0);
+        changed.filter(move |key| self.contains(key) != older.contains(key))
+    }
+}
+
+#[cfg(test)]
+mod tests;
