@@ -1,0 +1,232 @@
+//! The built-in CA: its record, its keys, issuing certificates and rotating the root.
+
+mod template;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::certificate::Certificate;
+use crate::id::{IdentityId, Role, SpiffeId, TrustDomain};
+use crate::key::{Fingerprint, InvalidKey, KeyPair, PublicKey};
+use crate::rotation::{Pace, Rotation, Stage};
+
+/// The default lifetime of a node's or a login's certificate.
+pub const CERTIFICATE_TTL_DEFAULT: Duration = Duration::from_secs(24 * 3600);
+/// The shortest lifetime of a certificate.
+pub const CERTIFICATE_TTL_MIN: Duration = Duration::from_secs(10);
+/// The longest lifetime of a certificate.
+pub const CERTIFICATE_TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The number of roots from which a client can still reach the current one.
+const HISTORY_MAX: usize = 16;
+
+/// Why the CA could not be created, or could not sign.
+#[derive(Debug, thiserror::Error)]
+pub enum CaError {
+    /// The certificate lifetime is out of range.
+    #[error("the certificate lifetime is out of range; use 10 seconds to 365 days")]
+    CertificateTtl,
+    /// The record's secret lacks the key of a root.
+    #[error("the key of root {0:.16} is not available")]
+    MissingKey(Fingerprint),
+    /// A host cannot be put in a certificate.
+    #[error("invalid host {0:?}; use an IP address or a host name")]
+    Host(String),
+    /// The certificate could not be encoded.
+    #[error("cannot sign a certificate: {0}")]
+    Signing(String),
+}
+
+/// What a certificate certifies.
+#[derive(Debug, Clone, Copy)]
+pub struct Subject<'a> {
+    /// The identity's id.
+    pub id: IdentityId,
+    /// The identity's role.
+    pub role: Role,
+    /// The identity's pinned key.
+    pub public_key: &'a PublicKey,
+    /// A node's advertised hosts. Loopback is always added; a login gets no hosts.
+    pub hosts: &'a [String],
+}
+
+/// The public state of the CA.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CaRecord {
+    /// The trust domain of the mesh's SPIFFE ids.
+    pub trust_domain: TrustDomain,
+    /// The lifetime of the certificates that it issues.
+    pub certificate_ttl_seconds: u64,
+    /// Whether the mesh still accepts the credentials that it had before the built-in CA.
+    #[serde(default)]
+    pub adopting: bool,
+    active: Certificate,
+    /// The next root while introducing, and the previous one while retiring.
+    standby: Option<Certificate>,
+    history: Vec<Certificate>,
+    rotation: Rotation,
+}
+
+impl CaRecord {
+    /// Creates a CA with a new root.
+    pub fn generate(
+        trust_domain: TrustDomain,
+        certificate_ttl: Duration,
+        now: u64,
+    ) -> Result<(Self, CaKeys), CaError> {
+        if !(CERTIFICATE_TTL_MIN..=CERTIFICATE_TTL_MAX).contains(&certificate_ttl) {
+            return Err(CaError::CertificateTtl);
+        }
+        let key = KeyPair::generate();
+        let root = template::sign_root(&trust_domain, &key.public_key(), &key, now)?;
+        let record = Self {
+            trust_domain,
+            certificate_ttl_seconds: certificate_ttl.as_secs(),
+            adopting: false,
+            active: root.clone(),
+            standby: None,
+            history: vec![root],
+            rotation: Rotation::new(now),
+        };
+        Ok((record, CaKeys(vec![key])))
+    }
+
+    /// The root that signs new certificates.
+    pub fn active_root(&self) -> &Certificate {
+        &self.active
+    }
+
+    /// The root that is about to become active.
+    pub fn next_root(&self) -> Option<&Certificate> {
+        self.standby_in(Stage::Introducing)
+    }
+
+    /// The root that was active before, and is still trusted.
+    pub fn previous_root(&self) -> Option<&Certificate> {
+        self.standby_in(Stage::Retiring)
+    }
+
+    fn standby_in(&self, stage: Stage) -> Option<&Certificate> {
+        self.standby
+            .as_ref()
+            .filter(|_| self.rotation.stage() == stage)
+    }
+
+    /// The trusted roots, the active one first.
+    pub fn roots(&self) -> impl Iterator<Item = &Certificate> {
+        std::iter::once(&self.active).chain(&self.standby)
+    }
+
+    /// One certificate for each recent root, oldest first, each signed by the root before it.
+    pub fn history(&self) -> &[Certificate] {
+        &self.history
+    }
+
+    /// The progress of rotations.
+    pub fn rotation(&self) -> &Rotation {
+        &self.rotation
+    }
+
+    /// Issues a certificate under the active root.
+    pub fn issue(
+        &self,
+        keys: &CaKeys,
+        subject: Subject<'_>,
+        now: u64,
+    ) -> Result<Certificate, CaError> {
+        self.issue_under(self.active.fingerprint(), keys, subject, now)
+    }
+
+    /// Issues a certificate under `root`, which may also be the next root.
+    pub fn issue_under(
+        &self,
+        root: Fingerprint,
+        keys: &CaKeys,
+        subject: Subject<'_>,
+        now: u64,
+    ) -> Result<Certificate, CaError> {
+        let leaf = template::Leaf {
+            id: SpiffeId {
+                trust_domain: self.trust_domain.clone(),
+                role: subject.role,
+                id: subject.id,
+            },
+            public_key: subject.public_key,
+            hosts: subject.hosts,
+            ttl_seconds: self.certificate_ttl_seconds,
+        };
+        template::sign_leaf(&leaf, keys.get(root)?, now)
+    }
+
+    /// Requests a new root, and returns its generation. The keys do not change.
+    pub fn request_rotation(&mut self, pace: Pace) -> u64 {
+        self.rotation.request(pace)
+    }
+
+    /// Whether [`advance`](Self::advance) should be called. A root is replaced without a request
+    /// halfway through its life.
+    pub fn is_due(&self, now: u64) -> bool {
+        let is_old = self.rotation.stage() == Stage::Stable && now >= self.active.renew_at();
+        is_old || self.rotation.is_due(self.certificate_ttl_seconds, now)
+    }
+
+    /// Begins the next stage of a rotation, and returns the keys to store with the record.
+    pub fn advance(&mut self, keys: &CaKeys, now: u64) -> Result<CaKeys, CaError> {
+        let active_key = keys.get(self.active.fingerprint())?.clone();
+        let keys = match (self.rotation.stage(), self.standby.clone()) {
+            (Stage::Stable, _) => {
+                let key = KeyPair::generate();
+                let public_key = key.public_key();
+                let root = template::sign_root(&self.trust_domain, &public_key, &key, now)?;
+                let cross = template::sign_root(&self.trust_domain, &public_key, &active_key, now)?;
+                self.standby = Some(root);
+                self.history.push(cross);
+                self.history
+                    .drain(..self.history.len().saturating_sub(HISTORY_MAX));
+                vec![active_key, key]
+            }
+            (Stage::Introducing, Some(next)) => {
+                // The old key never signs again, so it is not kept.
+                let key = keys.get(next.fingerprint())?.clone();
+                self.standby = Some(std::mem::replace(&mut self.active, next));
+                vec![key]
+            }
+            (Stage::Introducing | Stage::Retiring, _) => {
+                self.standby = None;
+                vec![active_key]
+            }
+        };
+        self.rotation.advance(now);
+        Ok(CaKeys(keys))
+    }
+}
+
+/// The private keys of the active and the next root.
+#[derive(Debug, Clone)]
+pub struct CaKeys(Vec<KeyPair>);
+
+impl CaKeys {
+    /// The text to seal as the record's secret.
+    pub fn to_secret(&self) -> String {
+        self.0.iter().map(KeyPair::to_pem).collect()
+    }
+
+    /// Reads the record's unsealed secret.
+    pub fn from_secret(secret: &str) -> Result<Self, InvalidKey> {
+        let blocks = pem::parse_many(secret).map_err(|_| InvalidKey)?;
+        let keys = blocks
+            .iter()
+            .map(|block| KeyPair::from_pem(&pem::encode(block)));
+        keys.collect::<Result<_, _>>().map(Self)
+    }
+
+    fn get(&self, root: Fingerprint) -> Result<&KeyPair, CaError> {
+        let key = self
+            .0
+            .iter()
+            .find(|key| key.public_key().fingerprint() == root);
+        key.ok_or(CaError::MissingKey(root))
+    }
+}
