@@ -21,6 +21,7 @@ pub use crate::kind::virtual_host::route::{Route, RouteLimits};
 pub use crate::kind::virtual_host::router::{RouteMatch, Router};
 pub use crate::pipeline::clusters::{ClusterChange, Clusters};
 pub use crate::pipeline::compile::CompiledConfig;
+pub use crate::pipeline::compile::managed::{ManagedCertificate, managed_certificates};
 pub use crate::pipeline::filters::{Filters, FiltersChange};
 pub use crate::policy::balance::{Balance, SlowStart};
 pub use crate::policy::connections::{ConnectionKeepalive, Connections, TcpKeepalive};
@@ -40,6 +41,10 @@ pub use crate::policy::rewrite::substitution::RewriteError;
 pub use crate::policy::rewrite::{HostChange, PathChange, Rewrite};
 pub use crate::policy::subset::{SubsetFallback, Subsets};
 pub use crate::policy::tls::downstream::{ClientCertificate, ForwardedClientCert, ListenerTls};
+pub use crate::policy::tls::managed::{
+    AcmeIssuer, CertificateId, ChallengeType, ExternalAccount, INTERNAL_ISSUER, Issuer, IssuerKind,
+    ListenerIssuer,
+};
 pub use crate::policy::tls::upstream::ClusterTls;
 pub use crate::policy::tls::{CaSource, CertificateSource, TlsVersion};
 pub use crate::policy::tracing::{

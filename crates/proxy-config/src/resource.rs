@@ -36,8 +36,9 @@ pub use crate::policy::retry::{BackOffSpec, RetryCondition, RetrySpec};
 pub use crate::policy::rewrite::{RegexRewriteSpec, RewriteSpec};
 pub use crate::policy::subset::{FallbackPolicy, SubsetsSpec};
 pub use crate::policy::tls::downstream::{
-    ClientCertificateMode, ClientCertificateSpec, ListenerTlsSpec, TlsMode,
+    ClientCertificateMode, ClientCertificateSpec, ListenerTlsFields, ListenerTlsSpec, TlsMode,
 };
+pub use crate::policy::tls::managed::{AcmeSpec, ExternalAccountSpec};
 pub use crate::policy::tls::upstream::ClusterTlsSpec;
 pub use crate::policy::tls::{CertificateFiles, CertificateSpec};
 pub use crate::value::percent::Percent;

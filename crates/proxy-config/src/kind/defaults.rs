@@ -10,14 +10,17 @@ use super::{Kind, ResourceKind};
 use crate::kind::context::{CompileContext, Outputs};
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::{Metadata, ResourceId};
+use crate::kind::secret::secret_dependency;
 use crate::policy::access_log::{AccessLog, AccessLogsSpec};
 use crate::policy::retry::RetrySpec;
 use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
+use crate::policy::tls::managed::AcmeSpec;
 use crate::policy::tracing::{Tracing, TracingSpec};
 use crate::validation::Validator;
 use crate::value::name::{DEFAULT_NAMESPACE, Name};
 use crate::value::path::EscapedSlashes;
 use crate::value::units::{Size, Time};
+use crate::value::url::HttpUrl;
 
 // Envoy's defaults.
 const DEFAULT_ROUTE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -113,6 +116,12 @@ pub struct DefaultsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.2"))]
     pub tracing: Option<Box<TracingSpec>>,
+    /// The ACME CA of listeners with `tls: auto`.
+    ///
+    /// Default: Let's Encrypt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub acme: Option<Box<AcmeSpec>>,
 }
 
 impl ResourceKind for DefaultsSpec {
@@ -136,6 +145,7 @@ impl ResourceKind for DefaultsSpec {
             request_timeout: _,
             drain_timeout: _,
             tracing,
+            acme,
         } = self;
         at.field("name").reject_if(
             metadata.name != Name::default() || metadata.namespace != Name::default(),
@@ -160,10 +170,14 @@ impl ResourceKind for DefaultsSpec {
         if let Some(tracing) = tracing {
             tracing.validate(at.field("tracing"));
         }
+        if let Some(acme) = acme {
+            acme.validate(at.field("acme"));
+        }
     }
 
-    fn references(&self, _: &Arc<str>) -> Vec<Dependency<'_>> {
-        Vec::new()
+    fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
+        let secret = self.acme.as_ref().and_then(|acme| acme.secret("acme"));
+        Vec::from_iter(secret.map(|secret| secret_dependency(secret, namespace)))
     }
 
     fn compile(&self, _: &CompileContext<'_>) -> Option<CompiledDefaults> {
@@ -179,7 +193,7 @@ pub(crate) struct CompiledDefaults {
     pub(crate) inherited: InheritedDefaults,
 }
 
-/// The settings that are compiled into routes and clusters. Changing one recompiles every resource.
+/// The settings that are compiled into other resources. Changing one recompiles every resource.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct InheritedDefaults {
     pub(crate) route_timeout: Option<Duration>,
@@ -187,6 +201,7 @@ pub(crate) struct InheritedDefaults {
     pub(crate) max_request_body: Option<u64>,
     pub(crate) retry: Arc<RetryPolicy>,
     pub(crate) connect_timeout: Duration,
+    pub(crate) acme_directory: Option<HttpUrl>,
 }
 
 impl CompiledDefaults {
@@ -221,6 +236,7 @@ impl CompiledDefaults {
             request_timeout,
             drain_timeout,
             ref tracing,
+            ref acme,
         } = *spec;
         let built_in = Defaults::default();
         let or = |time: Option<Time>, default| time.map_or(default, |time| time.0);
@@ -250,6 +266,7 @@ impl CompiledDefaults {
             max_request_body: max_request_body.and_then(Size::as_limit),
             retry: Arc::new(retry.unwrap_or(RetryPolicy::BUILT_IN)),
             connect_timeout: or(connect_timeout, DEFAULT_CONNECT_TIMEOUT),
+            acme_directory: acme.as_ref().and_then(|acme| acme.directory.clone()),
         };
         Self {
             settings,

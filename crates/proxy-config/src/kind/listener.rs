@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{Kind, ResourceKind};
 use crate::kind::cluster::split::{Split, Targets};
 use crate::kind::context::CompileContext;
+use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
 use crate::kind::filter::{FilterList, FilterSpec};
 use crate::kind::resource::Metadata;
@@ -24,6 +25,7 @@ use crate::policy::connections::ConnectionKeepaliveSpec;
 use crate::policy::headers::{HeaderChanges, HeadersSpec};
 use crate::policy::proxy_protocol::{ProxyProtocolPolicy, ProxyProtocolSpec};
 use crate::policy::tls::downstream::{ListenerTls, ListenerTlsSpec};
+use crate::policy::tls::managed::{ListenerIssuer, certified_domain};
 use crate::validation::Validator;
 use crate::value::bind::Bind;
 use crate::value::is_default;
@@ -46,7 +48,8 @@ pub struct ListenerSpec {
     pub bind: Bind,
     /// The protocol to serve.
     pub protocol: ListenerProtocol,
-    /// Terminates TLS.
+    /// Terminates TLS: `auto` for certificates from an ACME CA, `internal` for certificates from
+    /// the mesh's own root, or a map of settings.
     ///
     /// Default: plaintext.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -158,7 +161,7 @@ impl ResourceKind for ListenerSpec {
     }
 
     fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
-        let secrets = self.tls.iter().flat_map(ListenerTlsSpec::secrets);
+        let secrets = self.tls.iter().flat_map(|tls| tls.fields().secrets());
         let mut all: Vec<_> = secrets
             .map(|secret| secret_dependency(secret, namespace))
             .collect();
@@ -260,7 +263,7 @@ impl ResourceKind for ListenerSpec {
             bind,
             protocol,
             tls: match tls {
-                Some(spec) => Some(spec.compile(self.is_http(), context)?),
+                Some(spec) => Some(self.compile_tls(spec, context)?),
                 None => None,
             },
             proxy_protocol: proxy_protocol.as_ref().map(ProxyProtocolSpec::compile),
@@ -271,6 +274,16 @@ impl ResourceKind for ListenerSpec {
 impl ListenerSpec {
     pub(crate) fn is_http(&self) -> bool {
         self.protocol == ListenerProtocol::Http
+    }
+
+    fn compile_tls(
+        &self,
+        tls: &ListenerTlsSpec,
+        context: &CompileContext<'_>,
+    ) -> Option<ListenerTls> {
+        let defaults = CompiledDefaults::from_outputs(context.outputs);
+        let directory = defaults.inherited.acme_directory.as_ref();
+        tls.fields().compile(self.is_http(), directory, context)
     }
 }
 
@@ -332,6 +345,18 @@ impl Listener {
             Protocol::Http(http) => Some(&http.router),
             Protocol::Tcp(_) | Protocol::Udp(_) | Protocol::TlsPassthrough(_) => None,
         }
+    }
+
+    /// The issuer of the listener's managed certificates, if it has them.
+    pub fn issuer(&self) -> Option<&ListenerIssuer> {
+        self.tls.as_ref()?.issuer.as_ref()
+    }
+
+    /// Whether the listener serves the managed certificate of this issuer for `host`, which is
+    /// written as in the certificate.
+    pub fn needs_certificate(&self, issuer: &str, host: &str) -> bool {
+        let has_host = |router: &Arc<Router>| router.has_domain(&certified_domain(host));
+        self.issuer().is_some_and(|own| *own.id == *issuer) && self.router().is_some_and(has_host)
     }
 
     /// The listener's own filters.

@@ -3,6 +3,8 @@
 //! Applies the `nodes` selectors and compiles listeners for the node's address. It is incremental:
 //! whatever did not change keeps its `Arc`. Nothing is rejected here; that happens in `link`.
 
+pub(crate) mod managed;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -46,6 +48,15 @@ pub struct CompiledConfig {
     /// The node's zone.
     pub zone: Option<Arc<str>>,
 }
+
+impl CompiledConfig {
+    /// Whether a listener of this node serves the managed certificate of this issuer for `host`.
+    pub fn needs_certificate(&self, issuer: &str, host: &str) -> bool {
+        let mut listeners = self.listeners.values();
+        listeners.any(|listener| listener.needs_certificate(issuer, host))
+    }
+}
+
 /// A consistent set of resources, as admission accepts it. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Validated {
@@ -93,7 +104,9 @@ impl Validated {
 
     /// Harmless problems, such as a route that can never match.
     pub fn warnings(&self) -> Vec<Diagnostic> {
-        self.linked.warnings()
+        let mut warnings = self.linked.warnings();
+        warnings.extend(managed::uncertified_domains(&self.linked.applied));
+        warnings
     }
 
     /// The resources.

@@ -68,8 +68,14 @@ impl<'a> SchemaWalk<'a> {
                 keyword: schema["const"].as_str().map(str::to_owned),
                 since: since.parse().expect("x-since is a version"),
             };
-            // A type that has several forms is reached once for each.
-            if !self.found.contains(&addition) {
+            // A type that has several forms is reached once for each, and a new field covers the
+            // keywords that came with it.
+            let covers = |known: &Addition| {
+                (&known.kind, &known.path, known.since)
+                    == (&addition.kind, &addition.path, addition.since)
+                    && (known.keyword.is_none() || known.keyword == addition.keyword)
+            };
+            if !self.found.iter().any(covers) {
                 self.found.push(addition);
             }
         }
@@ -259,10 +265,15 @@ mod tests {
                 "Defaults.access_log.format",
                 "Defaults.access_log.path",
                 "Defaults.access_log.when",
+                "Defaults.acme",
                 "Defaults.lenient_urls",
                 "Defaults.tracing",
                 "Listener.filters",
                 "Listener.lenient_urls",
+                "Listener.tls",
+                "Listener.tls",
+                "Listener.tls.acme",
+                "Listener.tls.issuer",
                 "Plugin.",
                 "VirtualHost.filters",
                 "VirtualHost.routes.filters",

@@ -3,6 +3,7 @@
 //! Nothing here reads a file: a path is resolved by the node that runs the config.
 
 pub(crate) mod downstream;
+pub(crate) mod managed;
 pub(crate) mod upstream;
 
 use std::fmt;

@@ -218,7 +218,7 @@ impl<'a> Decoder<'a> {
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
         let Value::Map(entries) = &self.node.value else {
-            let remedy = foreign::map_remedy(self.field_name(), known.unwrap_or_default());
+            let remedy = foreign::map_remedy(self.field_name());
             return Err(self.mismatch_with("a map of fields", remedy));
         };
         visitor

@@ -40,7 +40,7 @@ impl DnsName {
 }
 
 /// Whether `text` is a valid DNS name. A numeric last label would make it an IP address.
-pub(super) fn is_name(text: &str) -> bool {
+pub(crate) fn is_name(text: &str) -> bool {
     let text = text.strip_suffix('.').unwrap_or(text);
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     let is_label =

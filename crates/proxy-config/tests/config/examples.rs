@@ -14,7 +14,7 @@ fn examples_directory() -> PathBuf {
 /// The relative path and the text of every example, sorted by path.
 pub(crate) fn examples() -> Vec<(String, String)> {
     let mut all = Vec::new();
-    for directory in ["", "filters/", "telemetry/"] {
+    for directory in ["", "filters/", "https/", "telemetry/"] {
         for entry in fs::read_dir(examples_directory().join(directory)).unwrap() {
             let path = entry.unwrap().path();
             if path.extension().is_some_and(|it| it == "yaml") {

@@ -13,6 +13,7 @@ mod filters;
 mod headers;
 mod http_options;
 mod linking;
+mod managed_certificates;
 mod mirroring;
 mod outliers;
 mod passthrough;

@@ -23,7 +23,7 @@ const PAIR: &str = "{ certificate_chain: /a.pem, private_key: /a.key }";
 fn validates_tls_settings() {
     let pairs = |rest: &str| format!("{{ certificates: [{PAIR}], {rest} }}");
     for (text, expected) in [
-        (listener("http", "{}"), "tls: `certificates` is missing"),
+        (listener("http", "{}"), "the list is empty or missing"),
         (
             listener("http", "{ certificates: [] }"),
             "tls.certificates: the list is empty",

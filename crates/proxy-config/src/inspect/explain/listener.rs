@@ -19,7 +19,7 @@ pub struct ExplainedListener {
     pub bind: String,
     /// The protocol, for display.
     pub protocol: String,
-    /// The sources of the certificates: Secrets or files.
+    /// The sources of the certificates: Secrets, files, or the issuer of managed ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<String>,
     /// Whether clients whose SNI matches no certificate are rejected.
@@ -69,11 +69,13 @@ impl ExplainedListener {
             proxy_protocol: _,
         } = listener;
         let certificates = tls.iter().flat_map(|tls| &tls.certificates);
+        let certificates = certificates.map(ToString::to_string);
+        let managed = listener.issuer().map(ToString::to_string);
         Self {
             name: name.to_string(),
             bind: bind.to_string(),
             protocol: listener.protocol_description().to_owned(),
-            certificates: certificates.map(ToString::to_string).collect(),
+            certificates: certificates.chain(managed).collect(),
             strict_sni: tls.as_ref().is_some_and(|tls| tls.strict_sni),
             handshake_timeout: tls.as_ref().map(|tls| Time(tls.handshake_timeout)),
             clients: match protocol {

@@ -35,7 +35,7 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
     }
     headers.validate(at.field("headers"));
     if let Some(tls) = tls {
-        tls.validate(spec.is_http(), at.field("tls"));
+        tls.fields().validate(spec.is_http(), at.field("tls"));
     }
     at.field("headers").reject_if(
         !spec.is_http() && *headers != HeadersSpec::default(),

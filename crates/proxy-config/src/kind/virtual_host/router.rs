@@ -264,6 +264,12 @@ impl Router {
         first(tables, |hosts| hosts.any.as_ref())
     }
 
+    /// Whether a virtual host lists exactly this domain, with any port or none.
+    pub(crate) fn has_domain(&self, domain: &Domain) -> bool {
+        let mut tables = [&self.hosts].into_iter().chain(self.by_port.values());
+        tables.any(|hosts| hosts.get(domain).is_some())
+    }
+
     /// Every virtual host once, ordered by name.
     pub fn virtual_hosts(&self) -> Vec<&Arc<VirtualHost>> {
         let with_port = self.by_port.values().flat_map(Hosts::all);

@@ -1,18 +1,24 @@
 //! TLS termination and client certificates: the `tls` field of a listener.
 
+use std::fmt;
 use std::time::Duration;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::managed::{AcmeSpec, IssuerKind, ListenerIssuer};
 use super::{
     CaSource, CertificateSource, CertificateSpec, HTTP_ALPN, SecretLookup, SecretReference,
     TlsVersion, boxed_strings, validate_subject_names,
 };
+use crate::syntax::decode::keyword::Keyword;
 use crate::validation::Validator;
 use crate::value::is_default;
 use crate::value::tls::{AlpnName, SubjectName, TrustedCa};
 use crate::value::units::Time;
+use crate::value::url::HttpUrl;
 
 const CERTIFICATES_MAX: usize = 1024;
 /// Long enough for a slow client, and short enough to limit idle handshakes from attackers.
@@ -20,16 +26,44 @@ const DEFAULT_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Names that old clients and load balancers offer instead of `http/1.1`. nginx accepts the same.
 const OLD_HTTP_ALPN: &[&str] = &["http/1.0", "http/0.9"];
 
-/// TLS termination. When the requirements for clients are tightened, existing connections are
+/// TLS termination.
+#[derive(Debug, Clone, PartialEq, Eq, JsonSchema)]
+#[schemars(untagged)]
+pub enum ListenerTlsSpec {
+    /// Managed certificates, and the defaults of all other settings.
+    Issuer(IssuerKind),
+    /// All settings.
+    Fields(ListenerTlsFields),
+}
+
+/// The long form of a listener's `tls`. When the requirements for clients are tightened, existing connections are
 /// drained within the `drain_timeout` of Defaults. Replacing the listener's own certificates drains
 /// nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct ListenerTlsSpec {
+pub struct ListenerTlsFields {
     /// The certificates, each the name of a Secret or a pair of files on the node. A client gets
-    /// the one that matches its SNI exactly, then one with a matching wildcard, then the first in
-    /// the list. Changes are picked up without a restart.
+    /// the one that matches its SNI exactly, then one with a matching wildcard, then a managed one,
+    /// then the first in the list. Changes are picked up without a restart. Required unless
+    /// `issuer` is set.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<CertificateSpec>,
+    /// For `http`: obtains and renews a certificate for each domain of the listener's virtual
+    /// hosts.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub issuer: Option<IssuerKind>,
+    /// For `issuer: auto`: replaces fields of the `acme` of Defaults. With another `directory`,
+    /// `trusted_ca` and `external_account` are not inherited.
+    ///
+    /// Default: from Defaults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub acme: Option<Box<AcmeSpec>>,
     /// `optional` also serves plaintext on the same port. It works only for protocols in which the
     /// client sends first.
     ///
@@ -117,9 +151,84 @@ pub enum ClientCertificateMode {
 }
 
 impl ListenerTlsSpec {
+    /// The settings in the long form.
+    pub fn fields(&self) -> &ListenerTlsFields {
+        static AUTO: ListenerTlsFields = ListenerTlsFields::issued_by(IssuerKind::Auto);
+        static INTERNAL: ListenerTlsFields = ListenerTlsFields::issued_by(IssuerKind::Internal);
+        match self {
+            Self::Issuer(IssuerKind::Auto) => &AUTO,
+            Self::Issuer(IssuerKind::Internal) => &INTERNAL,
+            Self::Fields(fields) => fields,
+        }
+    }
+}
+
+impl Serialize for ListenerTlsSpec {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Issuer(kind) => kind.serialize(out),
+            Self::Fields(fields) => fields.serialize(out),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for ListenerTlsSpec {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        struct ShortOrLong {
+            is_lenient: bool,
+        }
+
+        impl<'de> Visitor<'de> for ShortOrLong {
+            type Value = ListenerTlsSpec;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("`auto`, `internal`, or a map of fields")
+            }
+
+            fn visit_str<E: Error>(self, text: &str) -> Result<ListenerTlsSpec, E> {
+                let kind = IssuerKind::deserialize(Keyword::<E>::new(text, self.is_lenient));
+                kind.map(ListenerTlsSpec::Issuer).map_err(|_| {
+                    E::custom(format_args!(
+                        "unknown value `{text}`; write `tls: auto`, `tls: internal` or \
+                         `tls: {{ certificates: [NAME] }}`, or leave `tls` out for plain text"
+                    ))
+                })
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, input: A) -> Result<ListenerTlsSpec, A::Error> {
+                let fields = ListenerTlsFields::deserialize(MapAccessDeserializer::new(input))?;
+                // Canonicalize to the short form where possible.
+                let short = fields.issuer.map(ListenerTlsSpec::Issuer);
+                let short = short.filter(|short| *short.fields() == fields);
+                Ok(short.unwrap_or(ListenerTlsSpec::Fields(fields)))
+            }
+        }
+
+        let is_lenient = input.is_human_readable();
+        input.deserialize_any(ShortOrLong { is_lenient })
+    }
+}
+
+impl ListenerTlsFields {
+    const fn issued_by(kind: IssuerKind) -> Self {
+        Self {
+            certificates: Vec::new(),
+            issuer: Some(kind),
+            acme: None,
+            mode: TlsMode::Required,
+            strict_sni: false,
+            client_certificate: None,
+            minimum_version: None,
+            alpn: None,
+            handshake_timeout: None,
+        }
+    }
+
     pub(crate) fn validate(&self, is_http: bool, at: Validator<'_>) {
         let Self {
             certificates,
+            issuer,
+            acme,
             mode,
             strict_sni: _,
             client_certificate,
@@ -129,9 +238,21 @@ impl ListenerTlsSpec {
         } = self;
         let at_certificates = at.field("certificates");
         at_certificates.reject_if(
-            certificates.is_empty(),
-            "the list is empty; add a certificate",
+            certificates.is_empty() && issuer.is_none(),
+            "the list is empty or missing; add a certificate, or set `issuer`",
         );
+        at.reject_if(
+            issuer.is_some() && !is_http,
+            "managed certificates are for the virtual hosts of an http listener; use \
+             `certificates`",
+        );
+        if let Some(acme) = acme {
+            at.field("acme").reject_if(
+                *issuer != Some(IssuerKind::Auto),
+                "applies only with `issuer: auto`; set that, or remove the field",
+            );
+            acme.validate(at.field("acme"));
+        }
         at_certificates.max_entries(
             certificates.len(),
             CERTIFICATES_MAX,
@@ -162,13 +283,22 @@ impl ListenerTlsSpec {
             .filter_map(|(index, spec)| spec.secret(format!("tls.certificates[{index}]")));
         let path = "tls.client_certificate.trusted_ca";
         let client = self.client_certificate.as_ref();
-        certificates.chain(client.and_then(|client| client.trusted_ca.secret(path.to_owned())))
+        certificates
+            .chain(client.and_then(|client| client.trusted_ca.secret(path.to_owned())))
+            .chain(self.acme.as_ref().and_then(|acme| acme.secret("tls.acme")))
     }
 
-    /// `None` if a Secret is missing.
-    pub(crate) fn compile(&self, is_http: bool, secrets: &dyn SecretLookup) -> Option<ListenerTls> {
+    /// `None` if a Secret is missing. `acme_directory` is that of the Defaults.
+    pub(crate) fn compile(
+        &self,
+        is_http: bool,
+        acme_directory: Option<&HttpUrl>,
+        secrets: &dyn SecretLookup,
+    ) -> Option<ListenerTls> {
         let Self {
             certificates,
+            issuer,
+            acme,
             mode,
             strict_sni,
             client_certificate,
@@ -185,7 +315,9 @@ impl ListenerTlsSpec {
             alpn.extend(boxed_strings(OLD_HTTP_ALPN));
         }
         let certificates = certificates.iter().map(|spec| spec.compile(secrets));
+        let directory = || AcmeSpec::directory_or(acme.as_deref(), acme_directory);
         Some(ListenerTls {
+            issuer: issuer.map(|kind| ListenerIssuer::new(kind, &directory())),
             is_optional: *mode == TlsMode::Optional,
             certificates: certificates.collect::<Option<_>>()?,
             strict_sni: *strict_sni,
@@ -241,7 +373,9 @@ impl ClientCertificateSpec {
 pub struct ListenerTls {
     /// Whether plaintext connections are served too.
     pub is_optional: bool,
-    /// At least one certificate. The first is served when the SNI matches none.
+    /// The issuer of managed certificates, if the listener has them.
+    pub issuer: Option<ListenerIssuer>,
+    /// At least one, unless there is an issuer. The first is served when the SNI matches none.
     pub certificates: Box<[CertificateSource]>,
     /// Whether such clients are rejected instead.
     pub strict_sni: bool,

@@ -153,12 +153,9 @@ pub(super) fn keyword_remedy(word: &str, known: &[&str]) -> Option<&'static str>
     found.map(|(_, _, remedy)| *remedy)
 }
 
-/// The remedy for a value that should be the map `field`, which has the fields `known`.
-pub(super) fn map_remedy(field: &str, known: &[&str]) -> &'static str {
+/// The remedy for a value that should be the map `field`.
+pub(super) fn map_remedy(field: &str) -> &'static str {
     match field {
-        "tls" if known.contains(&"certificates") => {
-            "write `tls: { certificates: [NAME] }`, or leave `tls` out for plain text"
-        }
         "tls" => "write `tls: {}` to trust the system's CAs, or leave `tls` out for plain text",
         "retry" => "use a map of fields, such as { when: [connect-failure], times: 2 }",
         "probe" => "use a map of fields, such as { http: /healthz } or { tcp: true }",

@@ -1,0 +1,208 @@
+//! Which managed certificates a config needs, on any node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::diagnostic::Diagnostic;
+use crate::kind::defaults::CompiledDefaults;
+use crate::kind::listener::ListenerSpec;
+use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::virtual_host::attaches;
+use crate::kind::{Kind, Spec};
+use crate::pipeline::set::ConfigSet;
+use crate::policy::tls::CaSource;
+use crate::policy::tls::downstream::{ListenerTlsFields, TlsMode};
+use crate::policy::tls::managed::{
+    AcmeIssuer, AcmeSpec, CertificateId, ChallengeType, ExternalAccount, Issuer, IssuerKind,
+};
+use crate::value::host::Domain;
+use crate::value::name::{DEFAULT_NAMESPACE, ResourceName};
+use crate::value::selector::may_overlap;
+use crate::value::tls::TrustedCa;
+
+/// A certificate that the mesh must obtain and renew.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ManagedCertificate {
+    /// The issuer, with the settings of the first of the listeners.
+    pub issuer: Issuer,
+    /// The listeners that serve it, ordered by name.
+    pub listeners: Vec<ResourceName>,
+}
+
+/// The certificates that the listeners of a consistent `set` need: one for each issuer and name.
+/// Without a listener that has an issuer, the cost is proportional to the number of listeners.
+pub fn managed_certificates(set: &ConfigSet) -> BTreeMap<CertificateId, ManagedCertificate> {
+    let mut all = BTreeMap::<_, ManagedCertificate>::new();
+    for listener in managed_listeners(set) {
+        let issuer = match listener.kind {
+            IssuerKind::Auto => Issuer::Acme(Arc::new(listener.acme_issuer(set))),
+            IssuerKind::Internal => Issuer::Internal,
+        };
+        let (issuer_id, name) = (issuer.id(), listener.resource.name());
+        for served in listener.domains(set) {
+            let Ok(host) = listener.kind.certified_name(served.domain) else {
+                continue;
+            };
+            let id = CertificateId {
+                issuer: issuer_id.clone(),
+                host: host.into(),
+            };
+            let entry = all.entry(id).or_insert_with(|| ManagedCertificate {
+                issuer: issuer.clone(),
+                listeners: Vec::new(),
+            });
+            // Domains that differ only in their port share a certificate.
+            if entry.listeners.last() != Some(&name) {
+                entry.listeners.push(name.clone());
+            }
+        }
+    }
+    all
+}
+
+/// A warning for each domain that gets no certificate. It is no error, because a virtual host
+/// attaches to all listeners by default and may be meant for the plaintext ones.
+pub(crate) fn uncertified_domains(set: &ConfigSet) -> Vec<Diagnostic> {
+    let mut warnings = Vec::new();
+    // A listener's own certificates may cover the rest, which this crate cannot read.
+    for listener in managed_listeners(set).filter(|it| it.tls.certificates.is_empty()) {
+        for served in listener.domains(set) {
+            let Err(reason) = listener.kind.certified_name(served.domain) else {
+                continue;
+            };
+            let text = format!(
+                "{} gets no certificate for `{}`, because {reason}; list the exact names, add \
+                 `tls.certificates` to the listener, or set `listeners` to leave it out",
+                listener.resource.id(),
+                served.domain
+            );
+            let path = format!("domains[{}]", served.index);
+            warnings.push(served.virtual_host.diagnostic(&path, &text));
+        }
+    }
+    warnings
+}
+
+/// A listener that has an issuer.
+struct ManagedListener<'a> {
+    resource: &'a Resource,
+    port: u16,
+    tls: &'a ListenerTlsFields,
+    kind: IssuerKind,
+}
+
+/// An entry of a virtual host's `domains`.
+struct ServedDomain<'a> {
+    virtual_host: &'a Resource,
+    index: usize,
+    domain: &'a Domain,
+}
+
+fn listeners(set: &ConfigSet) -> impl Iterator<Item = (&Resource, &ListenerSpec)> {
+    let resources = set.of_kind(Kind::Listener);
+    resources.filter_map(|resource| match &resource.spec {
+        Spec::Listener(spec) => Some((&**resource, spec)),
+        _ => None,
+    })
+}
+
+fn managed_listeners(set: &ConfigSet) -> impl Iterator<Item = ManagedListener<'_>> {
+    listeners(set).filter_map(|(resource, spec)| {
+        let tls = spec.tls.as_ref()?.fields();
+        Some(ManagedListener {
+            resource,
+            port: spec.bind.port,
+            tls,
+            kind: tls.issuer?,
+        })
+    })
+}
+
+impl ManagedListener<'_> {
+    /// The domains that the listener may serve on some node.
+    fn domains<'a>(&self, set: &'a ConfigSet) -> Vec<ServedDomain<'a>> {
+        let (name, mut all) = (self.resource.name(), Vec::new());
+        for virtual_host in set.of_kind(Kind::VirtualHost) {
+            if let Spec::VirtualHost(spec) = &virtual_host.spec
+                && attaches(virtual_host, &name)
+                && may_overlap(virtual_host.nodes(), self.resource.nodes())
+            {
+                let domains = spec.domains.iter().enumerate();
+                all.extend(domains.map(|(index, authority)| ServedDomain {
+                    virtual_host,
+                    index,
+                    domain: &authority.domain,
+                }));
+            }
+        }
+        all
+    }
+
+    /// The listener's `acme`, completed from that of the Defaults.
+    fn acme_issuer(&self, set: &ConfigSet) -> AcmeIssuer {
+        let none = AcmeSpec::default();
+        let own = self.tls.acme.as_deref().unwrap_or(&none);
+        let defaults = set.resource(&CompiledDefaults::id());
+        let inherited = match defaults.map(|defaults| &defaults.spec) {
+            Some(Spec::Defaults(spec)) => spec.acme.as_deref().unwrap_or(&none),
+            _ => &none,
+        };
+        let directory = AcmeSpec::directory_or(Some(own), inherited.directory.as_ref());
+        // One CA's trust and credentials are never used with another.
+        let same_ca = match directory == AcmeSpec::directory_or(Some(inherited), None) {
+            true => inherited,
+            false => &none,
+        };
+        let trusted_ca = match (&own.trusted_ca, &same_ca.trusted_ca) {
+            (Some(ca), _) => ca_source(set, ca, self.resource.namespace()),
+            (None, Some(ca)) => ca_source(set, ca, &DEFAULT_NAMESPACE.into()),
+            (None, None) => None,
+        };
+        let email = own.email.as_deref().or(inherited.email.as_deref());
+        let account = (own.external_account.as_ref()).or(same_ca.external_account.as_ref());
+        let challenges = own.challenges.as_ref().or(inherited.challenges.as_ref());
+        AcmeIssuer {
+            directory,
+            email: email.map(Into::into),
+            trusted_ca,
+            external_account: account.map(|account| ExternalAccount {
+                key_id: account.key_id.as_str().into(),
+                key_file: account.key_file.as_str().into(),
+            }),
+            challenges: match challenges {
+                Some(challenges) => challenges.as_slice().into(),
+                None => self.likely_challenges(set).into(),
+            },
+        }
+    }
+
+    /// Both types, because CAs count failed validations: first the one that more likely arrives.
+    fn likely_challenges(&self, set: &ConfigSet) -> [ChallengeType; 2] {
+        let accepts_plaintext = |spec: &ListenerSpec| {
+            let tls = spec.tls.as_ref();
+            spec.is_http() && tls.is_none_or(|tls| tls.fields().mode == TlsMode::Optional)
+        };
+        // A listener that is not on 443 suggests that ports are mapped in front of the mesh.
+        let receives_port_80 = |spec: &ListenerSpec| spec.bind.port == 80 || self.port != 443;
+        match listeners(set).any(|(_, spec)| accepts_plaintext(spec) && receives_port_80(spec)) {
+            true => [ChallengeType::Http01, ChallengeType::TlsAlpn01],
+            false => [ChallengeType::TlsAlpn01, ChallengeType::Http01],
+        }
+    }
+}
+
+fn ca_source(set: &ConfigSet, ca: &TrustedCa, namespace: &Arc<str>) -> Option<CaSource> {
+    let name = match ca {
+        TrustedCa::File(path) => return Some(CaSource::File(path.as_str().into())),
+        TrustedCa::Secret(name) => name.within(namespace),
+    };
+    let id = ResourceId {
+        kind: Kind::Secret,
+        name: name.clone(),
+    };
+    let Spec::Secret(secret) = &set.resource(&id)?.spec else {
+        return None;
+    };
+    let trusted_ca = secret.trusted_ca.clone()?;
+    Some(CaSource::Secret { name, trusted_ca })
+}
