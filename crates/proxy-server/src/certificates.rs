@@ -4,6 +4,7 @@
 //! A dedicated thread polls the files, so a hung file system does not block a worker. If loading
 //! fails, the previous certificates stay active.
 
+pub(crate) mod managed;
 pub(crate) mod private_keys;
 pub(crate) mod settings;
 

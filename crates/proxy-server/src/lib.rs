@@ -37,6 +37,7 @@ mod runtime;
 mod stats;
 
 pub use certificates::ClusterError;
+pub use certificates::managed::{Challenge, ManagedCertificates};
 pub use certificates::private_keys::{PlaintextKeys, PrivateKeys};
 pub use cluster::ClusterUpdates;
 pub use filters::FilterError;

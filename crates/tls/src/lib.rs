@@ -30,6 +30,7 @@ pub use port::dialer::{ClientStream, Dialer};
 pub use port::server_stream::ServerStream;
 pub use proxy::client_policy::HandshakePolicy;
 pub use proxy::downstream::{ClientAuth, Expiry, ServerContext, ServerSettings};
+pub use proxy::managed::{ACME_ALPN, ChallengeContext, ServerCertificate};
 pub use proxy::session::{Negotiated, Session};
 pub use proxy::upstream::{ClientContext, ClientSettings};
 pub use source::{LoadError, PemSource, TlsFiles};

@@ -14,6 +14,7 @@ use rand::rngs::SmallRng;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::certificates::managed::ManagedCertificates;
 use crate::context::in_flight::InFlightRequests;
 use crate::context::listener::WorkerListener;
 use crate::context::pacing::RequestPacer;
@@ -37,6 +38,7 @@ pub(crate) struct Worker {
     pub(crate) route_stats: WorkerRouteStats,
     pub(crate) spans: SpanBuffer,
     pub(crate) filters: WorkerFilters,
+    pub(crate) managed_certificates: ManagedCertificates,
     routing: RefCell<Rc<Routing>>,
     rng: RefCell<SmallRng>,
     clock: RefCell<WallClock>,
@@ -102,6 +104,7 @@ impl Worker {
         connections_max: usize,
         stats: NodeStats,
         spans: SpanQueue,
+        managed_certificates: ManagedCertificates,
     ) -> Self {
         Self {
             index,
@@ -109,6 +112,7 @@ impl Worker {
             route_stats: WorkerRouteStats::new(stats.routes, index),
             spans: SpanBuffer::new(spans),
             filters: WorkerFilters::default(),
+            managed_certificates,
             routing: RefCell::default(),
             rng: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
             clock: RefCell::default(),

@@ -3,17 +3,18 @@
 //! Each has a timeout, and failures are counted by cause.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use proxy_config::compiled::ProxyProtocol;
-use tls::ServerContext;
-use tokio::io::AsyncReadExt;
+use proxy_config::compiled::{Listener, ProxyProtocol};
+use tls::{ACME_ALPN, ServerContext};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::certificates::managed::ManagedCertificates;
 use crate::context::{Worker, WorkerListener};
+use crate::net::client_hello::{ClientHello, ClientHelloParser};
 use crate::net::io::{HandshakeError, Stream};
 use crate::net::proxy_protocol::{ProxyHeader, parse_header};
 use crate::stats::counters::ListenerCounters;
@@ -74,11 +75,16 @@ pub(crate) async fn prepare(
             {
                 return Some((Stream::with_read_ahead(stream, read_ahead), peer));
             }
+            let handshake = Handshake {
+                listener: &active.config,
+                acceptor,
+                managed: &worker.managed_certificates,
+            };
             let tls_stream = accept_tls(
                 stream,
-                &read_ahead,
+                read_ahead,
                 peer,
-                acceptor,
+                handshake,
                 handshake_timeout,
                 counters,
             )
@@ -147,18 +153,76 @@ async fn starts_with_tls(
     Some(read_ahead.first() == Some(&CONTENT_HANDSHAKE))
 }
 
+/// What the server side of a TLS handshake chooses its certificate from.
+#[derive(Clone, Copy)]
+struct Handshake<'a> {
+    listener: &'a Listener,
+    acceptor: &'a ServerContext,
+    managed: &'a ManagedCertificates,
+}
+
+impl Handshake<'_> {
+    /// Returns `None` after a TLS-ALPN-01 validation, which carries no data (RFC 8737, 4).
+    async fn run(
+        self,
+        mut stream: TcpStream,
+        mut received: BytesMut,
+    ) -> Result<Option<Stream>, HandshakeError> {
+        let mut certificate = None;
+        if self.listener.issuer().is_some()
+            && let Some(hello) = read_client_hello(&mut stream, &mut received).await
+        {
+            let name = hello.server_name.as_deref();
+            if hello.offers(ACME_ALPN)
+                && let Some(challenge) = name.and_then(|name| self.managed.tls_challenge(name))
+            {
+                let mut stream = Stream::handshake(stream, &received, challenge.session()?).await?;
+                let _ = stream.shutdown().await;
+                return Ok(None);
+            }
+            certificate = match name {
+                Some(name) if self.acceptor.has_certificate_for(name) => None,
+                Some(name) => self.managed.for_name(self.listener, name),
+                None => (stream.local_addr().ok())
+                    .and_then(|local| self.managed.for_address(self.listener, local.ip())),
+            };
+        }
+        let session = match &certificate {
+            Some(certificate) => self.acceptor.session_with(certificate)?,
+            None => self.acceptor.session()?,
+        };
+        Stream::handshake(stream, &received, session)
+            .await
+            .map(Some)
+    }
+}
+
+/// Reads the ClientHello into `received`. If there is none, the handshake reports the reason.
+async fn read_client_hello(stream: &mut TcpStream, received: &mut BytesMut) -> Option<ClientHello> {
+    let mut parser = ClientHelloParser::default();
+    loop {
+        if let Some(hello) = parser.parse(received).ok()? {
+            return Some(hello);
+        }
+        received.reserve(INITIAL_BUFFER_BYTES);
+        if stream.read_buf(received).await.ok()? == 0 {
+            return None;
+        }
+    }
+}
+
 /// Runs the server side of the TLS handshake. A failure is logged and counted.
 async fn accept_tls(
     stream: TcpStream,
-    read_ahead: &[u8],
+    read_ahead: BytesMut,
     peer: SocketAddr,
-    acceptor: &Arc<ServerContext>,
+    handshake: Handshake<'_>,
     handshake_timeout: Duration,
     counters: &ListenerCounters,
 ) -> Option<Stream> {
-    let handshake = async { Stream::handshake(stream, read_ahead, acceptor.session()?).await };
-    let failure = match timeout(handshake_timeout, handshake).await {
-        Ok(Ok(stream)) => {
+    let failure = match timeout(handshake_timeout, handshake.run(stream, read_ahead)).await {
+        Ok(Ok(None)) => return None,
+        Ok(Ok(Some(stream))) => {
             counters.handshakes.increment();
             if stream.session().is_some_and(|session| session.is_resumed()) {
                 counters.handshakes_resumed.increment();
@@ -168,7 +232,7 @@ async fn accept_tls(
         // A bare connect, such as a load balancer's TCP health check, is not a failure.
         Ok(Err(HandshakeError::ClosedBeforeStart)) => return None,
         Ok(Err(HandshakeError::Tls(cause))) => {
-            if acceptor.should_warn(&cause) {
+            if handshake.acceptor.should_warn(&cause) {
                 tracing::warn!(%peer, breach = %cause, "TLS handshake failed");
             } else {
                 tracing::debug!(%peer, breach = %cause, "TLS handshake failed");

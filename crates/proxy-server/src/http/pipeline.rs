@@ -1,6 +1,6 @@
 //! The path of a request, from top to bottom:
 //!
-//! 1. Route it.
+//! 1. Route it, unless it asks for a pending ACME challenge.
 //! 2. Run the request filters.
 //! 3. Forward it, or send its route's redirect or direct response.
 //! 4. Run the response filters.
@@ -11,7 +11,9 @@
 
 use std::cell::Cell;
 
+use http::Method;
 use proxy_config::compiled::{Action, RequestUrl, Split};
+use proxy_config::normalize_host;
 use rand::RngExt as _;
 use tokio::time::Instant;
 
@@ -31,6 +33,7 @@ use super::request::record::RequestRecord;
 use super::request::target::Target;
 use super::request::upload_state::UploadState;
 use super::trace;
+use crate::certificates::managed::HTTP_CHALLENGE_PATH;
 use crate::context::{Routing, Worker};
 use crate::net::timer::Timer;
 use crate::protocol::grpc;
@@ -62,6 +65,12 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
             return Outcome::Reply(reject(reason, worker, head, record));
         }
     };
+    if target.path.full().starts_with(HTTP_CHALLENGE_PATH)
+        && let Some(reply) = challenge_reply(worker, head, &target, &request_id)
+    {
+        record.request_id = request_id;
+        return Outcome::Reply(reply);
+    }
     let headers = request.trusted_headers(&target);
     let Some(matched) = headers.find_match(listener, &head.method, &target) else {
         record.request_id = request_id;
@@ -87,6 +96,26 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     }
     record.request_id = context.request_id.into_owned();
     outcome
+}
+
+/// The response to a pending HTTP-01 challenge. Any other request for such a path is routed as
+/// usual, because an upstream may run an ACME client of its own.
+#[cold]
+fn challenge_reply(
+    worker: &Worker,
+    head: &RequestHead,
+    target: &Target<'_>,
+    request_id: &str,
+) -> Option<Box<LocalReply>> {
+    if !matches!(head.method, Method::GET | Method::HEAD) {
+        return None;
+    }
+    let token = target.path.full().strip_prefix(HTTP_CHALLENGE_PATH)?;
+    let host = normalize_host(target.host).ok()?;
+    let body = worker.managed_certificates.http_challenge(&host, token)?;
+    let mut reply = LocalReply::challenge(body);
+    reply.add_standard_headers(request_id, worker.clock().date());
+    Some(reply)
 }
 
 async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(

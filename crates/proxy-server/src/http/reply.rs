@@ -97,6 +97,19 @@ impl LocalReply {
         reply
     }
 
+    /// The response to an HTTP-01 challenge (RFC 8555, 8.3).
+    pub(crate) fn challenge(key_authorization: Bytes) -> Box<Self> {
+        let mut reply = Self::new(StatusCode::OK);
+        reply.body = key_authorization;
+        reply.details = "ACME challenge".into();
+        reply
+            .headers
+            .add("content-type", b"application/octet-stream");
+        reply.headers.add("cache-control", b"no-store");
+        reply.set_framing();
+        reply
+    }
+
     /// Adds the headers that every local reply has.
     pub(crate) fn add_standard_headers(&mut self, request_id: &str, date: &str) {
         self.headers.add("x-request-id", request_id.as_bytes());

@@ -17,6 +17,7 @@ use proxy_trace::Exporter;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
+use crate::certificates::managed::ManagedCertificates;
 use crate::certificates::{Certificates, ClusterError, ListenerAcceptors};
 use crate::cluster::{ClusterManager, ClusterShared, ClusterUpdates, UpdateLog};
 use crate::context::{ActiveListener, Snapshot};
@@ -35,6 +36,7 @@ pub struct ProxyServer {
     workers: Vec<mpsc::Sender<Command>>,
     cluster_manager: ClusterManager,
     certificates: Arc<Certificates>,
+    managed_certificates: ManagedCertificates,
     filters: Arc<NodeFilters>,
     span_exporter: Exporter,
     filter_errors: watch::Sender<Vec<FilterError>>,
@@ -56,6 +58,7 @@ impl ProxyServer {
         let span_exporter = Exporter::new(options.node.name.clone());
         let (updates_sender, updates_receiver) = watch::channel(UpdateLog::default());
         let cluster_updates = ClusterUpdates::new(updates_receiver);
+        let managed_certificates = ManagedCertificates::default();
         let mut workers = Vec::with_capacity(count);
         let mut runtime_metrics = Vec::with_capacity(count);
         for index in 0..count {
@@ -65,6 +68,7 @@ impl ProxyServer {
                 connections_max: options.connections.min(CONNECTIONS_MAX).div_ceil(count),
                 stats: stats.clone(),
                 spans: span_exporter.queue(),
+                managed_certificates: managed_certificates.clone(),
                 commands: inbox,
                 cluster_updates: cluster_updates.clone(),
             };
@@ -93,6 +97,7 @@ impl ProxyServer {
                 filters.clone(),
             ),
             certificates,
+            managed_certificates,
             filters,
             span_exporter,
             filter_errors: watch::Sender::default(),
@@ -153,6 +158,12 @@ impl ProxyServer {
         discovered: impl IntoIterator<Item = (DiscoveryTarget, Arc<[Endpoint]>)>,
     ) {
         self.cluster_manager.set_discovered(discovered);
+    }
+
+    /// The certificates of `tls: auto` and `tls: internal`, and the pending ACME challenges, for
+    /// the caller to fill.
+    pub fn managed_certificates(&self) -> ManagedCertificates {
+        self.managed_certificates.clone()
     }
 
     /// Subscribes to changes of the clusters' endpoint sets.

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use crate::certificates::managed::ManagedCertificates;
 use crate::cluster::ClusterUpdates;
 use crate::context::Worker;
 use crate::context::pacing::ADMIT_INTERVAL;
@@ -32,6 +33,7 @@ pub(crate) struct WorkerThread {
     pub(crate) connections_max: usize,
     pub(crate) stats: NodeStats,
     pub(crate) spans: SpanQueue,
+    pub(crate) managed_certificates: ManagedCertificates,
     pub(crate) commands: mpsc::Receiver<Command>,
     /// Announces new endpoint sets.
     pub(crate) cluster_updates: ClusterUpdates,
@@ -66,10 +68,12 @@ impl WorkerThread {
             connections_max,
             stats,
             spans,
+            managed_certificates,
             mut commands,
             mut cluster_updates,
         } = self;
-        let worker = Rc::new(Worker::new(index, connections_max, stats, spans));
+        let worker = Worker::new(index, connections_max, stats, spans, managed_certificates);
+        let worker = Rc::new(worker);
         let paced = worker.clone();
         spawn_local(async move { paced.pacer.run(ADMIT_INTERVAL).await });
         let mut listeners = Listeners::new(worker.clone());

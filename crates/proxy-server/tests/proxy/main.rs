@@ -27,6 +27,7 @@ mod listener_settings;
 mod listeners;
 mod load_balancing;
 mod long_lived;
+mod managed_certificates;
 mod mirroring;
 mod ntlm;
 mod observability;

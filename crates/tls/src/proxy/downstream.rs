@@ -18,6 +18,7 @@ use crate::load::pem_contents::Purpose;
 use crate::load::reload::{Reloadable, Source};
 use crate::provider::provider;
 use crate::proxy::client_policy::{HandshakePolicy, TrustedClients};
+use crate::proxy::managed::ServerCertificate;
 use crate::proxy::session::Session;
 use crate::proxy::sni::{NamedCertificate, SniResolver};
 use crate::source::{LoadError, PemSource, read};
@@ -71,6 +72,7 @@ pub(crate) struct Contents {
 /// The config built from the files.
 pub(crate) struct Loaded {
     config: Arc<ServerConfig>,
+    resolver: Arc<SniResolver>,
     expiries: Vec<Expiry>,
     policy: Arc<HandshakePolicy>,
 }
@@ -119,6 +121,21 @@ impl ServerContext {
     /// The system has no source of randomness.
     pub fn session(&self) -> Result<Session, TlsError> {
         Session::server(Arc::clone(&self.0.current().config))
+    }
+
+    /// Like [`ServerContext::session`], but presents `certificate` instead of one of its own.
+    ///
+    /// # Errors
+    /// The system has no source of randomness.
+    pub fn session_with(&self, certificate: &ServerCertificate) -> Result<Session, TlsError> {
+        let mut config = ServerConfig::clone(&self.0.current().config);
+        config.cert_resolver = certificate.resolver();
+        Session::server(Arc::new(config))
+    }
+
+    /// Whether one of this context's certificates matches a server name.
+    pub fn has_certificate_for(&self, server_name: &str) -> bool {
+        self.0.current().resolver.has_match(server_name)
     }
 
     /// Whether a failed handshake should be logged as a warning: the operator can fix its cause,
@@ -198,9 +215,11 @@ impl Source for ServerSettings {
             min_version: self.min_version,
             clients: clients.transpose()?,
         };
-        let config = self.config(pairs, policy.clients.as_ref(), previous)?;
+        let resolver = Arc::new(SniResolver::new(pairs, self.require_sni_match));
+        let config = self.config(Arc::clone(&resolver), policy.clients.as_ref(), previous)?;
         Ok(Loaded {
             config: Arc::new(config),
+            resolver,
             expiries,
             policy: Arc::new(policy),
         })
@@ -223,7 +242,7 @@ impl Source for ServerSettings {
 impl ServerSettings {
     fn config(
         &self,
-        pairs: Vec<NamedCertificate>,
+        resolver: Arc<SniResolver>,
         trusted: Option<&TrustedClients>,
         ticketer: Option<Arc<dyn ProducesTickets>>,
     ) -> Result<ServerConfig, LoadError> {
@@ -236,8 +255,7 @@ impl ServerSettings {
             }
             _ => builder.with_no_client_auth(),
         };
-        let resolver = SniResolver::new(pairs, self.require_sni_match);
-        let mut config = builder.with_cert_resolver(Arc::new(resolver));
+        let mut config = builder.with_cert_resolver(resolver);
         config.alpn_protocols = self
             .alpn
             .iter()

@@ -94,6 +94,11 @@ impl SniResolver {
         }
     }
 
+    /// Whether a certificate matches `name`.
+    pub(crate) fn has_match(&self, name: &str) -> bool {
+        self.matching(name).next().is_some()
+    }
+
     /// The certificates for `name`, exact matches first. A wildcard matches one label (RFC 6125,
     /// 6.4.3).
     fn matching(&self, name: &str) -> impl Iterator<Item = &Arc<CertifiedKey>> {
