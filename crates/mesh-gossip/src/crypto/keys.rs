@@ -26,11 +26,12 @@ const DEVELOPMENT_KEY: &[u8; KEY_BYTES] = b"skein-development-key-not-secret";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyId(pub(crate) [u8; 4]);
 
-/// A key's id and cipher.
+/// A key with its id and cipher.
 #[derive(Clone)]
 pub(crate) struct Key {
     pub(crate) id: KeyId,
     pub(crate) cipher: XChaCha20Poly1305,
+    bytes: [u8; KEY_BYTES],
 }
 
 impl Key {
@@ -44,6 +45,7 @@ impl Key {
         Self {
             id: KeyId([tag[0], tag[1], tag[2], tag[3]]),
             cipher,
+            bytes,
         }
     }
 }
@@ -186,6 +188,11 @@ impl KeyRing {
             .encrypt_in_place_detached(&XNonce::from([0xfe; 24]), &[], &mut secret)
             .expect("16 bytes are within the cipher's limit");
         secret
+    }
+
+    /// The key that encrypts, for a mesh that starts to manage its keys itself.
+    pub fn primary_key(&self) -> [u8; KEY_BYTES] {
+        self.primary().bytes
     }
 
     /// The key used for encryption.
