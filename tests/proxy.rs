@@ -5,6 +5,7 @@ mod dns;
 mod fault;
 mod gateway;
 mod health_check;
+mod https;
 mod overload;
 mod pacing;
 mod plugins;

@@ -15,6 +15,7 @@
 //! | `rate_limits` | Exchanging the shares of mesh-wide rate limits |
 //! | `plugins` | Admitting, caching and deleting the modules of plugins |
 //! | `config` | Admission, config sources and the reconciler |
+//! | `certificates` | Obtaining, renewing and serving managed certificates |
 //! | `membership` | Bootstrapping, joining and rejoining the store cluster |
 //! | `backup` | Scheduled snapshots |
 //! | `status` | Gossiped metadata, mesh status and metrics |
@@ -24,6 +25,7 @@
 mod api;
 mod backup;
 mod blocking;
+mod certificates;
 mod config;
 mod discovery;
 #[cfg(any(test, fuzzing))]

@@ -8,4 +8,5 @@ pub(crate) mod images;
 pub(crate) mod info;
 pub(crate) mod phase;
 pub(crate) mod records;
+pub(crate) mod saved_certificates;
 pub(crate) mod store;

@@ -95,8 +95,15 @@ impl Certificate {
             return Err(unusable("has expired; check this node's clock"));
         }
         let format = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
-        let chain = blocks.iter().map(|it| pem::encode_config(it, format)).collect();
-        Ok(Self { chain, serial: format!("{:x}", leaf.serial), validity })
+        let chain = blocks
+            .iter()
+            .map(|it| pem::encode_config(it, format))
+            .collect();
+        Ok(Self {
+            chain,
+            serial: format!("{:x}", leaf.serial),
+            validity,
+        })
     }
 }
 
@@ -151,7 +158,7 @@ mod tests {
         assert!(error(&good.chain, "a.test", &root_key, NOW).contains("another key"));
         let later = good.validity.not_after;
         assert!(error(&good.chain, "a.test", &key, later).contains("expired"));
-        for chain in [String::new(), good.chain.clone() + &key.to_pem()] {
+        for chain in [String::new(), good.chain + &key.to_pem()] {
             assert!(error(&chain, "a.test", &key, NOW).contains("malformed"));
         }
     }

@@ -85,7 +85,9 @@ impl Order {
         };
         match handle.set_ready().await {
             // The validation has failed already. The next step reports it.
-            Err(instant_acme::Error::Api(problem)) if problem_type(&problem) != "badNonce" => Ok(()),
+            Err(instant_acme::Error::Api(problem)) if problem_type(&problem) != "badNonce" => {
+                Ok(())
+            }
             result => result.map_err(Error::from_library),
         }
     }
@@ -128,7 +130,10 @@ impl Order {
         }
         let cause = self.inner.state().error.as_ref();
         let cause = cause.map_or_else(|| "no reason given".to_owned(), describe);
-        Error::new(ErrorKind::Rejected, format!("the order is invalid: {cause}"))
+        Error::new(
+            ErrorKind::Rejected,
+            format!("the order is invalid: {cause}"),
+        )
     }
 
     fn status(&mut self) -> OrderStatus {

@@ -134,7 +134,11 @@ mod tests {
             (429, "slow down".into(), ErrorKind::RateLimited),
             (500, problem("serverInternal", "x"), ErrorKind::Unavailable),
             (502, "<html>".into(), ErrorKind::Unavailable),
-            (400, problem("accountDoesNotExist", "x"), ErrorKind::UnknownAccount),
+            (
+                400,
+                problem("accountDoesNotExist", "x"),
+                ErrorKind::UnknownAccount,
+            ),
             (400, problem("rejectedIdentifier", "x"), ErrorKind::Rejected),
             (301, String::new(), ErrorKind::Rejected),
         ];
@@ -157,8 +161,13 @@ mod tests {
     #[test]
     fn the_text_of_the_ca_becomes_one_short_line() {
         let detail = format!(r"a\n\u001b[31m{}", "b".repeat(5000));
-        let text = check(403, "", &problem("caa", &detail)).unwrap_err().to_string();
-        assert!(text.starts_with("the CA rejected the request: a  [31mb"), "{text}");
+        let text = check(403, "", &problem("caa", &detail))
+            .unwrap_err()
+            .to_string();
+        assert!(
+            text.starts_with("the CA rejected the request: a  [31mb"),
+            "{text}"
+        );
         assert_eq!(text.len(), 600);
     }
 }

@@ -13,6 +13,7 @@ use crate::cmd::auth::toggle::AuthCommand;
 use crate::cmd::auth::user::UserCommand;
 use crate::cmd::backup::recover::Recover;
 use crate::cmd::backup::snapshot::SnapshotCommand;
+use crate::cmd::cert::CertCommand;
 use crate::cmd::completions::Completions;
 use crate::cmd::config::ConfigCommand;
 use crate::cmd::config::apply::Apply;
@@ -93,6 +94,8 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Secret(SecretCommand),
     #[command(subcommand)]
+    Cert(CertCommand),
+    #[command(subcommand)]
     Plugin(PluginCommand),
     Peers(Remote<Peers>),
     Graph(Remote<GraphCommand>),
@@ -128,6 +131,7 @@ impl Command {
             Self::User(command) => command.run(),
             Self::Role(command) => command.run(),
             Self::Secret(command) => command.run(),
+            Self::Cert(command) => command.run(),
             Self::Plugin(command) => command.run(),
             Self::Peers(command) => command.run(),
             Self::Graph(command) => command.run(),

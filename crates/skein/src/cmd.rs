@@ -5,6 +5,7 @@
 
 pub(crate) mod auth;
 pub(crate) mod backup;
+pub(crate) mod cert;
 pub(crate) mod completions;
 pub(crate) mod config;
 pub(crate) mod hash;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use admin::{AdminServer, AdminSource};
 use control_api::MESSAGE_BYTES_MAX;
 use control_api::backup::keys_server::KeysServer;
+use control_api::certificate::certificates_server::CertificatesServer;
 use control_api::v1::config_server::ConfigServer;
 use control_api::v1::mesh_server::MeshServer;
 use futures_util::future::join_all;
@@ -28,9 +29,12 @@ use crate::api::admin_pages::AdminPages;
 use crate::api::control::config::ConfigService;
 use crate::api::control::keys::KeysService;
 use crate::api::control::mesh::MeshService;
+use crate::certificates::service::CertificateService;
 use crate::config::admission::ConfigAdmission;
+use crate::config::cache::ConfigCache;
 use crate::net::certificates::Certificates;
 use crate::net::sockets::Sockets;
+use crate::records::Records;
 use crate::secrets::data_keys::DataKeys;
 use crate::state::info::NodeInfo;
 use crate::state::store::StoreHandle;
@@ -60,6 +64,7 @@ pub(crate) struct Api {
     pub(crate) certificates: Certificates,
     pub(crate) data_keys: DataKeys,
     pub(crate) admission: Arc<ConfigAdmission>,
+    pub(crate) config_cache: ConfigCache,
     pub(crate) admin_pages: Arc<AdminPages>,
     pub(crate) mesh_service: MeshService,
 }
@@ -155,11 +160,17 @@ impl Ports {
             keys: self.api.data_keys.clone(),
             is_confidential: self.api.certificates.client.is_some() || !is_exposed,
         });
+        let limits = self.api.info.options.limits.clone();
+        let certificates = CertificateService {
+            records: Records::new(server.clone(), self.api.data_keys.clone(), limits),
+            config: self.api.config_cache.clone(),
+        };
         let pages = Arc::clone(&self.api.admin_pages);
         server.register(&mut pages.registry());
         let metrics: MetricsText = Arc::new(move || pages.metrics());
         let control = Services::default()
             .with(config)
+            .with(CertificatesServer::new(certificates).with_limits(CONTROL_MESSAGES))
             .with(keys)
             .with(self.api.mesh_server());
         self.client.open(server.client_services(metrics, control));

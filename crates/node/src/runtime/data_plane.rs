@@ -12,6 +12,7 @@ use proxy_server::{ProxyOptions, ProxyServer};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
+use crate::certificates::local::LocalCertificates;
 use crate::config::persist;
 use crate::discovery::dns;
 use crate::discovery::registrations::Registrations;
@@ -29,6 +30,7 @@ pub(super) struct DataPlane {
     pub(super) shares: Arc<ShareExchange>,
     pub(super) gossip_keys: KeyRing,
     pub(super) data_keys: DataKeys,
+    pub(super) certificates: LocalCertificates,
     pub(super) modules: Arc<ModuleCache>,
     pub(super) active: watch::Sender<Arc<ActiveConfig>>,
     pub(super) registrations: Arc<Registrations>,
@@ -60,6 +62,7 @@ impl DataPlane {
             ..ProxyOptions::default()
         })?);
         reopen_logs_on_signal(&proxy)?;
+        let certificates = LocalCertificates::restore(&options.data_dir, &proxy, data_keys.clone());
         let mut active = persist::restore(options);
         let registrations = Registrations::from_disk(&options.data_dir).unwrap_or_else(|error| {
             tracing::error!(fault = %error, "failed to load the cached registered endpoints");
@@ -79,6 +82,7 @@ impl DataPlane {
             shares,
             gossip_keys,
             data_keys,
+            certificates,
             modules,
             active: watch::Sender::new(Arc::new(active)),
             registrations: Arc::new(registrations),

@@ -16,6 +16,7 @@ use crate::api::admin_pages::AdminPages;
 use crate::api::control::mesh::MeshService;
 use crate::api::ports::Api;
 use crate::backup::BackupStats;
+use crate::certificates;
 use crate::config::admission::ConfigAdmission;
 use crate::config::cache::ConfigCache;
 use crate::last_known_good::ConfigWriter;
@@ -185,6 +186,7 @@ impl Node {
             registrations: Arc::clone(&data_plane.registrations),
             dns: Arc::clone(&data_plane.dns),
             active: data_plane.active.subscribe(),
+            challenge_revision: data_plane.certificates.challenge_revision(),
             cluster_errors: data_plane.proxy.cluster_errors(),
             filter_errors: data_plane.proxy.filter_errors(),
             membership: outputs.membership.subscribe(),
@@ -205,6 +207,11 @@ impl Node {
         data_plane.proxy.metrics().register(&mut registry);
         self.gossip.counters().register(&mut registry);
         self.certificates.register(&mut registry);
+        let (managed, active) = (
+            data_plane.certificates.clone(),
+            data_plane.active.subscribe(),
+        );
+        certificates::metrics::register(&mut registry, managed, active);
         outputs.checker.register(&mut registry);
         metrics::register(&mut registry, status.clone(), Arc::clone(&outputs.backups));
         Api {
@@ -213,6 +220,7 @@ impl Node {
             certificates: self.certificates.clone(),
             data_keys: data_plane.data_keys.clone(),
             admission: self.admission(),
+            config_cache: self.config_cache.clone(),
             admin_pages: Arc::new(AdminPages {
                 status: status.clone(),
                 store: self.store_handle(),

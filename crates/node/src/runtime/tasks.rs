@@ -12,6 +12,9 @@ use store_server::StoreServer;
 use tokio::sync::watch;
 
 use crate::backup::{self, BackupStats};
+use crate::certificates::manager::Manager;
+use crate::certificates::propagation::Propagation;
+use crate::certificates::source;
 use crate::config::persist;
 use crate::config::reconcile::Reconciler;
 use crate::config::store_source::StoreSource;
@@ -20,6 +23,7 @@ use crate::discovery::{dns, registrations};
 use crate::membership::{Membership, MembershipStatus, known_peers};
 use crate::plugins::collector::Collector;
 use crate::rate_limits;
+use crate::records::Records;
 use crate::runtime::node::{Node, TaskOutputs};
 use crate::secrets::data_keys::{self, Rotation};
 use crate::state::phase::PhaseHandle;
@@ -64,6 +68,7 @@ pub(super) fn start_store_server(node: &Node, store: &Store, server: &StoreServe
         server: server.clone(),
     };
     node.tasks.spawn("data key rotation", rotation.run());
+    start_certificate_tasks(node, store, server);
     let cache = node.config_cache.clone();
     let collector = Collector {
         store: store.clone(),
@@ -78,6 +83,28 @@ pub(super) fn start_store_server(node: &Node, store: &Store, server: &StoreServe
         "store monitor",
         async move { store.task_failed().await },
     );
+}
+
+/// The tasks that obtain managed certificates, and feed them to the proxy.
+fn start_certificate_tasks(node: &Node, store: &Store, server: &StoreServer) {
+    let (options, data_plane) = (&node.info.options, &node.data_plane);
+    let (local, keys) = (&data_plane.certificates, &data_plane.data_keys);
+    let records = Records::new(server.clone(), keys.clone(), options.limits.clone());
+    let follow = source::follow(local.clone(), store.clone(), records.clone());
+    node.tasks.spawn("managed certificates", follow);
+    let propagation = Propagation {
+        name: options.name.clone(),
+        active: data_plane.active.subscribe(),
+        challenge_revision: local.challenge_revision(),
+        peers: node.gossip.peers(),
+    };
+    let manager = Manager::new(
+        records,
+        keys.clone(),
+        node.config_cache.clone(),
+        propagation,
+    );
+    node.tasks.spawn("certificate manager", manager.run());
 }
 
 /// The tasks that feed committed config and endpoints to the proxy.

@@ -36,6 +36,7 @@ pub(crate) struct StatusSources {
     pub(crate) registrations: Arc<Registrations>,
     pub(crate) dns: Arc<DnsDiscovery>,
     pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
+    pub(crate) challenge_revision: watch::Receiver<i64>,
     pub(crate) cluster_errors: watch::Receiver<Vec<ClusterError>>,
     pub(crate) filter_errors: watch::Receiver<Vec<FilterError>>,
     pub(crate) membership: watch::Receiver<MembershipStatus>,
@@ -75,7 +76,7 @@ impl StatusHandle {
             store_stopped: sources.store.state().stop_reason().is_some(),
             workers: sources.info.options.workers,
             load_percent,
-            challenge_revision: 0,
+            challenge_revision: *sources.challenge_revision.borrow(),
         };
         let identity = metadata::identity(&sources.info, sources.gossip.address());
         NodeMetadata { identity, state }

@@ -45,6 +45,7 @@ pub(crate) async fn gossip_metadata(status: StatusHandle) {
 /// active revision.
 struct Immediate {
     active: watch::Receiver<Arc<ActiveConfig>>,
+    challenge_revision: watch::Receiver<i64>,
     membership: watch::Receiver<MembershipStatus>,
     load: watch::Receiver<Load>,
     registration_errors: watch::Receiver<()>,
@@ -55,6 +56,7 @@ impl Immediate {
     fn new(sources: &StatusSources) -> Self {
         Self {
             active: sources.active.clone(),
+            challenge_revision: sources.challenge_revision.clone(),
             membership: sources.membership.clone(),
             load: sources.load.clone(),
             registration_errors: sources.registrations.watch_errors(),
@@ -66,6 +68,7 @@ impl Immediate {
     async fn changed(&mut self) {
         tokio::select! {
             Ok(()) = self.active.changed() => {}
+            Ok(()) = self.challenge_revision.changed() => {}
             Ok(()) = self.membership.changed() => {}
             Ok(()) = self.load.changed() => {}
             Ok(()) = self.registration_errors.changed() => {}

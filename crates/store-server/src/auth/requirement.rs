@@ -55,6 +55,9 @@ pub(super) fn requirement_for(path: &str) -> Requirement {
         | "/etcdserverpb.Maintenance/Snapshot" => Requirement::Root,
         "/skein.v1.Config/RotateDataKey" => Requirement::RootLinearizable,
         "/skein.v1.Mesh/Explain" | "/skein.v1.Mesh/Graph" => Requirement::ReadConfig,
+        "/skein.certificate.v1.Certificates/List" => Requirement::ReadConfig,
+        "/skein.certificate.v1.Certificates/InternalRoot" => Requirement::User,
+        _ if path.starts_with("/skein.certificate.v1.") => Requirement::RootLinearizable,
         // Apply also checks changes of users, but only after the password has been hashed.
         _ if path.starts_with("/etcdserverpb.Auth/") => Requirement::Root,
         _ if path.starts_with("/etcdserverpb.Cluster/")

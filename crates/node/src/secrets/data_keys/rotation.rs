@@ -22,6 +22,7 @@ use crate::blocking;
 use crate::last_known_good::LastKnownGood;
 use crate::state::info::NodeInfo;
 use crate::state::records::{self, Change, Record};
+use crate::state::saved_certificates;
 
 /// How often to check for remaining work during a rotation.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -119,8 +120,15 @@ impl DataKeys {
         commands.chain(self.reseal_records(image)).collect()
     }
 
-    /// Whether the last-known-good config needs a retired key. Blocks.
+    /// Whether the last-known-good config or a saved certificate needs a retired key. Blocks.
     fn is_needed_at_start(&self, data_dir: &Path) -> bool {
+        let needs_retired = |(key, record): (&String, &Record)| {
+            let (name, secret) = (records::sealing_name(key), record.secret.as_ref());
+            secret.is_some_and(|secret| self.plaintext_to_seal(&name, secret).is_some())
+        };
+        if saved_certificates::load(data_dir).is_ok_and(|saved| saved.iter().any(needs_retired)) {
+            return true;
+        }
         match LastKnownGood::load(data_dir) {
             Ok(saved) => {
                 let resources = saved.unwrap_or_default().resources;

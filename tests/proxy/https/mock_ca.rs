@@ -1,0 +1,313 @@
+//! A small ACME CA that validates HTTP-01 on every node, and can stall, rate limit and forget.
+//!
+//! It does not verify signatures; `tests/pebble` runs against a real CA.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, PublicKeyData,
+    SignatureAlgorithm, date_time_ymd,
+};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use crate::harness::get;
+
+/// A running CA. It stops when dropped.
+pub(super) struct MockCa {
+    address: SocketAddr,
+    state: Arc<Mutex<State>>,
+}
+
+pub(super) struct State {
+    url: String,
+    issuer: CertifiedIssuer<'static, KeyPair>,
+    is_stopped: bool,
+    /// The thumbprint of each account's key; `None` once it is forgotten.
+    pub(super) accounts: Vec<Option<String>>,
+    pub(super) orders: Vec<Order>,
+    /// Each of these must have the response to a challenge as soon as it is to be validated.
+    pub(super) nodes: Vec<SocketAddr>,
+    /// The order status in which each of these hosts stalls.
+    pub(super) stalls: BTreeMap<&'static str, &'static str>,
+    /// If set, new orders are rate limited for this many seconds.
+    pub(super) retry_after: Option<u64>,
+    pub(super) rate_limited: usize,
+    pub(super) lifetime: Duration,
+}
+
+#[derive(Default)]
+pub(super) struct Order {
+    pub(super) host: String,
+    key_authorization: String,
+    pub(super) validation: Option<Result<(), String>>,
+    pub(super) certificate: Option<String>,
+}
+
+struct Reply {
+    status: u16,
+    header: String,
+    body: String,
+}
+
+impl MockCa {
+    pub(super) fn start(nodes: Vec<SocketAddr>) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let mut root = CertificateParams::default();
+        root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let key = KeyPair::generate().expect("a key");
+        let state = Arc::new(Mutex::new(State {
+            url: format!("http://{address}"),
+            issuer: CertifiedIssuer::self_signed(root, key).expect("a root"),
+            is_stopped: false,
+            accounts: Vec::new(),
+            orders: Vec::new(),
+            nodes,
+            stalls: BTreeMap::new(),
+            retry_after: None,
+            rate_limited: 0,
+            lifetime: Duration::from_secs(90 * 24 * 3600),
+        }));
+        let shared = Arc::clone(&state);
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                if shared.lock().is_ok_and(|state| state.is_stopped) {
+                    break;
+                }
+                // A node may be killed in the middle of a request.
+                let _ = serve(&stream, &shared);
+            }
+        });
+        Self { address, state }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("the CA has not panicked")
+    }
+
+    pub(super) fn directory(&self) -> String {
+        format!("http://{}/directory", self.address)
+    }
+
+    pub(super) fn root(&self) -> String {
+        self.state().issuer.pem()
+    }
+}
+
+impl Drop for MockCa {
+    fn drop(&mut self) {
+        if let Ok(mut state) = self.state.lock() {
+            state.is_stopped = true;
+        }
+        // Wakes the thread.
+        let _ = TcpStream::connect(self.address);
+    }
+}
+
+fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
+    let (mut reader, mut head) = (BufReader::new(stream), String::new());
+    while !head.ends_with("\r\n\r\n") {
+        if reader.read_line(&mut head)? == 0 {
+            return Ok(());
+        }
+    }
+    let length = head
+        .lines()
+        .find_map(|it| it.strip_prefix("content-length: "));
+    let mut body = vec![0; length.map_or(0, |it| it.parse().expect("a length"))];
+    reader.read_exact(&mut body)?;
+    let jws: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let part = |name| serde_json::from_slice(&decode(&jws[name])).unwrap_or_default();
+    let path = head.split(' ').nth(1).expect("a path");
+    let mut state = state.lock().expect("the test has not panicked");
+    let Reply {
+        status,
+        header,
+        body,
+    } = state.handle(path, &part("protected"), &part("payload"));
+    let response = format!(
+        "HTTP/1.1 {status} X\r\nreplay-nonce: n\r\nconnection: close\r\n{header}\
+         content-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(response.as_bytes())
+}
+
+impl State {
+    fn handle(&mut self, path: &str, protected: &Value, payload: &Value) -> Reply {
+        let url = self.url.clone();
+        let path = &path[1..];
+        let (resource, number) = path.split_once('/').unwrap_or((path, "0"));
+        let number: usize = number.parse().expect("a number");
+        match resource {
+            "directory" => Reply::ok(json!({
+                "newNonce": format!("{url}/nonce"),
+                "newAccount": format!("{url}/new-account"),
+                "newOrder": format!("{url}/new-order"),
+            })),
+            "nonce" => Reply::ok(""),
+            "new-account" => {
+                let jwk = &protected["jwk"];
+                let key = json!({"crv": "P-256", "kty": "EC", "x": jwk["x"], "y": jwk["y"]});
+                let thumbprint = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(key.to_string()));
+                self.accounts.push(Some(thumbprint));
+                let location = format!("{url}/account/{}", self.accounts.len() - 1);
+                Reply::ok("{}").with("location", location)
+            }
+            "new-order" => self.new_order(protected, payload),
+            "order" => Reply::ok(self.order(number)),
+            "authorization" => Reply::ok(json!({
+                "identifier": {"type": "dns", "value": self.orders[number].host},
+                "status": self.challenge(number)["status"].as_str().filter(|it| *it != "processing")
+                    .unwrap_or("pending"),
+                "challenges": [self.challenge(number)],
+            })),
+            "challenge" => {
+                self.orders[number].validation = Some(self.validate(number));
+                Reply::ok(self.challenge(number))
+            }
+            "finalize" => {
+                let certificate = self.issue(&self.orders[number].host, &decode(&payload["csr"]));
+                let earlier = self.orders[number].certificate.replace(certificate);
+                assert!(earlier.is_none(), "an order is finalized once");
+                Reply::ok(self.order(number))
+            }
+            "certificate" => Reply::ok(self.orders[number].certificate.as_ref().expect("issued")),
+            other => panic!("unknown resource {other}"),
+        }
+    }
+
+    fn new_order(&mut self, protected: &Value, payload: &Value) -> Reply {
+        let account = protected["kid"]
+            .as_str()
+            .and_then(|it| it.rsplit('/').next());
+        let account: usize = account.expect("an account").parse().expect("a number");
+        let Some(thumbprint) = &self.accounts[account] else {
+            return Reply::error(400, "accountDoesNotExist", "unknown account");
+        };
+        if let Some(seconds) = self.retry_after {
+            self.rate_limited += 1;
+            return Reply::error(429, "rateLimited", "too many orders")
+                .with("retry-after", seconds);
+        }
+        let number = self.orders.len();
+        self.orders.push(Order {
+            host: payload["identifiers"][0]["value"]
+                .as_str()
+                .expect("a host")
+                .to_owned(),
+            key_authorization: format!("token{number}.{thumbprint}"),
+            ..Order::default()
+        });
+        Reply::ok(self.order(number)).with("location", format!("{}/order/{number}", self.url))
+    }
+
+    fn status(&self, number: usize) -> &'static str {
+        let order = &self.orders[number];
+        let stall = self.stalls.get(&*order.host).copied();
+        match (&order.validation, &order.certificate) {
+            (None, _) => "pending",
+            _ if stall == Some("pending") => "pending",
+            (Some(Err(_)), _) => "invalid",
+            (_, None) => "ready",
+            _ => stall.unwrap_or("valid"),
+        }
+    }
+
+    fn order(&self, number: usize) -> Value {
+        json!({
+            "status": self.status(number),
+            "authorizations": [format!("{}/authorization/{number}", self.url)],
+            "finalize": format!("{}/finalize/{number}", self.url),
+            "certificate": format!("{}/certificate/{number}", self.url),
+        })
+    }
+
+    fn challenge(&self, number: usize) -> Value {
+        let (status, error) = match &self.orders[number].validation {
+            None => ("pending", None),
+            Some(_) if self.status(number) == "pending" => ("processing", None),
+            Some(Ok(())) => ("valid", None),
+            Some(Err(detail)) => ("invalid", Some(problem("unauthorized", detail))),
+        };
+        json!({
+            "type": "http-01", "status": status, "error": error,
+            "url": format!("{}/challenge/{number}", self.url), "token": format!("token{number}"),
+        })
+    }
+
+    fn validate(&self, number: usize) -> Result<(), String> {
+        let order = &self.orders[number];
+        let path = format!("/.well-known/acme-challenge/token{number}");
+        self.nodes
+            .iter()
+            .try_for_each(|&node| match get(node, &order.host, &path) {
+                Ok(response) if response.body == order.key_authorization => Ok(()),
+                Ok(response) => Err(format!("{node} responded with {}", response.status)),
+                Err(error) => Err(format!("{node}: {error}")),
+            })
+    }
+
+    fn issue(&self, host: &str, request: &[u8]) -> String {
+        // The bit string of an uncompressed P-256 point.
+        let start = request.windows(4).position(|it| it == [3, 66, 0, 4]);
+        let key = PublicKey(&request[start.expect("a P-256 key") + 3..][..65]);
+        let mut parameters = CertificateParams::new([host.to_owned()]).expect("a host");
+        let now = UNIX_EPOCH.elapsed().expect("the time");
+        parameters.not_after = date_time_ymd(1970, 1, 1) + now + self.lifetime;
+        parameters
+            .signed_by(&key, &self.issuer)
+            .expect("a certificate")
+            .pem()
+    }
+}
+
+impl Reply {
+    fn ok(body: impl ToString) -> Self {
+        Self {
+            status: 200,
+            header: String::new(),
+            body: body.to_string(),
+        }
+    }
+
+    fn error(status: u16, kind: &str, detail: &str) -> Self {
+        Self {
+            status,
+            ..Self::ok(problem(kind, detail))
+        }
+    }
+
+    fn with(mut self, name: &str, value: impl ToString) -> Self {
+        self.header = format!("{name}: {}\r\n", value.to_string());
+        self
+    }
+}
+
+struct PublicKey<'a>(&'a [u8]);
+
+impl PublicKeyData for PublicKey<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &rcgen::PKCS_ECDSA_P256_SHA256
+    }
+}
+
+fn problem(kind: &str, detail: &str) -> Value {
+    json!({"type": format!("urn:ietf:params:acme:error:{kind}"), "detail": detail})
+}
+
+fn decode(text: &Value) -> Vec<u8> {
+    let text = text.as_str().unwrap_or_default();
+    BASE64_URL_SAFE_NO_PAD.decode(text).expect("base64url")
+}
