@@ -6,6 +6,7 @@
 
 mod ca;
 mod certificate;
+pub mod client;
 mod clock;
 mod credentials;
 mod directory;

@@ -1,0 +1,12 @@
+//! The client of the `Enrollment` service: joining with a token, and renewing a certificate.
+//!
+//! It presents no certificate, and verifies the server from a root that may be long retired.
+
+mod enrollment;
+mod error;
+mod renewal;
+mod servers;
+
+pub use enrollment::{Applicant, Enrollment, Grant};
+pub use error::{Error, Failure, check_clock};
+pub use renewal::{Renewal, renew_from};

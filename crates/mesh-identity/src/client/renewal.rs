@@ -1,0 +1,84 @@
+//! Renews a certificate with the identity's pinned key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use control_api::identity::{RenewRequest, RenewResponse};
+use model::HostPort;
+use tls::Anchor;
+use tonic::Status;
+
+use super::error::Error;
+use super::servers::{Servers, Timeouts, invalid};
+use crate::certificate::Certificate;
+use crate::credentials::Credentials;
+use crate::key::Proof;
+use crate::trust::Trust;
+
+const HEDGE_AFTER: Duration = Duration::from_millis(300);
+
+/// A new certificate, to be passed to [`Credentials::accept_renewal`].
+#[derive(Debug, Clone)]
+pub struct Renewal {
+    /// The certificate.
+    pub certificate: Certificate,
+    /// The server's trust document.
+    pub trust: Trust,
+    /// The server's clock.
+    pub server_time: u64,
+    /// The server that responded.
+    pub server: HostPort,
+}
+
+/// Asks the servers at `addresses`, in this order, for a new certificate.
+///
+/// # Errors
+/// [`Error::Refused`] if the identity was removed. Other errors may be temporary.
+pub async fn renew_from(
+    addresses: Vec<HostPort>,
+    credentials: &Credentials,
+    timeout: Duration,
+) -> Result<Renewal, Error> {
+    let trust = &credentials.trust;
+    let servers = Servers::new(
+        addresses,
+        Anchor::Roots(trust.roots_pem()),
+        trust.server_check(),
+    )?;
+    let id = credentials.profile.id;
+    let request = RenewRequest {
+        identity_id: id.to_string(),
+        signature: credentials.key.sign(Proof::Renew(id)).into(),
+    };
+    let timeouts = Timeouts {
+        total: timeout,
+        hedge_after: HEDGE_AFTER,
+    };
+    let current = Arc::new(credentials.clone());
+    let reply = servers.call(timeouts, move |mut client| {
+        let (request, current) = (request.clone(), Arc::clone(&current));
+        async move { decode(client.renew(request).await?.get_ref(), &current) }
+    });
+    let reply = reply.await?;
+    let (certificate, trust, server_time) = reply.value;
+    Ok(Renewal {
+        certificate,
+        trust,
+        server_time,
+        server: reply.server,
+    })
+}
+
+fn decode(
+    response: &RenewResponse,
+    current: &Credentials,
+) -> Result<(Certificate, Trust, u64), Status> {
+    let certificate: Certificate = response.certificate.parse().map_err(invalid)?;
+    let trust = Trust::from_json(&response.trust).map_err(invalid)?;
+    // A server that lags may sign with a dropped root, and the next one may not.
+    let accepted = current
+        .clone()
+        .accept_renewal(certificate.clone(), trust.clone());
+    accepted.map_err(invalid)?;
+    Ok((certificate, trust, response.server_time))
+}
