@@ -11,6 +11,7 @@
 //! | `state` | Handles to shared state: node info, phase, store and active config |
 //! | `secrets` | Sealing of Secrets, and the data keys |
 //! | `records` | The node's own replicated state, below `/skein/internal/` |
+//! | `identity` | The built-in CA: credentials, key rotation, enrollment and access |
 //! | `discovery` | DNS names, registered endpoints and health checks |
 //! | `rate_limits` | Exchanging the shares of mesh-wide rate limits |
 //! | `plugins` | Admitting, caching and deleting the modules of plugins |
@@ -30,6 +31,7 @@ mod config;
 mod discovery;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod identity;
 mod last_known_good;
 mod membership;
 mod net;

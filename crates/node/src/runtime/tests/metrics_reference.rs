@@ -76,12 +76,18 @@ fn rows(markdown: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
+fn without_section(page: &str, heading: &str) -> String {
+    let (before, rest) = page.split_once(heading).unwrap();
+    format!("{before}## {}", rest.split_once("\n## ").unwrap().1)
+}
+
 #[test]
 fn the_reference_lists_every_metric_and_aliases_match_their_replacements() {
     let metrics = scrape();
     // These exist only for a configured filter, so `tidy::docs` checks them against the source.
-    let (before_filters, rest) = PAGE.split_once("## Filters").unwrap();
-    let page = before_filters.to_owned() + rest.split_once("\n## ").unwrap().1;
+    let page = without_section(PAGE, "## Filters");
+    // These need the built-in CA, so `identity::rotation` checks them.
+    let page = without_section(&page, "## Identity");
     let (reference, aliases) = page.split_once("## Deprecated aliases").unwrap();
     let is_metric = |(_, kind): &(&str, &str)| ["counter", "gauge", "histogram"].contains(kind);
     let types: BTreeMap<&str, &str> = rows(reference).filter(is_metric).collect();
