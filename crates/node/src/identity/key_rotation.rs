@@ -56,7 +56,10 @@ impl KeyRotation {
                 continue;
             }
             snapshot = Snapshot::refresh(snapshot, self.records.local_image());
-            let Some(current) = &snapshot else { continue };
+            // During an adoption, members that have not restarted cannot follow new keys.
+            let Some(current) = snapshot.as_ref().filter(|it| !it.ca.value.adopting) else {
+                continue;
+            };
             let ca = self.advance_ca(&current.ca).await;
             let gossip = self.advance_gossip(&current.gossip).await;
             let Err(status) = ca.and(gossip) else {
