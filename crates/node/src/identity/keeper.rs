@@ -7,6 +7,7 @@ mod renewal;
 mod subscription;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_gossip::Gossip;
@@ -37,7 +38,7 @@ pub(crate) enum Source {
 /// The task that maintains a node's credentials.
 pub(crate) struct Keeper {
     pub(crate) identity: LocalIdentity,
-    pub(crate) gossip: Gossip,
+    pub(crate) gossip: Arc<Gossip>,
     pub(crate) source: Source,
 }
 
