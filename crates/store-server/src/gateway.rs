@@ -8,6 +8,7 @@ mod call;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod operation;
 mod pages;
 mod routes;
 mod transcode;
@@ -24,6 +25,7 @@ use crate::auth::guard::GuardedServices;
 use self::pages::Page;
 use self::routes::Methods;
 
+pub use self::operation::{Operation, rejection};
 pub use self::pages::MetricsText;
 pub(crate) use self::pages::Pages;
 

@@ -32,13 +32,14 @@ pub use auth::guard::caller_of;
 pub use auth::passwords::{PasswordError, hash_password};
 pub use corruption::state_error;
 pub use forward::data_keys::share_keys;
-pub use gateway::MetricsText;
+pub use gateway::{MetricsText, Operation, rejection};
 pub use limits::{
     AUTH_TOKEN_TTL, HistoryLimits, LEASE_TTL_MIN, Limits, QUOTA_BYTES, REMOVE_DEAD_AFTER,
     REQUEST_BYTES, TXN_OPS,
 };
 pub use membership::autopilot::{Liveness, MemberState, VOTERS_MAX, VOTERS_MIN};
 pub use membership::join_client::{JoinError, Joined, request_join, request_rejoin};
+pub use membership::removal::MemberRemoval;
 pub use request::deadline::LeaderDeadline;
 pub use request::response::{CommandResponse, WriteOutcome};
 pub use server::StoreServer;

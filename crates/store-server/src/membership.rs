@@ -6,3 +6,4 @@ pub(crate) mod cluster_version;
 pub(crate) mod downgrade;
 pub(crate) mod join_client;
 pub(crate) mod join_handler;
+pub(crate) mod removal;

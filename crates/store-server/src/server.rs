@@ -6,12 +6,15 @@ use std::future::Future;
 use std::sync::Arc;
 
 use lifecycle::Shutdown;
+use model::NodeId;
 use rpc::{CallMetrics, Handler, MessageLimits, Services};
+use store_api::etcdserverpb::MemberRemoveRequest;
 use store_api::etcdserverpb::auth_server::AuthServer;
 use store_api::etcdserverpb::cluster_server::ClusterServer;
 use store_api::etcdserverpb::kv_server::KvServer;
 use store_api::etcdserverpb::lease_server::LeaseServer;
 use store_api::etcdserverpb::maintenance_server::MaintenanceServer;
+use store_api::skeinpb::change_members_request::Change;
 use store_api::skeinpb::forward_server::ForwardServer;
 use store_api::v3electionpb::election_server::ElectionServer;
 use store_api::v3lockpb::lock_server::LockServer;
@@ -31,6 +34,7 @@ use crate::limits::{Limits, REQUEST_SLACK};
 use crate::membership::autopilot::{self, Liveness};
 use crate::membership::changes::MembershipChanges;
 use crate::membership::cluster_version::ClusterVersion;
+use crate::membership::removal::MemberRemoval;
 use crate::metrics::{StoreCollector, call_metrics};
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
@@ -68,6 +72,7 @@ pub struct StoreServer {
     liveness: Arc<dyn Liveness>,
     limits: Limits,
     shutdown: Shutdown,
+    removal: Option<Arc<dyn MemberRemoval>>,
 }
 
 impl StoreServer {
@@ -115,7 +120,25 @@ impl StoreServer {
             liveness,
             limits,
             shutdown,
+            removal: None,
         }
+    }
+
+    /// A server whose client services pass `MemberRemove` to `removal`.
+    #[must_use]
+    pub fn with_member_removal(self, removal: Arc<dyn MemberRemoval>) -> Self {
+        let removal = Some(removal);
+        Self { removal, ..self }
+    }
+
+    /// Removes a member from the store cluster, through the current leader.
+    ///
+    /// # Errors
+    /// Those of etcd's `MemberRemove`.
+    pub async fn remove_member(&self, id: NodeId) -> Result<(), Status> {
+        let change = Change::Remove(MemberRemoveRequest { id: id.0 });
+        let changed = self.cluster().change(&MetadataMap::new(), change).await;
+        changed.map(drop)
     }
 
     /// Adds the store's metrics to `registry`.
@@ -201,14 +224,6 @@ impl StoreServer {
             limits: self.limits.clone(),
             waiters: LocalWaiters::default(),
         };
-        let cluster = ClusterService {
-            store: store.clone(),
-            reader: reader.clone(),
-            members: self.members.clone(),
-            leader: self.leader.clone(),
-            headers: headers.clone(),
-            limits: self.limits.clone(),
-        };
         let maintenance = self.maintenance();
         let auth = AuthService::new(
             writer.clone(),
@@ -230,7 +245,7 @@ impl StoreServer {
         let services = node_services
             .with(KvServer::new(kv).with_limits(limits))
             .with(self.watch())
-            .with(ClusterServer::new(cluster))
+            .with(ClusterServer::new(self.cluster()))
             .with(MaintenanceServer::new(maintenance))
             .with(HealthService::new(
                 self.store.status_watch(),
@@ -244,6 +259,18 @@ impl StoreServer {
         let require_leader = RequireLeader::new(self.store.status_watch());
         let guarded = GuardedServices::new(services, authorizer.clone(), require_leader);
         gateway::with_gateway(guarded, &self.calls, pages)
+    }
+
+    fn cluster(&self) -> ClusterService {
+        ClusterService {
+            store: self.store.clone(),
+            reader: self.reader.clone(),
+            members: self.members.clone(),
+            leader: self.leader.clone(),
+            headers: self.headers.clone(),
+            limits: self.limits.clone(),
+            removal: self.removal.clone(),
+        }
     }
 
     fn lease(&self) -> LeaseService {

@@ -129,6 +129,17 @@ const TABLE: &[(&str, &str, &[&str])] = &[
     ("v3electionpb.Election", "Resign", &["election/resign"]),
 ];
 
+/// The service and method of a JSON path.
+pub(super) fn method_at(path: &str) -> Option<(&'static str, &'static str)> {
+    let below = below_prefix(path)?;
+    let (service, name, _) = TABLE.iter().find(|(.., paths)| paths.contains(&below))?;
+    Some((service, name))
+}
+
+fn below_prefix(path: &str) -> Option<&str> {
+    PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))
+}
+
 /// A gRPC method that has a JSON path.
 #[derive(Debug)]
 pub(super) struct Method {
@@ -167,9 +178,7 @@ impl Methods {
 
     /// The method for `path`.
     pub(super) fn find(&self, path: &str) -> Option<&Arc<Method>> {
-        let mut prefixes = PREFIXES.iter();
-        let below = prefixes.find_map(|prefix| path.strip_prefix(prefix))?;
-        self.0.get(below)
+        self.0.get(below_prefix(path)?)
     }
 
     #[cfg(any(test, fuzzing))]

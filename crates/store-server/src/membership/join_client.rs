@@ -8,7 +8,7 @@ use store_api::skeinpb::join_reply::Result as Reply;
 use store_raft::{Member, convert};
 use tls::Dialer;
 use tokio::time::timeout;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use crate::forward::client::{RESPONSE_TIMEOUT, client, connect, leader_of, status_of};
 
@@ -33,6 +33,9 @@ pub enum JoinError {
     /// The node was removed from the cluster and cannot rejoin under its id.
     #[error("{0}")]
     Removed(String),
+    /// A peer port denied the call, because the mesh has removed this node's identity.
+    #[error("{0}")]
+    Revoked(String),
     /// No leader responded; retry later.
     #[error("no leader responded ({0}); retrying until one does")]
     Unavailable(String),
@@ -100,8 +103,11 @@ async fn join_via_leader(
             Ok(Reply::Joined(joined)) => return Ok(joined_from_pb(joined)),
             Ok(Reply::Removed(removed)) => return Err(JoinError::Removed(removed.message)),
             Ok(Reply::Failure(failure)) => failure,
-            Err(reason) => {
-                reasons.push(format!("{peer_addr}: {reason}"));
+            Err(status) if status.code() == Code::PermissionDenied => {
+                return Err(JoinError::Revoked(status.message().to_owned()));
+            }
+            Err(status) => {
+                reasons.push(format!("{peer_addr}: {}", status.message()));
                 continue;
             }
         };
@@ -121,17 +127,12 @@ async fn send_join(
     tls: Option<&Dialer>,
     peer_addr: &str,
     request: pb::JoinRequest,
-) -> Result<Reply, String> {
-    let channel = connect(peer_addr, tls).map_err(|status| status.message().to_owned())?;
-    let mut forward = client(channel);
+) -> Result<Reply, Status> {
+    let mut forward = client(connect(peer_addr, tls)?);
     let reply = timeout(RESPONSE_TIMEOUT, forward.join(request)).await;
-    let reply = reply.map_err(|_| "no response".to_owned())?;
-    let reply = reply
-        .map_err(|status| status.message().to_owned())?
-        .into_inner();
-    reply
-        .result
-        .ok_or_else(|| "unknown kind of response".to_owned())
+    let reply = reply.map_err(|_| Status::unavailable("no response"))??;
+    let result = reply.into_inner().result;
+    result.ok_or_else(|| Status::unimplemented("unknown kind of response"))
 }
 
 pub(crate) fn joined_from_pb(joined: pb::Joined) -> Joined {

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use model::NodeId;
 use store_api::errors;
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::cluster_server::Cluster;
@@ -19,6 +20,7 @@ use tonic::{Request, Response, Status};
 use crate::forward::client::LeaderClient;
 use crate::limits::Limits;
 use crate::membership::changes::{MembershipChanges, list};
+use crate::membership::removal::MemberRemoval;
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
 use crate::request::error::WriteError;
@@ -32,6 +34,7 @@ pub(crate) struct ClusterService {
     pub(crate) leader: Arc<LeaderClient>,
     pub(crate) headers: HeaderBuilder,
     pub(crate) limits: Limits,
+    pub(crate) removal: Option<Arc<dyn MemberRemoval>>,
 }
 
 impl ClusterService {
@@ -41,7 +44,7 @@ impl ClusterService {
     }
 
     /// Makes a change on the current leader, local or remote.
-    async fn change(
+    pub(crate) async fn change(
         &self,
         metadata: &MetadataMap,
         change: Change,
@@ -112,11 +115,22 @@ impl Cluster for ClusterService {
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        let changed = self.change(&metadata, Change::Remove(request)).await?;
-        Ok(Response::new(pb::MemberRemoveResponse {
-            header: self.header(),
-            members: changed.members,
-        }))
+        let members = match &self.removal {
+            Some(removal) => {
+                removal.remove(NodeId(request.id)).await?;
+                // A node that removes itself may never receive that change.
+                let mut members = list(&self.store);
+                members.retain(|member| member.id != request.id);
+                members
+            }
+            None => {
+                self.change(&metadata, Change::Remove(request))
+                    .await?
+                    .members
+            }
+        };
+        let header = self.header();
+        Ok(Response::new(pb::MemberRemoveResponse { header, members }))
     }
 
     async fn member_update(
