@@ -1,7 +1,25 @@
-//! The built-in CA at run time: this node's own credentials, and the rotation of the mesh's keys.
+//! The built-in CA at run time.
+//!
+//! Every node keeps its own credentials (`local`, `keeper`) and guards its ports (`verifier`,
+//! `guard`). Every server also runs the CA: `founding` creates it, `enrollment` and `service` serve
+//! it, and the leader finishes each `removal` and `key_rotation`.
 
+pub(crate) mod authority;
 pub(crate) mod ca_state;
+pub(crate) mod enrollment;
+mod errors;
+pub(crate) mod founding;
+pub(crate) mod guard;
 pub(crate) mod keeper;
 pub(crate) mod key_rotation;
 pub(crate) mod local;
 mod metrics;
+pub(crate) mod own_record;
+pub(crate) mod registry;
+pub(crate) mod removal;
+pub(crate) mod service;
+mod stored;
+mod subscription;
+mod tokens;
+mod users;
+pub(crate) mod verifier;

@@ -44,6 +44,8 @@ mod secrets;
 mod state;
 mod status;
 
+pub use identity::founding::{FoundingError, FoundingOptions, found_mesh};
+pub use identity::local::IdentityError;
 pub use net::sockets::default_route_ip;
 pub use options::addresses::{AddressFlags, Addresses, PortAddresses, PortFlags};
 pub use options::{NodeOptions, OptionsError, SnapshotSchedule, TlsFiles};

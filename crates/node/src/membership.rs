@@ -6,6 +6,7 @@ pub(crate) mod known_peers;
 pub(crate) mod liveness;
 mod record;
 pub(crate) mod rejoin;
+pub(crate) mod secure;
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use mesh_gossip::Gossip;
 use store_raft::Store;
 use tokio::sync::watch;
 
+use crate::membership::secure::Enrolled;
 use crate::state::info::NodeInfo;
 
 /// The progress and problems of the membership task.
@@ -22,6 +24,9 @@ pub(crate) struct MembershipStatus {
     pub(crate) error: Option<String>,
     /// The number of bootstrap promises saved since the start. Each must be gossiped.
     pub(crate) promises: u64,
+    /// The store cluster has dropped this server, whose identity is still valid. It can return only
+    /// with a new node id.
+    pub(crate) needs_new_id: bool,
 }
 
 /// The task that makes this node a member of the store cluster.
@@ -29,6 +34,8 @@ pub(crate) struct Membership {
     pub(crate) info: Arc<NodeInfo>,
     pub(crate) gossip: Arc<Gossip>,
     pub(crate) store: Store,
+    /// Set in a mesh with the built-in CA.
+    pub(crate) enrolled: Option<Enrolled>,
     /// The output.
     pub(crate) status: watch::Sender<MembershipStatus>,
 }
@@ -41,7 +48,11 @@ impl Membership {
             self.become_member().await;
             self.maintain_record().await;
         };
-        tokio::join!(self.sync_addresses(), stay_member);
+        match self.enrolled {
+            // Agents can forge gossip, so `liveness` verifies an address before Raft uses it.
+            Some(_) => stay_member.await,
+            None => drop(tokio::join!(self.sync_addresses(), stay_member)),
+        }
         std::future::pending().await
     }
 }

@@ -47,6 +47,10 @@ pub struct NodeOptions {
     pub gossip_key_file: Option<PathBuf>,
     /// Allows plaintext and the public development gossip key on non-loopback addresses.
     pub insecure: bool,
+    /// Whether the node has credentials from the mesh's built-in CA, which secure all its ports.
+    pub has_builtin_ca: bool,
+    /// With the built-in CA, serves `/metrics` on the admin port to clients without a certificate.
+    pub public_metrics: bool,
     /// The node's zone.
     pub zone: Option<String>,
     /// Labels that resources select nodes by.
@@ -274,6 +278,8 @@ impl NodeOptions {
             join: Vec::new(),
             gossip_key_file: None,
             insecure: false,
+            has_builtin_ca: false,
+            public_metrics: false,
             zone: None,
             labels: BTreeMap::new(),
             workers: cores(),
@@ -304,7 +310,7 @@ impl NodeOptions {
         if self.addresses.gossip.listen.len() > 1 {
             return Err(OptionsError::SeveralGossipAddresses);
         }
-        if !self.insecure {
+        if !self.insecure && !self.has_builtin_ca {
             self.validate_plaintext()?;
             if let (Some(address), None) = (self.addresses.gossip.exposed(), &self.gossip_key_file)
             {
@@ -355,6 +361,11 @@ impl NodeOptions {
             labels,
             proxy_ip: self.proxy_ip,
         }
+    }
+
+    /// Whether clients connect with TLS.
+    pub(crate) fn is_client_tls(&self) -> bool {
+        self.has_builtin_ca || self.client_tls.is_configured()
     }
 
     /// The client port's TLS files, if it uses TLS.

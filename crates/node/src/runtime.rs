@@ -9,6 +9,7 @@ mod data_dir;
 mod data_plane;
 pub(crate) mod error;
 mod file_limit;
+mod identity;
 mod node;
 mod restart;
 mod shutdown;
@@ -18,6 +19,7 @@ mod tasks;
 use std::time::Duration;
 
 use lifecycle::supervisor;
+use mesh_identity::CredentialsDir;
 use tokio::runtime::Runtime;
 
 use crate::options::NodeOptions;
@@ -30,7 +32,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// The node failed to start, or could not continue.
-pub fn run(options: NodeOptions) -> Result<(), RunError> {
+pub fn run(mut options: NodeOptions) -> Result<(), RunError> {
+    options.has_builtin_ca |= CredentialsDir::of_node(&options.data_dir).is_set_up();
     file_limit::raise();
     let runtime = control_runtime(options.control_threads)?;
     runtime.spawn(supervisor::feed_watchdog());

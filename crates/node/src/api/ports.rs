@@ -3,6 +3,7 @@
 //! All ports accept connections from the start. Calls that need the store fail until it is open.
 
 mod gate;
+mod guards;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,7 @@ use crate::state::info::NodeInfo;
 use crate::state::store::StoreHandle;
 
 use gate::Gate;
+pub(crate) use guards::Guards;
 
 /// The message size limits of the control API.
 const CONTROL_MESSAGES: MessageLimits = MessageLimits {
@@ -62,6 +64,8 @@ pub(crate) struct Api {
     pub(crate) info: Arc<NodeInfo>,
     pub(crate) store: StoreHandle,
     pub(crate) certificates: Certificates,
+    /// Set in a mesh with the built-in CA.
+    pub(crate) guards: Option<Guards>,
     pub(crate) data_keys: DataKeys,
     pub(crate) admission: Arc<ConfigAdmission>,
     pub(crate) config_cache: ConfigCache,
@@ -82,21 +86,22 @@ impl Api {
         let [client_mismatches, peer_mismatches, admin_mismatches] =
             protocol_mismatch_counters(&mut self.admin_pages.registry());
         let [abusive_clients, abusive_peers] = abuse_counters(&mut self.admin_pages.registry());
-        let options = &self.info.options;
-        let admin = AdminServer {
-            source: self.admin_pages.clone(),
-            tls: self.certificates.admin.clone(),
-            guard: None,
-            trusts_remote_clients: options.trusts_remote_admin_clients(),
-            protocol_mismatches: admin_mismatches,
-        };
-        for listener in sockets.admin {
-            admin_executor
-                .enter(|| tasks.spawn("admin port", serve_admin(admin.clone(), listener)));
-        }
+        admin_executor.enter(|| self.serve_admin(sockets.admin, admin_mismatches, tasks));
 
-        let storeless = Services::default().with(self.mesh_server());
-        let client = Gate::for_clients(self.store.clone(), storeless, options.limits.leader_wait);
+        let gate = |storeless| {
+            let wait = self.info.options.limits.leader_wait;
+            Gate::for_clients(self.store.clone(), storeless, wait)
+        };
+        let storeless = gate(Services::default().with(self.mesh_server()));
+        let (client, direct, handler): (_, _, Arc<dyn rpc::Handler>) = match &self.guards {
+            // A token can be verified only by the store, so its holder gets no storeless service.
+            Some(guards) => {
+                let client = gate(Services::default());
+                let guard = guards.client(self.store.clone(), client.clone(), storeless.clone());
+                (client, Some(storeless), guard)
+            }
+            None => (storeless.clone(), None, Arc::new(storeless)),
+        };
         let port = rpc::Port {
             // The first bytes of a connection distinguish gRPC from the JSON gateway's HTTP/1.1.
             protocols: Protocols::Http1Or2,
@@ -105,7 +110,7 @@ impl Api {
             mismatches: client_mismatches,
             abusive: abusive_clients,
         };
-        let client_server = serve_all(sockets.client, port, Arc::new(client.clone()), shutdown);
+        let client_server = serve_all(sockets.client, port, handler, shutdown);
 
         let peer = Gate::for_peers(self.store.clone());
         let port = rpc::Port {
@@ -116,7 +121,11 @@ impl Api {
             abusive: abusive_peers,
         };
         let (stop_peer, peer_shutdown) = ShutdownTrigger::new();
-        let peer_server = serve_all(sockets.peer, port, Arc::new(peer.clone()), &peer_shutdown);
+        let handler = match &self.guards {
+            Some(guards) => guards.peer(peer.clone()),
+            None => Arc::new(peer.clone()),
+        };
+        let peer_server = serve_all(sockets.peer, port, handler, &peer_shutdown);
 
         let servers = Servers {
             client: spawn(tasks, "client port", client_server),
@@ -127,10 +136,31 @@ impl Api {
             Ports {
                 api: self,
                 client,
+                direct,
                 peer,
             },
             servers,
         )
+    }
+
+    /// Starts serving the admin port on the current runtime.
+    pub(crate) fn serve_admin(
+        &self,
+        sockets: Vec<TcpListener>,
+        mismatches: Counter,
+        tasks: &Tasks,
+    ) {
+        let options = &self.info.options;
+        let admin = AdminServer {
+            source: self.admin_pages.clone(),
+            tls: self.certificates.admin.clone(),
+            guard: (self.guards.as_ref()).map(|guards| guards.admin(options.public_metrics)),
+            trusts_remote_clients: options.trusts_remote_admin_clients(),
+            protocol_mismatches: mismatches,
+        };
+        for listener in sockets {
+            tasks.spawn("admin port", serve_admin(admin.clone(), listener));
+        }
     }
 
     fn mesh_server(&self) -> MeshServer<MeshService> {
@@ -142,6 +172,8 @@ impl Api {
 pub(crate) struct Ports {
     api: Api,
     client: Gate,
+    /// The services that the client port's guard calls without the store's authentication.
+    direct: Option<Gate>,
     peer: Gate,
 }
 
@@ -174,6 +206,13 @@ impl Ports {
             .with(keys)
             .with(self.api.mesh_server());
         self.client.open(server.client_services(metrics, control));
+    }
+
+    /// Starts serving `services` on the client port, to the identities that the guard admits.
+    pub(crate) fn open_to_identities(&self, services: Services) {
+        if let Some(direct) = &self.direct {
+            direct.open(Arc::new(services.with(self.api.mesh_server())));
+        }
     }
 
     /// Starts serving the store on the peer port.

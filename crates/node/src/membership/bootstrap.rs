@@ -19,6 +19,7 @@ use crate::blocking;
 use crate::membership::bootstrap::plan::{
     BootstrapSet, LocalNode, PeerNode, Step, Waiting, next_step,
 };
+use crate::membership::secure::Enrolled;
 use crate::membership::{Membership, record};
 use crate::state::info::client_address;
 
@@ -53,24 +54,9 @@ impl Membership {
         let mut listened = Duration::ZERO;
         let mut logged = String::new();
         while !record::was_member(&self.store.status()) {
-            let peers = self.gossip.peers().borrow().clone();
-            let local = LocalNode {
-                id: self.info.id,
-                peer_addr: options.addresses.peer.advertise.clone(),
-                expect: options.bootstrap_expect,
-                mesh: self.info.mesh_id(),
-                has_seeds,
-                listened: listened >= LISTEN_PERIOD,
-                promise: self.info.data_dir.commitment().as_ref().and_then(from_disk),
-            };
-            let result = match next_step(&local, &peer_nodes(&peers)) {
-                Step::Wait(waiting) => Err(Pending {
-                    reason: self.wait_reason(&waiting),
-                    delay: POLL_INTERVAL,
-                }),
-                Step::Promise(set) => self.promise(&set).await,
-                Step::Bootstrap(set) => self.bootstrap(&set, &peers).await,
-                Step::Join { mesh, peer_addrs } => self.join(mesh, &peer_addrs).await,
+            let result = match &self.enrolled {
+                Some(enrolled) => self.step_by_trust(enrolled).await,
+                None => self.step_by_gossip(has_seeds, listened).await,
             };
             listened += POLL_INTERVAL;
             match result {
@@ -83,6 +69,45 @@ impl Membership {
                     }
                     tokio::time::sleep(pending.delay).await;
                 }
+            }
+        }
+    }
+
+    /// In a secure mesh only the founder bootstraps, and gossip has no say.
+    async fn step_by_trust(&self, enrolled: &Enrolled) -> Result<(), Pending> {
+        let mesh = self.info.mesh_id().unwrap_or_else(|| enrolled.mesh_id());
+        let member = self.info.member();
+        if !enrolled.is_founder {
+            return self.join(mesh, &enrolled.other_peers(&member.name)).await;
+        }
+        let initialized = self.store.initialize(vec![member], mesh).await;
+        initialized.map_err(Pending::retry)?;
+        tracing::info!(%mesh, nodes = 1, "bootstrapped a mesh");
+        self.wait_for_membership().await;
+        Ok(())
+    }
+
+    async fn step_by_gossip(&self, has_seeds: bool, listened: Duration) -> Result<(), Pending> {
+        let (options, peers) = (&self.info.options, self.gossip.peers().borrow().clone());
+        let local = LocalNode {
+            id: self.info.id,
+            peer_addr: options.addresses.peer.advertise.clone(),
+            expect: options.bootstrap_expect,
+            mesh: self.info.mesh_id(),
+            has_seeds,
+            listened: listened >= LISTEN_PERIOD,
+            promise: self.info.data_dir.commitment().as_ref().and_then(from_disk),
+        };
+        match next_step(&local, &peer_nodes(&peers)) {
+            Step::Wait(waiting) => Err(Pending {
+                reason: self.wait_reason(&waiting),
+                delay: POLL_INTERVAL,
+            }),
+            Step::Promise(set) => self.promise(&set).await,
+            Step::Bootstrap(set) => self.bootstrap(&set, &peers).await,
+            Step::Join { mesh, peer_addrs } => {
+                let peer_addrs: Vec<_> = peer_addrs.iter().map(ToString::to_string).collect();
+                self.join(mesh, &peer_addrs).await
             }
         }
     }
@@ -168,18 +193,19 @@ impl Membership {
         })
     }
 
-    async fn join(&self, mesh: MeshId, peer_addrs: &[HostPort]) -> Result<(), Pending> {
-        let peer_addrs: Vec<String> = peer_addrs.iter().map(ToString::to_string).collect();
+    async fn join(&self, mesh: MeshId, peer_addrs: &[String]) -> Result<(), Pending> {
         let joined = store_server::request_join(
             self.store.peer_tls(),
-            &peer_addrs,
+            peer_addrs,
             &self.info.member(),
             self.store.version(),
             Some(mesh),
         )
         .await;
         let joined = joined.map_err(|error| match error {
-            JoinError::Refused(reason) | JoinError::Removed(reason) => Pending {
+            JoinError::Refused(reason)
+            | JoinError::Removed(reason)
+            | JoinError::Revoked(reason) => Pending {
                 reason,
                 delay: REFUSED_RETRY_DELAY,
             },

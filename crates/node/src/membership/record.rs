@@ -12,6 +12,7 @@ use store_raft::{Member, RaftStatus};
 use store_server::JoinError;
 
 use crate::membership::Membership;
+use crate::membership::rejoin::other_peers;
 
 /// How long a member goes without a leader before it checks its membership. Elections take less.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,7 +54,12 @@ impl Membership {
             let Some(mesh) = current.mesh_id else { return };
             match self.confirm_membership(&member, mesh).await {
                 Ok(()) => recorded = true,
-                Err(JoinError::Removed(reason)) => {
+                // The peer port accepted the identity, so no operator has removed this server.
+                Err(JoinError::Removed(_)) if self.enrolled.is_some() => {
+                    self.store.retire();
+                    return self.status.send_modify(|status| status.needs_new_id = true);
+                }
+                Err(JoinError::Removed(reason) | JoinError::Revoked(reason)) => {
                     tracing::error!(fault = %reason, "removed from the mesh");
                     self.set_error(Some(reason));
                     self.store.retire();
@@ -79,11 +85,11 @@ impl Membership {
     async fn confirm_membership(&self, member: &Member, mesh: MeshId) -> Result<(), JoinError> {
         // Try the local store first: it may be the leader, or know the leader.
         let mut peer_addrs = vec![member.peer_addr.clone()];
-        let peers = self.gossip.peers().borrow().clone();
-        let gossiped = peers
-            .alive()
-            .filter_map(|peer| peer.metadata.identity.peer());
-        peer_addrs.extend(gossiped.map(|address| address.to_string()));
+        peer_addrs.extend(other_peers(
+            &self.info,
+            &self.gossip,
+            self.enrolled.as_ref(),
+        ));
         peer_addrs.extend(
             self.store
                 .status()

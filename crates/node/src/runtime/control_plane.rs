@@ -7,6 +7,8 @@ use lifecycle::{ShutdownTrigger, supervisor};
 use mesh_gossip::WrongKeyError;
 
 use crate::config::persist;
+use crate::membership::rejoin;
+use crate::runtime::data_dir::RejoinCause;
 use crate::runtime::error::RunError;
 use crate::runtime::node::{Exit, Node, Startup};
 use crate::runtime::{shutdown, store, tasks};
@@ -28,19 +30,23 @@ pub(super) async fn run(
     } = startup;
     let (stop, stopped) = ShutdownTrigger::new();
     let (ports, servers) = api.serve(sockets, &node.tasks, &node.mesh_executor, &stopped);
+    let membership = outputs.membership.subscribe();
     tasks::start(node, status, outputs);
     supervisor::ready();
 
     let mut result = tokio::select! {
         signal = shutdown::signal_and_drain_delay(node, signal) => exit_on_signal(node, signal),
         error = wrong_gossip_key(node) => Err(RunError::WrongKey(error)),
+        () = rejoin::prepare_return(&node.info, membership) => {
+            Ok(Exit::Rejoin(RejoinCause::LongAbsence))
+        }
         result = store::run(node, &ports, &stopped) => result,
     };
     // A node that has been asked to stop does not restart.
     if result.is_ok() && *node.phase.borrow() != Phase::Running {
         result = Ok(Exit::Stopped);
     }
-    let is_final = !matches!(result, Ok(Exit::Rejoin | Exit::DiskSpaceRecovered));
+    let is_final = !matches!(result, Ok(Exit::Rejoin(_) | Exit::DiskSpaceRecovered));
     if is_final {
         tokio::spawn(shutdown::exit_on_second_signal());
         node.phase.send_replace(Phase::Stopping);

@@ -11,6 +11,14 @@ use crate::runtime::error::RunError;
 const UNLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Why a node rejoins its mesh as a new member.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum RejoinCause {
+    CorruptLog,
+    /// The autopilot removed it while it was away.
+    LongAbsence,
+}
+
 /// Opens the directory, first completing any replacement that a crash interrupted.
 pub(super) fn open(path: &Path) -> Result<DataDir, RunError> {
     if DataDir::finish_replacement(path)?.is_some() {
@@ -24,16 +32,20 @@ pub(super) fn open(path: &Path) -> Result<DataDir, RunError> {
 
 /// Installs the identity that `rejoin::prepare` staged, and moves the old contents to a
 /// subdirectory.
-pub(super) async fn replace(path: &Path) -> Result<(), RunError> {
+pub(super) async fn replace(path: &Path, cause: RejoinCause) -> Result<(), RunError> {
+    let (prefix, contents) = match cause {
+        RejoinCause::CorruptLog => ("damaged", "the corrupt log"),
+        RejoinCause::LongAbsence => ("outdated", "the log of a membership that has ended"),
+    };
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let name = format!("damaged-{}", now.unwrap_or_default().as_secs());
+    let name = format!("{prefix}-{}", now.unwrap_or_default().as_secs());
     let moved_to = path.join(&name);
     let data_dir = open_when_unlocked(path).await?;
     let replaced = tokio::task::spawn_blocking(move || data_dir.replace(&name)).await;
     replaced.map_err(std::io::Error::other)??;
     tracing::warn!(
         kept = %moved_to.display(),
-        "moved the corrupt log aside and rejoining the mesh as a new member; delete that directory \
+        "moved {contents} aside and rejoining the mesh as a new member; delete that directory \
          once the node is healthy"
     );
     Ok(())

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use mesh_gossip::KeyRing;
+use mesh_identity::CredentialsDir;
 use proxy_dns::DnsDiscovery;
 use proxy_filters::NodeContext;
 use proxy_filters::shares::ShareExchange;
@@ -45,7 +46,7 @@ impl DataPlane {
             None => KeyRing::development(),
         };
         let data_keys = DataKeys::load(&options.data_dir, gossip_keys.clone());
-        let shares = Arc::new(ShareExchange::new(gossip_keys.hash_secret()));
+        let shares = Arc::new(ShareExchange::new(hash_secret(options, &gossip_keys)));
         let modules = Arc::new(ModuleCache::new(&options.data_dir));
         let proxy = Arc::new(ProxyServer::start(ProxyOptions {
             workers: options.workers,
@@ -104,6 +105,15 @@ impl DataPlane {
             ..self.clone()
         }
     }
+}
+
+/// The secret that hashes rate limit keys, which all nodes must share. With the built-in CA it
+/// outlasts the gossip key. The control plane reports credentials that cannot be read.
+fn hash_secret(options: &NodeOptions, gossip_keys: &KeyRing) -> [u8; 16] {
+    let credentials = CredentialsDir::of_node(&options.data_dir).load();
+    let keys = credentials.ok().flatten().and_then(|it| it.gossip_keys);
+    let secret = keys.and_then(|keys| keys.hash_secret.0.first_chunk().copied());
+    secret.unwrap_or_else(|| gossip_keys.hash_secret())
 }
 
 /// Reopens the access log files on SIGUSR1, as Envoy and nginx do, and on SIGHUP, which is what

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use mesh_gossip::{KeyError, WrongKeyError};
+use model::NodeName;
 
+use crate::identity::founding::FoundingError;
+use crate::identity::local::IdentityError;
 use crate::net::sockets::AddressError;
 
 /// A node failed to start, or could not continue.
@@ -21,6 +24,21 @@ pub enum RunError {
     /// A certificate, private key or CA cannot be loaded.
     #[error("{0}")]
     Tls(#[from] tls::LoadError),
+    /// The credentials from the built-in CA cannot be loaded.
+    #[error("{0}")]
+    Identity(#[from] IdentityError),
+    /// The credentials from the built-in CA have disappeared.
+    #[error(
+        "the data directory has no credentials; restore its `credentials` directory, or empty it \
+         and run `skein join` with a new token"
+    )]
+    NoCredentials,
+    /// The node's name is not the one that it joined with.
+    #[error("this node joined its mesh as `{0}`, and cannot be renamed; omit --name")]
+    Renamed(NodeName),
+    /// The founding of the mesh cannot be resumed.
+    #[error("{0}")]
+    Founding(#[from] FoundingError),
     /// Gossip failed to start.
     #[error("{0}")]
     Gossip(#[from] mesh_gossip::StartError),

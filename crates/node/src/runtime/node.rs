@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use lifecycle::{Executor, Tasks};
-use mesh_gossip::{GOSSIP_INTERVAL, Gossip, GossipConfig, NodeMetadata, NodeState};
+use mesh_gossip::{GOSSIP_INTERVAL, Gossip, GossipConfig, KeyRing, NodeMetadata, NodeState};
 use mesh_health::HealthView;
 use proxy_server::health_check::HealthChecker;
 use store_raft::Store;
@@ -24,9 +24,11 @@ use crate::membership::{MembershipStatus, generation, known_peers};
 use crate::net::certificates::Certificates;
 use crate::net::sockets::Sockets;
 use crate::options::NodeOptions;
-use crate::runtime::data_dir;
+use crate::runtime::data_dir::{self, RejoinCause};
 use crate::runtime::data_plane::DataPlane;
 use crate::runtime::error::RunError;
+use crate::runtime::identity::NodeIdentity;
+use crate::secrets::data_keys::Transit;
 use crate::state::info::NodeInfo;
 use crate::state::phase::{Phase, PhaseHandle};
 use crate::state::store::{StoreHandle, StoreState};
@@ -39,6 +41,8 @@ pub(super) struct Node {
     pub(super) info: Arc<NodeInfo>,
     pub(super) data_plane: DataPlane,
     pub(super) certificates: Certificates,
+    /// Set in a mesh with the built-in CA.
+    pub(super) identity: Option<NodeIdentity>,
     pub(super) gossip: Arc<Gossip>,
     pub(super) store: watch::Sender<StoreState>,
     pub(super) phase: watch::Sender<Phase>,
@@ -82,8 +86,8 @@ pub(super) struct Handover {
 pub(super) enum Exit {
     /// The node received a signal to stop.
     Stopped,
-    /// The log is corrupt, and the node is ready to rejoin as a new member.
-    Rejoin,
+    /// The node is ready to rejoin as a new member.
+    Rejoin(RejoinCause),
     /// The disk was full and has space again, so the store can be reopened.
     DiskSpaceRecovered,
 }
@@ -96,7 +100,11 @@ impl Node {
         handover: Option<Handover>,
     ) -> Result<(Self, Startup), RunError> {
         let data_dir = data_dir::open(&options.data_dir)?;
-        let certificates = Certificates::load(&options)?;
+        let identity = NodeIdentity::load(&options)?;
+        let mut certificates = Certificates::load(&options)?;
+        if let Some(NodeIdentity { local, .. }) = &identity {
+            certificates = certificates.with_mesh(local.tls(), local.server_check());
+        }
         // Bind first, so that a port in use fails the start before any traffic is accepted.
         let sockets = Sockets::bind(&options.addresses).await?;
         let previously_applied = handover.as_ref().map(|it| it.applied);
@@ -104,6 +112,12 @@ impl Node {
             Some(handover) => handover.data_plane,
             None => DataPlane::start(&options).await?,
         };
+        if identity
+            .as_ref()
+            .is_some_and(|it| !it.local.trust().adopting)
+        {
+            data_plane.data_keys.set_transit(Transit::PeerTls);
+        }
         let started = SystemTime::now();
         let known_peers = known_peers::load(&options.data_dir);
         let info = Arc::new(NodeInfo {
@@ -114,19 +128,9 @@ impl Node {
             has_known_peers: !known_peers.is_empty(),
             options,
         });
-        let gossip = GossipConfig {
-            generation: info.generation,
-            bind: sockets.gossip_bind,
-            seeds: [info.options.join.clone(), known_peers].concat(),
-            keys: data_plane.gossip_keys.clone(),
-            interval: GOSSIP_INTERVAL,
-            metadata: NodeMetadata {
-                identity: metadata::identity(&info, sockets.gossip_advertise),
-                state: NodeState::default(),
-            },
-        };
+        let gossip = gossip_config(&info, &sockets, known_peers, data_plane.gossip_keys.clone());
         let mesh_executor = Executor::start("mesh")?;
-        let gossip = Arc::new(mesh_executor.enter(|| Gossip::start(gossip))?);
+        let gossip = Arc::new(mesh_executor.enter(|| start_gossip(gossip, identity.as_ref()))?);
         let running_config = data_plane.active.borrow().compiled.checked();
         let node = Self {
             config_cache: ConfigCache::starting_from(running_config),
@@ -134,6 +138,7 @@ impl Node {
             info,
             data_plane,
             certificates,
+            identity,
             gossip,
             store: watch::Sender::new(StoreState::Opening),
             phase: watch::Sender::new(Phase::Running),
@@ -183,6 +188,7 @@ impl Node {
             store: self.store_handle(),
             gossip: Arc::clone(&self.gossip),
             certificates: self.certificates.clone(),
+            identity: self.identity.as_ref().map(|it| it.local.clone()),
             registrations: Arc::clone(&data_plane.registrations),
             dns: Arc::clone(&data_plane.dns),
             active: data_plane.active.subscribe(),
@@ -212,12 +218,16 @@ impl Node {
             data_plane.active.subscribe(),
         );
         certificates::metrics::register(&mut registry, managed, active);
+        if let Some(identity) = &self.identity {
+            identity.local.register(&mut registry);
+        }
         outputs.checker.register(&mut registry);
         metrics::register(&mut registry, status.clone(), Arc::clone(&outputs.backups));
         Api {
             info: Arc::clone(&self.info),
             store: self.store_handle(),
             certificates: self.certificates.clone(),
+            guards: self.identity.as_ref().map(NodeIdentity::guards),
             data_keys: data_plane.data_keys.clone(),
             admission: self.admission(),
             config_cache: self.config_cache.clone(),
@@ -241,4 +251,39 @@ impl Node {
             },
         }
     }
+}
+
+fn gossip_config(
+    info: &NodeInfo,
+    sockets: &Sockets,
+    known_peers: Vec<String>,
+    keys: KeyRing,
+) -> GossipConfig {
+    GossipConfig {
+        generation: info.generation,
+        bind: sockets.gossip_bind,
+        seeds: [info.options.join.clone(), known_peers].concat(),
+        keys,
+        interval: GOSSIP_INTERVAL,
+        metadata: NodeMetadata {
+            identity: metadata::identity(info, sockets.gossip_advertise),
+            state: NodeState::default(),
+        },
+    }
+}
+
+/// With the built-in CA, the keys and further seeds come from the node's credentials.
+fn start_gossip(
+    mut config: GossipConfig,
+    identity: Option<&NodeIdentity>,
+) -> Result<Gossip, RunError> {
+    let Some(identity) = identity else {
+        return Ok(Gossip::start(config)?);
+    };
+    config.seeds.extend(identity.gossip_seeds());
+    config.keys = identity.local.gossip_key_ring();
+    let gossip = Gossip::start(config)?;
+    // From here on, keys that have gone stale are no reason to exit.
+    gossip.set_keys(identity.local.gossip_key_ring());
+    Ok(gossip)
 }

@@ -27,18 +27,16 @@ pub(super) async fn run(options: NodeOptions) -> Result<(), RunError> {
     loop {
         let result = match assemble(&options, handover.as_ref()).await {
             Ok((node, startup)) => {
-                let needs_new_log =
-                    match control_plane::run(&node, startup, signal.as_mut()).await? {
-                        Exit::Stopped => return Ok(()),
-                        Exit::Rejoin => true,
-                        Exit::DiskSpaceRecovered => false,
-                    };
+                let rejoin = match control_plane::run(&node, startup, signal.as_mut()).await? {
+                    Exit::Stopped => return Ok(()),
+                    Exit::Rejoin(cause) => Some(cause),
+                    Exit::DiskSpaceRecovered => None,
+                };
                 handover = Some(node.handover());
                 drop(node);
-                if needs_new_log {
-                    data_dir::replace(&options.data_dir).await
-                } else {
-                    data_dir::wait_until_unlocked(&options.data_dir).await
+                match rejoin {
+                    Some(cause) => data_dir::replace(&options.data_dir, cause).await,
+                    None => data_dir::wait_until_unlocked(&options.data_dir).await,
                 }
             }
             Err(error) => {
@@ -100,6 +98,7 @@ async fn start_proxy_only(options: &NodeOptions, error: &RunError) -> Option<Han
         error,
         RunError::DataDir(NotWritable { .. } | Io { .. })
             | RunError::Tls(_)
+            | RunError::Identity(_)
             | RunError::Address(AddressError::Resolve { .. })
     );
     if !spares_the_proxy {

@@ -8,9 +8,11 @@ use store_raft::{Store, StoreConfig};
 use store_server::StoreServer;
 
 use crate::api::ports::Ports;
-use crate::membership::liveness::GossipLiveness;
+use crate::membership::liveness::MemberLiveness;
 use crate::membership::rejoin;
+use crate::runtime::data_dir::RejoinCause;
 use crate::runtime::error::RunError;
+use crate::runtime::identity::NodeIdentity;
 use crate::runtime::node::{Exit, Node};
 use crate::runtime::tasks;
 use crate::state::store::StoreState;
@@ -37,7 +39,9 @@ pub(super) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
             }
         }
         Err(error) => {
-            let can_rejoin = error.is_data_loss() && rejoin::has_peers(&node.info);
+            let enrolled = node.identity.as_ref().map(NodeIdentity::enrolled);
+            let enrolled = enrolled.as_ref();
+            let can_rejoin = error.is_data_loss() && rejoin::has_peers(&node.info, enrolled);
             if !can_rejoin && !node.data_plane.has_config() {
                 return Err(error.into());
             }
@@ -47,8 +51,8 @@ pub(super) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
                 .send_replace(StoreState::Failed(text.as_str().into()));
             if can_rejoin {
                 let tls = config.peer_tls.as_ref();
-                rejoin::prepare(&node.info, &node.gossip, tls, &node.store, &text).await;
-                return Ok(Exit::Rejoin);
+                rejoin::prepare(&node.info, &node.gossip, enrolled, tls, &node.store, &text).await;
+                return Ok(Exit::Rejoin(RejoinCause::CorruptLog));
             }
             if !error.is_full_disk() && config.has_disk_space().await {
                 // No other error goes away by itself.
@@ -79,14 +83,22 @@ fn store_config(node: &Node) -> StoreConfig {
 async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdown: &Shutdown) {
     let options = &node.info.options;
     node.store.send_replace(StoreState::Open(store.clone()));
+    let is_secure = node.identity.is_some();
+    let liveness = MemberLiveness::new(node.gossip.peers(), move || is_secure);
     let server = StoreServer::new(
         store.clone(),
         node.admission(),
-        Arc::new(GossipLiveness::new(node.gossip.peers())),
+        liveness.clone(),
         options.limits.clone(),
         shutdown.clone(),
     );
     tasks::start_store_server(node, store, &server);
+    (node.tasks).spawn("member liveness", liveness.run(store.clone()));
+    let secure = node.identity.as_ref().map(|identity| {
+        let keys = &node.data_plane.data_keys;
+        let authority = identity.start_authority(&node.info, &server, keys, &node.tasks);
+        (identity, authority)
+    });
     ports.open_to_peers(store, &server);
     tracing::info!(
         name = %options.name,
@@ -99,7 +111,17 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
     );
     let serve_clients = async {
         catch_up(store, node.previously_applied.unwrap_or(0)).await;
-        ports.open_to_clients(&server);
+        match secure {
+            Some((identity, authority)) => {
+                if let Some(founding) = &identity.founding {
+                    founding.finish(&authority, &options.data_dir).await;
+                }
+                let config = node.config_cache.clone();
+                ports.open_to_identities(identity.services(&authority, config, shutdown));
+                ports.open_to_clients(&server.with_member_removal(Arc::new(authority)));
+            }
+            None => ports.open_to_clients(&server),
+        }
         std::future::pending().await
     };
     tokio::select! {

@@ -20,10 +20,13 @@ use crate::config::reconcile::Reconciler;
 use crate::config::store_source::StoreSource;
 use crate::discovery::health::HealthTask;
 use crate::discovery::{dns, registrations};
+use crate::identity::keeper::{Keeper, Source};
+use crate::identity::own_record;
 use crate::membership::{Membership, MembershipStatus, known_peers};
 use crate::plugins::collector::Collector;
 use crate::rate_limits;
 use crate::records::Records;
+use crate::runtime::identity::NodeIdentity;
 use crate::runtime::node::{Node, TaskOutputs};
 use crate::secrets::data_keys::{self, Rotation};
 use crate::state::phase::PhaseHandle;
@@ -143,11 +146,25 @@ fn start_member_tasks(
     backups: Arc<BackupStats>,
 ) {
     let (info, gossip, store) = (node.info.clone(), node.gossip.clone(), node.store_handle());
+    let enrolled = node.identity.as_ref().map(NodeIdentity::enrolled);
+    if let Some(identity) = &node.identity {
+        let keeper = Keeper {
+            identity: identity.local.clone(),
+            gossip: gossip.clone(),
+            source: Source::Store {
+                store: store.clone(),
+                keys: node.data_plane.data_keys.clone(),
+                hosts: own_record::hosts(&info.options),
+            },
+        };
+        node.tasks.spawn("credentials", keeper.run());
+    }
     node.tasks.spawn("membership", async move {
         let membership = Membership {
             info,
             gossip,
             store: store.opened().await,
+            enrolled,
             status,
         };
         membership.run().await;

@@ -33,7 +33,7 @@ impl NodeInfo {
     /// This node's record as a member of the store cluster.
     pub(crate) fn member(&self) -> Member {
         let addresses = &self.options.addresses;
-        let is_tls = self.options.client_tls.is_configured();
+        let is_tls = self.options.is_client_tls();
         Member {
             id: self.id,
             name: self.options.name.to_string(),

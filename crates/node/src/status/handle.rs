@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::discovery::dns;
 use crate::discovery::registrations::Registrations;
+use crate::identity::local::LocalIdentity;
 use crate::membership::MembershipStatus;
 use crate::net::certificates::Certificates;
 use crate::state::active_config::ActiveConfig;
@@ -33,6 +34,7 @@ pub(crate) struct StatusSources {
     pub(crate) store: StoreHandle,
     pub(crate) gossip: Arc<Gossip>,
     pub(crate) certificates: Certificates,
+    pub(crate) identity: Option<LocalIdentity>,
     pub(crate) registrations: Arc<Registrations>,
     pub(crate) dns: Arc<DnsDiscovery>,
     pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
@@ -119,6 +121,7 @@ impl StatusHandle {
             .stop_reason()
             .or_else(|| store_server::state_error(&store.store()?))
             .or_else(|| sources.membership.borrow().error.clone())
+            .or_else(|| sources.identity.as_ref()?.warning())
             .or_else(|| sources.certificates.warning())
             .or_else(|| {
                 let failures = sources.task_failures.borrow();

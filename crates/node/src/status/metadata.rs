@@ -25,7 +25,7 @@ pub(crate) fn identity(info: &NodeInfo, gossip_addr: SocketAddr) -> Identity {
         promise: commitment.as_ref().map(bootstrap::to_gossip),
         bootstrap_expect: u32::try_from(options.bootstrap_expect).ok(),
         client_addr: client.socket_addr(),
-        client_tls: options.client_tls.is_configured(),
+        client_tls: options.is_client_tls(),
         peer_addr: peer.socket_addr(),
         admin_addr: admin.socket_addr(),
         gossip_addr: Some(gossip_addr),

@@ -1,0 +1,49 @@
+//! Puts the guards of a mesh with the built-in CA in front of each port.
+
+use std::sync::Arc;
+
+use admin::AdminGuard;
+use mesh_identity::IdentityId;
+use rpc::Handler;
+
+use super::gate::Gate;
+use crate::identity::guard::{AdminPortGuard, ClientGuard, PeerGuard};
+use crate::identity::verifier::Verifier;
+use crate::state::store::StoreHandle;
+
+/// What the guards of one node share.
+pub(crate) struct Guards {
+    pub(crate) verifier: Verifier,
+    pub(crate) own_id: IdentityId,
+}
+
+impl Guards {
+    pub(super) fn client(
+        &self,
+        store: StoreHandle,
+        services: Gate,
+        direct: Gate,
+    ) -> Arc<dyn Handler> {
+        Arc::new(ClientGuard {
+            verifier: self.verifier.clone(),
+            store,
+            store_services: Arc::new(services),
+            direct_services: Arc::new(direct),
+        })
+    }
+
+    pub(super) fn peer(&self, services: Gate) -> Arc<dyn Handler> {
+        Arc::new(PeerGuard {
+            verifier: self.verifier.clone(),
+            services: Arc::new(services),
+        })
+    }
+
+    pub(super) fn admin(&self, public_metrics: bool) -> Arc<dyn AdminGuard> {
+        Arc::new(AdminPortGuard {
+            verifier: self.verifier.clone(),
+            own_id: self.own_id,
+            public_metrics,
+        })
+    }
+}

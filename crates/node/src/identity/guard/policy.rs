@@ -1,0 +1,158 @@
+//! Which callers may use which operations of the client port. Whatever is not listed is denied to
+//! viewers and agents, so a new method is safe by default.
+
+use mesh_identity::Role;
+use store_server::Operation;
+
+const ENROLLMENT: &str = "skein.identity.v1.Enrollment";
+const IDENTITY: &str = "skein.identity.v1.Identity";
+const AGENT_PACKAGE: &str = "skein.agent.v1.";
+const MESH: &str = "skein.v1.Mesh";
+const AUTH: &str = "etcdserverpb.Auth";
+
+/// The methods that a viewer may call. `Txn` and `Alarm` can also write, which the store denies to
+/// the viewers' user. `RemoveIdentity` lets a viewer remove only itself.
+const VIEWER_METHODS: [(&str, &[&str]); 9] = [
+    ("etcdserverpb.KV", &["Range", "RangeStream", "Txn"]),
+    ("etcdserverpb.Watch", &["Watch"]),
+    ("etcdserverpb.Lease", &["LeaseTimeToLive", "LeaseLeases"]),
+    ("etcdserverpb.Cluster", &["MemberList"]),
+    ("etcdserverpb.Maintenance", &["Status", "Alarm"]),
+    ("v3electionpb.Election", &["Leader", "Observe"]),
+    (MESH, &["Status", "Peers", "Explain", "Graph"]),
+    (IDENTITY, &["ListIdentities", "CaStatus", "RemoveIdentity"]),
+    (
+        "skein.certificate.v1.Certificates",
+        &["List", "InternalRoot"],
+    ),
+];
+
+/// How a caller presents itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Principal {
+    /// No credentials.
+    Anonymous,
+    /// An etcd token, which the store has yet to verify.
+    Token,
+    /// A certificate of `--client-trusted-ca-file`.
+    FileCertificate,
+    /// An identity of the mesh.
+    Mesh(Role),
+}
+
+/// The services that handle a permitted call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    /// The store's services, which check the permissions of an etcd user.
+    Store,
+    /// The services that know no etcd users, some of which work without a store.
+    Direct,
+}
+
+/// Why a call is denied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Denial {
+    NoCredentials,
+    /// An etcd user called what only identities of the mesh may.
+    NeedsIdentity,
+    Role(Role),
+    AuthRequired,
+}
+
+/// The route of an operation that needs no credentials.
+pub(super) fn open_route(operation: Operation<'_>) -> Option<Route> {
+    match operation {
+        Operation::HealthPage => Some(Route::Store),
+        Operation::InfoPage => None,
+        Operation::Method { service, name } => match (service, name) {
+            ("grpc.health.v1.Health", "Check" | "Watch") | (AUTH, "Authenticate") => {
+                Some(Route::Store)
+            }
+            (ENROLLMENT, _) => Some(Route::Direct),
+            _ => None,
+        },
+    }
+}
+
+/// Decides about an operation that needs credentials.
+pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Route, Denial> {
+    let Operation::Method { service, name } = operation else {
+        // The store serves its pages without checking tokens.
+        return match principal {
+            Principal::Anonymous | Principal::Token => Err(Denial::NoCredentials),
+            Principal::Mesh(Role::Agent) => Err(Denial::Role(Role::Agent)),
+            Principal::Mesh(_) | Principal::FileCertificate => Ok(Route::Store),
+        };
+    };
+    let is_feed = service.starts_with(AGENT_PACKAGE);
+    let is_watch = (service, name) == (IDENTITY, "Watch");
+    let needs_identity = is_feed || service == IDENTITY;
+    let role = match principal {
+        Principal::Anonymous => return Err(Denial::NoCredentials),
+        _ if (service, name) == (AUTH, "AuthDisable") => return Err(Denial::AuthRequired),
+        Principal::Mesh(role) => role,
+        _ if needs_identity => return Err(Denial::NeedsIdentity),
+        Principal::Token | Principal::FileCertificate => return Ok(Route::Store),
+    };
+    let route = match needs_identity || service == MESH {
+        true => Route::Direct,
+        false => Route::Store,
+    };
+    let is_listed = |(listed, names): &(&str, &[&str])| *listed == service && names.contains(&name);
+    match role {
+        Role::Server if !is_feed => Ok(route),
+        Role::Admin if !is_feed && !is_watch => Ok(route),
+        Role::Viewer if VIEWER_METHODS.iter().any(is_listed) => Ok(route),
+        Role::Agent if is_feed || is_watch => Ok(route),
+        Role::Agent if service == MESH && matches!(name, "Status" | "Peers") => Ok(route),
+        _ => Err(Denial::Role(role)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The initials of the principals that may use `path`: none, token, file certificate, server,
+    /// admin, viewer and agent (`g`).
+    fn allowed(path: &str) -> String {
+        let operation = Operation::at(path);
+        let principals = [
+            ('n', Principal::Anonymous),
+            ('t', Principal::Token),
+            ('f', Principal::FileCertificate),
+            ('s', Principal::Mesh(Role::Server)),
+            ('a', Principal::Mesh(Role::Admin)),
+            ('v', Principal::Mesh(Role::Viewer)),
+            ('g', Principal::Mesh(Role::Agent)),
+        ];
+        let passes = |it| open_route(operation).is_some() || route(it, operation).is_ok();
+        let passing = principals.into_iter().filter(|(_, it)| passes(*it));
+        passing.map(|(initial, _)| initial).collect()
+    }
+
+    #[test]
+    fn each_principal_reaches_only_its_operations() {
+        for (path, expected) in [
+            ("/readyz", "ntfsavg"),
+            ("/grpc.health.v1.Health/Check", "ntfsavg"),
+            ("/v3/auth/authenticate", "ntfsavg"),
+            ("/skein.identity.v1.Enrollment/Renew", "ntfsavg"),
+            ("/metrics", "fsav"),
+            ("/etcdserverpb.KV/Range", "tfsav"),
+            ("/v3/kv/put", "tfsa"),
+            ("/etcdserverpb.Lease/LeaseKeepAlive", "tfsa"),
+            ("/etcdserverpb.Maintenance/Snapshot", "tfsa"),
+            ("/v3beta/auth/disable", ""),
+            ("/skein.v1.Mesh/Status", "tfsavg"),
+            ("/skein.v1.Mesh/Explain", "tfsav"),
+            ("/skein.identity.v1.Identity/Watch", "sg"),
+            ("/skein.identity.v1.Identity/CreateToken", "sa"),
+            ("/skein.identity.v1.Identity/ListIdentities", "sav"),
+            ("/skein.agent.v1.Feed/Subscribe", "g"),
+            ("/some.new.Service/Method", "tfsa"),
+        ] {
+            assert_eq!(allowed(path), expected, "{path}");
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The parts that a node has only in a mesh with the built-in CA, and their tasks.
+
+use std::sync::Arc;
+
+use control_api::identity::enrollment_server::EnrollmentServer;
+use control_api::identity::identity_server::IdentityServer;
+use lifecycle::{Shutdown, Tasks};
+use mesh_identity::IdentityId;
+use rpc::{MessageLimits, Services};
+use store_server::StoreServer;
+
+use crate::api::ports::Guards;
+use crate::config::cache::ConfigCache;
+use crate::identity::authority::Authority;
+use crate::identity::enrollment::EnrollmentService;
+use crate::identity::founding::Founding;
+use crate::identity::key_rotation::KeyRotation;
+use crate::identity::local::LocalIdentity;
+use crate::identity::service::IdentityService;
+use crate::identity::verifier::Verifier;
+use crate::identity::{own_record, registry, removal};
+use crate::membership::secure::Enrolled;
+use crate::options::NodeOptions;
+use crate::records::Records;
+use crate::runtime::error::RunError;
+use crate::secrets::data_keys::DataKeys;
+use crate::state::info::NodeInfo;
+
+/// `Enrollment` is open to anonymous callers, whose requests are small.
+const ENROLLMENT_MESSAGES: MessageLimits = MessageLimits {
+    request: 16 << 10,
+    answer: usize::MAX,
+};
+
+/// A node's identity, for one run of the control plane.
+pub(super) struct NodeIdentity {
+    pub(super) local: LocalIdentity,
+    verifier: Verifier,
+    /// Set if this node has yet to finish founding the mesh.
+    pub(super) founding: Option<Founding>,
+}
+
+impl NodeIdentity {
+    /// Loads the identity in the data directory; `None` in a mesh without the built-in CA.
+    pub(super) fn load(options: &NodeOptions) -> Result<Option<Self>, RunError> {
+        let local = match LocalIdentity::load(&options.data_dir)? {
+            Some(local) => local,
+            None if options.has_builtin_ca => return Err(RunError::NoCredentials),
+            None => return Ok(None),
+        };
+        let profile = local.profile();
+        if profile.name != options.name {
+            return Err(RunError::Renamed(profile.name.clone()));
+        }
+        Ok(Some(Self {
+            verifier: Verifier::new(local.watch_trust()),
+            founding: Founding::load(&options.data_dir, profile.id)?,
+            local,
+        }))
+    }
+
+    fn id(&self) -> IdentityId {
+        self.local.profile().id
+    }
+
+    /// The gossip addresses of the other servers.
+    pub(super) fn gossip_seeds(&self) -> Vec<String> {
+        let trust = self.local.trust();
+        let others = trust.servers.iter().filter(|server| server.id != self.id());
+        let addresses = others.filter_map(|server| server.addresses.gossip.as_ref());
+        addresses.map(ToString::to_string).collect()
+    }
+
+    pub(super) fn enrolled(&self) -> Enrolled {
+        Enrolled {
+            trust: self.local.watch_trust(),
+            is_founder: self.founding.is_some(),
+        }
+    }
+
+    pub(super) fn guards(&self) -> Guards {
+        Guards {
+            verifier: self.verifier.clone(),
+            own_id: self.id(),
+        }
+    }
+
+    /// Starts the tasks of a server whose store has opened.
+    pub(super) fn start_authority(
+        &self,
+        info: &Arc<NodeInfo>,
+        server: &StoreServer,
+        keys: &DataKeys,
+        tasks: &Tasks,
+    ) -> Authority {
+        let (options, keys) = (&info.options, keys.clone());
+        let records = Records::new(server.clone(), keys.clone(), options.limits.clone());
+        let output = self.verifier.attach(records.clone());
+        let authority = Authority {
+            server: server.clone(),
+            records: records.clone(),
+            keys: keys.clone(),
+            limits: options.limits.clone(),
+            registry: output.subscribe(),
+        };
+        let registry = registry::follow(server.store().clone(), keys.clone(), output);
+        tasks.spawn("identity registry", registry);
+        tasks.spawn("key rotation", KeyRotation { records, keys }.run());
+        tasks.spawn(
+            "server removal",
+            removal::finish_departures(authority.clone()),
+        );
+        let own_record = own_record::update(authority.clone(), self.id(), info.id, options.clone());
+        tasks.spawn("identity record", own_record);
+        authority
+    }
+
+    /// The services of the client port that know identities and no etcd users.
+    pub(super) fn services(
+        &self,
+        authority: &Authority,
+        config: ConfigCache,
+        shutdown: &Shutdown,
+    ) -> Services {
+        let enrollment = EnrollmentService::new(authority.clone(), self.id(), config);
+        Services::default()
+            .with(EnrollmentServer::new(enrollment).with_limits(ENROLLMENT_MESSAGES))
+            .with(IdentityServer::new(IdentityService {
+                authority: authority.clone(),
+                shutdown: shutdown.clone(),
+            }))
+    }
+}
