@@ -18,6 +18,13 @@ use crate::cmd::completions::Completions;
 use crate::cmd::config::ConfigCommand;
 use crate::cmd::config::apply::Apply;
 use crate::cmd::hash::HashCommand;
+use crate::cmd::identity::ca::CaCommand;
+use crate::cmd::identity::context::ContextCommand;
+use crate::cmd::identity::env::Env;
+use crate::cmd::identity::gossip::GossipCommand;
+use crate::cmd::identity::login::{Login, Logout};
+use crate::cmd::identity::registry::IdentityCommand;
+use crate::cmd::identity::token::TokenCommand;
 use crate::cmd::inspect::explain::Explain;
 use crate::cmd::inspect::graph::GraphCommand;
 use crate::cmd::inspect::peers::Peers;
@@ -29,7 +36,7 @@ use crate::cmd::man::Man;
 use crate::cmd::member::MemberCommand;
 use crate::cmd::member::downgrade::DowngradeCommand;
 use crate::cmd::member::list::Members;
-use crate::cmd::node::Node;
+use crate::cmd::node::{Init, Join, Node};
 use crate::cmd::plugin::PluginCommand;
 use crate::cmd::register::Register;
 use crate::cmd::secret::SecretCommand;
@@ -50,6 +57,8 @@ Exit codes:
   4  not found
 
 Environment:
+  SKEIN_CONTEXT, SKEIN_DATA_DIR                    defaults for --context and --data-dir
+  SKEIN_TOKEN                                      the token of `join` and `login`
   SKEIN_ENDPOINTS                                  default for --endpoints
   SKEIN_CACERT, SKEIN_CERT, SKEIN_KEY              defaults for --cacert, --cert and --key
   SKEIN_USER, SKEIN_PASSWORD, SKEIN_PASSWORD_FILE  defaults for --user and its password")]
@@ -65,10 +74,17 @@ pub(crate) struct Cli {
     reason = "only one value is created per process"
 )]
 pub(crate) enum Command {
+    Init(Init),
+    Join(Join),
     Node(Node),
     Demo(Demo),
     #[command(hide = true)]
     Upstream(Upstream),
+    Login(Login),
+    Logout(Logout),
+    #[command(subcommand)]
+    Context(ContextCommand),
+    Env(Env),
     Put(Remote<Put>),
     Get(Remote<Get>),
     Del(Remote<Del>),
@@ -80,6 +96,14 @@ pub(crate) enum Command {
     Members(Remote<Members>),
     #[command(subcommand)]
     Member(MemberCommand),
+    #[command(subcommand)]
+    Token(TokenCommand),
+    #[command(subcommand)]
+    Identity(IdentityCommand),
+    #[command(subcommand)]
+    Ca(CaCommand),
+    #[command(subcommand)]
+    Gossip(GossipCommand),
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
     Recover(Recover),
@@ -112,9 +136,17 @@ impl Command {
     /// Runs the command and returns the exit code.
     pub(crate) fn run(self) -> ExitCode {
         match self {
+            Self::Init(command) => command.run(),
+            Self::Join(command) => command.run(),
             Self::Node(command) => command.run(&mut Output::standard(Format::Text)),
             Self::Demo(command) => run_local(Format::Text, |output| command.run(output)),
             Self::Upstream(command) => run_local(Format::Text, |_| Ok(command.run()?)),
+            Self::Login(command) => run_local(command.format.output, |output| command.run(output)),
+            Self::Logout(command) => {
+                run_local(command.options.output, |output| command.run(output))
+            }
+            Self::Context(command) => command.run(),
+            Self::Env(command) => run_local(command.options.output, |output| command.run(output)),
             Self::Put(command) => command.run(),
             Self::Get(command) => command.run(),
             Self::Del(command) => command.run(),
@@ -124,6 +156,10 @@ impl Command {
             Self::Status(command) => command.run(),
             Self::Members(command) => command.run(),
             Self::Member(command) => command.run(),
+            Self::Token(command) => command.run(),
+            Self::Identity(command) => command.run(),
+            Self::Ca(command) => command.run(),
+            Self::Gossip(command) => command.run(),
             Self::Snapshot(command) => command.run(),
             Self::Recover(command) => run_local(command.output, |output| command.run(output)),
             Self::Downgrade(command) => command.run(),

@@ -1,5 +1,9 @@
-//! Connecting to a mesh: the connection options, the session and the command runner.
+//! Connecting to a mesh: the connection options, credentials, the session and the command runner.
 
+pub(crate) mod contexts;
+pub(crate) mod enrollment;
+pub(crate) mod identity;
 pub(crate) mod options;
 pub(crate) mod runner;
 pub(crate) mod session;
+pub(crate) mod token_source;

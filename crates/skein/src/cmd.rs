@@ -9,6 +9,7 @@ pub(crate) mod cert;
 pub(crate) mod completions;
 pub(crate) mod config;
 pub(crate) mod hash;
+pub(crate) mod identity;
 pub(crate) mod inspect;
 pub(crate) mod keygen;
 pub(crate) mod kv;

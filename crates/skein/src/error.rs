@@ -3,6 +3,7 @@
 use std::io;
 
 use control_api::REFUSAL_PREFIX;
+use mesh_identity::DirectoryError;
 use proxy_config::Diagnostic;
 use serde::Serialize;
 use store_api::errors;
@@ -224,6 +225,39 @@ fn remedy(message: &str) -> Option<&'static str> {
         Some("check --user and the password")
     } else {
         None
+    }
+}
+
+impl From<mesh_identity::client::Error> for CommandError {
+    fn from(error: mesh_identity::client::Error) -> Self {
+        use mesh_identity::client::Error;
+        match error {
+            Error::Refused(message) => Self::new(ErrorKind::Refused, message),
+            Error::Foreign(_) => Self::new(
+                ErrorKind::Refused,
+                format!("{error}; use a token from the mesh that runs there now"),
+            ),
+            Error::Unreachable(_) => Self::new(
+                ErrorKind::Unreachable,
+                format!(
+                    "{error}; check that a server is running, and that no firewall blocks its port"
+                ),
+            ),
+            Error::Clock(_) | Error::InvalidRoots(_) => Self::failed(error.to_string()),
+        }
+    }
+}
+
+impl From<DirectoryError> for CommandError {
+    fn from(error: DirectoryError) -> Self {
+        Self::failed(match &error {
+            DirectoryError::Read { error: cause, .. }
+                if cause.kind() == io::ErrorKind::PermissionDenied =>
+            {
+                format!("{error}; run the command as its owner, or with sudo")
+            }
+            _ => error.to_string(),
+        })
     }
 }
 

@@ -163,11 +163,21 @@ fn the_reference_lists_exactly_the_visible_commands() {
 
 #[test]
 fn the_reference_mentions_every_flag_and_environment_variable() {
-    for (path, command) in descendants(&Cli::command(), "skein") {
-        if command.is_hide_set() || path == "skein node" {
+    let root = Cli::command();
+    let node = root.find_subcommand("node").unwrap();
+    for (path, command) in descendants(&root, "skein") {
+        if command.is_hide_set() {
             continue;
         }
+        let takes_node_flags = ["skein node", "skein init", "skein join"].contains(&&*path);
         for argument in command.get_arguments() {
+            if takes_node_flags
+                && node
+                    .get_arguments()
+                    .any(|it| it.get_id() == argument.get_id())
+            {
+                continue;
+            }
             let flag = argument.get_long().map(|long| format!("--{long}"));
             let variable = argument.get_env().map(|name| name.display().to_string());
             for name in flag.into_iter().chain(variable) {

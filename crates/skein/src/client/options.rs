@@ -1,6 +1,7 @@
 //! The options shared by all commands that connect to a mesh: endpoints, TLS, credentials and
 //! output.
 
+use std::ffi::OsString;
 use std::io::BufRead;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,6 +10,7 @@ use proxy_config::{UnitError, parse_duration};
 use store_client::Credentials;
 use tls::{Dialer, PemSource, TlsFiles};
 
+use crate::client::contexts::ContextName;
 use crate::error::CommandError;
 use crate::output::Format;
 
@@ -17,16 +19,24 @@ use crate::output::Format;
 #[command(next_help_heading = "Connection and output")]
 pub(crate) struct Options {
     /// Client addresses of nodes, in order of preference. `https://` selects TLS; --cacert selects
-    /// it for every address without `http://`
+    /// it for every address without `http://` [default: the servers of the login or data directory,
+    /// or 127.0.0.1:2379]
     #[arg(
         long,
         value_name = "HOST:PORT,…",
         env = "SKEIN_ENDPOINTS",
         hide_env_values = true,
-        value_delimiter = ',',
-        default_value = "127.0.0.1:2379"
+        value_delimiter = ','
     )]
     pub(crate) endpoints: Vec<String>,
+
+    /// Login to use, instead of the current one [env: SKEIN_CONTEXT]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) context: Option<ContextName>,
+
+    /// Use the credentials of the node with this data directory [env: SKEIN_DATA_DIR]
+    #[arg(long, value_name = "DIR", conflicts_with = "context")]
+    pub(crate) data_dir: Option<PathBuf>,
 
     /// CA bundle for verifying the nodes' certificates (PEM) [default for https://: the system CAs]
     #[arg(
@@ -105,6 +115,21 @@ pub(crate) struct Options {
     pub(crate) password_file: Option<PathBuf>,
 }
 
+// `-o` for a command without the connection options.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct OutputFlag {
+    /// Output format for results and errors
+    #[arg(
+        short,
+        long,
+        value_name = "text|json",
+        hide_possible_values = true,
+        ignore_case = true,
+        default_value = "text"
+    )]
+    pub(crate) output: Format,
+}
+
 impl Options {
     /// Returns the user and password, if a user is specified.
     pub(crate) fn credentials(&self) -> Result<Option<Credentials>, CommandError> {
@@ -121,24 +146,28 @@ impl Options {
 
     /// Flags take precedence over the environment, which may hold another user's password.
     fn password_for(&self, user: &str) -> Result<String, CommandError> {
-        let set = |name| std::env::var_os(name).filter(|value| !value.is_empty());
         if let Some(password) = &self.password {
             return Ok(password.clone());
         }
         if let Some(file) = &self.password_file {
             return read_password(file);
         }
-        if let Some(password) = set("SKEIN_PASSWORD") {
+        if let Some(password) = variable("SKEIN_PASSWORD") {
             let password = password.into_string();
             return password.map_err(|_| CommandError::usage("SKEIN_PASSWORD is not valid UTF-8"));
         }
-        if let Some(file) = set("SKEIN_PASSWORD_FILE") {
+        if let Some(file) = variable("SKEIN_PASSWORD_FILE") {
             return read_password(Path::new(&file));
         }
         Err(CommandError::usage(format!(
             "no password for user `{user}`; set SKEIN_PASSWORD or use --password-file"
         )))
     }
+}
+
+/// The value of an environment variable, unless it is empty.
+pub(crate) fn variable(name: &str) -> Option<OsString> {
+    std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
 /// Reads the first line of `file`. For `-`, the rest of standard input stays unread.
@@ -194,6 +223,14 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
         // Flags are not limited to 365 days; this is an overflow.
         Err(UnitError::TimeTooLong(_)) => Err("the duration is too long".to_owned()),
         Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Parses `KEY=VALUE`.
+pub(crate) fn label(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        _ => Err("expected KEY=VALUE".to_owned()),
     }
 }
 

@@ -3,6 +3,7 @@
 //! `store-client` handles failover and retries.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use control_api::MESSAGE_BYTES_MAX;
@@ -12,10 +13,13 @@ use control_api::v1::mesh_client::MeshClient;
 use store_client::{CallChannel, Client, ClientOptions, Credentials};
 use tls::Dialer;
 
+use crate::client::identity::Identity;
 use crate::client::options::Options;
 use crate::error::CommandError;
 use crate::output::Output;
 
+/// The endpoint without `--endpoints`, a login or a data directory.
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 /// Connect timeout per endpoint when there are several, capped by the request timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -33,6 +37,8 @@ pub(crate) struct Session {
     timeout: Duration,
     tls: Option<Dialer>,
     namespace: Option<String>,
+    /// The identity whose certificate the session presents.
+    identity: Option<Arc<Identity>>,
 }
 
 /// Time that blocking tasks get to finish after a command.
@@ -44,18 +50,23 @@ pub(crate) fn run(
     options: &Options,
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
+    block_on(Box::pin(async {
+        let session = Session::resolve(options).await?;
+        let result = command.run(&session, output).await;
+        session.report_failover(output);
+        result
+    }))
+}
+
+/// Runs `work` in a new runtime. It is boxed, so that this is not monomorphized for every command.
+pub(crate) fn block_on(
+    work: Pin<Box<dyn Future<Output = Result<(), CommandError>> + '_>>,
+) -> Result<(), CommandError> {
     // A command waits on one connection, so one thread is enough.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| CommandError::failed(format!("failed to start the runtime: {error}")))?;
-    // Boxed, so that `block_on` is not monomorphized for every command.
-    let work: Pin<Box<dyn Future<Output = Result<(), CommandError>> + '_>> = Box::pin(async {
-        let session = Session::open(options)?;
-        let result = command.run(&session, output).await;
-        session.report_failover(output);
-        result
-    });
     let done = runtime.block_on(work);
     // An interrupted command must not wait for a file that is still being read.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
@@ -63,20 +74,82 @@ pub(crate) fn run(
 }
 
 impl Session {
-    /// Creates a session, which connects on first use.
+    /// Creates a session from `options`, completed by the login or data directory that they select.
+    async fn resolve(options: &Options) -> Result<Self, CommandError> {
+        let Some(identity) = Identity::select(options)? else {
+            return Self::open(options);
+        };
+        let has_user = options.user.as_ref().is_some_and(|user| !user.is_empty());
+        let is_presented = options.cert.is_none() && !has_user;
+        if is_presented {
+            identity.refresh().await?;
+        }
+        if is_presented && options.cacert.is_none() {
+            let identity = Arc::new(identity);
+            tokio::spawn(Arc::clone(&identity).keep_fresh());
+            return Self::of_identity(identity, options);
+        }
+        let dir = identity.dir();
+        let mut options = options.clone();
+        options.endpoints = identity.endpoints();
+        options.cacert.get_or_insert_with(|| dir.ca_file());
+        if is_presented {
+            (options.cert, options.key) = (Some(dir.certificate_file()), Some(dir.key_file()));
+        }
+        Self::open(&options)
+    }
+
+    /// Creates a session that presents the certificate of `identity`.
+    pub(crate) fn of_identity(
+        identity: Arc<Identity>,
+        options: &Options,
+    ) -> Result<Self, CommandError> {
+        let session = Self::new(identity.endpoints(), Some(identity.dialer()), None, options)?;
+        Ok(Self {
+            identity: Some(identity),
+            ..session
+        })
+    }
+
+    /// Creates a session from `options` alone. It connects on first use.
     pub(crate) fn open(options: &Options) -> Result<Self, CommandError> {
-        let (tls, credentials) = (options.tls()?, options.credentials()?);
-        let endpoints = &options.endpoints;
-        let client = connect(endpoints, options.timeout, tls.clone(), credentials.clone())?;
+        let mut endpoints = options.endpoints.clone();
+        if endpoints.is_empty() {
+            endpoints.push(DEFAULT_ENDPOINT.to_owned());
+        }
+        Self::new(endpoints, options.tls()?, options.credentials()?, options)
+    }
+
+    fn new(
+        endpoints: Vec<String>,
+        tls: Option<Dialer>,
+        credentials: Option<Credentials>,
+        options: &Options,
+    ) -> Result<Self, CommandError> {
+        let client = connect(
+            &endpoints,
+            options.timeout,
+            tls.clone(),
+            credentials.clone(),
+        )?;
         let (timeout, namespace) = (options.timeout, options.namespace.clone());
         Ok(Self {
             client,
-            endpoints: options.endpoints.clone(),
+            endpoints,
             credentials,
             timeout,
             tls,
             namespace,
+            identity: None,
         })
+    }
+
+    /// Renews the session's certificate now, if it is from the built-in CA.
+    pub(crate) async fn refresh_credentials(&self) -> Result<(), CommandError> {
+        match &self.identity {
+            Some(identity) => identity.refresh().await,
+            None => Ok(()),
+        }
     }
 
     /// Names the endpoint that responded, if it was not the first.

@@ -1,15 +1,20 @@
-//! `skein node`: resolves the node's options and runs it.
+//! `skein node`, `skein init` and `skein join`: resolve a node's options and run it.
 //!
 //! Flags override the config file, which overrides the defaults.
 
 mod addresses;
+mod advertised;
 mod flags;
+mod init;
+mod join;
+mod preflight;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use model::NodeName;
+use mesh_identity::{Credentials, CredentialsDir};
+use model::{Host, NodeName};
 use node::{
     AddressFlags, Addresses, HistoryLimits, Limits, NodeOptions, SnapshotSchedule, TlsFiles,
 };
@@ -18,8 +23,11 @@ use store_raft::Timings;
 use telemetry::LogFormat;
 
 pub(crate) use self::flags::Node;
+pub(crate) use self::init::Init;
+pub(crate) use self::join::Join;
 use crate::allocator;
-use crate::client::options::duration;
+use crate::client::identity::DEFAULT_DATA_DIR;
+use crate::client::options::{duration, variable};
 use crate::error::CommandError;
 use crate::output::Output;
 
@@ -69,100 +77,167 @@ fn millis(flag: &str, text: Option<&str>) -> Result<Option<Duration>, CommandErr
     text.map(parse).transpose()
 }
 
+/// Runs a node until it is asked to stop. `prepare` returns its settings.
+fn run(
+    output: &mut Output<'_>,
+    prepare: impl FnOnce(&mut Output<'_>) -> Result<Settings, CommandError>,
+) -> ExitCode {
+    crate::parent::exit_with_parent();
+    allocator::disable_huge_pages();
+    allocator::spawn_purge_thread();
+    let result = prepare(output).and_then(|settings| {
+        telemetry::init_logging(settings.log_format)
+            .map_err(|error| CommandError::usage(error.to_string()))?;
+        node::run(settings.options).map_err(|error| CommandError::failed(error.to_string()))
+    });
+    if !telemetry::flush_log() {
+        // Standard error is blocked, so writing the error would block too.
+        return result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
+    output.finish(result)
+}
+
+/// Everything that a node runs with.
+struct Settings {
+    options: NodeOptions,
+    log_format: LogFormat,
+}
+
 impl Node {
     /// Runs the node until it is asked to stop.
     pub(crate) fn run(self, output: &mut Output<'_>) -> ExitCode {
-        crate::parent::exit_with_parent();
-        allocator::disable_huge_pages();
-        allocator::spawn_purge_thread();
-        let result = self.resolve().and_then(|(options, log_format)| {
-            telemetry::init_logging(log_format)
-                .map_err(|error| CommandError::usage(error.to_string()))?;
-            node::run(options).map_err(|error| CommandError::failed(error.to_string()))
-        });
-        if !telemetry::flush_log() {
-            // Standard error is blocked, so writing the error would block too.
-            return result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
-        }
-        output.finish(result)
+        run(output, |_| self.with_config_file()?.resolve())
     }
 
-    fn resolve(self) -> Result<(NodeOptions, LogFormat), CommandError> {
-        let file = self
-            .config
-            .as_deref()
-            .map(read)
-            .transpose()?
-            .unwrap_or_default();
-        let merged = self.merged_with(file);
-        let (addresses, timings) = (merged.addresses(), merged.timings()?);
-        let limits = merged.limits(default_limits(&timings))?;
-        let snapshots = merged.schedule()?;
-        let name = match merged.name {
-            Some(name) => name,
-            None => host_name()?,
+    fn with_config_file(self) -> Result<Self, CommandError> {
+        let file = self.config.as_deref().map(read).transpose()?;
+        Ok(self.merged_with(file.unwrap_or_default()))
+    }
+
+    fn data_dir(&self) -> PathBuf {
+        let from_environment = || variable("SKEIN_DATA_DIR").map(PathBuf::from);
+        let given = self.data_dir.clone().or_else(from_environment);
+        given.unwrap_or_else(|| DEFAULT_DATA_DIR.into())
+    }
+
+    fn credentials_dir(&self) -> CredentialsDir {
+        CredentialsDir::of_node(&self.data_dir())
+    }
+
+    /// Applies the defaults. With the built-in CA, the data directory supplies some of them.
+    fn resolve(mut self) -> Result<Settings, CommandError> {
+        let Some(Credentials { profile, trust, .. }) = self.credentials_dir().load()? else {
+            let addresses = self.address_flags().complete(node::default_route_ip);
+            return self.settings(addresses, false);
         };
-        let format = merged.log_format.as_deref().unwrap_or("text");
-        let format = format
-            .to_ascii_lowercase()
-            .parse()
-            .map_err(|error: telemetry::LoggingError| CommandError::usage(error.to_string()))?;
-        let default = NodeOptions::new(name);
-        let corruption_check_interval = merged.corruption_check_interval.as_deref();
+        if let Some(name) = self.name.as_ref().filter(|name| **name != profile.name) {
+            return Err(CommandError::usage(format!(
+                "--name {name}: {} belongs to the node `{}`, which cannot be renamed; remove \
+                 --name, or use another --data-dir",
+                self.data_dir().display(),
+                profile.name
+            )));
+        }
+        self.name = Some(profile.name);
+        self.zone = profile.labels.get("zone").cloned().or(self.zone);
+        self.labels.extend(profile.labels);
+        let flags = self.address_flags();
+        let remembered = profile.advertise.and_then(|host| host.parse().ok());
+        // During an adoption the ports still admit old clients, so none is exposed by default.
+        let addresses = match flags.advertise.clone().or(remembered) {
+            Some(host) if !trust.adopting => advertised::complete(flags, &host),
+            _ => flags.complete(node::default_route_ip),
+        };
+        self.settings(addresses, true)
+    }
+
+    /// The settings of a node that `init` or `join` is about to set up.
+    fn resolve_new(self, host: &Host) -> Result<NodeOptions, CommandError> {
+        let addresses = advertised::complete(self.address_flags(), host);
+        let options = self.settings(addresses, true)?.options;
+        preflight::check_flags(&options)?;
+        Ok(options)
+    }
+
+    /// The host that a new node advertises, unless this machine has no default route.
+    fn advertised_host(&self) -> Option<Host> {
+        let given = advertised::host_of_flags(&self.address_flags());
+        given.or_else(|| node::default_route_ip().map(Host::Ip))
+    }
+
+    fn settings(
+        self,
+        addresses: Addresses,
+        has_builtin_ca: bool,
+    ) -> Result<Settings, CommandError> {
+        let (data_dir, timings) = (self.data_dir(), self.timings()?);
+        let log_format = self.log_format()?;
+        let limits = self.limits(default_limits(&timings))?;
+        let snapshots = self.schedule()?;
+        let default = NodeOptions::new(self.name.map_or_else(host_name, Ok)?);
         let corruption_check_interval = duration_or_never(
             "--corruption-check-interval",
-            corruption_check_interval,
+            self.corruption_check_interval.as_deref(),
             default.corruption_check_interval,
         )?;
         let options = NodeOptions {
-            data_dir: merged.data_dir.unwrap_or(default.data_dir),
+            data_dir,
             addresses,
             timings,
-            bootstrap_expect: merged.bootstrap_expect.unwrap_or(default.bootstrap_expect),
-            is_bootstrap_expect_given: merged.bootstrap_expect.is_some(),
-            join: merged.join,
-            gossip_key_file: merged.gossip_key_file,
-            insecure: merged.insecure,
-            zone: merged.zone,
-            labels: merged.labels,
-            workers: merged.workers.unwrap_or(default.workers),
-            control_threads: merged.control_threads.unwrap_or(default.control_threads),
-            proxy_ip: merged.proxy_ip.unwrap_or(default.proxy_ip),
-            dns_servers: merged.dns_servers,
+            bootstrap_expect: self.bootstrap_expect.unwrap_or(default.bootstrap_expect),
+            is_bootstrap_expect_given: self.bootstrap_expect.is_some(),
+            join: self.join,
+            gossip_key_file: self.gossip_key_file,
+            insecure: self.insecure,
+            has_builtin_ca,
+            public_metrics: self.public_metrics,
+            zone: self.zone,
+            labels: self.labels,
+            workers: self.workers.unwrap_or(default.workers),
+            control_threads: self.control_threads.unwrap_or(default.control_threads),
+            proxy_ip: self.proxy_ip.unwrap_or(default.proxy_ip),
+            dns_servers: self.dns_servers,
             corruption_check_interval,
-            drain_delay: merged
-                .drain_delay
-                .map_or(default.drain_delay, |time| time.0),
-            drain_time: merged.drain_time.map_or(default.drain_time, |time| time.0),
-            wal_segment_bytes: merged.wal_segment_size.map(|size| size.0),
+            drain_delay: self.drain_delay.map_or(default.drain_delay, |time| time.0),
+            drain_time: self.drain_time.map_or(default.drain_time, |time| time.0),
+            wal_segment_bytes: self.wal_segment_size.map(|size| size.0),
             limits,
             client_tls: TlsFiles {
-                cert: merged.client_cert_file,
-                key: merged.client_key_file,
-                trusted_ca: merged.client_trusted_ca_file,
+                cert: self.client_cert_file,
+                key: self.client_key_file,
+                trusted_ca: self.client_trusted_ca_file,
             },
             snapshots,
             peer_tls: TlsFiles {
-                cert: merged.peer_cert_file,
-                key: merged.peer_key_file,
-                trusted_ca: merged.peer_trusted_ca_file,
+                cert: self.peer_cert_file,
+                key: self.peer_key_file,
+                trusted_ca: self.peer_trusted_ca_file,
             },
             admin_tls: TlsFiles {
-                cert: merged.admin_cert_file,
-                key: merged.admin_key_file,
-                trusted_ca: merged.admin_trusted_ca_file,
+                cert: self.admin_cert_file,
+                key: self.admin_key_file,
+                trusted_ca: self.admin_trusted_ca_file,
             },
             name: default.name,
         };
         options
             .validate()
             .map_err(|error| CommandError::usage(error.to_string()))?;
-        Ok((options, format))
+        Ok(Settings {
+            options,
+            log_format,
+        })
     }
 
-    fn addresses(&self) -> Addresses {
+    fn log_format(&self) -> Result<LogFormat, CommandError> {
+        let format = self.log_format.as_deref().unwrap_or("text");
+        let format = format.to_ascii_lowercase().parse();
+        format.map_err(|error: telemetry::LoggingError| CommandError::usage(error.to_string()))
+    }
+
+    fn address_flags(&self) -> AddressFlags {
         use addresses::port;
-        let flags = AddressFlags {
+        AddressFlags {
             client: port(
                 self.client_addr.as_ref(),
                 self.advertise_client_addr.as_ref(),
@@ -174,8 +249,7 @@ impl Node {
             ),
             admin: port(self.admin_addr.as_ref(), self.advertise_admin_addr.as_ref()),
             advertise: self.advertise.clone(),
-        };
-        flags.complete(node::default_route_ip)
+        }
     }
 
     fn timings(&self) -> Result<Timings, CommandError> {

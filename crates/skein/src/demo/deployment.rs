@@ -381,6 +381,8 @@ fn session(endpoints: Vec<String>) -> Result<Session, CommandError> {
         cert: None,
         key: None,
         endpoints,
+        context: None,
+        data_dir: None,
         namespace: None,
         output: Format::Text,
         timeout: REQUEST_TIMEOUT,

@@ -9,7 +9,8 @@ use super::layout::Layout;
 pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], elapsed: Duration) -> String {
     let skein = std::env::current_exe()
         .map_or_else(|_| "skein".to_owned(), |path| path.display().to_string());
-    let endpoints = layout.endpoints().join(",");
+    // With the scheme, commands do not use the credentials of the user's current login.
+    let endpoints = format!("http://{}", layout.endpoints().join(",http://"));
     let dir = layout.dir.display();
     let web = layout.web(0);
     let mut text = format!(

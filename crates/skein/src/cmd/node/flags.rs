@@ -12,6 +12,7 @@ use proxy_config::{Size, Time};
 use serde::Deserialize;
 
 use super::addresses::AddressList;
+use crate::client::options::label;
 
 /// Headings in `--help`.
 const ADDRESSES: &str = "Addresses (HOST is an IP address or a name)";
@@ -28,7 +29,8 @@ Examples:
   # A single-node mesh on this machine
   skein node
 
-  # A three-node mesh: run this on each machine, with its addresses and TLS flags
+  # A three-node mesh with your own certificates (`skein init` and `skein join` need none):
+  # run this on each machine, with its addresses and TLS flags
   skein node --bootstrap-expect 3 --join 10.0.0.1:7946,10.0.0.2:7946,10.0.0.3:7946 \\
       --gossip-key-file gossip.key …
 
@@ -51,7 +53,7 @@ pub(crate) struct Node {
     pub(super) name: Option<NodeName>,
 
     /// Directory for the node's identity, Raft log, snapshots and last-known-good config [default:
-    /// ./skein-data]
+    /// $SKEIN_DATA_DIR, or ./skein-data]
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
 
@@ -71,6 +73,10 @@ pub(crate) struct Node {
     /// Allow plaintext and the public default gossip key on non-loopback addresses
     #[arg(long)]
     pub(super) insecure: bool,
+
+    /// With the built-in CA, serve /metrics to clients without a certificate
+    #[arg(long)]
+    pub(super) public_metrics: bool,
 
     /// Zone of this node, for zone-aware load balancing
     #[arg(long, value_name = "ZONE")]
@@ -270,13 +276,6 @@ pub(crate) struct Node {
     pub(super) log_format: Option<String>,
 }
 
-fn label(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("expected KEY=VALUE".to_owned()),
-    }
-}
-
 impl Node {
     /// Merges the flags with the config file; flags take precedence.
     pub(super) fn merged_with(self, file: Self) -> Self {
@@ -311,6 +310,7 @@ impl Node {
             },
             gossip_key_file: self.gossip_key_file.or(file.gossip_key_file),
             insecure: self.insecure || file.insecure,
+            public_metrics: self.public_metrics || file.public_metrics,
             zone: self.zone.or(file.zone),
             label: Vec::new(),
             labels,

@@ -11,7 +11,7 @@ struct Line {
 
 fn resolve(arguments: &[&str]) -> Result<NodeOptions, CommandError> {
     let line = Line::try_parse_from(["node"].iter().chain(arguments)).unwrap();
-    line.node.resolve().map(|(options, _)| options)
+    Ok(line.node.with_config_file()?.resolve()?.options)
 }
 
 #[test]

@@ -1,0 +1,33 @@
+//! The text forms of fields that several reports share.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use control_api::identity::Role;
+
+use crate::output::age;
+
+pub(super) fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Server => "server",
+        Role::Agent => "agent",
+        Role::Admin => "admin",
+        Role::Viewer => "viewer",
+        Role::Unspecified => "unknown",
+    }
+}
+
+pub(super) fn labels(labels: &BTreeMap<String, String>) -> String {
+    let pairs = labels.iter().map(|(key, value)| format!("{key}={value}"));
+    pairs.collect::<Vec<_>>().join(",")
+}
+
+/// A Unix time relative to now: `in 59m` or `3h ago`.
+pub(super) fn relative_time(time: u64) -> String {
+    let now = age::unix_seconds(SystemTime::now());
+    if time > now {
+        format!("in {}", age::since(Some(now), time))
+    } else {
+        format!("{} ago", age::since(Some(time), now))
+    }
+}
