@@ -19,7 +19,7 @@ use crate::pki::{Authority, Pair, connect, presented_certificate, try_connect};
 /// One listener, whose virtual host responds with `routed`.
 fn site(tls: &str, domains: &str) -> String {
     format!(
-        "{{kind: Listener, name: edge, bind: '127.0.0.1:0', protocol: http, tls: {tls}}}\n---\n\
+        "{{kind: Listener, name: edge, bind: 'EDGE', protocol: http, tls: {tls}}}\n---\n\
          {{kind: VirtualHost, name: site, domains: {domains}, \
          routes: [{{respond: {{status: 200, body: routed}}}}]}}"
     )
