@@ -12,3 +12,4 @@ mod plugins;
 mod rate_limit;
 mod registration;
 mod routing;
+mod secret_create;

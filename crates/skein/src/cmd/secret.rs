@@ -1,7 +1,9 @@
-//! `skein secret rotate-key`: rotates the data key that seals the private keys of Secrets.
+//! `skein secret`: creates Secrets, and rotates the data key that seals their private keys.
 //!
-//! The command never sees a key. The nodes generate it and reseal the Secrets, even if the command
+//! `rotate-key` never sees a key. The nodes generate it and reseal the Secrets, even if the command
 //! exits early.
+
+mod create;
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -25,15 +27,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Give up if no Secret is resealed for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Manage the data key that seals the private keys of Secrets
+/// Create Secrets, and rotate the data key that seals them
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum SecretCommand {
+    Create(Remote<create::Create>),
     RotateKey(Remote<RotateKey>),
 }
 
 impl SecretCommand {
     pub(crate) fn run(self) -> ExitCode {
         match self {
+            Self::Create(command) => command.run(),
             Self::RotateKey(command) => command.run(),
         }
     }

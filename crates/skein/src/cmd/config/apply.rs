@@ -100,7 +100,7 @@ pub(crate) enum Mode {
     DryRun,
 }
 
-/// The result of `apply`, `config delete`, `plugin add` and `plugin remove`.
+/// The result of `apply`, `config delete`, `secret create`, `plugin add` and `plugin remove`.
 #[derive(Debug, Serialize)]
 pub(crate) struct ApplyReport {
     dry_run: bool,
@@ -108,7 +108,7 @@ pub(crate) struct ApplyReport {
     revision: i64,
     summary: Summary,
     changes: Vec<Change>,
-    warnings: Vec<DiagnosticLine>,
+    pub(crate) warnings: Vec<DiagnosticLine>,
     applied: Option<Applied>,
     /// The 0.1 name of `applied`.
     in_force: Option<Applied>,
