@@ -1,6 +1,7 @@
 # Configuration of one Skein node: `skein node --config /etc/skein/node.yaml`.
 # Every key is a flag of `skein node` (see skein-node(1)); flags override this file.
-# As shipped, it runs a single node whose own ports are reachable from this machine only.
+# `skein init` and `skein join` read it too, and need no change to it: /etc/skein/skein.env selects
+# the command. `skein node` runs a single node whose own ports are reachable from this machine only.
 # Listeners, routes and clusters are not set here: write them with `skein apply`.
 
 data-dir: /var/lib/skein
@@ -10,8 +11,9 @@ data-dir: /var/lib/skein
 #zone: eu-west-1a
 #labels: { tier: edge }
 
-## A mesh of three. Uncomment these BEFORE the first start: a node that has started alone has
-## bootstrapped its own mesh, and meshes never merge.
+## From here to the certificates, the settings are for a mesh of three with your own CA, which does
+## not use `init` and `join`. Uncomment them BEFORE the first start: a node that has started alone
+## has bootstrapped its own mesh, and meshes never merge.
 ## Every node that joins becomes a store member, and up to seven vote, so run three or five.
 #bootstrap-expect: 3
 #join: [node1.example.com:7946, node2.example.com:7946, node3.example.com:7946]

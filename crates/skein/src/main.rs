@@ -16,6 +16,7 @@ mod parent;
 mod prompt;
 
 fn main() -> ExitCode {
+    socket_store::inherit();
     let arguments: Vec<OsString> = std::env::args_os().collect();
     match cli::Cli::try_parse_from(&arguments) {
         Ok(cli) => cli.command.run(),

@@ -4,11 +4,17 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::fd::AsFd as _;
 
 use model::HostPort;
+use socket_store::{Endpoint, Transport};
 use tokio::net::TcpListener;
 
 use crate::options::addresses::{Addresses, PortAddresses};
+
+/// The flags of the ports whose sockets survive a restart under systemd. The peer port is not one
+/// of them, because a refused connection is how followers learn quickly that their leader has died.
+const STORED_PORTS: [&str; 2] = ["client-addr", "admin-addr"];
 
 /// An address of this node cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -166,7 +172,7 @@ async fn bind_port(
             );
         }
         for resolved in found {
-            match TcpListener::bind(resolved).await {
+            match listen(flag, resolved).await {
                 Ok(listener) => listeners.push(listener),
                 Err(error)
                     if error.kind() == ErrorKind::AddrInUse && covers(&listeners, resolved) => {}
@@ -189,7 +195,41 @@ async fn bind_port(
             return Err(AddressError::NotLocal { flag, address });
         }
     }
+    let is_bound = |address| {
+        listeners
+            .iter()
+            .any(|it| it.local_addr().ok() == Some(address))
+    };
+    socket_store::retain(flag, |stored| is_bound(stored.address));
     Ok(listeners)
+}
+
+/// Binds `address`, or reuses the socket that was stored for it.
+async fn listen(flag: &'static str, address: SocketAddr) -> io::Result<TcpListener> {
+    let transport = Transport::Tcp;
+    let endpoint = Endpoint { transport, address };
+    if let Some(stored) = socket_store::take(flag, endpoint).pop() {
+        return TcpListener::from_std(stored.into());
+    }
+    if address.is_ipv6() && address.ip().is_unspecified() {
+        // Here `[::]` includes IPv4, so this port's earlier IPv4 sockets would be in the way.
+        socket_store::retain(flag, |stored| {
+            stored.address.is_ipv6() || stored.address.port() != address.port()
+        });
+    }
+    let listener = TcpListener::bind(address).await?;
+    if STORED_PORTS.contains(&flag) {
+        socket_store::add(flag, endpoint, &[listener.as_fd()]);
+    }
+    Ok(listener)
+}
+
+/// Closes the stored sockets of the node's own ports, so that clients are refused instead of
+/// queued while the control plane cannot start.
+pub(crate) fn close_stored_ports() {
+    for flag in STORED_PORTS {
+        socket_store::retain(flag, |_| false);
+    }
 }
 
 /// Whether one of `listeners` already accepts connections to `address`.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lifecycle::{supervisor, terminate_signal};
 
-use crate::net::sockets::AddressError;
+use crate::net::sockets::{AddressError, close_stored_ports};
 use crate::options::NodeOptions;
 use crate::runtime::data_plane::DataPlane;
 use crate::runtime::error::RunError;
@@ -52,6 +52,7 @@ pub(super) async fn run(options: NodeOptions) -> Result<(), RunError> {
         let Some(Handover { data_plane, .. }) = &handover else {
             return Err(error);
         };
+        close_stored_ports();
         // Exiting would drop client connections, so keep retrying. Log each error once.
         let text = error.to_string();
         if text != logged {

@@ -3,54 +3,30 @@
 //! `SO_REUSEPORT` lets any process of the same user silently share an address. The first socket
 //! therefore binds without it, which fails if the address is in use, and enables it only afterwards
 //! for the other workers' sockets.
+//!
+//! Under systemd the sockets are also stored for the next process, which uses them instead of
+//! binding.
 
-use std::fmt;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
 
+pub(crate) use socket_store::{Endpoint as BindAddress, Transport};
 use socket2::{Domain, Protocol, Socket, Type};
+use tokio::time::{Instant, sleep};
 
 /// The kernel's accept queue length, per socket.
 const BACKLOG: i32 = 1024;
 /// The requested receive buffer size of a UDP socket.
 const UDP_BUFFER_BYTES: usize = 1 << 20;
-
-/// A transport protocol. TCP and UDP have separate port spaces.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Transport {
-    Tcp,
-    Udp,
-}
-
-/// A listener's transport and socket address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct BindAddress {
-    pub(crate) transport: Transport,
-    pub(crate) address: SocketAddr,
-}
-
-impl BindAddress {
-    /// Whether the two cannot be bound at the same time.
-    pub(crate) fn overlaps(self, other: Self) -> bool {
-        let (ours, theirs) = (self.address, other.address);
-        let same_ip = ours.ip() == theirs.ip();
-        self.transport == other.transport
-            && ours.port() == theirs.port()
-            && ours.is_ipv4() == theirs.is_ipv4()
-            && (same_ip || ours.ip().is_unspecified() || theirs.ip().is_unspecified())
-    }
-}
-
-impl fmt::Display for BindAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.transport {
-            Transport::Tcp => self.address.fmt(f),
-            Transport::Udp => write!(f, "{}/udp", self.address),
-        }
-    }
-}
+/// The owner of the listeners' sockets in the descriptor store.
+const STORE_OWNER: &str = "listener";
+/// How long systemd may take to close its copy of a socket.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One worker's socket of a listener.
 #[derive(Debug)]
@@ -116,7 +92,8 @@ impl BindError {
 }
 
 /// Binds `sockets` sockets to one address. The returned address has the actual port if port 0 was
-/// requested.
+/// requested. There are more sockets if the previous process had more workers: closing one would
+/// reset the connections in its queue.
 pub(crate) fn bind(
     requested: BindAddress,
     sockets: usize,
@@ -135,42 +112,65 @@ pub(crate) fn is_shareable(requested: BindAddress) -> bool {
     bind_shared().is_ok()
 }
 
+/// Closes the stored sockets that are not at one of these addresses.
+pub(crate) fn retain_stored(is_served: impl Fn(BindAddress) -> bool) {
+    socket_store::retain(STORE_OWNER, is_served);
+}
+
+/// Gives systemd time to close the UDP sockets that block these addresses.
+pub(crate) async fn wait_for_release(awaited: &[BindAddress]) {
+    let is_blocked = |awaited: &BindAddress| {
+        let probe = || open(*awaited)?.bind(&awaited.address.into());
+        awaited.transport == Transport::Udp && probe().is_err()
+    };
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
+    while socket_store::is_enabled() && awaited.iter().any(is_blocked) && Instant::now() < deadline
+    {
+        sleep(RELEASE_POLL_INTERVAL).await;
+    }
+}
+
 fn bind_all(requested: BindAddress, count: usize) -> io::Result<(BindAddress, Vec<ListenSocket>)> {
-    let first = open(requested)?;
-    first.bind(&requested.address.into())?;
-    first.set_reuse_port(true)?;
-    let address = first.local_addr()?.as_socket().unwrap_or(requested.address);
+    let mut sockets = socket_store::take(STORE_OWNER, requested);
+    let stored = sockets.len();
+    if stored == 0 {
+        let first = open(requested)?;
+        first.bind(&requested.address.into())?;
+        first.set_reuse_port(true)?;
+        sockets.push(start(first, requested.transport)?);
+    }
+    let address = sockets[0]
+        .local_addr()?
+        .as_socket()
+        .unwrap_or(requested.address);
     let bound = BindAddress {
         address,
         ..requested
     };
-    let sessions = Arc::default();
-    let mut sockets = vec![finish(first, requested.transport, &sessions)?];
     while sockets.len() < count {
         let sibling = open(bound)?;
         sibling.set_reuse_port(true)?;
         sibling.bind(&bound.address.into())?;
-        sockets.push(finish(sibling, requested.transport, &sessions)?);
+        sockets.push(start(sibling, requested.transport)?);
     }
-    Ok((bound, sockets))
+    let new: Vec<_> = sockets[stored..].iter().map(AsFd::as_fd).collect();
+    socket_store::add(STORE_OWNER, requested, &new);
+    let sessions = Arc::<AtomicUsize>::default();
+    let sockets = sockets.into_iter().map(|socket| match requested.transport {
+        Transport::Tcp => ListenSocket::Tcp(socket.into()),
+        Transport::Udp => ListenSocket::Udp(socket.into(), sessions.clone()),
+    });
+    Ok((bound, sockets.collect()))
 }
 
-fn finish(
-    socket: Socket,
-    transport: Transport,
-    sessions: &Arc<AtomicUsize>,
-) -> io::Result<ListenSocket> {
-    Ok(match transport {
-        Transport::Tcp => {
-            socket.listen(BACKLOG)?;
-            ListenSocket::Tcp(socket.into())
-        }
-        Transport::Udp => {
-            // Absorbs bursts while the worker is busy. The kernel caps the size at its own limit.
-            let _ = socket.set_recv_buffer_size(UDP_BUFFER_BYTES);
-            ListenSocket::Udp(socket.into(), sessions.clone())
-        }
-    })
+/// Makes a bound socket ready to receive.
+fn start(socket: Socket, transport: Transport) -> io::Result<Socket> {
+    match transport {
+        Transport::Tcp => socket.listen(BACKLOG)?,
+        // Absorbs bursts while the worker is busy. The kernel caps the size at its own limit.
+        Transport::Udp => drop(socket.set_recv_buffer_size(UDP_BUFFER_BYTES)),
+    }
+    Ok(socket)
 }
 
 fn open(BindAddress { transport, address }: BindAddress) -> io::Result<Socket> {
@@ -241,8 +241,8 @@ mod tests {
             let other = open(any).unwrap();
             other.set_reuse_port(true).unwrap();
             other.bind(&any.address.into()).unwrap();
-            let other = finish(other, transport, &Arc::default()).unwrap();
-            let address = local(&other);
+            let other = start(other, transport).unwrap();
+            let address = other.local_addr().unwrap().as_socket().unwrap();
             let error = bind(BindAddress { address, ..any }, 1).unwrap_err();
             assert_eq!(error, BindError::InUse(address));
             assert!(error.to_string().contains("in use; stop the process"));

@@ -40,7 +40,7 @@ pub(super) struct BoundListener {
     pub(super) failed_move: Option<BindAddress>,
 }
 
-/// Newly bound sockets, one per worker for each address.
+/// Newly bound sockets, at least one per worker for each address.
 pub(super) type NewSockets = Vec<(BindAddress, Vec<ListenSocket>)>;
 
 /// The listener changes for one config.

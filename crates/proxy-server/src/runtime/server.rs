@@ -22,7 +22,7 @@ use crate::certificates::{Certificates, ClusterError, ListenerAcceptors};
 use crate::cluster::{ClusterManager, ClusterShared, ClusterUpdates, UpdateLog};
 use crate::context::{ActiveListener, Snapshot};
 use crate::filters::{FilterChanges, FilterError, NodeFilters};
-use crate::net::bind::BindAddress;
+use crate::net::bind::{BindAddress, retain_stored, wait_for_release};
 use crate::runtime::command::{Apply, COMMANDS_MAX, Command};
 use crate::runtime::listener_plan::{BoundListener, ListenerOutcome, ListenerPlan, NewSockets};
 use crate::runtime::metrics::ProxyMetrics;
@@ -132,6 +132,8 @@ impl ProxyServer {
             self.apply_to_workers(&snapshot, &filters, opened, &close, &plan.awaited())
                 .await;
             bound.clone_from(&plan.active);
+            retain_stored(|address| bound.iter().any(|active| active.bound == address));
+            wait_for_release(&plan.awaited()).await;
             // A listener that has just closed may have blocked a new address (`0.0.0.0` and
             // `127.0.0.1` on one port), which can now be bound.
             opened = plan.open_blocked(self.workers.len());
@@ -326,9 +328,10 @@ impl ProxyServer {
     ) {
         let mut waits = Vec::new();
         for (index, worker) in self.workers.iter().enumerate() {
-            let share = opened
-                .iter_mut()
-                .filter_map(|(address, sockets)| sockets.pop().map(|socket| (*address, socket)));
+            let share = opened.iter_mut().flat_map(|(address, sockets)| {
+                let count = sockets.len().div_ceil(self.workers.len() - index);
+                sockets.drain(..count).map(|socket| (*address, socket))
+            });
             let (done, finished) = oneshot::channel();
             let apply = Apply {
                 snapshot: snapshot.clone(),
