@@ -19,10 +19,12 @@
 //! | `certificates` | Obtaining, renewing and serving managed certificates |
 //! | `membership` | Bootstrapping, joining and rejoining the store cluster |
 //! | `backup` | Scheduled snapshots |
+//! | `agent` | The feed from servers to agents, at both ends |
 //! | `status` | Gossiped metadata, mesh status and metrics |
 //! | `api` | The client, peer and admin ports |
 //! | `runtime` | Startup, wiring, restarts and shutdown |
 
+mod agent;
 mod api;
 mod backup;
 mod blocking;

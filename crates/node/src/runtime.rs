@@ -4,6 +4,7 @@
 //! traffic never waits for Raft or gossip, and continues if the store fails to open. At shutdown
 //! the proxy drains before the store stops.
 
+mod agent;
 mod control_plane;
 mod data_dir;
 mod data_plane;
@@ -34,6 +35,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The node failed to start, or could not continue.
 pub fn run(mut options: NodeOptions) -> Result<(), RunError> {
     options.has_builtin_ca |= CredentialsDir::of_node(&options.data_dir).is_set_up();
+    agent::adjust_options(&mut options);
     file_limit::raise();
     let runtime = control_runtime(options.control_threads)?;
     runtime.spawn(supervisor::feed_watchdog());

@@ -4,6 +4,7 @@
 //! else holds a receiver, so a task's signature shows what it reads and what it writes.
 
 pub(crate) mod active_config;
+pub(crate) mod feed;
 pub(crate) mod images;
 pub(crate) mod info;
 pub(crate) mod phase;

@@ -2,6 +2,7 @@
 //!
 //! This module only observes. Other tasks write to their own `watch` channels and never call it.
 
+mod agents;
 pub(crate) mod board;
 pub(crate) mod events;
 pub(crate) mod handle;

@@ -271,7 +271,7 @@ pub struct Peer {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Its roles: "store", "proxy".
+    /// Its roles: "store" or "agent", and "proxy".
     #[prost(string, repeated, tag = "11")]
     pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The config revision that it reports as active.
@@ -385,6 +385,8 @@ pub enum Role {
     Learner = 3,
     /// Campaigning in an election.
     Candidate = 4,
+    /// An agent, which has no store.
+    Agent = 5,
 }
 impl Role {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -398,6 +400,7 @@ impl Role {
             Self::Follower => "ROLE_FOLLOWER",
             Self::Learner => "ROLE_LEARNER",
             Self::Candidate => "ROLE_CANDIDATE",
+            Self::Agent => "ROLE_AGENT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -408,6 +411,7 @@ impl Role {
             "ROLE_FOLLOWER" => Some(Self::Follower),
             "ROLE_LEARNER" => Some(Self::Learner),
             "ROLE_CANDIDATE" => Some(Self::Candidate),
+            "ROLE_AGENT" => Some(Self::Agent),
             _ => None,
         }
     }

@@ -30,7 +30,7 @@ pub(crate) struct AdminPages {
 }
 
 impl AdminPages {
-    pub(super) fn registry(&self) -> MutexGuard<'_, Registry> {
+    pub(crate) fn registry(&self) -> MutexGuard<'_, Registry> {
         self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -48,7 +48,7 @@ impl AdminSource for AdminPages {
         let active = self.active.borrow().clone();
         let conditions = Conditions {
             is_stopping: self.phase.get() != Phase::Running,
-            is_member: self.store.get().is_some_and(|it| it.status().is_member()),
+            is_member: self.status.has_joined(),
             has_config: active.has_config(),
             mesh_has_config: self.status.newest_revision().0 > 0,
             never_opened: &active.never_opened,

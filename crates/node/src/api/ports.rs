@@ -5,7 +5,7 @@
 mod gate;
 mod guards;
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use admin::{AdminServer, AdminSource};
@@ -44,7 +44,7 @@ use gate::Gate;
 pub(crate) use guards::Guards;
 
 /// The message size limits of the control API.
-const CONTROL_MESSAGES: MessageLimits = MessageLimits {
+pub(crate) const CONTROL_MESSAGES: MessageLimits = MessageLimits {
     request: MESSAGE_BYTES_MAX,
     answer: MESSAGE_BYTES_MAX,
 };
@@ -143,13 +143,14 @@ impl Api {
         )
     }
 
+    /// Starts serving the admin port of an agent, which has no other, on the current runtime.
+    pub(crate) fn serve_admin_alone(&self, sockets: Vec<TcpListener>, tasks: &Tasks) {
+        let [_, _, mismatches] = protocol_mismatch_counters(&mut self.admin_pages.registry());
+        self.serve_admin(sockets, mismatches, tasks);
+    }
+
     /// Starts serving the admin port on the current runtime.
-    pub(crate) fn serve_admin(
-        &self,
-        sockets: Vec<TcpListener>,
-        mismatches: Counter,
-        tasks: &Tasks,
-    ) {
+    fn serve_admin(&self, sockets: Vec<TcpListener>, mismatches: Counter, tasks: &Tasks) {
         let options = &self.info.options;
         let admin = AdminServer {
             source: self.admin_pages.clone(),
@@ -178,6 +179,11 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
+    /// The metrics that the admin port serves.
+    pub(crate) fn registry(&self) -> MutexGuard<'_, Registry> {
+        self.api.admin_pages.registry()
+    }
+
     /// Starts serving the store on the client port.
     pub(crate) fn open_to_clients(&self, server: &StoreServer) {
         let config = ConfigService {

@@ -2,7 +2,8 @@
 //! the proxy.
 //!
 //! The registrations are cached on disk, and the cache is served at startup until the store has
-//! caught up with it. This module only reads; registrations expire through their leases.
+//! caught up with it. This module only reads; registrations expire through their leases. An agent
+//! gets them from its feed instead.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -146,6 +147,49 @@ impl Registrations {
         Update {
             endpoints,
             errors_changed,
+        }
+    }
+
+    /// Applies the changes that an agent received up to store revision `revision`, and returns the
+    /// endpoints of the services that they affect. Only one task may call this.
+    pub(crate) fn receive(
+        &self,
+        changes: &[Change<'_>],
+        mesh_id: Option<MeshId>,
+        revision: i64,
+    ) -> ServiceEndpoints {
+        let mut state = self.state().clone();
+        let had_errors = state.registry.rejected() > 0;
+        let apply = |it: &Change<'_>| state.apply(it.key, it.value, it.mod_revision);
+        let touched: BTreeSet<ResourceName> = changes.iter().filter_map(apply).collect();
+        (state.mesh_id, state.revision) = (mesh_id, revision);
+        let has_errors = state.registry.rejected() > 0;
+        let endpoints = touched.into_iter().map(|name| state.endpoints_of(name));
+        let endpoints: ServiceEndpoints = endpoints.collect();
+        *self.state() = state;
+        if !endpoints.is_empty() {
+            self.changed.send_modify(|count| *count += 1);
+        }
+        if had_errors || has_errors {
+            self.errors_changed.send_replace(());
+        }
+        endpoints
+    }
+
+    /// The key and value of each valid registration.
+    pub(crate) fn key_values(&self) -> Vec<(String, String)> {
+        let registry = self.registry();
+        let rows = registry.key_values();
+        rows.map(|(key, value, _)| (key, value)).collect()
+    }
+
+    /// The store revision that the registrations reflect; 0 if they are of another mesh.
+    pub(crate) fn revision(&self, mesh_id: Option<MeshId>) -> i64 {
+        let state = self.state();
+        if state.mesh_id == mesh_id {
+            state.revision
+        } else {
+            0
         }
     }
 

@@ -7,7 +7,7 @@ use model::{Host, HostPort};
 /// The addresses of one port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortAddresses {
-    /// Where it listens. Never empty.
+    /// Where it listens. Empty only for the client and peer ports of an agent.
     pub listen: Vec<HostPort>,
     /// Where others reach it.
     pub advertise: HostPort,

@@ -1,15 +1,17 @@
-//! Supplies the proxy with modules, from the data directory or else from the local store.
+//! Supplies the proxy with modules, from the data directory, or else from the local store or an
+//! agent's feed.
 //!
 //! The directory holds the modules of the last-known-good config, so that a node that restarts runs
 //! its plugins before the store is open, and even if it never opens.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use proxy_config::{ConfigSet, Kind, ModuleDigest};
+use bytes::Bytes;
+use proxy_config::{ConfigSet, Kind, ModuleDigest, ModuleId};
 use proxy_wasm::ModuleSource;
 use store_mvcc::Image;
 use tokio::sync::watch;
@@ -19,13 +21,15 @@ use crate::plugins::chunks::{self, ReadError};
 /// The subdirectory of the data directory.
 const DIRECTORY: &str = "modules";
 
-/// The modules of one node. All methods but `attach` block.
+/// The modules of one node. All methods but `attach` and `supply` block.
 #[derive(Debug)]
 pub(crate) struct ModuleCache {
     directory: PathBuf,
     /// Not the store itself, which would keep the data directory locked across a restart of the
     /// control plane. `None` until the store is open.
     images: Mutex<Option<watch::Receiver<Image>>>,
+    /// The chunks of each module that an agent has received.
+    received: watch::Sender<BTreeMap<ModuleId, Vec<Bytes>>>,
 }
 
 impl ModuleCache {
@@ -33,12 +37,18 @@ impl ModuleCache {
         Self {
             directory: data_dir.join(DIRECTORY),
             images: Mutex::default(),
+            received: watch::Sender::default(),
         }
     }
 
     /// Reads the modules that are not on disk from these images.
     pub(crate) fn attach(&self, images: watch::Receiver<Image>) {
         *self.images() = Some(images);
+    }
+
+    /// Replaces the modules that an agent has received, each given as its chunks.
+    pub(crate) fn supply(&self, modules: BTreeMap<ModuleId, Vec<Bytes>>) {
+        self.received.send_replace(modules);
     }
 
     /// Saves the modules of `config`. Call it before `config` becomes the last-known-good one.
@@ -84,7 +94,16 @@ impl ModuleCache {
         None
     }
 
+    fn read_received(&self, digest: &ModuleDigest) -> Option<Vec<u8>> {
+        let received = self.received.borrow().clone();
+        let (_, chunks) = received.iter().find(|(it, _)| it.digest == *digest)?;
+        Some(chunks.concat()).filter(|module| chunks::digest_of(module) == *digest)
+    }
+
     fn read_from_store(&self, digest: &ModuleDigest) -> io::Result<Vec<u8>> {
+        if let Some(module) = self.read_received(digest) {
+            return Ok(module);
+        }
         let not_found = |cause: String| io::Error::new(io::ErrorKind::NotFound, cause);
         let image = self.images().as_ref().map(|images| images.borrow().clone());
         let image = image.ok_or_else(|| {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use control_api::identity::enrollment_server::EnrollmentServer;
 use control_api::identity::identity_server::IdentityServer;
 use lifecycle::{Shutdown, Tasks};
-use mesh_identity::IdentityId;
+use mesh_identity::{IdentityId, Role};
 use rpc::{MessageLimits, Services};
 use store_server::StoreServer;
+use tokio::sync::watch;
 
 use crate::api::ports::Guards;
 use crate::config::cache::ConfigCache;
@@ -24,6 +25,7 @@ use crate::options::NodeOptions;
 use crate::records::Records;
 use crate::runtime::error::RunError;
 use crate::secrets::data_keys::DataKeys;
+use crate::state::feed::FeedStatus;
 use crate::state::info::NodeInfo;
 
 /// `Enrollment` is open to anonymous callers, whose requests are small.
@@ -38,6 +40,8 @@ pub(super) struct NodeIdentity {
     verifier: Verifier,
     /// Set if this node has yet to finish founding the mesh.
     pub(super) founding: Option<Founding>,
+    /// Set on an agent.
+    pub(super) feed: Option<watch::Sender<FeedStatus>>,
 }
 
 impl NodeIdentity {
@@ -55,6 +59,8 @@ impl NodeIdentity {
         Ok(Some(Self {
             verifier: Verifier::new(local.watch_trust()),
             founding: Founding::load(&options.data_dir, profile.id)?,
+            feed: (profile.role == Role::Agent)
+                .then(|| watch::Sender::new(FeedStatus::new(local.trust().mesh_id))),
             local,
         }))
     }

@@ -126,6 +126,7 @@ impl Node {
             generation: generation::next(&options.data_dir, started),
             started,
             has_known_peers: !known_peers.is_empty(),
+            feed: (identity.as_ref()).and_then(|it| Some(it.feed.as_ref()?.subscribe())),
             options,
         });
         let gossip = gossip_config(&info, &sockets, known_peers, data_plane.gossip_keys.clone());

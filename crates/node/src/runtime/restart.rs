@@ -10,6 +10,7 @@ use lifecycle::{supervisor, terminate_signal};
 
 use crate::net::sockets::{AddressError, close_stored_ports};
 use crate::options::NodeOptions;
+use crate::runtime::agent::Agent;
 use crate::runtime::data_plane::DataPlane;
 use crate::runtime::error::RunError;
 use crate::runtime::node::{Exit, Handover, Node, Startup};
@@ -27,7 +28,11 @@ pub(super) async fn run(options: NodeOptions) -> Result<(), RunError> {
     loop {
         let result = match assemble(&options, handover.as_ref()).await {
             Ok((node, startup)) => {
-                let rejoin = match control_plane::run(&node, startup, signal.as_mut()).await? {
+                let exit = match Agent::of(&node) {
+                    Some(agent) => agent.run(&node, startup, signal.as_mut()).await?,
+                    None => control_plane::run(&node, startup, signal.as_mut()).await?,
+                };
+                let rejoin = match exit {
                     Exit::Stopped => return Ok(()),
                     Exit::Rejoin(cause) => Some(cause),
                     Exit::DiskSpaceRecovered => None,

@@ -117,7 +117,9 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
                     founding.finish(&authority, &options.data_dir).await;
                 }
                 let config = node.config_cache.clone();
-                ports.open_to_identities(identity.services(&authority, config, shutdown));
+                let feed = tasks::start_feed(node, store, shutdown, &mut ports.registry());
+                let services = identity.services(&authority, config, shutdown);
+                ports.open_to_identities(services.with(feed));
                 ports.open_to_clients(&server.with_member_removal(Arc::new(authority)));
             }
             None => ports.open_to_clients(&server),

@@ -5,12 +5,16 @@
 
 use std::sync::Arc;
 
-use lifecycle::TaskFailure;
+use control_api::agent::feed_server::FeedServer;
+use lifecycle::{Shutdown, TaskFailure};
 use store_mvcc::Image;
 use store_raft::Store;
 use store_server::StoreServer;
+use telemetry::Registry;
 use tokio::sync::watch;
 
+use crate::agent::feed::Feed;
+use crate::api::ports::CONTROL_MESSAGES;
 use crate::backup::{self, BackupStats};
 use crate::certificates::manager::Manager;
 use crate::certificates::propagation::Propagation;
@@ -37,7 +41,12 @@ use crate::status::{events, publish};
 /// Starts all tasks except those of the store's server. Call it on the control runtime.
 pub(super) fn start(node: &Node, status: StatusHandle, outputs: TaskOutputs) {
     start_config_tasks(node);
-    start_member_tasks(node, outputs.membership, outputs.backups);
+    start_member_tasks(node, outputs.membership.clone(), outputs.backups.clone());
+    start_common(node, status, outputs);
+}
+
+/// Starts the tasks that servers and agents both run.
+pub(super) fn start_common(node: &Node, status: StatusHandle, outputs: TaskOutputs) {
     node.mesh_executor.enter(|| {
         start_persistence_tasks(node);
         start_status_tasks(node, status, outputs.load);
@@ -88,6 +97,20 @@ pub(super) fn start_store_server(node: &Node, store: &Store, server: &StoreServe
     );
 }
 
+/// Starts the feed for agents, and returns its service.
+pub(super) fn start_feed(
+    node: &Node,
+    store: &Store,
+    shutdown: &Shutdown,
+    registry: &mut Registry,
+) -> FeedServer<Feed> {
+    let keys = node.data_plane.data_keys.clone();
+    let feed = Feed::new(store.clone(), keys, shutdown.clone());
+    feed.register(registry);
+    (node.tasks).spawn("feed", feed.clone().run(node.config_cache.clone()));
+    FeedServer::new(feed).with_limits(CONTROL_MESSAGES)
+}
+
 /// The tasks that obtain managed certificates, and feed them to the proxy.
 fn start_certificate_tasks(node: &Node, store: &Store, server: &StoreServer) {
     let (options, data_plane) = (&node.info.options, &node.data_plane);
@@ -120,15 +143,7 @@ fn start_config_tasks(node: &Node) {
         data_plane.modules.clone(),
         data_plane.has_config(),
     );
-    let reconciler = Reconciler {
-        target: info.options.target(),
-        proxy: data_plane.proxy.clone(),
-        dns: data_plane.dns.clone(),
-        phase: PhaseHandle::new(&node.phase),
-        data_key_changes: data_plane.data_keys.changes(),
-        active: data_plane.active.clone(),
-    };
-    node.tasks.spawn("reconciler", reconciler.run(source));
+    node.tasks.spawn("reconciler", reconciler(node).run(source));
     let endpoints = registrations::follow(
         data_plane.registrations.clone(),
         info.clone(),
@@ -137,6 +152,18 @@ fn start_config_tasks(node: &Node) {
         PhaseHandle::new(&node.phase),
     );
     node.tasks.spawn("registered endpoints", endpoints);
+}
+
+pub(super) fn reconciler(node: &Node) -> Reconciler {
+    let data_plane = &node.data_plane;
+    Reconciler {
+        target: node.info.options.target(),
+        proxy: data_plane.proxy.clone(),
+        dns: data_plane.dns.clone(),
+        phase: PhaseHandle::new(&node.phase),
+        data_key_changes: data_plane.data_keys.changes(),
+        active: data_plane.active.clone(),
+    }
 }
 
 /// The duties of a store member.

@@ -3,6 +3,7 @@
 //! The keys live in a file in the data directory, never in the Raft log or a snapshot. `sharing`
 //! replicates them between nodes.
 
+mod agent_key;
 mod ring;
 mod rotation;
 mod sharing;
@@ -21,6 +22,7 @@ use proxy_server::PrivateKeys;
 use tls::{LoadError, PemSource};
 use tokio::sync::watch;
 
+pub(crate) use agent_key::AgentKey;
 #[cfg(any(test, fuzzing))]
 pub(crate) use ring::check_round_trip;
 use ring::{DataKey, DataKeyRing, KeyRingError};

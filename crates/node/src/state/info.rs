@@ -4,12 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use model::{HostPort, MeshId, NodeId};
+use model::{ConfigRevision, HostPort, MeshId, NodeId};
 use store_disk::DataDir;
 use store_raft::Member;
+use tokio::sync::watch;
 
 use crate::blocking;
 use crate::options::NodeOptions;
+use crate::state::feed::FeedStatus;
 
 /// What is fixed when the control plane starts.
 pub(crate) struct NodeInfo {
@@ -22,12 +24,26 @@ pub(crate) struct NodeInfo {
     pub(crate) started: SystemTime,
     /// Whether an earlier run saved the addresses of any peers.
     pub(crate) has_known_peers: bool,
+    /// Set only on an agent.
+    pub(crate) feed: Option<watch::Receiver<FeedStatus>>,
 }
 
 impl NodeInfo {
     /// The mesh that this node belongs to, once it has bootstrapped or joined one.
     pub(crate) fn mesh_id(&self) -> Option<MeshId> {
-        self.data_dir.mesh()
+        match &self.feed {
+            Some(feed) => Some(feed.borrow().mesh_id),
+            None => self.data_dir.mesh(),
+        }
+    }
+
+    pub(crate) fn is_agent(&self) -> bool {
+        self.feed.is_some()
+    }
+
+    /// The newest config revision that an agent has received since it started.
+    pub(crate) fn received_revision(&self) -> Option<ConfigRevision> {
+        self.feed.as_ref()?.borrow().config_revision
     }
 
     /// This node's record as a member of the store cluster.

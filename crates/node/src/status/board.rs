@@ -14,6 +14,7 @@ use store_mvcc::Image;
 use store_raft::{RaftStatus, Role};
 
 use crate::state::info::client_address;
+use crate::status::agents;
 use crate::status::revision_clock::RevisionClock;
 
 /// Builds the mesh status, and remembers when each config revision was first seen.
@@ -58,7 +59,8 @@ impl StatusBoard {
             nodes.insert(id, node);
         }
         add_members_without_gossip(inputs.raft, &mut nodes);
-        forget_removed(inputs.raft, &mut nodes);
+        let agent_ids = agents::gossiped(inputs.local, inputs.peers, inputs.raft);
+        forget_removed(inputs.raft, &agent_ids, &mut nodes);
         let stopped = without_store(inputs);
         for (id, node) in &mut nodes {
             node.set_role(match stopped.contains(id) {
@@ -66,6 +68,7 @@ impl StatusBoard {
                 false => role(inputs.raft, *id, leader),
             });
         }
+        agents::complete(inputs.image, &agent_ids, &mut nodes);
         let agreed = inputs.image.meta().version;
         let leader_name = leader
             .and_then(|id| nodes.get(&id))
@@ -220,9 +223,13 @@ fn add_members_without_gossip(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1
     }
 }
 
-/// Hides dead nodes that are not members: they were removed or replaced. While the members are
-/// unknown, hides only those whose name a live node has taken.
-fn forget_removed(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeStatus>) {
+/// Hides dead servers that are not members: they were removed or replaced. While the members are
+/// unknown, hides only those whose name a live node has taken. Gossip forgets a removed agent.
+fn forget_removed(
+    raft: &RaftStatus,
+    agents: &BTreeSet<NodeId>,
+    nodes: &mut BTreeMap<NodeId, v1::NodeStatus>,
+) {
     let live: Vec<String> = nodes
         .values()
         .filter(|node| node.state() != v1::ConfigState::Down)
@@ -231,7 +238,7 @@ fn forget_removed(raft: &RaftStatus, nodes: &mut BTreeMap<NodeId, v1::NodeStatus
     nodes.retain(|id, node| {
         node.state() != v1::ConfigState::Down
             || raft.member(*id).is_some()
-            || (raft.voters.is_empty() && !live.contains(&node.name))
+            || ((raft.voters.is_empty() || agents.contains(id)) && !live.contains(&node.name))
     });
 }
 

@@ -104,7 +104,15 @@ impl StatusHandle {
     /// The newest config revision that the local store or any peer is known to have.
     pub(crate) fn newest_revision(&self) -> ConfigRevision {
         let local = self.sources.store.config_revision();
-        local.max(self.board.newest())
+        let received = self.sources.info.received_revision().unwrap_or_default();
+        local.max(received).max(self.board.newest())
+    }
+
+    /// Whether this node is a member of the store cluster, or an agent that has reached a server.
+    pub(crate) fn has_joined(&self) -> bool {
+        let store = self.sources.store.get();
+        store.is_some_and(|store| store.status().is_member())
+            || self.sources.info.received_revision().is_some()
     }
 
     /// The most serious problem of the control plane, if any. The proxy keeps serving regardless.
@@ -123,6 +131,7 @@ impl StatusHandle {
             .or_else(|| sources.membership.borrow().error.clone())
             .or_else(|| sources.identity.as_ref()?.warning())
             .or_else(|| sources.certificates.warning())
+            .or_else(|| sources.info.feed.as_ref()?.borrow().error.clone())
             .or_else(|| {
                 let failures = sources.task_failures.borrow();
                 let TaskFailure { task, error } = failures.first()?;

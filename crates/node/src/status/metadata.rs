@@ -10,6 +10,9 @@ use proxy_server::ListenerOutcome;
 use crate::membership::bootstrap;
 use crate::state::info::NodeInfo;
 
+/// The role that an agent gossips in place of `store`.
+pub(super) const AGENT_ROLE: &str = "agent";
+
 /// This node's identity, with `gossip_addr` as its advertised gossip address.
 pub(crate) fn identity(info: &NodeInfo, gossip_addr: SocketAddr) -> Identity {
     let options = &info.options;
@@ -38,6 +41,12 @@ pub(crate) fn identity(info: &NodeInfo, gossip_addr: SocketAddr) -> Identity {
     identity.named_addrs.client = if_name(client);
     identity.named_addrs.peer = if_name(peer);
     identity.named_addrs.admin = if_name(admin);
+    if info.is_agent() {
+        identity.roles = vec![AGENT_ROLE.to_owned(), "proxy".to_owned()];
+        (identity.client_addr, identity.named_addrs.client) = (None, None);
+        (identity.peer_addr, identity.named_addrs.peer) = (None, None);
+        identity.bootstrap_expect = None;
+    }
     identity
 }
 

@@ -16,6 +16,7 @@ use tokio::sync::watch::error::RecvError;
 use crate::discovery::dns::WarningWatch;
 use crate::membership::MembershipStatus;
 use crate::state::active_config::ActiveConfig;
+use crate::state::feed::FeedStatus;
 use crate::state::store::StoreState;
 use crate::status::handle::{StatusHandle, StatusSources};
 use crate::status::load::Load;
@@ -47,6 +48,7 @@ struct Immediate {
     active: watch::Receiver<Arc<ActiveConfig>>,
     challenge_revision: watch::Receiver<i64>,
     membership: watch::Receiver<MembershipStatus>,
+    feed: Option<watch::Receiver<FeedStatus>>,
     load: watch::Receiver<Load>,
     registration_errors: watch::Receiver<()>,
     dns_warnings: WarningWatch,
@@ -58,6 +60,7 @@ impl Immediate {
             active: sources.active.clone(),
             challenge_revision: sources.challenge_revision.clone(),
             membership: sources.membership.clone(),
+            feed: sources.info.feed.clone(),
             load: sources.load.clone(),
             registration_errors: sources.registrations.watch_errors(),
             dns_warnings: WarningWatch::new(Arc::clone(&sources.dns)),
@@ -70,6 +73,7 @@ impl Immediate {
             Ok(()) = self.active.changed() => {}
             Ok(()) = self.challenge_revision.changed() => {}
             Ok(()) = self.membership.changed() => {}
+            Ok(()) = changed(&mut self.feed) => {}
             Ok(()) = self.load.changed() => {}
             Ok(()) = self.registration_errors.changed() => {}
             () = self.dns_warnings.changed() => {}
@@ -175,7 +179,7 @@ pub(crate) async fn track_revisions(status: StatusHandle) {
     }
 }
 
-/// Waits for a change of a channel that exists only once the store is open.
+/// Waits for a change of a channel that may not exist, or not yet.
 async fn changed<T>(receiver: &mut Option<watch::Receiver<T>>) -> Result<(), RecvError> {
     match receiver {
         Some(receiver) => receiver.changed().await,

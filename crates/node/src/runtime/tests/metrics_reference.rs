@@ -88,6 +88,8 @@ fn the_reference_lists_every_metric_and_aliases_match_their_replacements() {
     let page = without_section(PAGE, "## Filters");
     // These need the built-in CA, so `identity::rotation` checks them.
     let page = without_section(&page, "## Identity");
+    // These need an agent, so `identity::agents` checks them.
+    let page = without_section(&page, "## Agents");
     let (reference, aliases) = page.split_once("## Deprecated aliases").unwrap();
     let is_metric = |(_, kind): &(&str, &str)| ["counter", "gauge", "histogram"].contains(kind);
     let types: BTreeMap<&str, &str> = rows(reference).filter(is_metric).collect();

@@ -14,6 +14,7 @@ use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{AeadInPlace, Key, KeyInit, XChaCha20Poly1305, XNonce};
 use proxy_config::PrivateKey;
 use proxy_config::compiled::ResourceName;
+use sha2::{Digest, Sha384};
 
 const KEY_BYTES: usize = 32;
 const NONCE_BYTES: usize = 24;
@@ -78,7 +79,7 @@ impl DataKey {
         Self::new(now_ms, rand::random())
     }
 
-    fn new(created_ms: u64, bytes: [u8; KEY_BYTES]) -> Self {
+    pub(super) fn new(created_ms: u64, bytes: [u8; KEY_BYTES]) -> Self {
         let cipher = XChaCha20Poly1305::new(&Key::from(bytes));
         // The id is the tag of an empty message, which reveals nothing about the key. No Secret has
         // this associated data.
@@ -97,9 +98,30 @@ impl DataKey {
         &self.id
     }
 
+    pub(super) fn bytes(&self) -> &[u8; KEY_BYTES] {
+        &self.bytes
+    }
+
     /// Seals the private key of this Secret.
     pub(super) fn seal(&self, secret: &ResourceName, pem: &str) -> PrivateKey {
-        let nonce: [u8; NONCE_BYTES] = rand::random();
+        self.seal_with(rand::random(), secret, pem)
+    }
+
+    /// Like [`seal`](Self::seal), but equal input gives equal output. The nonce is a keyed hash of
+    /// the input, as in SIV (RFC 5297), so it repeats only for an identical message. SHA-384 can be
+    /// keyed by a prefix, because it is not open to length extension.
+    pub(super) fn seal_deterministically(&self, secret: &ResourceName, pem: &str) -> PrivateKey {
+        let associated = associated_data(secret);
+        let hash = Sha384::new_with_prefix(self.bytes)
+            .chain_update((associated.len() as u64).to_be_bytes())
+            .chain_update(associated)
+            .chain_update(pem)
+            .finalize();
+        let nonce = hash.first_chunk().expect("a digest is longer than a nonce");
+        self.seal_with(*nonce, secret, pem)
+    }
+
+    fn seal_with(&self, nonce: [u8; NONCE_BYTES], secret: &ResourceName, pem: &str) -> PrivateKey {
         let payload = Payload {
             msg: pem.as_bytes(),
             aad: &associated_data(secret),

@@ -160,6 +160,7 @@ fn role_label(role: v1::Role) -> &'static str {
         v1::Role::Follower => "follower",
         v1::Role::Learner => "learner",
         v1::Role::Candidate => "candidate",
+        v1::Role::Agent => "agent",
         v1::Role::None => "none",
     }
 }

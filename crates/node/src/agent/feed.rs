@@ -1,0 +1,246 @@
+//! `skein.agent.v1.Feed`: streams to each agent the part of the store that it needs.
+//!
+//! A change is read once per server into a `catalog`, and narrowed once per class of agents into a
+//! `view`. What is left for each `subscription` is to compare two views, reseal private keys and
+//! send the `pages`.
+
+mod catalog;
+mod entry;
+mod pages;
+mod subscription;
+#[cfg(test)]
+mod tests;
+mod view;
+mod views;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use control_api::agent::{self as pb, feed_server};
+use futures_util::StreamExt;
+use futures_util::stream::{BoxStream, try_unfold};
+use lifecycle::Shutdown;
+use mesh_identity::{IdentityId, IdentityRecord, record_key};
+use model::INTERNAL_PREFIX;
+use prometheus_client::metrics::gauge::Gauge;
+use proxy_config::compiled::TargetNode;
+use store_mvcc::Image;
+use store_raft::Store;
+use telemetry::Registry;
+use tokio::sync::{Notify, watch};
+use tonic::{Request, Response, Status};
+
+use crate::blocking;
+use crate::config::cache::ConfigCache;
+use crate::identity::verifier::MeshCaller;
+use crate::secrets::data_keys::{AgentKey, DataKeys};
+use crate::state::images::{ImageStream, VerifiedImage};
+
+use catalog::Catalog;
+use entry::Resealer;
+use pages::Pages;
+use subscription::Subscription;
+use views::{ViewStream, Views};
+
+/// How long a call waits for this server to reach the agent's revision.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The streams of one agent on one server; further ones are refused. An agent needs one, but those
+/// of its broken connections linger until they time out.
+const STREAMS_PER_AGENT_MAX: usize = 4;
+
+/// The feed of one server. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Feed(Arc<Shared>);
+
+struct Shared {
+    store: Store,
+    keys: DataKeys,
+    shutdown: Shutdown,
+    /// Notified by each call, so that a server that has never had an agent reads nothing.
+    wanted: Notify,
+    catalogs: watch::Sender<Arc<Catalog>>,
+    /// The store revision up to which the feed has followed the store.
+    progress: watch::Sender<i64>,
+    views: Arc<Views>,
+    streams: Mutex<BTreeMap<IdentityId, usize>>,
+    stream_count: Gauge,
+}
+
+impl Feed {
+    pub(crate) fn new(store: Store, keys: DataKeys, shutdown: Shutdown) -> Self {
+        Self(Arc::new(Shared {
+            store,
+            keys,
+            shutdown,
+            wanted: Notify::new(),
+            catalogs: watch::Sender::default(),
+            progress: watch::Sender::new(0),
+            views: Arc::default(),
+            streams: Mutex::default(),
+            stream_count: Gauge::default(),
+        }))
+    }
+
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        let help = "Streams from this server to agents";
+        registry.register("skein_feed_streams", help, self.0.stream_count.clone());
+    }
+
+    /// Follows the store; never returns.
+    pub(crate) async fn run(self, cache: ConfigCache) {
+        let feed = &*self.0;
+        feed.wanted.notified().await;
+        let mut images = ImageStream::of(&feed.store);
+        let mut before: Option<Image> = None;
+        loop {
+            let VerifiedImage {
+                mut image,
+                repaired,
+            } = images.next().await;
+            if repaired {
+                cache.invalidate();
+                before = None;
+            }
+            let config_revision = feed.catalogs.borrow().config_revision;
+            if image.config_revision() != config_revision
+                || before
+                    .as_ref()
+                    .is_none_or(|it| catalog::is_changed(it, &image))
+            {
+                let mut next = Catalog::clone(&feed.catalogs.borrow());
+                let (cache, store) = (cache.clone(), feed.store.clone());
+                let advance = move || {
+                    let config = cache.at_least(&image).clone();
+                    if config.config_revision != image.config_revision() {
+                        // The cache is ahead, and its Plugins may name newer modules.
+                        image = store.image();
+                    }
+                    next.advance(before.as_ref(), &image, config);
+                    (next, image)
+                };
+                let (next, read) = blocking::run(advance).await;
+                feed.catalogs.send_replace(Arc::new(next));
+                image = read;
+            }
+            feed.progress.send_replace(image.revision());
+            before = Some(image);
+        }
+    }
+
+    /// Waits until the catalog is at least as new as this server's store and as the agent.
+    async fn catch_up(&self, request: &pb::SubscribeRequest, mesh_id: u64) -> Result<(), Status> {
+        let feed = &*self.0;
+        feed.wanted.notify_one();
+        let mut revision = feed.store.image().revision();
+        let mut config_revision = 0;
+        if request.mesh_id == mesh_id {
+            revision = revision.max(request.revision);
+            config_revision = request.config_revision;
+        }
+        let mut progress = feed.progress.subscribe();
+        let reached = progress.wait_for(|progress| {
+            *progress >= revision && feed.catalogs.borrow().config_revision.0 >= config_revision
+        });
+        match tokio::time::timeout(CATCH_UP_TIMEOUT, reached).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(Status::unavailable(
+                "skein: this server has not reached the agent's revision yet",
+            )),
+        }
+    }
+}
+
+impl feed_server::Feed for Feed {
+    type SubscribeStream = BoxStream<'static, Result<pb::SubscribeResponse, Status>>;
+
+    async fn subscribe(
+        &self,
+        request: Request<pb::SubscribeRequest>,
+    ) -> Result<Response<Self::SubscribeStream>, Status> {
+        let caller = request.extensions().get::<MeshCaller>();
+        let agent = caller.map(|caller| Arc::clone(&caller.record));
+        let agent = agent.filter(|record| record.role == mesh_identity::Role::Agent);
+        let agent = agent.ok_or_else(|| {
+            Status::permission_denied("skein: only an agent may subscribe to the feed")
+        })?;
+        let request = request.into_inner();
+        let agent_key = AgentKey::from_bytes(&request.data_key)
+            .ok_or_else(|| Status::invalid_argument("skein: a data key has 32 bytes"))?;
+        let permit = StreamPermit::acquire(&self.0, agent.id)?;
+        let feed = &*self.0;
+        let mesh_id = feed.store.mesh_id().map_or(0, |id| id.0);
+        self.catch_up(&request, mesh_id).await?;
+
+        let resealer = Resealer {
+            mesh_keys: feed.keys.clone(),
+            agent_key,
+        };
+        let catalogs = feed.catalogs.subscribe();
+        let subscription = Subscription {
+            store: feed.store.clone(),
+            mesh_id,
+            record_key: format!("{INTERNAL_PREFIX}{}", record_key::identity(agent.id)),
+            views: ViewStream::new(Arc::clone(&feed.views), catalogs, target(&agent)),
+            pages: Pages::new(resealer, request.digests),
+            data_key_changes: feed.keys.changes(),
+            shutdown: feed.shutdown.clone(),
+            config_revision: None,
+            heartbeats_without_quorum: 0,
+        };
+        let responses = try_unfold((subscription, permit), |mut state| async move {
+            Ok(Some((state.0.next().await?, state)))
+        });
+        Ok(Response::new(responses.boxed()))
+    }
+}
+
+/// The name and labels come from the record, and thus from the agent's token.
+fn target(agent: &IdentityRecord) -> TargetNode {
+    TargetNode {
+        node: agent.name.clone(),
+        labels: agent.labels.clone(),
+        // The address decides nothing that an agent receives.
+        proxy_ip: std::net::Ipv4Addr::UNSPECIFIED.into(),
+    }
+}
+
+impl Shared {
+    fn streams(&self) -> MutexGuard<'_, BTreeMap<IdentityId, usize>> {
+        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Counts one stream of an agent until it is dropped.
+struct StreamPermit {
+    feed: Arc<Shared>,
+    agent: IdentityId,
+}
+
+impl StreamPermit {
+    fn acquire(feed: &Arc<Shared>, agent: IdentityId) -> Result<Self, Status> {
+        let mut streams = feed.streams();
+        let count = streams.entry(agent).or_default();
+        if *count >= STREAMS_PER_AGENT_MAX {
+            return Err(Status::resource_exhausted(format!(
+                "skein: this agent already has {STREAMS_PER_AGENT_MAX} streams from this server; \
+                 check whether its data directory was copied"
+            )));
+        }
+        *count += 1;
+        feed.stream_count.inc();
+        let feed = Arc::clone(feed);
+        Ok(Self { feed, agent })
+    }
+}
+
+impl Drop for StreamPermit {
+    fn drop(&mut self) {
+        let mut streams = self.feed.streams();
+        match streams.get_mut(&self.agent) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(streams.remove(&self.agent)),
+        }
+        self.feed.stream_count.dec();
+    }
+}

@@ -1,0 +1,107 @@
+//! Everything in one image that any agent may need. A server builds it once per change.
+
+use std::sync::Arc;
+
+use model::{ConfigRevision, ENDPOINT_PREFIX, INTERNAL_PREFIX};
+use proxy_config::{ConfigSet, SelectorTerms, Validated};
+use store_mvcc::{Image, KeyRange, KeyValue};
+
+use crate::agent::feed::entry::{Entries, Entry};
+use crate::config::cache::CachedConfig;
+use crate::{certificates, records};
+
+/// Cheap to clone.
+#[derive(Clone, Default)]
+pub(super) struct Catalog {
+    /// Increases with every catalog, also when a repair repeats a revision.
+    pub(super) sequence: u64,
+    pub(super) revision: i64,
+    pub(super) config_revision: ConfigRevision,
+    pub(super) config: ConfigSet,
+    /// The last config that linked without errors.
+    pub(super) linked: Validated,
+    pub(super) terms: SelectorTerms,
+    pub(super) endpoints: Entries,
+    /// The chunks of the modules that Plugins name.
+    pub(super) modules: Entries,
+    /// The records of automatic HTTPS, including those that never leave the servers.
+    pub(super) certificates: Entries,
+}
+
+/// Whether endpoints or certificates may differ between the images.
+pub(super) fn is_changed(before: &Image, after: &Image) -> bool {
+    let Ok(changes) = after.changes_since(before.revision() + 1) else {
+        return true;
+    };
+    let mut events = changes.flat_map(|changes| &changes.events);
+    events.any(|event| event.kv.key.starts_with(ENDPOINT_PREFIX.as_bytes()))
+        || records::changed(before, after, certificates::PREFIX)
+}
+
+impl Catalog {
+    /// Moves to `image`, which is at least as new as `config`. The cost is proportional to the
+    /// changes since `before`, the previous image; without one, everything is read again.
+    pub(super) fn advance(&mut self, before: Option<&Image>, image: &Image, config: CachedConfig) {
+        self.sequence += 1;
+        self.revision = image.revision();
+        if before.is_none() {
+            self.modules.clear();
+        }
+        if before.is_none() || config.config_revision != self.config_revision {
+            self.read_modules(image, &config.set);
+        }
+        self.terms.advance(&config.set);
+        self.config_revision = config.config_revision;
+        self.config = config.set;
+        self.linked = config.checked;
+
+        let certificates = format!("{INTERNAL_PREFIX}{}", certificates::PREFIX);
+        let mut apply = |kv: &KeyValue| {
+            if kv.key.starts_with(ENDPOINT_PREFIX.as_bytes()) {
+                let entry = || Entry::plain(kv.value.clone(), kv.mod_revision);
+                set(&mut self.endpoints, kv, (!kv.is_tombstone()).then(entry));
+            } else if kv.key.starts_with(certificates.as_bytes()) {
+                let key = String::from_utf8_lossy(&kv.key[INTERNAL_PREFIX.len()..]);
+                let entry = records::get(image, &key).map(Entry::of_record);
+                set(&mut self.certificates, kv, entry);
+            }
+        };
+        if let Some(Ok(changes)) = before.map(|it| image.changes_since(it.revision() + 1)) {
+            let events = changes.flat_map(|changes| changes.events.iter());
+            return events.for_each(|event| apply(&event.kv));
+        }
+        for prefix in [ENDPOINT_PREFIX, &certificates] {
+            let range = KeyRange::prefix(prefix.to_owned());
+            image.live(&range).for_each(|kv| apply(kv));
+        }
+        for entries in [&mut self.endpoints, &mut self.certificates] {
+            let gone = entries
+                .keys()
+                .filter(|key| image.get(key.as_bytes()).is_none());
+            for key in gone.cloned().collect::<Vec<_>>() {
+                entries.remove(&key);
+            }
+        }
+    }
+
+    /// A module cannot change while a Plugin names it, so known chunks are not hashed again.
+    fn read_modules(&mut self, image: &Image, config: &ConfigSet) {
+        let known = std::mem::take(&mut self.modules);
+        let plugins = config.of_kind(proxy_config::Kind::Plugin);
+        for module in plugins.filter_map(|plugin| plugin.module()) {
+            for chunk in image.live(&KeyRange::prefix(module.prefix())) {
+                let entry = known.get(&*String::from_utf8_lossy(&chunk.key)).cloned();
+                let entry = entry.unwrap_or_else(|| Entry::plain(chunk.value.clone(), 0));
+                set(&mut self.modules, chunk, Some(entry));
+            }
+        }
+    }
+}
+
+fn set(entries: &mut Entries, kv: &KeyValue, entry: Option<Entry>) {
+    let key: Arc<str> = String::from_utf8_lossy(&kv.key).into();
+    match entry {
+        Some(entry) => entries.insert(key, entry),
+        None => entries.remove(&key),
+    };
+}

@@ -1,0 +1,97 @@
+//! The stream to one agent: when it sends, and when it ends.
+
+use control_api::agent as pb;
+use lifecycle::{Shutdown, block_in_place};
+use model::ConfigRevision;
+use store_raft::Store;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use tonic::Status;
+
+use crate::agent::feed::pages::Pages;
+use crate::agent::feed::views::ViewStream;
+use crate::agent::wire::HEARTBEAT_INTERVAL;
+
+/// A server that lacks a quorum for this many heartbeats may be cut off, and sends its agents away.
+/// An election takes less.
+const HEARTBEATS_WITHOUT_QUORUM_MAX: u32 = 3;
+
+pub(super) struct Subscription {
+    pub(super) store: Store,
+    pub(super) mesh_id: u64,
+    /// The store key of the agent's identity record.
+    pub(super) record_key: String,
+    pub(super) views: ViewStream,
+    pub(super) pages: Pages,
+    pub(super) data_key_changes: watch::Receiver<usize>,
+    pub(super) shutdown: Shutdown,
+    /// That of the last update sent; `None` before the first.
+    pub(super) config_revision: Option<ConfigRevision>,
+    pub(super) heartbeats_without_quorum: u32,
+}
+
+impl Subscription {
+    /// Waits for the next page or heartbeat. An error ends the stream.
+    pub(super) async fn next(&mut self) -> Result<pb::SubscribeResponse, Status> {
+        let response = self.next_response().await?;
+        // Closing a removed agent's connection takes a moment, in which it must learn nothing new.
+        match self.store.image().get(self.record_key.as_bytes()) {
+            Some(_) => Ok(response),
+            None => Err(Status::unauthenticated(
+                "skein: this agent was removed from the mesh",
+            )),
+        }
+    }
+
+    async fn next_response(&mut self) -> Result<pb::SubscribeResponse, Status> {
+        let heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+        loop {
+            if let Some(page) = self.pages.next() {
+                return Ok(page);
+            }
+            if self.config_revision.is_some() {
+                tokio::select! {
+                    () = self.views.changed() => {}
+                    Ok(()) = self.data_key_changes.changed(), if self.pages.has_unopened() => {}
+                    () = sleep_until(heartbeat_at) => return self.heartbeat(),
+                    () = self.shutdown.requested() => {
+                        return Err(Status::unavailable("skein: this server is stopping"));
+                    }
+                }
+            }
+            self.start_update().await;
+        }
+    }
+
+    async fn start_update(&mut self) {
+        let view = self.views.latest().await;
+        let config_revision = view.catalog.config_revision;
+        let position = pb::Position {
+            mesh_id: self.mesh_id,
+            revision: view.catalog.revision,
+            config_revision: config_revision.0,
+        };
+        let has_changes = match self.pages.is_large(&view.entries) {
+            true => block_in_place(|| self.pages.prepare(&view.entries)),
+            false => self.pages.prepare(&view.entries),
+        };
+        // An agent reports every config revision as applied, also one that changes nothing for it.
+        if self.config_revision.replace(config_revision) != Some(config_revision) || has_changes {
+            self.pages.start(position);
+        }
+    }
+
+    fn heartbeat(&mut self) -> Result<pb::SubscribeResponse, Status> {
+        if self.store.status().quorum && self.store.corruption().is_none() {
+            self.heartbeats_without_quorum = 0;
+        } else {
+            self.heartbeats_without_quorum += 1;
+        }
+        if self.heartbeats_without_quorum >= HEARTBEATS_WITHOUT_QUORUM_MAX {
+            return Err(Status::unavailable(
+                "skein: this server has no quorum or a corrupt state, and may miss changes",
+            ));
+        }
+        Ok(pb::SubscribeResponse::default())
+    }
+}

@@ -1,0 +1,165 @@
+//! The entries that one class of agents receives. All agents of the class share the view.
+
+use std::sync::Arc;
+
+use imbl::ordmap::DiffItem;
+use model::{ENDPOINT_PREFIX, MODULE_PREFIX};
+use proxy_config::compiled::{ResourceName, TargetNode};
+use proxy_config::{Compiled, Kind, NodeClass, Selection};
+
+use crate::agent::feed::catalog::Catalog;
+use crate::agent::feed::entry::{Entries, Entry};
+use crate::agent::wire::Section;
+use crate::certificates;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(super) struct View {
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) entries: Entries,
+    selection: Selection,
+    /// The subset of `entries` that holds records.
+    certificates: Entries,
+    /// Kept only while the mesh has managed certificates.
+    compiled: Option<CompiledFor>,
+}
+
+/// The config of one agent of the class.
+#[derive(Clone)]
+struct CompiledFor {
+    agent: TargetNode,
+    compiled: Compiled,
+}
+
+impl View {
+    pub(super) fn new(class: NodeClass) -> Self {
+        Self {
+            catalog: Arc::default(),
+            entries: Entries::new(),
+            selection: Selection::new(class),
+            certificates: Entries::new(),
+            compiled: None,
+        }
+    }
+
+    /// The view of a newer catalog, under which `agent` is of this view's class.
+    pub(super) fn advanced(&self, catalog: Arc<Catalog>, agent: &TargetNode) -> Self {
+        let mut next = Self {
+            catalog,
+            ..self.clone()
+        };
+        next.selection.advance(&next.catalog.config);
+        next.update_config(self);
+        next.update_endpoints(self);
+        if next.catalog.config_revision != self.catalog.config_revision
+            || !next.catalog.certificates.ptr_eq(&self.catalog.certificates)
+        {
+            next.update_certificates(agent);
+        }
+        next
+    }
+
+    fn update_config(&mut self, before: &Self) {
+        let resources = self.selection.resources();
+        let mut has_plugin_change = false;
+        for id in resources.changed_since(before.selection.resources()) {
+            has_plugin_change |= id.kind == Kind::Plugin;
+            let entry = resources.resource(&id).map(Entry::of_resource);
+            set(&mut self.entries, &id.key().into(), entry);
+        }
+        if has_plugin_change {
+            for (key, _) in below(&before.entries, MODULE_PREFIX) {
+                self.entries.remove(key);
+            }
+            let plugins = resources.of_kind(Kind::Plugin);
+            for module in plugins.filter_map(|plugin| plugin.module()) {
+                for (key, chunk) in below(&self.catalog.modules, &module.prefix()) {
+                    self.entries.insert(key.clone(), chunk.clone());
+                }
+            }
+        }
+    }
+
+    fn update_endpoints(&mut self, before: &Self) {
+        for service in self.selection.services_changed_since(&before.selection) {
+            let prefix = format!("{ENDPOINT_PREFIX}{}/{}/", service.namespace, service.name);
+            for (key, _) in below(&before.entries, &prefix) {
+                self.entries.remove(key);
+            }
+            if self.selection.uses_service(&service) {
+                for (key, entry) in below(&self.catalog.endpoints, &prefix) {
+                    self.entries.insert(key.clone(), entry.clone());
+                }
+            }
+        }
+        for (key, entry) in changes(&before.catalog.endpoints, &self.catalog.endpoints) {
+            if service_of(key).is_some_and(|service| self.selection.uses_service(&service)) {
+                set(&mut self.entries, key, entry.cloned());
+            }
+        }
+    }
+
+    fn update_certificates(&mut self, agent: &TargetNode) {
+        let catalog = &self.catalog;
+        let previous = self.compiled.take();
+        let mut needed = Entries::new();
+        if !catalog.certificates.is_empty() {
+            // Compiling is incremental only for the same node.
+            let class = catalog.terms.class_of(agent);
+            let previous = previous.filter(|it| catalog.terms.class_of(&it.agent) == class);
+            let agent = previous.as_ref().map_or(agent, |it| &it.agent).clone();
+            let previous = previous.as_ref().map(|it| &it.compiled);
+            let revision = catalog.config_revision;
+            let compiled = catalog.linked.compile(&agent, previous, revision);
+            for (key, entry) in &catalog.certificates {
+                if let Some(Section::Records(relative)) = Section::of(key)
+                    && certificates::is_needed_by(relative, &compiled.config)
+                {
+                    needed.insert(key.clone(), entry.clone());
+                }
+            }
+            self.compiled = Some(CompiledFor { agent, compiled });
+        }
+        for (key, entry) in changes(&self.certificates, &needed) {
+            set(&mut self.entries, key, entry.cloned());
+        }
+        self.certificates = needed;
+    }
+}
+
+/// The keys that differ, each with its entry in `after`.
+pub(super) fn changes<'a>(
+    before: &'a Entries,
+    after: &'a Entries,
+) -> impl Iterator<Item = (&'a Arc<str>, Option<&'a Entry>)> {
+    before.diff(after).map(|item| match item {
+        DiffItem::Add(key, entry)
+        | DiffItem::Update {
+            new: (key, entry), ..
+        } => (key, Some(entry)),
+        DiffItem::Remove(key, _) => (key, None),
+    })
+}
+
+fn below<'a>(
+    entries: &'a Entries,
+    prefix: &'a str,
+) -> impl Iterator<Item = (&'a Arc<str>, &'a Entry)> {
+    let from = entries.range::<_, Arc<str>>(Arc::<str>::from(prefix)..);
+    from.take_while(move |(key, _)| key.starts_with(prefix))
+}
+
+fn set(entries: &mut Entries, key: &Arc<str>, entry: Option<Entry>) {
+    match entry {
+        Some(entry) => entries.insert(key.clone(), entry),
+        None => entries.remove(key),
+    };
+}
+
+fn service_of(key: &str) -> Option<ResourceName> {
+    let (namespace, rest) = key.strip_prefix(ENDPOINT_PREFIX)?.split_once('/')?;
+    Some(ResourceName {
+        namespace: namespace.into(),
+        name: rest.split_once('/')?.0.into(),
+    })
+}

@@ -1,0 +1,58 @@
+//! The [`ConfigSource`] of an agent: the config that the feed has delivered.
+
+use model::{ConfigRevision, MeshId};
+use proxy_config::ConfigSet;
+use tokio::sync::watch;
+
+use crate::config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
+
+/// An agent's part of one config revision.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ReceivedConfig {
+    pub(super) mesh_id: Option<MeshId>,
+    pub(super) revision: ConfigRevision,
+    pub(super) resources: ConfigSet,
+}
+
+/// Yields each config that the replica publishes.
+pub(crate) struct FeedSource {
+    configs: watch::Receiver<ReceivedConfig>,
+    /// The revision of the last update.
+    yielded: ConfigRevision,
+}
+
+impl FeedSource {
+    pub(super) fn new(configs: watch::Receiver<ReceivedConfig>) -> Self {
+        Self {
+            configs,
+            yielded: ConfigRevision::default(),
+        }
+    }
+}
+
+impl ConfigSource for FeedSource {
+    async fn next(&mut self) -> ConfigUpdate {
+        if self.configs.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        let ReceivedConfig {
+            mesh_id,
+            revision,
+            resources,
+        } = self.configs.borrow_and_update().clone();
+        ConfigUpdate {
+            mesh_id,
+            revision,
+            // A revision is published again when a server could open a Secret only later.
+            is_correction: std::mem::replace(&mut self.yielded, revision) == revision,
+            load: Box::new(move || LoadedConfig {
+                revision,
+                resources,
+                linked: None,
+            }),
+        }
+    }
+
+    /// Every update carries the whole config, so there is nothing to discard.
+    fn invalidate(&mut self) {}
+}

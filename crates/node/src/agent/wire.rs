@@ -1,0 +1,72 @@
+//! What both ends of the feed agree on, beyond `agent.proto`.
+
+use std::time::Duration;
+
+use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, MODULE_PREFIX};
+use proxy_config::PrivateKey;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::records::Record;
+
+/// How often a server sends a response while nothing changes.
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// What an entry holds, according to its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Section<'a> {
+    Config,
+    Endpoints,
+    Modules,
+    /// With the record's relative key.
+    Records(&'a str),
+}
+
+impl<'a> Section<'a> {
+    /// `None` for a prefix that a later version added.
+    pub(super) fn of(key: &'a str) -> Option<Self> {
+        let sections = [
+            (CONFIG_PREFIX, Self::Config),
+            (ENDPOINT_PREFIX, Self::Endpoints),
+            (MODULE_PREFIX, Self::Modules),
+        ];
+        let found = sections.iter().find(|(prefix, _)| key.starts_with(prefix));
+        let record = || key.strip_prefix(INTERNAL_PREFIX).map(Self::Records);
+        found.map(|(_, section)| *section).or_else(record)
+    }
+}
+
+/// The digest by which an agent reports the value that it holds.
+pub(super) fn digest(value: &[u8]) -> u64 {
+    let hash: [u8; 32] = Sha256::digest(value).into();
+    let first = hash.first_chunk().expect("a digest is longer than 8 bytes");
+    u64::from_be_bytes(*first)
+}
+
+/// The value of an entry that holds a record. The revision is part of it, and thus of its digest,
+/// because nodes acknowledge ACME challenges by revision.
+#[derive(Serialize, Deserialize)]
+struct RecordValue {
+    revision: i64,
+    value: serde_json::Value,
+    secret: Option<PrivateKey>,
+}
+
+/// Encodes `record`, with `secret` in place of its own.
+pub(super) fn encode_record(record: &Record, secret: Option<PrivateKey>) -> Vec<u8> {
+    let value = RecordValue {
+        revision: record.revision,
+        value: record.value.clone(),
+        secret,
+    };
+    serde_json::to_vec(&value).expect("every field has a JSON form")
+}
+
+pub(super) fn decode_record(value: &[u8]) -> serde_json::Result<Record> {
+    let decoded: RecordValue = serde_json::from_slice(value)?;
+    Ok(Record {
+        revision: decoded.revision,
+        value: decoded.value,
+        secret: decoded.secret,
+    })
+}

@@ -1,0 +1,151 @@
+//! Runs an agent: the proxy, gossip and the admin port, fed by a server instead of a store.
+
+use std::pin::Pin;
+
+use lifecycle::supervisor;
+use mesh_identity::{CredentialsDir, Role};
+use telemetry::Registry;
+use tokio::sync::watch;
+
+use crate::agent::client::{Client, ClientMetrics};
+use crate::agent::replica::{Consumers, Replica};
+use crate::config::persist;
+use crate::identity::keeper::{Keeper, Source};
+use crate::identity::local::LocalIdentity;
+use crate::options::NodeOptions;
+use crate::runtime::error::RunError;
+use crate::runtime::node::{Exit, Node, Startup};
+use crate::runtime::{shutdown, tasks};
+use crate::state::feed::FeedStatus;
+use crate::state::phase::{Phase, PhaseHandle};
+
+/// What only an agent has.
+pub(super) struct Agent<'a> {
+    identity: &'a LocalIdentity,
+    status: &'a watch::Sender<FeedStatus>,
+}
+
+/// Drops what an agent does not use from `options`, if the data directory is an agent's.
+pub(super) fn adjust_options(options: &mut NodeOptions) {
+    // Unusable credentials are reported when the node loads its identity.
+    let credentials = CredentialsDir::of_node(&options.data_dir).load();
+    let profile = credentials.ok().flatten().map(|it| it.profile);
+    let Some(mut labels) = profile
+        .filter(|it| it.role == Role::Agent)
+        .map(|it| it.labels)
+    else {
+        return;
+    };
+    options.addresses.client.listen.clear();
+    options.addresses.peer.listen.clear();
+    options.control_threads = 1;
+
+    if options
+        .labels
+        .iter()
+        .any(|(key, value)| labels.get(key) != Some(value))
+    {
+        tracing::warn!("--label is ignored: an agent's labels come from its token");
+    }
+    match labels.remove("zone") {
+        Some(zone) => options.zone = Some(zone),
+        None if options.zone.is_some() => tracing::warn!(
+            "--zone affects only load balancing: `nodes` selects an agent by its token's labels"
+        ),
+        None => {}
+    }
+    options.labels = labels;
+    if options.snapshots.take().is_some() {
+        tracing::warn!("scheduled snapshots are disabled: an agent has no store");
+    }
+}
+
+impl<'a> Agent<'a> {
+    /// Returns `None` for a server.
+    pub(super) fn of(node: &'a Node) -> Option<Self> {
+        let identity = node.identity.as_ref()?;
+        Some(Self {
+            identity: &identity.local,
+            status: identity.feed.as_ref()?,
+        })
+    }
+
+    /// Runs until `signal` arrives, and then drains the proxy.
+    pub(super) async fn run(
+        self,
+        node: &Node,
+        startup: Startup,
+        signal: Pin<&mut impl Future<Output = std::io::Result<&'static str>>>,
+    ) -> Result<Exit, RunError> {
+        let Startup {
+            sockets,
+            api,
+            status,
+            outputs,
+        } = startup;
+        self.start_tasks(node, &mut api.admin_pages.registry());
+        let serve_admin = || api.serve_admin_alone(sockets.admin, &node.tasks);
+        node.mesh_executor.enter(serve_admin);
+        tasks::start_common(node, status, outputs);
+        supervisor::ready();
+        let options = &node.info.options;
+        tracing::info!(
+            name = %options.name,
+            id = %node.info.id,
+            data_dir = %options.data_dir.display(),
+            gossip_addr = %node.gossip.address(),
+            "agent started"
+        );
+
+        let signal = shutdown::signal_and_drain_delay(node, signal).await;
+        if let Ok(signal) = &signal {
+            tracing::info!(signal, "stopping");
+        }
+        tokio::spawn(shutdown::exit_on_second_signal());
+        node.phase.send_replace(Phase::Stopping);
+        let drain = shutdown::drain(&node.data_plane.proxy, options.drain_time);
+        tokio::join!(node.gossip.leave(), drain);
+        node.tasks.expect_exits();
+        node.tasks.stop();
+        persist::compact(node.config_writer.clone()).await;
+        signal?;
+        Ok(Exit::Stopped)
+    }
+
+    /// Starts the tasks that follow the servers.
+    fn start_tasks(&self, node: &Node, registry: &mut Registry) {
+        let (data_plane, tasks) = (&node.data_plane, &node.tasks);
+        let keeper = Keeper {
+            identity: self.identity.clone(),
+            gossip: node.gossip.clone(),
+            source: Source::Servers {
+                node_id: node.info.id,
+            },
+        };
+        tasks.spawn("credentials", keeper.run());
+        let replica = Replica::new(Consumers {
+            proxy: data_plane.proxy.clone(),
+            registrations: data_plane.registrations.clone(),
+            modules: data_plane.modules.clone(),
+            active: data_plane.active.subscribe(),
+        });
+        let reconciler = tasks::reconciler(node);
+        tasks.spawn("reconciler", reconciler.run(replica.config_source()));
+        let certificates = data_plane.certificates.clone();
+        tasks.spawn(
+            "managed certificates",
+            certificates.follow(replica.certificates()),
+        );
+        let client = Client {
+            replica,
+            dialer: self.identity.dialer(),
+            trust: self.identity.watch_trust(),
+            data_keys: data_plane.data_keys.clone(),
+            phase: PhaseHandle::new(&node.phase),
+            metrics: ClientMetrics::default(),
+            status: self.status.clone(),
+        };
+        client.metrics.register(registry);
+        tasks.spawn("feed client", client.run());
+    }
+}

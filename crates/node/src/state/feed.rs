@@ -1,0 +1,24 @@
+//! The state of an agent's stream from the servers.
+
+use model::{ConfigRevision, MeshId};
+
+/// What an agent knows from its feed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct FeedStatus {
+    /// Unlike a server's, this changes when the mesh is restored from a snapshot.
+    pub(crate) mesh_id: MeshId,
+    /// The newest config revision received; `None` until the first update since the start.
+    pub(crate) config_revision: Option<ConfigRevision>,
+    /// Set while every server has failed.
+    pub(crate) error: Option<String>,
+}
+
+impl FeedStatus {
+    pub(crate) fn new(mesh_id: MeshId) -> Self {
+        Self {
+            mesh_id,
+            config_revision: None,
+            error: None,
+        }
+    }
+}
