@@ -328,7 +328,8 @@ fn read(path: &Path) -> Result<Node, CommandError> {
     })
 }
 
-fn host_name() -> Result<NodeName, CommandError> {
+/// The default name of a node.
+pub(crate) fn host_name() -> Result<NodeName, CommandError> {
     let system = rustix::system::uname();
     let host = system.nodename().to_string_lossy().into_owned();
     host.parse().map_err(|error| {

@@ -64,7 +64,7 @@ impl Init {
         let host = node.advertised_host().unwrap_or_else(|| {
             output.note(
                 "this machine has no default route, so the mesh is confined to 127.0.0.1; for \
-                 other machines to join, found it with --advertise HOST",
+                 other machines to join, run `init` with --advertise HOST on an empty data directory",
             );
             Host::Ip(Ipv4Addr::LOCALHOST.into())
         });
@@ -112,13 +112,13 @@ impl Report for InitReport {
         }
         writeln!(
             out,
-            "To create a token for a server, an agent or a login, run this here:"
+            "To create a token for `skein login` (other roles: viewer, agent, server), run this here:"
         )?;
         writeln!(out)?;
         let data_dir = &self.data_dir;
         writeln!(
             out,
-            "  skein token create --data-dir {data_dir} --role server|agent|admin|viewer"
+            "  skein token create --data-dir {data_dir} --role admin"
         )?;
         writeln!(out)
     }
