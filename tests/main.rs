@@ -11,6 +11,7 @@ mod demo;
 mod envoy;
 mod etcd;
 mod harness;
+mod identity;
 mod membership;
 mod process;
 mod proxy;

@@ -1,0 +1,4 @@
+//! Meshes with the built-in CA.
+
+mod joining;
+mod logins;

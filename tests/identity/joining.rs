@@ -1,0 +1,156 @@
+//! `skein init`, `skein join` and `skein token`.
+
+use std::net::TcpListener;
+
+use mesh_identity::Token;
+use serde_json::Value;
+
+use crate::harness::{Mesh, Node, SecureMesh, until};
+
+/// Runs a `join` that must fail with one line, without leaving a data directory.
+#[track_caller]
+fn assert_fails(node: &Node, code: i32, expected: &str) {
+    let result = node.run_to_exit().exits(code);
+    let line = &result.stderr;
+    assert!(line.contains(expected), "no `{expected}` in: {line}");
+    assert_eq!(line.lines().count(), 1, "{line}");
+    assert_eq!(result.stdout, "");
+    assert!(!node.data.exists(), "it left {}", node.data.display());
+}
+
+fn edited(token: &str, edit: impl FnOnce(&mut Token)) -> String {
+    let mut token: Token = token.parse().unwrap();
+    edit(&mut token);
+    token.encode()
+}
+
+/// The entry of `token` in `skein token list`.
+fn listed(mesh: &SecureMesh, token: &str) -> Value {
+    let id = token.parse::<Token>().unwrap().id.to_string();
+    let list = mesh.skein(&["token", "list", "-o", "json"]).ok();
+    assert!(!list.stdout.contains(token));
+    let list = list.json();
+    let mut tokens = list["tokens"].as_array().unwrap().iter();
+    tokens.find(|entry| entry["id"] == *id).unwrap().clone()
+}
+
+#[test]
+fn every_failure_to_join_is_one_line_and_leaves_nothing_behind() {
+    let mut mesh = SecureMesh::start(1);
+    let expired = mesh.token("server", &["--ttl", "1s"]);
+    let revoked = mesh.token("server", &[]);
+    mesh.skein(&["token", "revoke", &revoked]).ok();
+    let admin = mesh.token("admin", &[]);
+    let token = mesh.token("server", &[]);
+    let foreign = edited(&token, |token| token.root.0[0] ^= 1);
+    let forged = edited(&token, |token| token.secret.0[0] ^= 1);
+    until("the token expires", || {
+        listed(&mesh, &expired)["state"] == "expired"
+    });
+    for (bad, code, expected) in [
+        (&token[..token.len() - 9], 2, "truncated"),
+        ("hello", 2, "skein1_"),
+        (&admin, 2, "skein login"),
+        (&expired, 3, "expired"),
+        (&revoked, 3, "revoked"),
+        (&foreign, 3, "another mesh"),
+        (&forged, 3, "token"),
+    ] {
+        assert_fails(&mesh.prepare_join(bad), code, expected);
+    }
+
+    let vacant = mesh.subnet.ip(200);
+    let elsewhere = edited(&token, |token| {
+        token.servers = vec![format!("{vacant}:2379").parse().unwrap()];
+    });
+    let node = mesh.prepare_join(&elsewhere).with(&["--timeout", "300ms"]);
+    assert_fails(&node, 1, &format!("{vacant}:2379"));
+
+    let unreachable = ["--advertise-peer-addr", &format!("{vacant}:2380")];
+    assert_fails(
+        &mesh.prepare_join(&token).with(&unreachable),
+        1,
+        "peer port",
+    );
+    assert_fails(&mesh.prepare_join(&token).set("--name", "n1"), 3, "n1");
+
+    let node = mesh.prepare_join(&token);
+    let taken = TcpListener::bind(node.address(9901)).unwrap();
+    assert_fails(&node, 1, "--admin-addr");
+    drop(taken);
+
+    let identities = mesh.skein(&["identity", "list", "-o", "json"]).ok().json();
+    assert_eq!(identities["identities"].as_array().unwrap().len(), 1);
+    assert_eq!(listed(&mesh, &admin)["used"], 0);
+    mesh.add(node);
+    assert_eq!(listed(&mesh, &token)["state"], "used");
+    assert_fails(&mesh.prepare_join(&token), 3, "used");
+}
+
+#[test]
+fn a_node_that_is_set_up_restarts_with_its_name_and_address_and_without_a_token() {
+    let mut mesh = SecureMesh::start(1);
+    let file = mesh.dir.path().join("token");
+    std::fs::write(&file, format!("{}\n", mesh.init_token())).unwrap();
+    let mut node = mesh.prepare_join("");
+    node.set_subcommand(&["join", "--token-file", file.to_str().unwrap()]);
+    mesh.add(node);
+    std::fs::remove_file(&file).unwrap();
+    mesh.skein(&["put", "greeting", "hello"]).ok();
+
+    for node in &mut mesh.nodes {
+        node.kill();
+        node.unset("--name");
+        node.unset("--advertise");
+        node.start();
+    }
+    mesh.wait_formed();
+    assert!(mesh.nodes[0].status_of("n2").is_some());
+    let read = mesh.nodes[1].skein(&["get", "greeting"]).ok();
+    assert!(read.stdout.contains("hello"), "{}", read.stdout);
+    let printed = mesh.nodes[0].access_log();
+    assert_eq!(printed.matches("skein1_").count(), 1, "{printed}");
+    assert!(!mesh.nodes[0].log().contains("skein1_"));
+
+    let mut node = mesh.nodes.remove(1);
+    node.kill();
+    node.set_subcommand(&["node"]);
+    let renamed = node.with(&["--name", "other"]).run_to_exit().exits(2);
+    assert!(renamed.stderr.contains("`n2`"), "{}", renamed.stderr);
+}
+
+#[test]
+fn a_join_that_ended_before_it_saved_its_credentials_resumes_with_the_used_token() {
+    let mut mesh = SecureMesh::start(1);
+    let index = mesh.add_agent(&[]);
+    let mut node = mesh.nodes.remove(index);
+    node.kill();
+    let identities = mesh.skein(&["identity", "list", "-o", "json"]).ok().json();
+
+    // Only the key is written before the request.
+    let key_file = node.credentials().join("key.pem");
+    let key = std::fs::read(&key_file).unwrap();
+    std::fs::remove_dir_all(&node.data).unwrap();
+    std::fs::create_dir_all(node.credentials()).unwrap();
+    std::fs::write(&key_file, key).unwrap();
+    node.start();
+    until("the node is ready", || {
+        node.is_agent() && node.admin("/ready").is_some_and(|page| page.status == 200)
+    });
+    let after = mesh.skein(&["identity", "list", "-o", "json"]).ok().json();
+    assert_eq!(after, identities);
+}
+
+#[test]
+fn init_and_join_refuse_the_data_directory_of_a_mesh_without_the_built_in_ca() {
+    let mut mesh = Mesh::start(1);
+    let node = &mut mesh.nodes[0];
+    node.skein(&["put", "kept", "yes"]).ok();
+    node.stop();
+    for subcommand in ["init", "join"] {
+        node.set_subcommand(&[subcommand]);
+        let refused = node.run_to_exit().exits(3);
+        assert!(refused.stderr.contains("skein node"), "{}", refused.stderr);
+        assert!(!node.credentials().exists());
+    }
+}
