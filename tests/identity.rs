@@ -1,4 +1,5 @@
 //! Meshes with the built-in CA.
 
+mod adoption;
 mod joining;
 mod logins;

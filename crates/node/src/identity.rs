@@ -2,8 +2,10 @@
 //!
 //! Every node keeps its own credentials (`local`, `keeper`) and guards its ports (`verifier`,
 //! `guard`). Every server also runs the CA: `founding` creates it, `enrollment` and `service` serve
-//! it, and the leader finishes each `removal` and `key_rotation`.
+//! it, and the leader finishes each `removal` and `key_rotation`. `adoption` brings it to a
+//! mesh that was started without it.
 
+pub(crate) mod adoption;
 pub(crate) mod authority;
 pub(crate) mod ca_state;
 pub(crate) mod enrollment;

@@ -3,6 +3,7 @@
 //! The doc comment of a command's struct is its summary in `--help`, and `after_help` holds its
 //! examples.
 
+pub(crate) mod adopt;
 pub(crate) mod auth;
 pub(crate) mod backup;
 pub(crate) mod cert;

@@ -12,6 +12,7 @@ use admin::{AdminServer, AdminSource};
 use control_api::MESSAGE_BYTES_MAX;
 use control_api::backup::keys_server::KeysServer;
 use control_api::certificate::certificates_server::CertificatesServer;
+use control_api::identity::adoption_server::AdoptionServer;
 use control_api::v1::config_server::ConfigServer;
 use control_api::v1::mesh_server::MeshServer;
 use futures_util::future::join_all;
@@ -33,6 +34,7 @@ use crate::api::control::mesh::MeshService;
 use crate::certificates::service::CertificateService;
 use crate::config::admission::ConfigAdmission;
 use crate::config::cache::ConfigCache;
+use crate::identity::adoption::{Adoption, Transition};
 use crate::net::certificates::Certificates;
 use crate::net::sockets::Sockets;
 use crate::records::Records;
@@ -66,6 +68,8 @@ pub(crate) struct Api {
     pub(crate) certificates: Certificates,
     /// Set in a mesh with the built-in CA.
     pub(crate) guards: Option<Guards>,
+    /// Set on a server that started while its mesh was adopting the built-in CA.
+    pub(crate) transition: Option<Transition>,
     pub(crate) data_keys: DataKeys,
     pub(crate) admission: Arc<ConfigAdmission>,
     pub(crate) config_cache: ConfigCache,
@@ -110,6 +114,7 @@ impl Api {
             mismatches: client_mismatches,
             abusive: abusive_clients,
         };
+        let handler = self.during_adoption(Transition::client_port, handler, &client);
         let client_server = serve_all(sockets.client, port, handler, shutdown);
 
         let peer = Gate::for_peers(self.store.clone());
@@ -125,6 +130,7 @@ impl Api {
             Some(guards) => guards.peer(peer.clone()),
             None => Arc::new(peer.clone()),
         };
+        let handler = self.during_adoption(Transition::peer_port, handler, &peer);
         let peer_server = serve_all(sockets.peer, port, handler, &peer_shutdown);
 
         let servers = Servers {
@@ -149,13 +155,30 @@ impl Api {
         self.serve_admin(sockets, mismatches, tasks);
     }
 
+    /// Lets the old connections of a mesh that is adopting the built-in CA bypass `guard`.
+    fn during_adoption(
+        &self,
+        bypass: impl FnOnce(&Transition, Arc<dyn rpc::Handler>, Gate) -> Arc<dyn rpc::Handler>,
+        guard: Arc<dyn rpc::Handler>,
+        services: &Gate,
+    ) -> Arc<dyn rpc::Handler> {
+        match &self.transition {
+            Some(transition) => bypass(transition, guard, services.clone()),
+            None => guard,
+        }
+    }
+
     /// Starts serving the admin port on the current runtime.
     fn serve_admin(&self, sockets: Vec<TcpListener>, mismatches: Counter, tasks: &Tasks) {
         let options = &self.info.options;
+        let guard = (self.guards.as_ref()).map(|guards| guards.admin(options.public_metrics));
         let admin = AdminServer {
             source: self.admin_pages.clone(),
             tls: self.certificates.admin.clone(),
-            guard: (self.guards.as_ref()).map(|guards| guards.admin(options.public_metrics)),
+            guard: match &self.transition {
+                Some(transition) => guard.map(|guard| transition.admin_port(guard)),
+                None => guard,
+            },
             trusts_remote_clients: options.trusts_remote_admin_clients(),
             protocol_mismatches: mismatches,
         };
@@ -185,7 +208,7 @@ impl Ports {
     }
 
     /// Starts serving the store on the client port.
-    pub(crate) fn open_to_clients(&self, server: &StoreServer) {
+    pub(crate) fn open_to_clients(&self, server: &StoreServer, adoption: Adoption) {
         let config = ConfigService {
             server: server.clone(),
             admission: Arc::clone(&self.api.admission),
@@ -196,7 +219,7 @@ impl Ports {
         let keys = KeysServer::new(KeysService {
             server: server.clone(),
             keys: self.api.data_keys.clone(),
-            is_confidential: self.api.certificates.client.is_some() || !is_exposed,
+            is_confidential: self.api.certificates.requires_client_tls() || !is_exposed,
         });
         let limits = self.api.info.options.limits.clone();
         let certificates = CertificateService {
@@ -210,6 +233,7 @@ impl Ports {
             .with(config)
             .with(CertificatesServer::new(certificates).with_limits(CONTROL_MESSAGES))
             .with(keys)
+            .with(AdoptionServer::new(adoption))
             .with(self.api.mesh_server());
         self.client.open(server.client_services(metrics, control));
     }

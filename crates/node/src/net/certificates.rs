@@ -59,6 +59,38 @@ impl Certificates {
         }
     }
 
+    /// Like [`Self::with_mesh`], for a node whose mesh is adopting the built-in CA. Ports without
+    /// certificate files keep serving plaintext, which their guards must restrict. While
+    /// `is_adopting`, peers that have no mesh certificate are reached as before.
+    pub(crate) fn with_mesh_in_adoption(
+        self,
+        mesh: Arc<MeshCredentials>,
+        check: ServerCheck,
+        is_adopting: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
+        let previous = self.dialer().unwrap_or_else(Dialer::plain);
+        let both = self.with_mesh(mesh, check);
+        let keep_plaintext = |port: Acceptor| match port.file_credentials() {
+            Some(_) => port,
+            None => port.with_plaintext(),
+        };
+        Self {
+            client: both.client.map(keep_plaintext),
+            peer: both.peer.map(keep_plaintext),
+            admin: both.admin,
+            dialer: both
+                .dialer
+                .map(|it| it.with_fallback(previous, is_adopting)),
+        }
+    }
+
+    /// Whether every connection to the client port uses TLS.
+    pub(crate) fn requires_client_tls(&self) -> bool {
+        self.client
+            .as_ref()
+            .is_some_and(|it| !it.allows_plaintext())
+    }
+
     /// The TLS client for other nodes' peer ports; `None` for plaintext.
     pub(crate) fn dialer(&self) -> Option<Dialer> {
         self.dialer.clone()

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use crate::api::ports::Guards;
 use crate::config::cache::ConfigCache;
+use crate::identity::adoption::Transition;
 use crate::identity::authority::Authority;
 use crate::identity::enrollment::EnrollmentService;
 use crate::identity::founding::Founding;
@@ -21,6 +22,7 @@ use crate::identity::service::IdentityService;
 use crate::identity::verifier::Verifier;
 use crate::identity::{own_record, registry, removal};
 use crate::membership::secure::Enrolled;
+use crate::net::certificates::Certificates;
 use crate::options::NodeOptions;
 use crate::records::Records;
 use crate::runtime::error::RunError;
@@ -38,6 +40,8 @@ const ENROLLMENT_MESSAGES: MessageLimits = MessageLimits {
 pub(super) struct NodeIdentity {
     pub(super) local: LocalIdentity,
     verifier: Verifier,
+    /// Set if the mesh is still adopting the built-in CA.
+    pub(super) transition: Option<Transition>,
     /// Set if this node has yet to finish founding the mesh.
     pub(super) founding: Option<Founding>,
     /// Set on an agent.
@@ -58,6 +62,7 @@ impl NodeIdentity {
         }
         Ok(Some(Self {
             verifier: Verifier::new(local.watch_trust()),
+            transition: Transition::of(local.watch_trust(), options),
             founding: Founding::load(&options.data_dir, profile.id)?,
             feed: (profile.role == Role::Agent)
                 .then(|| watch::Sender::new(FeedStatus::new(local.trust().mesh_id))),
@@ -67,6 +72,15 @@ impl NodeIdentity {
 
     fn id(&self) -> IdentityId {
         self.local.profile().id
+    }
+
+    /// Adds this node's certificate to those from its flags.
+    pub(super) fn certificates(&self, files: Certificates) -> Certificates {
+        let (mesh, check) = (self.local.tls(), self.local.server_check());
+        match self.transition.clone() {
+            Some(it) => files.with_mesh_in_adoption(mesh, check, move || it.is_active()),
+            None => files.with_mesh(mesh, check),
+        }
     }
 
     /// The gossip addresses of the other servers.
@@ -101,6 +115,9 @@ impl NodeIdentity {
     ) -> Authority {
         let (options, keys) = (&info.options, keys.clone());
         let records = Records::new(server.clone(), keys.clone(), options.limits.clone());
+        if let Some(transition) = self.transition.clone() {
+            tasks.spawn("data key transit", transition.switch_transit(keys.clone()));
+        }
         let output = self.verifier.attach(records.clone());
         let authority = Authority {
             server: server.clone(),

@@ -9,6 +9,7 @@ use mesh_gossip::{GOSSIP_INTERVAL, Gossip, GossipConfig, KeyRing, NodeMetadata, 
 use mesh_health::HealthView;
 use proxy_server::health_check::HealthChecker;
 use store_raft::Store;
+use store_server::StoreServer;
 use telemetry::Registry;
 use tokio::sync::watch;
 
@@ -19,11 +20,13 @@ use crate::backup::BackupStats;
 use crate::certificates;
 use crate::config::admission::ConfigAdmission;
 use crate::config::cache::ConfigCache;
+use crate::identity::adoption::Adoption;
 use crate::last_known_good::ConfigWriter;
 use crate::membership::{MembershipStatus, generation, known_peers};
 use crate::net::certificates::Certificates;
 use crate::net::sockets::Sockets;
 use crate::options::NodeOptions;
+use crate::records::Records;
 use crate::runtime::data_dir::{self, RejoinCause};
 use crate::runtime::data_plane::DataPlane;
 use crate::runtime::error::RunError;
@@ -102,8 +105,8 @@ impl Node {
         let data_dir = data_dir::open(&options.data_dir)?;
         let identity = NodeIdentity::load(&options)?;
         let mut certificates = Certificates::load(&options)?;
-        if let Some(NodeIdentity { local, .. }) = &identity {
-            certificates = certificates.with_mesh(local.tls(), local.server_check());
+        if let Some(identity) = &identity {
+            certificates = identity.certificates(certificates);
         }
         // Bind first, so that a port in use fails the start before any traffic is accepted.
         let sockets = Sockets::bind(&options.addresses).await?;
@@ -112,10 +115,7 @@ impl Node {
             Some(handover) => handover.data_plane,
             None => DataPlane::start(&options).await?,
         };
-        if identity
-            .as_ref()
-            .is_some_and(|it| !it.local.trust().adopting)
-        {
+        if identity.as_ref().is_some_and(|it| it.transition.is_none()) {
             data_plane.data_keys.set_transit(Transit::PeerTls);
         }
         let started = SystemTime::now();
@@ -164,6 +164,18 @@ impl Node {
     pub(super) fn admission(&self) -> Arc<ConfigAdmission> {
         let (cache, keys) = (self.config_cache.clone(), self.data_plane.data_keys.clone());
         Arc::new(ConfigAdmission::new(cache, keys))
+    }
+
+    pub(super) fn adoption(&self, server: &StoreServer) -> Adoption {
+        let (keys, limits) = (&self.data_plane.data_keys, &self.info.options.limits);
+        Adoption {
+            info: Arc::clone(&self.info),
+            server: server.clone(),
+            records: Records::new(server.clone(), keys.clone(), limits.clone()),
+            keys: keys.clone(),
+            gossip_keys: self.data_plane.gossip_keys.clone(),
+            has_identity: self.identity.is_some(),
+        }
     }
 
     /// What the next run inherits. Call it after this run has stopped.
@@ -229,6 +241,7 @@ impl Node {
             store: self.store_handle(),
             certificates: self.certificates.clone(),
             guards: self.identity.as_ref().map(NodeIdentity::guards),
+            transition: self.identity.as_ref().and_then(|it| it.transition.clone()),
             data_keys: data_plane.data_keys.clone(),
             admission: self.admission(),
             config_cache: self.config_cache.clone(),

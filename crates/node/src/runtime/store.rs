@@ -111,6 +111,7 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
     );
     let serve_clients = async {
         catch_up(store, node.previously_applied.unwrap_or(0)).await;
+        let adoption = node.adoption(&server);
         match secure {
             Some((identity, authority)) => {
                 if let Some(founding) = &identity.founding {
@@ -120,9 +121,9 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
                 let feed = tasks::start_feed(node, store, shutdown, &mut ports.registry());
                 let services = identity.services(&authority, config, shutdown);
                 ports.open_to_identities(services.with(feed));
-                ports.open_to_clients(&server.with_member_removal(Arc::new(authority)));
+                ports.open_to_clients(&server.with_member_removal(Arc::new(authority)), adoption);
             }
-            None => ports.open_to_clients(&server),
+            None => ports.open_to_clients(&server, adoption),
         }
         std::future::pending().await
     };

@@ -80,6 +80,7 @@ pub(super) fn start_store_server(node: &Node, store: &Store, server: &StoreServe
         server: server.clone(),
     };
     node.tasks.spawn("data key rotation", rotation.run());
+    node.tasks.spawn("adoption", node.adoption(server).run());
     start_certificate_tasks(node, store, server);
     let cache = node.config_cache.clone();
     let collector = Collector {

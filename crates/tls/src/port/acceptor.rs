@@ -92,7 +92,8 @@ impl Acceptor {
         matches!(self.certificates, Certificates::Mesh(_))
     }
 
-    pub(crate) fn allows_plaintext(&self) -> bool {
+    /// Whether the port also serves connections without TLS.
+    pub fn allows_plaintext(&self) -> bool {
         self.allows_plaintext
     }
 
