@@ -1,4 +1,5 @@
 //! Snapshots, restore and disaster recovery.
 
 mod recovery;
+mod secure_mesh;
 mod snapshots;

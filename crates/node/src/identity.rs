@@ -19,6 +19,7 @@ mod metrics;
 pub(crate) mod own_record;
 pub(crate) mod registry;
 pub(crate) mod removal;
+pub(crate) mod restore;
 pub(crate) mod service;
 mod stored;
 mod subscription;

@@ -48,6 +48,9 @@ mod status;
 
 pub use identity::founding::{FoundingError, FoundingOptions, found_mesh};
 pub use identity::local::IdentityError;
+pub use identity::restore::{
+    IdentityRestoreError, RestoredServer, has_builtin_ca, remove_other_servers,
+};
 pub use net::sockets::default_route_ip;
 pub use options::addresses::{AddressFlags, Addresses, PortAddresses, PortFlags};
 pub use options::{NodeOptions, OptionsError, SnapshotSchedule, TlsFiles};

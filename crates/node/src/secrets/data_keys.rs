@@ -113,15 +113,32 @@ impl DataKeys {
                 (DataKeyRing::default(), moved.is_err())
             }
         };
+        let state = State {
+            ring,
+            is_unread,
+            ..State::default()
+        };
+        Self::new(path, gossip, state)
+    }
+
+    /// The keys of `file`, for decrypting only.
+    pub(crate) fn read_only(file: &DataKeyFile) -> Self {
+        Self::new(
+            PathBuf::new(),
+            KeyRing::development(),
+            State {
+                ring: file.0.clone(),
+                ..State::default()
+            },
+        )
+    }
+
+    fn new(path: PathBuf, gossip: KeyRing, state: State) -> Self {
         Self(Arc::new(Inner {
             path,
             gossip,
-            version: watch::Sender::new(ring.version()),
-            state: Mutex::new(State {
-                ring,
-                is_unread,
-                ..State::default()
-            }),
+            version: watch::Sender::new(state.ring.version()),
+            state: Mutex::new(state),
             may_seal: Condvar::new(),
         }))
     }

@@ -18,7 +18,7 @@ use store_api::skeinpb as pb;
 use store_disk::{
     Backend, DataDir, OpenError, SnapshotStore, StagingError, Wal, WalError, WalOptions,
 };
-use store_mvcc::{Auth, Image};
+use store_mvcc::Image;
 
 use crate::backup::restore::{NewCluster, RestoreError, create_cluster};
 use crate::error::StartError;
@@ -139,9 +139,9 @@ impl SurvivingState {
         &self.image
     }
 
-    /// Replaces the users and roles in the state that [`Self::force_new_cluster`] writes.
-    pub fn set_auth(&mut self, auth: Auth) {
-        self.image = self.image.clone().with_auth(auth);
+    /// Replaces the state that [`Self::force_new_cluster`] writes.
+    pub fn set_image(&mut self, image: Image) {
+        self.image = image;
     }
 
     /// Turns the directory into that of the only member of a new mesh, with the surviving state.

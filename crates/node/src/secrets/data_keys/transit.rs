@@ -17,16 +17,14 @@ const PLAIN_KEYS_PREFIX: &str = "skein data keys 2\n";
 /// appended, it is also the envelope's context.
 const FORWARDED_PREFIX: &str = "skein config 1 ";
 
-/// What protects secrets between servers. A mesh that adopts the built-in CA passes through all
-/// three, in order.
+/// What protects secrets between servers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Transit {
     /// Sends envelopes, and accepts nothing else.
     #[default]
     GossipKey,
-    /// Sends envelopes, and accepts both. The peer port must authenticate its callers.
-    Either,
-    /// Relies on the peer port, which must authenticate its callers.
+    /// Relies on the peer port, which must authenticate its callers. Still opens envelopes, from
+    /// servers that have not yet seen an adoption end.
     PeerTls,
 }
 
@@ -76,16 +74,14 @@ impl DataKeys {
         let text = self.text();
         match transit {
             Transit::PeerTls => [PLAIN_KEYS_PREFIX, &text].concat().into_bytes(),
-            Transit::GossipKey | Transit::Either => {
-                self.0.gossip.seal_envelope(KEYS_CONTEXT, text.as_bytes())
-            }
+            Transit::GossipKey => self.0.gossip.seal_envelope(KEYS_CONTEXT, text.as_bytes()),
         }
     }
 
     /// Merges and saves the keys from another server. Returns the version of that server's ring.
     pub(super) fn import(&self, message: &[u8]) -> Result<usize, String> {
         let text = match message.strip_prefix(PLAIN_KEYS_PREFIX.as_bytes()) {
-            Some(text) if self.transit() != Transit::GossipKey => Some(text.to_vec()),
+            Some(text) if self.transit() == Transit::PeerTls => Some(text.to_vec()),
             _ => self.0.gossip.open_envelope(KEYS_CONTEXT, message),
         };
         let text = text.and_then(|text| String::from_utf8(text).ok()).ok_or(
@@ -115,7 +111,7 @@ impl DataKeyStore for DataKeys {
         Ok(self.export_as(if is_plain {
             Transit::PeerTls
         } else {
-            Transit::Either
+            Transit::GossipKey
         }))
     }
 }
@@ -136,7 +132,7 @@ mod tests {
         caller.set_transit(Transit::PeerTls);
         assert!(server.share(&caller.export()).is_err());
 
-        server.set_transit(Transit::Either);
+        server.set_transit(Transit::PeerTls);
         caller
             .import(&server.share(&caller.export()).unwrap())
             .unwrap();

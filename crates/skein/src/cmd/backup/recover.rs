@@ -10,12 +10,15 @@ use std::io::{self, BufRead, IsTerminal};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use mesh_identity::CredentialsDir;
+use node::{has_builtin_ca, remove_other_servers};
+use store_mvcc::Image;
 use store_raft::{RecoverError, SurvivingState};
 
 use self::report::{RecoverReport, Recovered};
 use self::survey::{Reachability, survey};
 use crate::client::options::duration;
-use crate::cmd::backup::root_password::ResetRootPassword;
+use crate::cmd::backup::root_password::{NewRootPassword, ResetRootPassword};
 use crate::error::{CommandError, ErrorKind};
 use crate::output::{Format, Output, age};
 
@@ -109,9 +112,7 @@ impl Recover {
         let now = age::unix_seconds(SystemTime::now());
         let backup = format!("{BACKUP_PREFIX}{now}");
         let root_password_reset = new_password.is_some();
-        if let Some(password) = new_password {
-            state.set_auth(password.set_in(state.image().auth()));
-        }
+        state.set_image(self.new_state(state.image(), new_password)?);
         let renewed = state.force_new_cluster(&backup).map_err(command_error)?;
         let mut recovered = Recovered::new(
             renewed.mesh_id,
@@ -121,6 +122,24 @@ impl Recover {
         recovered.root_password_reset = root_password_reset;
         report.recovered = Some(recovered);
         output.show(&report)
+    }
+
+    /// The state that the new mesh starts with.
+    fn new_state(
+        &self,
+        image: &Image,
+        password: Option<NewRootPassword>,
+    ) -> Result<Image, CommandError> {
+        let mut image = image.clone();
+        if let Some(password) = password {
+            let auth = password.set_in(image.auth());
+            image = image.with_auth(auth);
+        }
+        let credentials = CredentialsDir::of_node(&self.data_dir).load();
+        match credentials.map_err(|error| CommandError::failed(error.to_string()))? {
+            Some(own) if has_builtin_ca(&image) => Ok(remove_other_servers(image, own.profile.id)),
+            _ => Ok(image),
+        }
     }
 
     /// Shows what would be lost and asks for confirmation.

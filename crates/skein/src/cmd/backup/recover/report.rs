@@ -121,8 +121,8 @@ impl Report for RecoverReport {
                 writeln!(out, "{}", root_password::RESET_NOTICE)?;
             }
             return out.write_all(
-                b"Next: start this node as before. Then start the others with --join and empty \
-                  data directories.\n\
+                b"Next: start this node as before. Then start the others on empty data \
+                  directories, with `skein join` or --join.\n\
                   A node of the old mesh cannot join until its data directory is emptied.\n",
             );
         }

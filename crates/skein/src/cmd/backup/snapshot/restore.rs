@@ -6,14 +6,16 @@ use std::io::{self, Write};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
-use model::{MeshId, NodeId};
-use node::{DataKeyFile, Undecryptable};
+use model::{Host, MeshId, NodeId, NodeName};
+use node::{DataKeyFile, RestoredServer, Undecryptable, has_builtin_ca};
 use serde::Serialize;
+use store_mvcc::Image;
 use store_raft::{ArchiveInfo, RestoreError, create_cluster, prepare_restore, read_archive};
 
 use super::keys::PassphraseSource;
 use super::status::unreadable;
 use crate::cmd::backup::root_password::{self, ResetRootPassword};
+use crate::cmd::node::host_name;
 use crate::error::{CommandError, ErrorKind};
 use crate::output::{Format, Output, Report};
 
@@ -23,7 +25,8 @@ use crate::output::{Format, Output, Report};
 Examples:
   skein snapshot restore nightly.skein --data-dir /var/lib/skein
   skein snapshot restore nightly.skein --data-dir /var/lib/skein --bump-revision 1000000
-  skein node --data-dir /var/lib/skein …    # then start the restored node
+  skein init --data-dir /var/lib/skein      # then start it, if the mesh has the built-in CA
+  skein node --data-dir /var/lib/skein …    # or else start it like this
   skein node --join 10.0.0.1:7946 …         # and the others, with empty data directories
 
 Restore on one machine only; the others replicate from it. Revisions, history, config and leases
@@ -43,6 +46,12 @@ pub(crate) struct Restore {
     /// Secrets, unless the snapshot was saved with --with-keys
     #[arg(long, value_name = "FILE")]
     data_key_file: Option<PathBuf>,
+    /// The restored server's name, in a mesh with the built-in CA [default: the host name]
+    #[arg(long)]
+    name: Option<NodeName>,
+    /// The host that it advertises, in a mesh with the built-in CA [default: as for `skein init`]
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<Host>,
     #[command(flatten)]
     passphrase: PassphraseSource,
     #[command(flatten)]
@@ -72,6 +81,7 @@ struct RestoreReport {
     leases: usize,
     secrets_without_key: Vec<String>,
     root_password_reset: bool,
+    builtin_ca: bool,
 }
 
 impl Restore {
@@ -84,6 +94,23 @@ impl Restore {
             (None, Some(encrypted)) => self.passphrase.read()?.decrypt(encrypted).map(Some),
             (None, None) => Ok(None),
         }
+    }
+
+    /// The identity of the restored server, if the mesh has the built-in CA.
+    fn new_server(
+        &self,
+        image: &Image,
+        keys: Option<&DataKeyFile>,
+    ) -> Result<Option<RestoredServer>, CommandError> {
+        if !has_builtin_ca(image) {
+            return Ok(None);
+        }
+        let name = self.name.clone().map_or_else(host_name, Ok)?;
+        let server = RestoredServer::new(image.clone(), keys, name, self.advertise.as_ref());
+        let refused = |error| format!("{}: {error}", self.file.display());
+        server
+            .map(Some)
+            .map_err(|error| CommandError::new(ErrorKind::Refused, refused(error)))
     }
 
     fn error(&self, error: RestoreError) -> CommandError {
@@ -108,10 +135,14 @@ impl Restore {
         }
         let image =
             prepare_restore(image, self.bump_revision).map_err(|error| self.error(error))?;
+        let server = self.new_server(&image, keys.as_ref())?;
+        let image = server.as_ref().map_or(image, |server| server.image.clone());
         // Runs before the directory is marked complete, so that no node can start without the keys.
-        let add = |dir: &Path| match &keys {
-            Some(keys) => keys.add_to(dir).map_err(io::Error::other),
-            None => Ok(()),
+        let add = |dir: &Path| {
+            let added = keys.iter().try_for_each(|keys| keys.add_to(dir));
+            added.map_err(io::Error::other)?;
+            let saved = server.iter().try_for_each(|it| it.save_credentials(dir));
+            saved.map_err(io::Error::other)
         };
         let created = create_cluster(&image, info.index, &self.data_dir, add);
         let identity = created.map_err(|error| self.error(error))?;
@@ -128,6 +159,7 @@ impl Restore {
             leases: image.lease_count(),
             secrets_without_key,
             root_password_reset,
+            builtin_ca: server.is_some(),
         })
     }
 }
@@ -160,6 +192,14 @@ impl Report for RestoreReport {
                  file, or apply these Secrets again.",
                 self.data_dir
             )?;
+        }
+        if self.builtin_ca {
+            return writeln!(
+                out,
+                "Next: start the node with `skein init --data-dir {}`, and add servers with new \
+                 tokens.\nAgents and logins reconnect if a server has one of the old addresses.",
+                self.data_dir
+            );
         }
         writeln!(
             out,
