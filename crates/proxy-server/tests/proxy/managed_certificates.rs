@@ -61,16 +61,18 @@ fn challenge(kind: ChallengeType) -> Challenge {
 #[tokio::test]
 async fn certificates_are_served_by_name_and_replaced_without_a_config_change() {
     let ca = Authority::new();
-    let domains = "[a.test, 'b.test:8443', '*.c.test', 127.0.0.1]";
-    let mut proxy = TestProxy::start(&site("internal", domains)).await;
+    let mut proxy = TestProxy::start(&site("internal", "[a.test]")).await;
     let edge = proxy.address("edge");
+    let ip = edge.ip().to_string();
+    let domains = &format!("[a.test, 'b.test:8443', '*.c.test', {ip}]");
+    proxy.apply(&site("internal", domains)).await;
     install(&proxy, &ca, id("another-issuer", "a.test"));
     assert_eq!(served(&ca, edge, "a.test").await, None);
     for (host, name) in [
         ("a.test", "A.test"),
         ("b.test", "b.test"),
         ("*.c.test", "x.c.test"),
-        ("127.0.0.1", "127.0.0.1"),
+        (ip.as_str(), ip.as_str()),
     ] {
         let installed = install(&proxy, &ca, id("internal", host));
         assert_eq!(served(&ca, edge, name).await, Some(installed), "{name}");
