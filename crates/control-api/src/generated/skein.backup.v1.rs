@@ -14,7 +14,7 @@ pub mod keys_server {
     use std::sync::Arc;
     /// The mesh's data keys, which decrypt its Secrets and the keys of its CAs.
     pub trait Keys: Send + Sync + 'static {
-        /// Returns the data keys. Requires that authentication is enabled, and the role `root`.
+        /// Returns the data keys. Requires a client certificate whose user has the role `root`.
         fn export(
             &self,
             request: tonic::Request<super::ExportRequest>,
@@ -161,7 +161,7 @@ pub mod keys_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns the data keys. Requires that authentication is enabled, and the role `root`.
+        /// Returns the data keys. Requires a client certificate whose user has the role `root`.
         pub async fn export(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportRequest>,

@@ -215,11 +215,9 @@ impl Ports {
             keys: self.api.data_keys.clone(),
         };
         let config = ConfigServer::new(config).with_limits(CONTROL_MESSAGES);
-        let is_exposed = self.api.info.options.addresses.client.exposed().is_some();
         let keys = KeysServer::new(KeysService {
             server: server.clone(),
             keys: self.api.data_keys.clone(),
-            is_confidential: self.api.certificates.requires_client_tls() || !is_exposed,
         });
         let limits = self.api.info.options.limits.clone();
         let certificates = CertificateService {

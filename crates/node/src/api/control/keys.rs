@@ -2,7 +2,9 @@
 
 use control_api::backup::keys_server::Keys;
 use control_api::backup::{ExportRequest, ExportResponse};
-use store_server::{StoreServer, caller_of};
+use rpc::CommonName;
+use store_mvcc::Caller;
+use store_server::StoreServer;
 use tonic::{Request, Response, Status};
 
 use crate::secrets::data_keys::DataKeys;
@@ -12,8 +14,6 @@ use crate::secrets::data_keys::DataKeys;
 pub(crate) struct KeysService {
     pub(crate) server: StoreServer,
     pub(crate) keys: DataKeys,
-    /// Whether the client port uses TLS, or listens on loopback only.
-    pub(crate) is_confidential: bool,
 }
 
 impl Keys for KeysService {
@@ -23,14 +23,16 @@ impl Keys for KeysService {
     ) -> Result<Response<ExportResponse>, Status> {
         // The local image, so that a backup is possible without a quorum.
         let image = self.server.store().image();
-        // Without authentication, every client counts as root.
-        if !image.auth().is_enabled() || !self.is_confidential {
+        // Without authentication every client counts as root, and a stolen snapshot is enough to
+        // forge a password token.
+        let user = request.extensions().get::<CommonName>();
+        let Some(user) = user.filter(|_| image.auth().is_enabled()) else {
             return Err(Status::failed_precondition(
-                "skein: a node sends its data keys only with authentication enabled, and over TLS \
-                 or loopback; on a node, use --data-key-file DATA_DIR/data-keys",
+                "skein: a node sends its data keys only to a client with a certificate, and with \
+                 authentication enabled; on a node, use --data-key-file DATA_DIR/data-keys",
             ));
-        }
-        let checked = image.auth().check_root(&caller_of(&request));
+        };
+        let checked = image.auth().check_root(&Caller::certified(&user.0));
         checked.map_err(|_| store_api::errors::permission_denied())?;
         tracing::info!("exported the data keys for a backup");
         let data_keys = self.keys.text();

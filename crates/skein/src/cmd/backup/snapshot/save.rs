@@ -51,7 +51,7 @@ pub(crate) struct Save {
     #[command(flatten)]
     passphrase: PassphraseSource,
     /// Take the keys from a node's `data-keys` file instead of asking the node, which needs
-    /// authentication to be enabled. Implies --with-keys
+    /// an admin login or root's client certificate. Implies --with-keys
     #[arg(long, value_name = "FILE")]
     data_key_file: Option<PathBuf>,
 }
