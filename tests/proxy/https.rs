@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::Value;
 use tls::{ClientContext, ClientSettings, PemSource, Version};
 
-use crate::harness::{Mesh, Node, SecureMesh, WAIT_TIMEOUT, until, until_some};
+use crate::harness::{Authority, Mesh, Node, SecureMesh, WAIT_TIMEOUT, until, until_some};
 use mock_ca::MockCa;
 
 const HTTP: u16 = 8080;
@@ -160,6 +160,41 @@ fn errors_are_reported_and_back_off_and_certificates_renew() {
     });
     assert_eq!(ca.state().accounts.len(), 2);
     assert_eq!(config_revision(), before);
+}
+
+#[test]
+fn the_ca_is_not_asked_to_validate_while_a_live_node_lacks_the_challenge() {
+    let mesh = Mesh::start(1);
+    let ca = MockCa::start(mesh.addresses(HTTP));
+    // Its peer TLS keeps this node out of the store, but not out of gossip.
+    let (ip, dir) = (mesh.subnet.ip(2).into(), mesh.dir.path());
+    let authority = Authority::new(dir, "peer-ca");
+    let pair = authority.issue("n2-peer", &[ip]);
+    let mut isolated = Node::new("n2", ip, dir)
+        .with(&[
+            "--gossip-key-file",
+            dir.join("gossip.key").to_str().unwrap(),
+        ])
+        .with(&["--join", &mesh.nodes[0].address(7946).to_string()])
+        .with(&["--peer-cert-file", &pair.cert, "--peer-key-file", &pair.key])
+        .with(&["--peer-trusted-ca-file", authority.ca()]);
+    isolated.start();
+    until("n2 is in gossip", || {
+        mesh.nodes[0].log().contains("peer is up")
+    });
+
+    mesh.try_apply(&(listeners(&ca, "") + &site("a.test")), &[])
+        .ok();
+    let error = wait_state(&mesh, "a.test", "failing")["last_error"].to_string();
+    assert!(
+        error.contains("has not reached these live nodes: n2"),
+        "{error}"
+    );
+    assert_eq!(ca.state().orders[0].validation, None);
+
+    isolated.kill();
+    wait_served(&mesh, "a.test", &ca.root());
+    assert_eq!(ca.state().orders.len(), 1);
 }
 
 #[test]

@@ -33,16 +33,19 @@ impl Propagation {
     pub(super) async fn wait(&self, challenge: i64, config: ConfigRevision) -> Result<(), Error> {
         let start = Instant::now();
         loop {
-            let lagging = self.lagging(challenge, config);
+            let mut lagging = self.lagging(challenge, config);
             if lagging.is_empty() {
                 return Ok(());
             }
             if start.elapsed() > TIMEOUT {
+                if lagging.len() > NAMES_MAX {
+                    let others = lagging.split_off(NAMES_MAX).len();
+                    lagging.push(format!("and {others} more"));
+                }
                 return Err(Error::local(format!(
-                    "the challenge has not reached {} live nodes ({}), so the CA was not asked to \
-                     validate it; see `skein status`, and repair, stop or remove them",
-                    lagging.len(),
-                    lagging[..lagging.len().min(NAMES_MAX)].join(", ")
+                    "the challenge has not reached these live nodes: {}; see `skein status`, and \
+                     repair, stop or remove them",
+                    lagging.join(", ")
                 )));
             }
             tokio::time::sleep(POLL_INTERVAL).await;

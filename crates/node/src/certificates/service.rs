@@ -65,8 +65,7 @@ impl Certificates for CertificateService {
             }
             if certificates.is_empty() {
                 return Err(Proposed::No.mark(Status::not_found(
-                    "skein: no listener needs a managed certificate for this host; see `skein \
-                     cert list`",
+                    "no listener needs a managed certificate for this host; see `skein cert list`",
                 )));
             }
             if self.records.commit(change).await? {
@@ -83,8 +82,8 @@ impl Certificates for CertificateService {
         let record = records::get(&self.records.image().await?, INTERNAL_ROOT);
         let root = record.and_then(|record| record.decode()).ok_or_else(|| {
             Status::not_found(
-                "skein: the mesh has no internal root yet; apply a listener with `tls: internal` \
-                 and a virtual host for it",
+                "the mesh has no internal root yet; apply a listener with `tls: internal` and \
+                 a virtual host for it",
             )
         })?;
         Ok(root_response(root))
