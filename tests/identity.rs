@@ -1,5 +1,6 @@
 //! Meshes with the built-in CA.
 
 mod adoption;
+mod agents;
 mod joining;
 mod logins;

@@ -8,4 +8,4 @@ pub(crate) mod client;
 pub(crate) mod feed;
 pub(crate) mod replica;
 pub(crate) mod source;
-mod wire;
+pub(crate) mod wire;

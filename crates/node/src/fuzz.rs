@@ -2,6 +2,7 @@
 //!
 //! Each target panics if its invariant is violated. They are not part of a release.
 
+use crate::agent::wire::check_record_round_trip;
 use crate::last_known_good::file::framed;
 use crate::last_known_good::journal::{self, first_line, frame_line};
 use crate::last_known_good::{ConfigWriter, FILE, HEADER, LastKnownGood};
@@ -13,6 +14,7 @@ type Feed = fn(&[u8]);
 pub const TARGETS: &[(&str, Feed)] = &[
     ("last_known_good", last_known_good),
     ("data_keys", check_round_trip),
+    ("feed_record", check_record_round_trip),
 ];
 
 /// Compacting the last-known-good files must not change the config that they hold.

@@ -70,3 +70,14 @@ pub(super) fn decode_record(value: &[u8]) -> serde_json::Result<Record> {
         secret: decoded.secret,
     })
 }
+
+/// Fuzz target: a record that decodes must keep its revision and secret when it is encoded again.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn check_record_round_trip(value: &[u8]) {
+    if let Ok(record) = decode_record(value) {
+        let encoded = encode_record(&record, record.secret.clone());
+        let again = decode_record(&encoded).expect("an encoded record decodes");
+        assert_eq!(again.revision, record.revision);
+        assert_eq!(again.secret, record.secret);
+    }
+}
