@@ -1,4 +1,4 @@
-//! `skein ca`: shows and rotates the built-in CA.
+//! `skein ca`: shows, rotates and adopts the built-in CA.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -10,6 +10,7 @@ use super::rotation::{self, Progress, RotateReport};
 use super::{fields, service};
 use crate::client::runner::Remote;
 use crate::client::session::{MeshCommand, Session};
+use crate::cmd::adopt::Adopt;
 use crate::error::CommandError;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
@@ -19,6 +20,7 @@ use crate::output::{Output, Report};
 pub(crate) enum CaCommand {
     Status(Remote<Status>),
     Rotate(Remote<Rotate>),
+    Adopt(Remote<Adopt>),
 }
 
 impl CaCommand {
@@ -26,6 +28,7 @@ impl CaCommand {
         match self {
             Self::Status(command) => command.run(),
             Self::Rotate(command) => command.run(),
+            Self::Adopt(command) => command.run(),
         }
     }
 }
