@@ -204,7 +204,7 @@ impl From<ClientError> for CommandError {
                 _ if message.is_empty() => code.description().to_owned(),
                 _ => match remedy(&message) {
                     Some(remedy) => format!("{message}; {remedy}"),
-                    None => message,
+                    None => message.trim_start_matches("skein: ").to_owned(),
                 },
             }),
         }

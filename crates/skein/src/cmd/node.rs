@@ -154,9 +154,8 @@ impl Node {
     /// The settings of a node that `init` or `join` is about to set up.
     fn resolve_new(self, host: &Host) -> Result<NodeOptions, CommandError> {
         let addresses = advertised::complete(self.address_flags(), host);
-        let options = self.settings(addresses, true)?.options;
-        preflight::check_flags(&options)?;
-        Ok(options)
+        preflight::check_flags(&self)?;
+        Ok(self.settings(addresses, true)?.options)
     }
 
     /// The host that a new node advertises, unless this machine has no default route.

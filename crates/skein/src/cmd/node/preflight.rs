@@ -8,9 +8,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use model::HostPort;
-use node::{Addresses, NodeOptions, PortAddresses};
+use node::{Addresses, PortAddresses};
 use tokio::net::TcpStream;
 
+use super::flags::Node;
 use crate::error::{self, CommandError};
 
 /// The timeout of each probe of another node's port.
@@ -37,10 +38,10 @@ pub(super) fn check_data_dir(data_dir: &Path) -> Result<(), CommandError> {
 }
 
 /// Refuses the flags that form a mesh by gossip, where tokens form it.
-pub(super) fn check_flags(options: &NodeOptions) -> Result<(), CommandError> {
+pub(super) fn check_flags(flags: &Node) -> Result<(), CommandError> {
     let conflicts = [
-        ("--bootstrap-expect", options.bootstrap_expect > 1),
-        ("--gossip-key-file", options.gossip_key_file.is_some()),
+        ("--bootstrap-expect", flags.bootstrap_expect > Some(1)),
+        ("--gossip-key-file", flags.gossip_key_file.is_some()),
     ];
     match conflicts.iter().find(|(_, is_set)| *is_set) {
         Some((flag, _)) => Err(CommandError::usage(format!(
