@@ -4,3 +4,4 @@ mod adoption;
 mod agents;
 mod joining;
 mod logins;
+mod rotation;
