@@ -2,6 +2,7 @@
 
 mod change;
 pub(crate) mod downgrade;
+mod identities;
 pub(crate) mod list;
 
 use std::process::ExitCode;

@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use control_api::identity::IdentityInfo;
 use model::NodeId;
 use serde::Serialize;
 use store_api::errors;
@@ -18,6 +19,7 @@ use store_client::ClientError;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
+use super::identities;
 use crate::client::session::{MeshCommand, Session};
 use crate::error::{CommandError, ErrorKind};
 use crate::output::{Output, Report};
@@ -51,7 +53,7 @@ pub(crate) struct Update {
     peer: String,
 }
 
-/// Remove a member permanently
+/// Remove a member or an agent permanently
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -62,10 +64,11 @@ The removal is refused if the remaining voters could not form a quorum. A leader
 leadership first. A removed node that is still running keeps serving its current config. Its id is
 never accepted again; with an empty data directory it joins as a new member.
 
-To replace a failed node, no removal is needed: start it under its old name with an empty data
-directory.")]
+With the built-in CA, the node is also locked out, and the keys that it held are rotated. To replace
+a failed node, remove it and join with a new token. Without the built-in CA, no removal is needed:
+start the replacement under the old name with an empty data directory.")]
 pub(crate) struct Remove {
-    /// Member name or id
+    /// Name or id of the member or agent
     member: String,
 }
 
@@ -135,7 +138,21 @@ impl MeshCommand for Update {
 
 impl MeshCommand for Remove {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let member = find_member(&list(session).await?, &self.member)?;
+        let members = list(session).await?;
+        let others = identities::non_members(session, &members).await?;
+        let as_member = |node: &IdentityInfo| Member {
+            id: node.node_id,
+            name: node.name.clone(),
+            ..Member::default()
+        };
+        let all: Vec<_> = (members.iter().cloned())
+            .chain(others.iter().map(as_member))
+            .collect();
+        let member = find_member(&all, &self.member)?;
+        if let Some(node) = others.iter().find(|node| node.name == member.name) {
+            identities::remove(session, node).await?;
+            return output.show(&ChangeReport::new("removed", &member, &members));
+        }
         let request = MemberRemoveRequest { id: member.id };
         let response = session.store().member_remove(request).await;
         let members = response

@@ -1,17 +1,21 @@
-//! `skein member list`: the Raft members of the store. `skein peers` shows their liveness.
+//! `skein member list`: the Raft members of the store, and the agents. `skein peers` shows their
+//! liveness.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use control_api::identity::{IdentityInfo, Role};
 use model::NodeId;
 use serde::Serialize;
 use store_api::etcdserverpb::{Member, MemberListRequest};
 
+use super::identities;
 use crate::client::session::{MeshCommand, Session};
 use crate::error::CommandError;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
 
-/// List the members of the store cluster
+/// List the members of the store cluster, and the agents
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -27,11 +31,12 @@ impl MeshCommand for Members {
         };
         let members = session.store().member_list(request).await?.members;
         let status = session.store().status().await?;
-        output.show(&MembersReport::new(
-            members,
-            status.leader,
-            status.raft_term,
-        ))
+        let others = identities::non_members(session, &members).await?;
+        let agents = others.into_iter().filter(|it| it.role() == Role::Agent);
+        output.show(&MembersReport {
+            agents: agents.map(AgentLine::from).collect(),
+            ..MembersReport::new(members, status.leader, status.raft_term)
+        })
     }
 }
 
@@ -40,6 +45,25 @@ impl MeshCommand for Members {
 struct MembersReport {
     term: u64,
     members: Vec<MemberLine>,
+    agents: Vec<AgentLine>,
+}
+
+#[derive(Debug, Serialize)]
+struct AgentLine {
+    name: String,
+    /// `None` until the agent has started.
+    id: Option<NodeId>,
+    labels: BTreeMap<String, String>,
+}
+
+impl From<IdentityInfo> for AgentLine {
+    fn from(agent: IdentityInfo) -> Self {
+        Self {
+            name: agent.name,
+            id: (agent.node_id != 0).then_some(NodeId(agent.node_id)),
+            labels: agent.labels,
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -67,6 +91,7 @@ impl MembersReport {
         Self {
             term,
             members: members.into_iter().map(line).collect(),
+            agents: Vec::new(),
         }
     }
 }
@@ -81,6 +106,15 @@ impl Report for MembersReport {
                 member.role.to_owned(),
                 member.peer_urls.join(","),
                 member.client_urls.join(","),
+            ]);
+        }
+        for agent in &self.agents {
+            table.row([
+                agent.name.clone(),
+                agent.id.map(|id| id.to_string()).unwrap_or_default(),
+                "agent".to_owned(),
+                String::new(),
+                String::new(),
             ]);
         }
         table.write(out)
