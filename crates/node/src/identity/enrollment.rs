@@ -25,6 +25,9 @@ use crate::records::Change;
 
 /// How long a joining server's peer port may take to accept a connection.
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A server without a quorum may have missed a rotation. It renews only after this delay, in which
+/// the client also asks other servers.
+const STALE_RENEWAL_DELAY: Duration = Duration::from_millis(700);
 /// The number of servers, agents and logins in a mesh.
 const IDENTITIES_MAX: usize = 10_000;
 
@@ -183,6 +186,9 @@ impl Enrollment for EnrollmentService {
         if !(identity.public_key).verifies(Proof::Renew(id), &request.signature) {
             let message = "the request is not signed with the identity's key";
             return Err(errors::error(Code::Unauthenticated, message));
+        }
+        if !self.authority.server.store().status().quorum {
+            tokio::time::sleep(STALE_RENEWAL_DELAY).await;
         }
         let now = unix_now();
         let certificate = ca_state::issue(&image, &self.authority.keys, identity.subject(), now)?;

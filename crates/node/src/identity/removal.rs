@@ -95,7 +95,9 @@ pub(crate) async fn finish_departures(authority: Authority) {
         progress.retain(|id, _| is_leader && pending.contains(id));
         for &id in pending.iter().filter(|_| is_leader) {
             let departure = progress.entry(id).or_insert_with(Departure::new);
-            if let Err(status) = departure.advance(&authority, id).await {
+            if let Err(status) = departure.advance(&authority, id).await
+                && authority.records.is_leader()
+            {
                 tracing::warn!(
                     fault = status.message(),
                     "failed to revoke a server; retrying"

@@ -158,3 +158,83 @@ impl MeshCaller {
         self.record.role
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use mesh_identity::{
+        CERTIFICATE_TTL_DEFAULT, CaRecord, KeyPair, Removals, TrustDomain, record_key,
+    };
+    use model::{MeshId, NodeId};
+    use store_mvcc::{Machine, Proposal};
+
+    use super::*;
+    use crate::identity::founding::server_record;
+    use crate::options::NodeOptions;
+    use crate::records::Change;
+    use crate::secrets::data_keys::DataKeys;
+
+    #[test]
+    fn a_certificate_counts_only_with_its_pinned_key_and_role() {
+        let domain = TrustDomain::generate();
+        let (ca, _) = CaRecord::generate(domain.clone(), CERTIFICATE_TTL_DEFAULT, 1000).unwrap();
+        let options = NodeOptions::new("n1".parse().unwrap());
+        let server = server_record(&options, NodeId(1), &KeyPair::generate(), 0);
+        let viewer = IdentityRecord {
+            role: Role::Viewer,
+            ..server_record(&options, NodeId(2), &KeyPair::generate(), 0)
+        };
+        let trust = Trust::new(MeshId(1), 0, &ca, [&server], Removals::default());
+        let trust = watch::Sender::new(Arc::new(trust));
+        let verifier = Verifier::new(trust.subscribe());
+        let verify = |role: &str, id: &IdentityRecord, key: &IdentityRecord| {
+            verifier.verify(&PeerCertificate {
+                uri: format!("spiffe://{domain}/{role}/{}", id.id),
+                key_hash: key.public_key.fingerprint().0,
+                root_hash: ca.active_root().fingerprint().0,
+                not_before: 0,
+                not_after: u64::MAX,
+            })
+        };
+        assert!(matches!(
+            verify("server", &server, &server),
+            Verdict::ListedServer
+        ));
+        assert!(matches!(
+            verify("viewer", &viewer, &viewer),
+            Verdict::Unknown(_)
+        ));
+
+        let mut machine = Machine::new();
+        let change = Change::new()
+            .put(record_key::CA, &ca, None)
+            .put(&record_key::identity(server.id), &server, None)
+            .put(&record_key::identity(viewer.id), &viewer, None);
+        let outcome = machine.apply(&Proposal::internal(change.into_command()));
+        outcome.result.unwrap();
+        let registry = Registry::of(&machine.image(), MeshId(1), &DataKeys::for_test());
+        verifier.registry.send_replace(registry.map(Arc::new));
+        assert!(matches!(
+            verify("viewer", &viewer, &viewer),
+            Verdict::Registered(_)
+        ));
+        assert!(matches!(
+            verify("admin", &viewer, &viewer),
+            Verdict::Unknown(_)
+        ));
+        assert!(matches!(
+            verify("viewer", &viewer, &server),
+            Verdict::Unknown(_)
+        ));
+        assert!(matches!(
+            verify("server", &server, &viewer),
+            Verdict::Rejected
+        ));
+
+        // A renewal can bring news of a removal that the local store has not applied.
+        trust.send_modify(|trust| Arc::make_mut(trust).removals.add(&viewer, 0));
+        assert!(matches!(
+            verify("viewer", &viewer, &viewer),
+            Verdict::Rejected
+        ));
+    }
+}

@@ -59,7 +59,9 @@ impl Membership {
                     self.store.retire();
                     return self.status.send_modify(|status| status.needs_new_id = true);
                 }
-                Err(JoinError::Removed(reason) | JoinError::Revoked(reason)) => {
+                // The keeper of the credentials reports this.
+                Err(JoinError::Revoked(_)) => return self.store.retire(),
+                Err(JoinError::Removed(reason)) => {
                     tracing::error!(fault = %reason, "removed from the mesh");
                     self.set_error(Some(reason));
                     self.store.retire();

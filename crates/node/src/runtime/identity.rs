@@ -101,7 +101,7 @@ impl NodeIdentity {
     pub(super) fn guards(&self) -> Guards {
         Guards {
             verifier: self.verifier.clone(),
-            own_id: self.id(),
+            local: self.local.clone(),
         }
     }
 

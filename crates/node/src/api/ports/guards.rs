@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use admin::AdminGuard;
-use mesh_identity::IdentityId;
 use rpc::Handler;
 
 use super::gate::Gate;
 use crate::identity::guard::{AdminPortGuard, ClientGuard, PeerGuard};
+use crate::identity::local::LocalIdentity;
 use crate::identity::verifier::Verifier;
 use crate::state::store::StoreHandle;
 
 /// What the guards of one node share.
 pub(crate) struct Guards {
     pub(crate) verifier: Verifier,
-    pub(crate) own_id: IdentityId,
+    pub(crate) local: LocalIdentity,
 }
 
 impl Guards {
@@ -26,6 +26,7 @@ impl Guards {
     ) -> Arc<dyn Handler> {
         Arc::new(ClientGuard {
             verifier: self.verifier.clone(),
+            local: self.local.clone(),
             store,
             store_services: Arc::new(services),
             direct_services: Arc::new(direct),
@@ -42,7 +43,7 @@ impl Guards {
     pub(super) fn admin(&self, public_metrics: bool) -> Arc<dyn AdminGuard> {
         Arc::new(AdminPortGuard {
             verifier: self.verifier.clone(),
-            own_id: self.own_id,
+            own_id: self.local.profile().id,
             public_metrics,
         })
     }

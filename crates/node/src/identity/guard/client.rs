@@ -3,13 +3,14 @@
 
 use std::sync::{Arc, LazyLock};
 
-use mesh_identity::Role;
+use mesh_identity::{Role, SpiffeId};
 use rpc::{Answering, Call, CommonName, Handler, Revoked};
 use store_server::Operation;
 use tls::ClientIdentity;
 use tonic::{Code, Status};
 
 use super::policy::{self, Denial, Principal, Route};
+use crate::identity::local::LocalIdentity;
 use crate::identity::verifier::{MeshCaller, Verdict, Verifier};
 use crate::identity::{errors, users};
 use crate::state::store::StoreHandle;
@@ -24,6 +25,7 @@ static VIEWER: LazyLock<CommonName> = LazyLock::new(|| CommonName(users::VIEWER.
 #[derive(Clone)]
 pub(crate) struct ClientGuard {
     pub(crate) verifier: Verifier,
+    pub(crate) local: LocalIdentity,
     pub(crate) store: StoreHandle,
     /// Must authenticate every call that is not open, also before the store is.
     pub(crate) store_services: Arc<dyn Handler>,
@@ -63,6 +65,18 @@ impl ClientGuard {
         }
     }
 
+    /// A removed server has stale data and a retired CA key, so it sends its clients elsewhere. It
+    /// still reports its status to itself.
+    fn handle_after_removal(&self, call: Call) -> Answering {
+        let id = rpc::peer(call.extensions()).and_then(|peer| peer.uri.parse::<SpiffeId>().ok());
+        let is_own = id.is_some_and(|id| id.id == self.local.profile().id);
+        if is_own && policy::is_status(Operation::at(call.uri().path())) {
+            return self.dispatch(Route::Direct, call);
+        }
+        let message = "this server was removed from the mesh";
+        reject(&call, errors::error(Code::Unavailable, message))
+    }
+
     fn is_auth_enabled(&self) -> bool {
         let store = self.store.get();
         store.is_some_and(|store| store.image().auth().is_enabled())
@@ -71,6 +85,9 @@ impl ClientGuard {
 
 impl Handler for ClientGuard {
     fn handle(&self, call: Call) -> Answering {
+        if self.local.is_removed() {
+            return self.handle_after_removal(call);
+        }
         if let Some(route) = policy::open_route(Operation::at(call.uri().path())) {
             return self.dispatch(route, call);
         }

@@ -74,6 +74,17 @@ pub(super) fn open_route(operation: Operation<'_>) -> Option<Route> {
     }
 }
 
+/// Whether the operation reports only what every node gossips.
+pub(super) fn is_status(operation: Operation<'_>) -> bool {
+    matches!(
+        operation,
+        Operation::Method {
+            service: MESH,
+            name: "Status" | "Peers"
+        }
+    )
+}
+
 /// Decides about an operation that needs credentials.
 pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Route, Denial> {
     let Operation::Method { service, name } = operation else {
@@ -104,7 +115,7 @@ pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Ro
         Role::Admin if !is_feed && !is_watch => Ok(route),
         Role::Viewer if VIEWER_METHODS.iter().any(is_listed) => Ok(route),
         Role::Agent if is_feed || is_watch => Ok(route),
-        Role::Agent if service == MESH && matches!(name, "Status" | "Peers") => Ok(route),
+        Role::Agent if is_status(operation) => Ok(route),
         _ => Err(Denial::Role(role)),
     }
 }
