@@ -1,7 +1,9 @@
 //! Meshes with the built-in CA.
 
+mod access;
 mod adoption;
 mod agents;
 mod joining;
 mod logins;
+mod membership;
 mod rotation;
