@@ -9,6 +9,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use planted::Bug;
 
 use crate::builds;
+use crate::cluster::setup::Setup;
 use crate::nemesis::schedule::FaultKind;
 use crate::sweep::{self, SweepOptions};
 use crate::workload::Workload;
@@ -34,7 +35,7 @@ pub(crate) struct Arguments {
     pub(crate) time: Duration,
 
     /// Faults to inject: `all`, `none`, or a list of kill, pause, partition, network, members,
-    /// damage, compact, clock, disk-full, power, fsync, comeback, upgrade
+    /// damage, compact, clock, disk-full, power, fsync, comeback, upgrade, rotate
     #[arg(long, default_value = ALL, value_name = "FAULT,…", value_parser = list::<FaultKind>)]
     pub(crate) faults: List<FaultKind>,
 
@@ -57,6 +58,10 @@ pub(crate) struct Arguments {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     pub(crate) nodes: u8,
+
+    /// How the mesh is made
+    #[arg(long, value_enum, default_value_t = Setup::Join)]
+    pub(crate) setup: Setup,
 
     /// The binary under test; under `cargo run` the default one is built first
     #[arg(long, default_value = builds::RELEASE, value_name = "FILE")]

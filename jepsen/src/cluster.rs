@@ -2,9 +2,10 @@
 //! status.
 
 mod corruption;
+pub(crate) mod setup;
 pub(crate) mod tmpfs;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -16,15 +17,16 @@ use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use store_api::etcdserverpb::MemberListRequest;
-use store_client::{Client, ClientOptions};
+use store_client::Client;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::corruption::{Corruption, undetected};
+use crate::access::Access;
 use crate::builds::Builds;
+use crate::cluster::setup::Setup;
 use crate::cluster::tmpfs::Tmpfs;
 use crate::console::print_line;
 use crate::disk::{Disk, DiskFault, Library, Loss, TracedDisk};
-use crate::http;
 use crate::network::{Link, Network};
 
 /// The size of each log file. Four times this triggers a snapshot and a purge.
@@ -47,6 +49,12 @@ pub(crate) struct Cluster {
     pub(crate) spare: Option<Node>,
     /// Whether the spare node is currently a member.
     pub(crate) has_grown: Arc<AtomicBool>,
+    pub(crate) setup: Setup,
+    pub(crate) access: Access,
+    /// The run's directory.
+    dir: PathBuf,
+    /// The number of nodes without the spare one.
+    founders: usize,
     pub(crate) network: Network,
     pub(crate) builds: Builds,
     /// Whether the rolling upgrade is moving to the next version rather than back.
@@ -73,7 +81,6 @@ pub(crate) struct Node {
     pub(crate) log: PathBuf,
     /// The file from which libfaketime reads the clock offset.
     clock: PathBuf,
-    arguments: Vec<String>,
     child: Option<Child>,
     /// Its traced disk, if power or fsync faults are enabled.
     pub(crate) disk: Option<TracedDisk>,
@@ -94,7 +101,8 @@ pub(crate) fn faketime() -> Option<&'static str> {
 
 impl Cluster {
     /// Prepares `count` nodes that will bootstrap together, with disks and logs below `dir`. If the
-    /// network has one more address, there is a spare node.
+    /// network has one more address, there is a spare node. They use [`Setup::Flags`] unless
+    /// [`Self::form`] selects another.
     pub(crate) fn new(
         builds: Builds,
         network: Network,
@@ -103,28 +111,15 @@ impl Cluster {
         faketime: Option<&'static str>,
         disks: Option<&Library>,
     ) -> anyhow::Result<Self> {
-        let key = dir.join("gossip.key");
         let mut keygen = Command::new(&builds.program.path);
-        let made = keygen.args(["keygen", "-o"]).arg(&key).output()?;
+        let made = keygen
+            .args(["keygen", "-o"])
+            .arg(setup::gossip_key(dir))
+            .output()?;
         anyhow::ensure!(made.status.success(), "skein keygen failed: {made:?}");
-        let ips: Vec<Ipv4Addr> = (0..count).map(|index| network.address(index)).collect();
-        let seeds: Vec<String> = ips.iter().map(|ip| format!("{ip}:7946")).collect();
-        let join = format!("--join={}", seeds.join(","));
-        let common = [
-            "--insecure",
-            "--workers=1",
-            // The members' own corruption check serves as one more checker.
-            "--compare-every=5s",
-            &format!("--log-file={LOG_FILE_BYTES}B"),
-            &format!("--gossip-key-file={}", key.display()),
-            &format!("--bootstrap-expect={count}"),
-            &join,
-        ];
-        // A single node has no seeds to join.
-        let common = &common[..common.len() - usize::from(count == 1)];
         let mut nodes = Vec::new();
         for index in 0..network.nodes() {
-            let mut node = Node::new(index, network.address(index), dir, common);
+            let mut node = Node::new(index, network.address(index), dir);
             let watch = |library| TracedDisk::new(library, node.log.with_extension("disk"));
             node.disk = disks.map(watch).transpose()?;
             std::fs::create_dir(node.mount_point())?;
@@ -135,6 +130,10 @@ impl Cluster {
             nodes,
             spare,
             has_grown: Arc::default(),
+            setup: Setup::Flags,
+            access: Access::default(),
+            dir: dir.to_owned(),
+            founders: count,
             network,
             builds,
             is_upgrading: true,
@@ -185,6 +184,7 @@ impl Cluster {
 
     /// Starts a node unless it is running, after freeing its disk space.
     pub(crate) fn start(&mut self, index: usize) -> anyhow::Result<()> {
+        let arguments = self.arguments(&self.nodes[index]);
         let node = &mut self.nodes[index];
         if node.child.is_some() {
             return Ok(());
@@ -215,7 +215,7 @@ impl Cluster {
         }
         command.arg(format!("LD_PRELOAD={}", libraries.join(":")));
         let program = self.builds.path_for(node.is_newer);
-        command.arg(program).arg("node").args(&node.arguments);
+        command.arg(program).args(arguments);
         command.stdout(open("access")?).stderr(open("log")?);
         node.starts.fetch_add(1, Ordering::Relaxed);
         node.child = Some(command.spawn().context("cannot run nsenter")?);
@@ -228,13 +228,18 @@ impl Cluster {
         child.is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// Sends SIGKILL. Records a crash if the process had already exited.
+    /// Sends SIGKILL. Records a crash if the process had already exited, other than from a failed
+    /// join.
     pub(crate) fn kill(&mut self, index: usize) -> anyhow::Result<()> {
+        let is_enrolling = self.is_enrolling(index);
         let node = &mut self.nodes[index];
         let Some(mut child) = node.child.take() else {
             return Ok(());
         };
         if let Some(status) = child.try_wait()? {
+            if is_enrolling && matches!(status.code(), Some(1 | 3)) {
+                return Ok(());
+            }
             let (name, log) = (&node.name, node.log.display());
             self.crashes
                 .push(format!("{name} exited unexpectedly, {status}; see {log}"));
@@ -299,7 +304,11 @@ impl Cluster {
         // A downgraded cluster admits no new member of the older version until its earlier log has
         // been purged.
         node.is_newer = self.builds.next.is_some();
-        std::fs::remove_dir_all(&node.data).context("cannot wipe a disk")
+        // A failed join leaves no directory.
+        if node.data.exists() {
+            std::fs::remove_dir_all(&node.data).context("cannot wipe a disk")?;
+        }
+        Ok(())
     }
 
     /// Cuts a node's power, losing this much of its unsynced data.
@@ -311,10 +320,25 @@ impl Cluster {
         Ok(())
     }
 
+    /// Fetches a node's `/status`.
+    pub(crate) async fn status(&self, index: usize) -> anyhow::Result<Value> {
+        self.access
+            .admin_page(self.nodes[index].ip, "/status")
+            .await
+    }
+
+    /// Whether a node's store is open and knows a leader.
+    pub(crate) async fn has_joined(&self, index: usize) -> bool {
+        let status = self.status(index).await.unwrap_or_default();
+        status["leader"]
+            .as_str()
+            .is_some_and(|name| !name.is_empty())
+    }
+
     /// The leader, according to a node that has a quorum.
     pub(crate) async fn leader(&self) -> Option<usize> {
-        for node in &self.nodes {
-            let status = node.status().await.unwrap_or_default();
+        for asked in 0..self.nodes.len() {
+            let status = self.status(asked).await.unwrap_or_default();
             let leader = status["leader"].as_str().unwrap_or_default();
             let index = self.nodes.iter().position(|node| node.name == leader);
             if status["has_quorum"] == true && index.is_some() {
@@ -327,13 +351,14 @@ impl Cluster {
     /// A client of the given nodes.
     pub(crate) fn client(&self, nodes: &[usize]) -> anyhow::Result<Client> {
         let endpoints = nodes.iter().map(|&index| self.nodes[index].client());
-        Ok(Client::new(endpoints, ClientOptions::default())?)
+        Ok(Client::new(endpoints, self.access.client_options())?)
     }
 
     /// Waits until every node has a quorum and sees all nodes as synced voters.
-    pub(crate) async fn wait_until_healthy(&self, timeout: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn wait_until_healthy(&mut self, timeout: Duration) -> anyhow::Result<()> {
         let deadline = Instant::now() + timeout;
         loop {
+            self.retry_failed_joins().await?;
             let Err(error) = self.check_healthy().await else {
                 return Ok(());
             };
@@ -347,7 +372,7 @@ impl Cluster {
     async fn check_healthy(&self) -> anyhow::Result<()> {
         for (index, node) in self.nodes.iter().enumerate() {
             let name = &node.name;
-            let status = node.status().await.with_context(|| name.clone())?;
+            let status = self.status(index).await.with_context(|| name.clone())?;
             anyhow::ensure!(status["has_quorum"] == true, "{name} sees no quorum");
             let seen = status["nodes"].as_array().map_or(&[][..], Vec::as_slice);
             let synced = seen.iter().filter(|peer| peer["state"] == "SYNCED").count();
@@ -380,22 +405,9 @@ impl Drop for Cluster {
 }
 
 impl Node {
-    fn new(index: usize, ip: Ipv4Addr, dir: &Path, common: &[&str]) -> Self {
+    fn new(index: usize, ip: Ipv4Addr, dir: &Path) -> Self {
         let name = format!("n{}", index + 1);
         let data = dir.join(&name).join("data");
-        let mut arguments = vec![
-            format!("--name={name}"),
-            format!("--data-dir={}", data.display()),
-            format!("--proxy-ip={ip}"),
-        ];
-        let ports = [
-            ("client", 2379),
-            ("peer", 2380),
-            ("gossip", 7946),
-            ("admin", 9901),
-        ];
-        arguments.extend(ports.map(|(flag, port)| format!("--{flag}-addr={ip}:{port}")));
-        arguments.extend(common.iter().map(|&flag| flag.to_owned()));
         Self {
             ip,
             is_newer: false,
@@ -404,7 +416,6 @@ impl Node {
             data,
             log: dir.join(format!("{name}.log")),
             clock: dir.join(format!("{name}.clock")),
-            arguments,
             child: None,
             disk: None,
             tmpfs: None,
@@ -415,25 +426,6 @@ impl Node {
     /// Its client address.
     pub(crate) fn client(&self) -> String {
         format!("{}:2379", self.ip)
-    }
-
-    /// Fetches the node's `/status`.
-    pub(crate) async fn status(&self) -> anyhow::Result<Value> {
-        let response = http::get(SocketAddr::from((self.ip, 9901)), "/status").await?;
-        anyhow::ensure!(
-            response.status == 200,
-            "/status returned {}",
-            response.status
-        );
-        Ok(serde_json::from_slice(&response.body)?)
-    }
-
-    /// Whether its store is open and knows a leader.
-    pub(crate) async fn has_joined(&self) -> bool {
-        let status = self.status().await.unwrap_or_default();
-        status["leader"]
-            .as_str()
-            .is_some_and(|name| !name.is_empty())
     }
 
     fn pid(&self) -> Option<Pid> {

@@ -3,6 +3,7 @@
 //!
 //! This file enters the namespaces that isolate a run from the host, and dispatches the command.
 
+mod access;
 mod builds;
 mod checker;
 mod cli;

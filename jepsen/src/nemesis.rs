@@ -6,6 +6,7 @@
 mod disk;
 mod membership;
 mod network;
+mod rotation;
 pub(crate) mod schedule;
 mod upgrade;
 
@@ -94,6 +95,7 @@ pub(crate) async fn run(
             continue;
         }
         clock.sleep_until(when.min(end)).await;
+        cluster.retry_failed_joins().await?;
         if is_start {
             let Step { kind, fault, .. } = steps[index];
             let (description, recovery) = inject(fault, cluster, active.is_empty()).await?;
@@ -169,6 +171,7 @@ async fn inject(
             change_membership(fault, &targets, cluster, is_only_fault).await?
         }
         Fault::Upgrade { first } => upgrade::roll(first, cluster).await?,
+        Fault::Rotate(key) => rotation::start(key, cluster).await,
         Fault::Compact => {
             let all_nodes: Vec<usize> = (0..cluster.nodes.len()).collect();
             let compacted = Arc::clone(&cluster.compacted);
@@ -322,6 +325,7 @@ fn has_effect(fault: Fault, targets: &[usize], runs: &[bool]) -> bool {
         | Fault::MoveLeader { .. }
         | Fault::Damage { .. }
         | Fault::Compact
+        | Fault::Rotate(_)
         | Fault::Upgrade { .. } => true,
     }
 }
@@ -356,6 +360,7 @@ async fn select_targets(fault: Fault, cluster: &Cluster) -> Vec<usize> {
         | Fault::Resize
         | Fault::MoveLeader { .. }
         | Fault::Compact
+        | Fault::Rotate(_)
         | Fault::Upgrade { .. } => Vec::new(),
     }
 }

@@ -114,6 +114,7 @@ fn attempt(
     command.arg(format!("--seed={seed}"));
     command.arg(format!("--time={ATTEMPT_SECONDS}s"));
     command.arg(format!("--nodes={}", arguments.nodes));
+    command.arg(format!("--setup={}", arguments.setup.name()));
     command.arg("--program").arg(&arguments.program);
     command.arg("--out").arg(dir);
     // Prevents a rebuild without the bugs.

@@ -145,6 +145,7 @@ pub(crate) fn result(
         "seed": arguments.seed,
         "seconds": arguments.time.as_secs(),
         "nodes": arguments.nodes,
+        "setup": arguments.setup.name(),
         "latency_seconds": arguments.latency.unwrap_or_default().as_secs_f64(),
         "verdicts": verdicts.collect::<Vec<_>>(),
         "faults": faults(true),

@@ -17,6 +17,7 @@ use crate::checker::{Anomaly, revisions};
 use crate::cli::Arguments;
 use crate::client::{Ledger, lock};
 use crate::clock::Clock;
+use crate::cluster::setup::Setup;
 use crate::cluster::{self, Cluster, Corruption, Node, undetected};
 use crate::console;
 use crate::disk::Library;
@@ -59,6 +60,7 @@ pub(crate) async fn run(arguments: &Arguments, dir: &Path) -> anyhow::Result<boo
     let context = TestContext {
         clock,
         seed: arguments.seed,
+        access: cluster.access.clone(),
         nodes: cluster.nodes.iter().map(node_info).collect(),
         spare: cluster.spare.as_ref().map(node_info),
         has_grown: Arc::clone(&cluster.has_grown),
@@ -131,11 +133,13 @@ async fn bootstrap(
     if kinds.contains(&FaultKind::DiskFull) {
         cluster.mount_tmpfs()?;
     }
-    for at in 0..nodes {
-        cluster.start(at)?;
-    }
-    let bootstrapped = cluster.wait_until_healthy(BOOTSTRAP_TIMEOUT).await;
-    bootstrapped.with_context(|| format!("see the logs in {}", dir.display()))?;
+    let bootstrapped = async {
+        cluster.form(arguments.setup).await?;
+        cluster.wait_until_healthy(BOOTSTRAP_TIMEOUT).await
+    };
+    bootstrapped
+        .await
+        .with_context(|| format!("see the logs in {}", dir.display()))?;
     Ok(cluster)
 }
 
@@ -178,6 +182,16 @@ fn kinds(arguments: &Arguments) -> anyhow::Result<Vec<FaultKind>> {
             FaultKind::Upgrade,
             arguments.next.is_some(),
             "the fault `upgrade` needs --next, a build from tests/next-version",
+        ),
+        (
+            FaultKind::Upgrade,
+            arguments.setup == Setup::Flags,
+            "the fault `upgrade` needs --setup flags",
+        ),
+        (
+            FaultKind::Rotate,
+            arguments.setup == Setup::Join,
+            "the fault `rotate` needs --setup join",
         ),
     ];
     for (kind, is_there, missing) in needs {

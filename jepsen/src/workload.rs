@@ -25,6 +25,7 @@ use store_client::{Client, ClientOptions};
 use tokio::sync;
 use tokio::time::sleep;
 
+use crate::access::Access;
 use crate::client::{Ledger, RecordingClient};
 use crate::clock::Clock;
 use crate::history::{Call, Completion};
@@ -76,6 +77,7 @@ pub(crate) struct NodeInfo {
 pub(crate) struct TestContext {
     pub(crate) clock: Clock,
     pub(crate) seed: u64,
+    pub(crate) access: Access,
     pub(crate) nodes: Arc<[NodeInfo]>,
     /// The spare node, which is a member at times.
     pub(crate) spare: Option<NodeInfo>,
@@ -158,7 +160,7 @@ impl TestContext {
         let endpoints = nodes.iter().map(|node| format!("{}:2379", node.ip));
         let options = ClientOptions {
             deadline: CALL_TIMEOUT,
-            ..ClientOptions::default()
+            ..self.access.client_options()
         };
         let client = Client::new(endpoints, options)?;
         Ok(RecordingClient::new(
@@ -270,6 +272,7 @@ impl TestContext {
         Self {
             clock: Clock::start(),
             seed: 1,
+            access: Access::default(),
             nodes: Arc::new([node]),
             spare: None,
             has_grown: Arc::default(),

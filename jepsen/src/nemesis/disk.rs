@@ -55,7 +55,7 @@ pub(super) async fn inject(
         _ => {
             for &index in &targets {
                 // A node that has never had anything to serve exits if it cannot write.
-                if !cluster.nodes[index].has_joined().await {
+                if !cluster.has_joined(index).await {
                     let description = format!("{node_names} had not joined the cluster yet");
                     return Ok((description, Recovery::Skipped));
                 }

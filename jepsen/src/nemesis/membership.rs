@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Recovery;
 use crate::cluster::Cluster;
+use crate::cluster::setup::Setup;
 use crate::nemesis::schedule::Fault;
 
 /// How long a wiped node may take to rejoin as a learner, unless another fault prevents it.
@@ -27,24 +28,13 @@ pub(super) async fn change(
     cluster: &mut Cluster,
 ) -> anyhow::Result<(String, Recovery)> {
     if let Fault::MoveLeader { to } = fault {
-        let Some(leader) = cluster.leader().await else {
-            return Ok(("there was no leader".into(), Recovery::Skipped));
-        };
-        // Transfer to a node other than the current leader.
-        let to = (to + usize::from(to == leader)) % cluster.nodes.len();
-        let client = cluster.client(&[leader])?;
-        let moved = move_leader(&client, &cluster.nodes[to].name).await;
-        let description = format!(
-            "move leader to {}{}",
-            cluster.nodes[to].name,
-            error_suffix(&moved)
-        );
-        return Ok((
-            description,
-            moved.map_or(Recovery::Skipped, |()| Recovery::None),
-        ));
+        return transfer_leadership(to, cluster).await;
     }
     let resizes = fault == Fault::Resize;
+    if cluster.setup == Setup::Join {
+        // The previous token works too, unless the root has been rotated many times since.
+        let _ = cluster.replace_token().await;
+    }
     if resizes && let Some(name) = cluster.grow()? {
         return Ok((format!("add {name}"), Recovery::None));
     }
@@ -59,6 +49,7 @@ pub(super) async fn change(
         .collect();
     if matches!(fault, Fault::Replace(_) | Fault::Promote(_)) {
         cluster.kill(index)?;
+        cluster.release_name(index).await;
         cluster.wipe(index)?;
         cluster.start(index)?;
         let mut description = format!("wipe {name}");
@@ -91,6 +82,25 @@ pub(super) async fn change(
     }
     // It rejoins when it restarts.
     Ok((description, Recovery::Start(vec![index])))
+}
+
+async fn transfer_leadership(to: usize, cluster: &Cluster) -> anyhow::Result<(String, Recovery)> {
+    let Some(leader) = cluster.leader().await else {
+        return Ok(("there was no leader".into(), Recovery::Skipped));
+    };
+    // Transfer to a node other than the current leader.
+    let to = (to + usize::from(to == leader)) % cluster.nodes.len();
+    let client = cluster.client(&[leader])?;
+    let moved = move_leader(&client, &cluster.nodes[to].name).await;
+    let description = format!(
+        "move leader to {}{}",
+        cluster.nodes[to].name,
+        error_suffix(&moved)
+    );
+    Ok((
+        description,
+        moved.map_or(Recovery::Skipped, |()| Recovery::None),
+    ))
 }
 
 fn error_suffix(result: &Result<(), ClientError>) -> String {

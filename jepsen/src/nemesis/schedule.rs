@@ -49,6 +49,8 @@ pub(crate) enum FaultKind {
     Fsync,
     /// A rolling upgrade to the next version and back (needs `--next`)
     Upgrade,
+    /// A rotation of the CA or the gossip key
+    Rotate,
 }
 
 impl FaultKind {
@@ -93,6 +95,7 @@ pub(crate) enum Fault {
         seed: u64,
     },
     Compact,
+    Rotate(Rotation),
     /// The next node, searching from `first`, is upgraded or downgraded.
     Upgrade {
         first: usize,
@@ -115,6 +118,15 @@ pub(crate) enum Fault {
         disk_fault: DiskFault,
         loss: Loss,
     },
+}
+
+/// The key that is rotated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rotation {
+    Ca,
+    /// The old root is dropped within seconds.
+    CaNow,
+    GossipKey,
 }
 
 /// The nodes that a fault targets.
@@ -242,6 +254,11 @@ fn random_fault(kind: FaultKind, nodes: usize, rng: &mut SmallRng) -> Fault {
             seed: rng.random(),
         },
         FaultKind::Compact => Fault::Compact,
+        FaultKind::Rotate => Fault::Rotate(match rng.random_range(0..4) {
+            0 => Rotation::GossipKey,
+            1 => Rotation::Ca,
+            _ => Rotation::CaNow,
+        }),
         FaultKind::Comeback => Fault::Comeback,
         FaultKind::Upgrade => Fault::Upgrade { first: node },
         FaultKind::Clock => Fault::Clock {

@@ -70,7 +70,7 @@ async fn can_downgrade(index: usize, cluster: &Cluster) -> bool {
     let is_held = cluster.nodes.iter().any(|node| !node.is_newer);
     let deadline = Instant::now() + DOWNGRADE_TIMEOUT;
     while Instant::now() < deadline {
-        let status = cluster.nodes[index].status().await.unwrap_or_default();
+        let status = cluster.status(index).await.unwrap_or_default();
         let is_older = status["cluster_version"] == *cluster.builds.version;
         if is_older && (is_held || status["downgrade"] == true) {
             return true;

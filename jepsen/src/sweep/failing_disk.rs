@@ -194,7 +194,7 @@ async fn wait_for_startup(cluster: &mut Cluster) -> anyhow::Result<Option<String
         if !cluster.is_running(0) {
             return Ok(Some("the node exited".to_owned()));
         }
-        if let Ok(status) = cluster.nodes[0].status().await {
+        if let Ok(status) = cluster.status(0).await {
             if status["has_quorum"] == true {
                 return Ok(None);
             }

@@ -25,7 +25,6 @@ use crate::http;
 use crate::verdict::WorkloadResult;
 
 const PORT: u16 = 8080;
-const ADMIN_PORT: u16 = 9901;
 /// On average, a node's active config is fetched once per this many requests.
 const CONFIG_DUMP_RATIO: u32 = 10;
 /// The mean time between changes.
@@ -211,10 +210,11 @@ struct Observations {
 }
 
 /// Fetches a node's active config.
-async fn active_config(at: usize, node: &NodeInfo) -> Option<ActiveConfig> {
-    let address = SocketAddr::from((node.ip, ADMIN_PORT));
-    let response = http::get(address, "/config_dump").await.ok()?;
-    let dump: Value = serde_json::from_slice(&response.body).ok()?;
+async fn active_config(at: usize, context: &TestContext) -> Option<ActiveConfig> {
+    let dump = context
+        .access
+        .admin_page(context.nodes[at].ip, "/config_dump");
+    let dump = dump.await.ok()?;
     let mut content = DefaultHasher::new();
     for part in ["resources", "refused"] {
         dump.get(part)?.to_string().hash(&mut content);
@@ -266,7 +266,7 @@ async fn poll_proxy(
             let deadline = *deadline.get_or_insert(now + PROPAGATION_TIMEOUT);
             let is_current = seen.last().is_some_and(|seen| seen.listener == last);
             let end = if is_current {
-                active_config(at, &node).await
+                active_config(at, &context).await
             } else {
                 None
             };
@@ -280,7 +280,7 @@ async fn poll_proxy(
             sleep(Duration::from_millis(REQUEST_MS)).await;
         }
         if rng.random_ratio(1, CONFIG_DUMP_RATIO) {
-            configs.extend(active_config(at, &node).await);
+            configs.extend(active_config(at, &context).await);
         }
         pause(&mut rng, REQUEST_MS).await;
     }

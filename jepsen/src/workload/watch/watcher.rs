@@ -231,7 +231,7 @@ impl WatcherState {
             .http2_keep_alive_interval(TIMEOUT)
             .keep_alive_timeout(TIMEOUT)
             .keep_alive_while_idle(true);
-        let connected = endpoint.connect().await;
+        let connected = self.context.access.connect(endpoint).await;
         connected.map_err(|error| Status::unavailable(error.to_string()))
     }
 

@@ -1,0 +1,88 @@
+//! How the harness connects to the nodes' client and admin ports.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use mesh_identity::client::renew_from;
+use mesh_identity::{Credentials, CredentialsDir};
+use model::HostPort;
+use serde_json::Value;
+use store_client::ClientOptions;
+use tls::{Dialer, MeshCredentials};
+use tonic::transport::{Channel, Endpoint};
+
+use crate::http;
+
+const ADMIN_PORT: u16 = 9901;
+/// Shorter than a stage of a CA rotation, so that the clients follow each one.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Plaintext by default, or the certificate of an admin's login.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Access {
+    tls: Option<Dialer>,
+}
+
+impl Access {
+    /// Uses the login in `dir`, and keeps renewing it at `servers` until the run ends.
+    pub(crate) fn of_login(dir: &CredentialsDir, servers: Vec<HostPort>) -> anyhow::Result<Self> {
+        let credentials = dir.load()?.context("`skein login` saved no credentials")?;
+        let tls = credentials.to_tls()?;
+        tokio::spawn(keep_renewed(credentials, Arc::clone(&tls), servers));
+        // Any certificate of the mesh will do: a removed member's responses are checked too.
+        let dialer = Dialer::mesh(tls, Arc::new(|_| Ok(())));
+        Ok(Self { tls: Some(dialer) })
+    }
+
+    pub(crate) fn client_options(&self) -> ClientOptions {
+        ClientOptions {
+            tls: self.tls.clone(),
+            ..ClientOptions::default()
+        }
+    }
+
+    pub(crate) async fn connect(&self, endpoint: Endpoint) -> anyhow::Result<Channel> {
+        let dialer = self.tls.clone().unwrap_or_else(Dialer::plain);
+        Ok(endpoint.connect_with_connector(dialer).await?)
+    }
+
+    /// Fetches a JSON page from a node's admin port.
+    pub(crate) async fn admin_page(&self, ip: Ipv4Addr, path: &str) -> anyhow::Result<Value> {
+        let address = (ip, ADMIN_PORT).into();
+        let response = match &self.tls {
+            Some(dialer) => http::get_over_tls(dialer, address, path).await?,
+            None => http::get(address, path).await?,
+        };
+        let status = response.status;
+        anyhow::ensure!(status == 200, "{path} returned {status}");
+        Ok(serde_json::from_slice(&response.body)?)
+    }
+}
+
+/// A failed renewal is not an error of the run: the nemesis may have stopped every server.
+async fn keep_renewed(
+    mut credentials: Credentials,
+    tls: Arc<MeshCredentials>,
+    mut servers: Vec<HostPort>,
+) {
+    loop {
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
+        // The previous server may be partitioned, and unaware of a rotation.
+        servers.rotate_left(1);
+        let Ok(renewal) = renew_from(servers.clone(), &credentials, RENEWAL_TIMEOUT).await else {
+            continue;
+        };
+        let now = mesh_identity::unix_now();
+        if mesh_identity::client::check_clock(now, renewal.server_time).is_ok()
+            && credentials
+                .accept_renewal(renewal.certificate, renewal.trust)
+                .is_ok()
+        {
+            let updated = credentials.update_tls(&tls);
+            updated.expect("an accepted renewal matches the key");
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Makes the nodes a mesh, either with `skein init` and `skein join` or with the flags of `skein
+//! node`.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::Context;
+use mesh_identity::CredentialsDir;
+use tokio::process::Command;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Cluster, LOG_FILE_BYTES, Node, POLL_INTERVAL};
+use crate::access::Access;
+
+/// The server token, in the run's directory. It exists once the mesh is founded.
+const TOKEN_FILE: &str = "token";
+/// Short enough that every node renews several times in a run.
+const CERTIFICATE_TTL: &str = "--certificate-ttl=1m";
+/// How long the first node may take to found the mesh.
+const FOUNDING_TIMEOUT: Duration = Duration::from_secs(60);
+/// A command that takes longer is killed, so that it does not hold up the nemesis.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// How the mesh is made, as named on the command line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Setup {
+    /// `skein init` and `skein join`, with the built-in CA
+    Join,
+    /// `skein node --insecure`, with a gossip key file and `--bootstrap-expect`
+    Flags,
+}
+
+impl Setup {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Join => "join",
+            Self::Flags => "flags",
+        }
+    }
+}
+
+impl Cluster {
+    /// Starts all nodes of a new mesh.
+    pub(crate) async fn form(&mut self, setup: Setup) -> anyhow::Result<()> {
+        self.setup = setup;
+        if setup == Setup::Join {
+            self.start(0)?;
+            self.log_in().await?;
+            self.replace_token().await?;
+        }
+        (0..self.nodes.len()).try_for_each(|index| self.start(index))
+    }
+
+    /// The subcommand and the flags that start `node`.
+    pub(super) fn arguments(&self, node: &Node) -> Vec<String> {
+        let (ip, token) = (node.ip, self.dir.join(TOKEN_FILE));
+        let mut arguments = match self.setup {
+            Setup::Flags => self.manual_arguments(ip),
+            Setup::Join if token.exists() => vec![
+                "join".to_owned(),
+                format!("--token-file={}", token.display()),
+                format!("--advertise={ip}"),
+            ],
+            Setup::Join => vec![
+                "init".to_owned(),
+                CERTIFICATE_TTL.to_owned(),
+                format!("--advertise={ip}"),
+            ],
+        };
+        arguments.extend([
+            format!("--name={}", node.name),
+            format!("--data-dir={}", node.data.display()),
+            format!("--proxy-ip={ip}"),
+            format!("--log-file={LOG_FILE_BYTES}B"),
+            "--workers=1".to_owned(),
+            // The members' own corruption check serves as one more checker.
+            "--compare-every=5s".to_owned(),
+        ]);
+        arguments
+    }
+
+    fn manual_arguments(&self, ip: Ipv4Addr) -> Vec<String> {
+        let founders = self.founders;
+        let mut arguments = vec![
+            "node".to_owned(),
+            "--insecure".to_owned(),
+            format!("--gossip-key-file={}", gossip_key(&self.dir).display()),
+            format!("--bootstrap-expect={founders}"),
+        ];
+        let ports = [
+            ("client", 2379),
+            ("peer", 2380),
+            ("gossip", 7946),
+            ("admin", 9901),
+        ];
+        arguments.extend(ports.map(|(flag, port)| format!("--{flag}-addr={ip}:{port}")));
+        // A single node has no seeds to join.
+        if founders > 1 {
+            let seed = |index| format!("{}:7946", self.network.address(index));
+            let seeds: Vec<String> = (0..founders).map(seed).collect();
+            arguments.push(format!("--join={}", seeds.join(",")));
+        }
+        arguments
+    }
+
+    /// Logs the harness in as an admin, with a token from the founding node.
+    async fn log_in(&mut self) -> anyhow::Result<()> {
+        let data_dir = format!("--data-dir={}", self.nodes[0].data.display());
+        let deadline = Instant::now() + FOUNDING_TIMEOUT;
+        let token = loop {
+            match self
+                .skein(&["token", "create", "--role=admin", &data_dir])
+                .await
+            {
+                Ok(token) => break token,
+                Err(error) if Instant::now() > deadline => return Err(error),
+                Err(_) => sleep(POLL_INTERVAL).await,
+            }
+        };
+        self.skein(&["login", token.trim()]).await?;
+        let login = CredentialsDir::new(self.dir.join("config/skein/contexts/default"));
+        let servers = self
+            .nodes
+            .iter()
+            .map(|node| SocketAddr::from((node.ip, 2379)).into());
+        self.access = Access::of_login(&login, servers.collect())?;
+        Ok(())
+    }
+
+    /// Replaces the server token with one that has the current servers and root. It outlasts the
+    /// `clock` fault's jumps.
+    pub(crate) async fn replace_token(&self) -> anyhow::Result<()> {
+        let create = ["token", "create", "--role=server", "--uses=0", "--ttl=72h"];
+        let token = self.administer(&create).await?;
+        // Replace the file atomically: a node may be starting.
+        let temporary = self.dir.join("token.new");
+        std::fs::write(&temporary, token)?;
+        Ok(std::fs::rename(temporary, self.dir.join(TOKEN_FILE))?)
+    }
+
+    /// Whether the node has yet to get its identity. Until then `skein join` exits if a fault keeps
+    /// it from the mesh.
+    pub(super) fn is_enrolling(&self, index: usize) -> bool {
+        self.setup == Setup::Join && !CredentialsDir::of_node(&self.nodes[index].data).is_set_up()
+    }
+
+    /// Frees the name of a stopped node whose disk is or will be wiped, as its operator would. If
+    /// that fails, so does the node's join, which [`Self::retry_failed_joins`] then repeats.
+    pub(crate) async fn release_name(&self, index: usize) {
+        if self.setup == Setup::Join {
+            let _ = self
+                .administer(&["member", "remove", &self.nodes[index].name])
+                .await;
+            let _ = self.replace_token().await;
+        }
+    }
+
+    /// Starts over on each node whose `skein join` has given up.
+    pub(crate) async fn retry_failed_joins(&mut self) -> anyhow::Result<()> {
+        for index in 0..self.nodes.len() {
+            if self.nodes[index].is_up() && !self.is_running(index) && self.is_enrolling(index) {
+                self.kill(index)?;
+                self.release_name(index).await;
+                self.wipe(index)?;
+                self.start(index)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a command as the admin, against all nodes, and returns its output.
+    pub(crate) async fn administer(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let endpoints: Vec<String> = self.nodes.iter().map(Node::client).collect();
+        let endpoints = format!("--endpoints={}", endpoints.join(","));
+        self.skein(&[arguments, &[&endpoints]].concat()).await
+    }
+
+    async fn skein(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let mut command = Command::new(&self.builds.program.path);
+        command
+            .args(arguments)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        command.env("XDG_CONFIG_HOME", self.dir.join("config"));
+        for variable in [
+            "SKEIN_CONTEXT",
+            "SKEIN_DATA_DIR",
+            "SKEIN_ENDPOINTS",
+            "SKEIN_TOKEN",
+        ] {
+            command.env_remove(variable);
+        }
+        let output = timeout(COMMAND_TIMEOUT, command.output()).await;
+        let output = output.with_context(|| format!("`skein {}` timed out", arguments[0]))??;
+        let error = String::from_utf8_lossy(&output.stderr);
+        anyhow::ensure!(output.status.success(), "{}", error.trim());
+        Ok(String::from_utf8(output.stdout)?)
+    }
+}
+
+/// The gossip key file of [`Setup::Flags`].
+pub(super) fn gossip_key(dir: &Path) -> PathBuf {
+    dir.join("gossip.key")
+}
