@@ -3,6 +3,7 @@
 mod access;
 mod adoption;
 mod agents;
+mod gossip;
 mod joining;
 mod logins;
 mod membership;
