@@ -133,13 +133,8 @@ async fn bootstrap(
     if kinds.contains(&FaultKind::DiskFull) {
         cluster.mount_tmpfs()?;
     }
-    let bootstrapped = async {
-        cluster.form(arguments.setup).await?;
-        cluster.wait_until_healthy(BOOTSTRAP_TIMEOUT).await
-    };
-    bootstrapped
-        .await
-        .with_context(|| format!("see the logs in {}", dir.display()))?;
+    let bootstrapped = cluster.form(arguments.setup, BOOTSTRAP_TIMEOUT).await;
+    bootstrapped.with_context(|| format!("see the logs in {}", dir.display()))?;
     Ok(cluster)
 }
 

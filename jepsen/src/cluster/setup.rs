@@ -42,15 +42,21 @@ impl Setup {
 }
 
 impl Cluster {
-    /// Starts all nodes of a new mesh.
-    pub(crate) async fn form(&mut self, setup: Setup) -> anyhow::Result<()> {
+    /// Starts all nodes of a new mesh, and waits up to `timeout` until it is healthy.
+    pub(crate) async fn form(&mut self, setup: Setup, timeout: Duration) -> anyhow::Result<()> {
         self.setup = setup;
         if setup == Setup::Join {
             self.start(0)?;
             self.log_in().await?;
             self.replace_token().await?;
         }
-        (0..self.nodes.len()).try_for_each(|index| self.start(index))
+        (0..self.nodes.len()).try_for_each(|index| self.start(index))?;
+        self.wait_until_healthy(timeout).await?;
+        if setup == Setup::Join {
+            // The first token names only the founder.
+            self.replace_token().await?;
+        }
+        Ok(())
     }
 
     /// The subcommand and the flags that start `node`.
