@@ -20,7 +20,8 @@ fn listeners(ca: &MockCa, fields: &str) -> String {
     format!(
         "kind: Defaults\nacme: {{ directory: '{}' }}\n---\n\
          {{ kind: Listener, name: http, bind: ':{HTTP}', protocol: http }}\n---\n\
-         {{ kind: Listener, name: https, bind: ':{HTTPS}', protocol: http, tls: auto, {fields} }}\n",
+         {{ kind: Listener, name: https, bind: ':{HTTPS}', protocol: http, tls: auto, \
+         {fields} }}\n",
         ca.directory()
     )
 }
