@@ -6,6 +6,7 @@ mod fault;
 mod gateway;
 mod health_check;
 mod https;
+mod managed_domains;
 mod overload;
 mod pacing;
 mod plugins;

@@ -9,9 +9,10 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use node::secret_warning;
+use proxy_config::resource::Spec;
 use proxy_config::{
     DEFAULT_NAMESPACE, Diagnostic, INPUT_BYTES_MAX, Name, Resource, SourceMap, decode_text,
-    parse_sources,
+    parse_sources, validate_config,
 };
 
 use crate::error::{CommandError, DiagnosticLine};
@@ -62,8 +63,32 @@ impl Documents {
         let mut lines: Vec<_> = warnings
             .map(|warning| DiagnosticLine::from_text(warning.to_string()))
             .collect();
+        lines.extend(self.uncertified_domains());
         self.locate_lines(&mut lines);
         lines
+    }
+
+    /// The domains that get no managed certificate, if the documents are a complete config.
+    fn uncertified_domains(&self) -> Vec<DiagnosticLine> {
+        let has_issuer = |resource: &Resource| match &resource.spec {
+            Spec::Listener(spec) => spec.tls.iter().any(|tls| tls.fields().issuer.is_some()),
+            _ => false,
+        };
+        // Validating a large config takes time, so it is skipped where it can find nothing.
+        if !self.resources.iter().any(has_issuer) {
+            return Vec::new();
+        }
+        let validated = validate_config(&self.resources.iter().cloned().collect());
+        let warnings = validated.map(|it| it.warnings()).unwrap_or_default();
+        let of_domains = warnings
+            .into_iter()
+            .filter(|it| it.path.starts_with("domains["));
+        let lines = of_domains.map(|mut warning| {
+            // It points at the resource; `locate_lines` finds the field.
+            warning.location = None;
+            DiagnosticLine::from_text(warning.to_string())
+        });
+        lines.collect()
     }
 
     fn locate_lines(&self, diagnostics: &mut [DiagnosticLine]) {
