@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::certificate::Certificate;
 use crate::id::{IdentityId, Role, SpiffeId, TrustDomain};
 use crate::key::{Fingerprint, InvalidKey, KeyPair, PublicKey};
-use crate::rotation::{Pace, Rotation, Stage};
+use crate::rotation::{Pace, Rotation, Stage, Timing};
 
 /// The default lifetime of a node's or a login's certificate.
 pub const CERTIFICATE_TTL_DEFAULT: Duration = Duration::from_secs(24 * 3600);
@@ -21,6 +21,9 @@ pub const CERTIFICATE_TTL_MIN: Duration = Duration::from_secs(10);
 pub const CERTIFICATE_TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The number of roots from which a client can still reach the current one.
 const HISTORY_MAX: usize = 16;
+/// How long a new root is trusted before it signs. A node that learns of it later still verifies
+/// its certificates through the history.
+const INTRODUCING_SECONDS: u64 = 3;
 
 /// Why the CA could not be created, or could not sign.
 #[derive(Debug, thiserror::Error)]
@@ -169,7 +172,11 @@ impl CaRecord {
     /// halfway through its life.
     pub fn is_due(&self, now: u64) -> bool {
         let is_old = self.rotation.stage() == Stage::Stable && now >= self.active.renew_at();
-        is_old || self.rotation.is_due(self.certificate_ttl_seconds, now)
+        let timing = Timing {
+            introducing_seconds: INTRODUCING_SECONDS,
+            overlap_seconds: self.certificate_ttl_seconds,
+        };
+        is_old || self.rotation.is_due(timing, now)
     }
 
     /// Begins the next stage of a rotation, and returns the keys to store with the record.

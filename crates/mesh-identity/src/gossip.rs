@@ -6,7 +6,14 @@ use control_api::identity as api;
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
 
-use crate::rotation::{Pace, Rotation, Stage};
+use crate::rotation::{Pace, Rotation, Stage, Timing};
+
+/// A node without the new key is cut off once that is used. So an agent gets the time to notice
+/// that its server is dead or removed, and to fetch the key from another.
+const TIMING: Timing = Timing {
+    introducing_seconds: 8,
+    overlap_seconds: 0,
+};
 
 /// 32 secret bytes, which `Debug` does not show.
 #[derive(Clone, PartialEq, Eq)]
@@ -134,7 +141,7 @@ impl GossipRecord {
 
     /// Whether [`advance`](Self::advance) should be called.
     pub fn is_due(&self, now: u64) -> bool {
-        self.rotation.is_due(0, now)
+        self.rotation.is_due(TIMING, now)
     }
 
     /// Begins the next stage of a rotation, and returns the keys to store with the record.

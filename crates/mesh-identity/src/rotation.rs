@@ -7,8 +7,6 @@
 use control_api::identity as api;
 use serde::{Deserialize, Serialize};
 
-/// How long a new key is accepted before it is used: the time for a change to reach every node.
-const INTRODUCING_SECONDS: u64 = 3;
 /// The shortest time that an old key is still accepted: long enough for every node to renew.
 const RETIRING_SECONDS_MIN: u64 = 5;
 /// A stage that began further in the future than this was dated by a wrong clock.
@@ -34,6 +32,15 @@ pub enum Pace {
     Gradual,
     /// Within seconds, because it may be in the wrong hands.
     Immediate,
+}
+
+/// How long the stages last for one kind of key.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Timing {
+    /// How long a new key is accepted before it is used.
+    pub(crate) introducing_seconds: u64,
+    /// How long a gradual rotation still accepts the old key.
+    pub(crate) overlap_seconds: u64,
 }
 
 /// The progress of the rotations of one key.
@@ -93,14 +100,13 @@ impl Rotation {
         self.generation + 1 + u64::from(self.stage == Stage::Introducing)
     }
 
-    /// Whether the next stage should begin. A gradual rotation accepts the old key for `overlap`
-    /// seconds.
-    pub(crate) fn is_due(&self, overlap: u64, now: u64) -> bool {
+    /// Whether the next stage should begin.
+    pub(crate) fn is_due(&self, timing: Timing, now: u64) -> bool {
         let duration = match (self.stage, self.pace) {
             (Stage::Stable, _) => return self.requested.is_some(),
-            (Stage::Introducing, _) => INTRODUCING_SECONDS,
+            (Stage::Introducing, _) => timing.introducing_seconds,
             (Stage::Retiring, Pace::Immediate) => RETIRING_SECONDS_MIN,
-            (Stage::Retiring, Pace::Gradual) => overlap.max(RETIRING_SECONDS_MIN),
+            (Stage::Retiring, Pace::Gradual) => timing.overlap_seconds.max(RETIRING_SECONDS_MIN),
         };
         now >= self.since.saturating_add(duration) || now + CLOCK_SKEW_SECONDS_MAX < self.since
     }
@@ -130,11 +136,15 @@ mod tests {
     use super::*;
 
     const OVERLAP: u64 = 1000;
+    const TIMING: Timing = Timing {
+        introducing_seconds: 3,
+        overlap_seconds: OVERLAP,
+    };
 
     /// Runs the leader until only keys from `generation` on are accepted. Returns the time.
     fn run_until(rotation: &mut Rotation, generation: u64, start: u64) -> u64 {
         let done = (start..start + 3 * OVERLAP).find(|now| {
-            if rotation.is_due(OVERLAP, *now) {
+            if rotation.is_due(TIMING, *now) {
                 rotation.advance(*now);
             }
             rotation.status().oldest_generation >= generation
@@ -145,7 +155,7 @@ mod tests {
     #[test]
     fn the_pace_decides_when_the_old_key_is_dropped() {
         let mut rotation = Rotation::new(0);
-        assert!(!rotation.is_due(OVERLAP, u64::MAX));
+        assert!(!rotation.is_due(TIMING, u64::MAX));
         assert_eq!(rotation.request(Pace::Immediate), 2);
         assert_eq!(run_until(&mut rotation, 2, 0), 8);
         assert_eq!(rotation.request(Pace::Gradual), 3);
@@ -156,8 +166,8 @@ mod tests {
     fn a_stage_dated_by_a_wrong_clock_does_not_stall() {
         let mut rotation = Rotation::new(0);
         rotation.advance(1_000_000);
-        assert!(!rotation.is_due(OVERLAP, 999_990));
-        assert!(rotation.is_due(OVERLAP, 5));
+        assert!(!rotation.is_due(TIMING, 999_990));
+        assert!(rotation.is_due(TIMING, 5));
     }
 
     proptest! {
@@ -172,7 +182,7 @@ mod tests {
                 match action {
                     0 => _ = rotation.request(Pace::Gradual),
                     1 => _ = rotation.request(Pace::Immediate),
-                    _ if rotation.is_due(OVERLAP, now) => {
+                    _ if rotation.is_due(TIMING, now) => {
                         keys_created += u64::from(rotation.advance(now) == Stage::Introducing);
                     }
                     _ => {}

@@ -20,9 +20,13 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// Follows one server for as long as it responds, and then the next.
 pub(super) async fn run(identity: &LocalIdentity, node_id: NodeId) {
     let mut backoff = Backoff::default();
+    let mut last_tried = None;
     loop {
         let mut was_subscribed = false;
-        for server in shuffled_servers(&identity.trust(), identity.profile().id) {
+        let mut servers = shuffled_servers(&identity.trust(), identity.profile().id);
+        servers.sort_by_key(|server| Some(server.id) == last_tried);
+        for server in servers {
+            last_tried = Some(server.id);
             let Err(error) = follow(identity, node_id, &server, &mut was_subscribed).await;
             tracing::debug!(server = %server.address, why = error, "the identity watch ended");
         }
