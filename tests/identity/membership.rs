@@ -56,7 +56,7 @@ fn a_removed_server_is_locked_out_and_its_keys_are_rotated() {
     // A login that still lists it must not be given a certificate from the retired root.
     let page = https_get(removed.address(2379), &login.credentials(), "/livez");
     assert_eq!(page.unwrap().status, 503);
-    login.skein(&["get", "a", "--prefix"]).ok();
+    login.skein(&["get", "absent"]).exits(4);
 
     // Of two voters, the one that leaves must still acknowledge its own removal.
     let second = (leader + 2) % 3;
@@ -100,7 +100,7 @@ fn revoking_a_login_ends_its_streams() {
     assert!(!watch.ended().success());
     let denied = login.skein(&["get", "a"]);
     assert!(
-        denied.code != 0 && denied.stderr.contains("removed"),
+        denied.code != 0 && denied.stderr.contains("revoked"),
         "{}",
         denied.stderr
     );

@@ -1,7 +1,8 @@
 //! Removing identities, and rotating the keys that they held.
 //!
-//! A server leaves in three steps: its departure is recorded, it leaves the store cluster, and the
-//! leader revokes it. `docs/decisions/0009-identity.md` explains the order.
+//! A server leaves in four steps: its departure is recorded, it leaves the store cluster, the
+//! leader revokes it, and the leader rotates the keys. `docs/decisions/0009-identity.md` explains
+//! the order.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,7 +55,10 @@ pub(crate) async fn remove(authority: &Authority, identity: &IdentityRecord) -> 
     if !members.contains(&authority.server.store().id()) {
         let mut registry = authority.registry.clone();
         let revoked = registry.wait_for(|registry| {
-            (registry.iter()).all(|registry| registry.trust.removals.get(identity.id).is_some())
+            registry.iter().all(|registry| {
+                registry.trust.server(identity.id).is_none()
+                    && !registry.departures.contains(&identity.id)
+            })
         });
         let _ = timeout(REVOCATION_WAIT, revoked).await;
     }
@@ -127,23 +131,40 @@ impl Departure {
     }
 
     async fn advance(&mut self, authority: &Authority, id: IdentityId) -> Result<(), Status> {
-        let identity = stored::identity(&authority.records.image().await?, id);
+        let image = authority.records.image().await?;
+        // The registry may still list a departure that has just ended.
+        if !stored::departures(&image).any(|departing| departing == id) {
+            return Ok(());
+        }
+        let identity = stored::identity(&image, id);
         let is_member =
             |it: &Versioned<IdentityRecord>| !members_named(authority, &it.value.name).is_empty();
         match identity.as_ref().map(is_member) {
             Some(true) if self.first_seen.elapsed() < DEPARTURE_TIMEOUT => Ok(()),
-            Some(true) | None => {
+            Some(true) => {
                 let change = Change::new().delete(&stored::departure_key(id));
                 authority.records.commit(change).await.map(drop)
             }
-            Some(false) => {
-                // First, so that the new CA and gossip keys are never sealed under the old one.
-                if !std::mem::replace(&mut self.is_data_key_rotated, true) {
-                    rotate_data_key(authority).await;
-                }
-                revoke(authority, id).await
-            }
+            Some(false) => revoke(authority, id).await,
+            // Until the guards know of the revocation, the server could fetch the new data key.
+            None if authority.registry()?.trust.server(id).is_some() => Ok(()),
+            None => self.rotate_keys(authority, id).await,
         }
+    }
+
+    /// Replaces the keys that the revoked server held, which ends its departure.
+    async fn rotate_keys(&mut self, authority: &Authority, id: IdentityId) -> Result<(), Status> {
+        // First, so that the new CA and gossip keys are never sealed under the old data key.
+        if !std::mem::replace(&mut self.is_data_key_rotated, true) {
+            rotate_data_key(authority).await;
+        }
+        let prepare = |image: &Image| {
+            let change = Change::new().delete(&stored::departure_key(id));
+            let change = ca_state::request_gossip_rotation(image, change)?.change;
+            let change = ca_state::request_ca_rotation(image, change, Pace::Immediate)?.change;
+            Ok((change, ()))
+        };
+        authority.transact(prepare).await
     }
 }
 
@@ -169,25 +190,21 @@ async fn revoke(authority: &Authority, id: IdentityId) -> Result<(), Status> {
     Ok(())
 }
 
-/// The change that deletes an identity, and requests new keys in place of those that it held.
+/// The change that deletes an identity, and for an agent requests a new gossip key.
 fn revocation(image: &Image, identity: &Versioned<IdentityRecord>) -> Result<Change, Status> {
     let Versioned { revision, value } = identity;
     let mut removals = Versioned::<Removals>::get(image, record_key::REMOVALS).unwrap_or_default();
     removals.value.add(value, unix_now());
     let key = record_key::identity(value.id);
-    let mut change = Change::new()
+    let change = Change::new()
         .expect(&key, *revision)
         .expect(record_key::REMOVALS, removals.revision)
         .delete(&key)
-        .delete(&stored::departure_key(value.id))
         .put(record_key::REMOVALS, &removals.value, None);
-    if value.role.is_node() {
-        change = ca_state::request_gossip_rotation(image, change)?.change;
+    match value.role {
+        Role::Agent => Ok(ca_state::request_gossip_rotation(image, change)?.change),
+        Role::Server | Role::Admin | Role::Viewer => Ok(change),
     }
-    if value.role == Role::Server {
-        change = ca_state::request_ca_rotation(image, change, Pace::Immediate)?.change;
-    }
-    Ok(change)
 }
 
 fn members_named(authority: &Authority, name: &NodeName) -> Vec<NodeId> {

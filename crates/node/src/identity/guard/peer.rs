@@ -11,7 +11,8 @@ use tonic::{Code, Status};
 use crate::identity::errors;
 use crate::identity::verifier::{MeshCaller, Verdict, Verifier};
 
-const JOIN: &str = "/skeinpb.Forward/Join";
+/// What a server that is being removed may no longer call. It still takes part in Raft.
+const DENIED_ON_DEPARTURE: [&str; 2] = ["/skeinpb.Forward/Join", "/skeinpb.Forward/ShareKeys"];
 /// How long to wait for the leader's verdict on an unknown server. The caller may be the leader
 /// itself, or a candidate, so this must be well below the election timeout.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(250);
@@ -33,7 +34,7 @@ impl PeerGuard {
             registry.is_some_and(|registry| registry.departures.contains(&caller.id))
         };
         // The removal may still fail, so this is not final.
-        if call.uri().path() == JOIN && is_departing() {
+        if DENIED_ON_DEPARTURE.contains(&call.uri().path()) && is_departing() {
             return Err(errors::error(
                 Code::Unavailable,
                 "this server is being removed",
