@@ -99,7 +99,13 @@ impl Acme {
             let stored = stored.ok_or_else(|| Error::local("the challenge was deleted"))?;
             let config = image.config_revision();
             drop(image);
-            self.propagation.wait(stored.revision, config).await?;
+            match self.propagation.wait(stored.revision, config).await {
+                Err(error) if attempt.state.failures == 0 => return Err(error),
+                // One stuck node, which the CA may never connect to, must not let certificates
+                // expire.
+                Err(error) => tracing::warn!(fault = %error, "asking the CA to validate anyway"),
+                Ok(()) => {}
+            }
             order.validate(&challenge).await?;
         }
         Ok(Obtained {

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::state::active_config::ActiveConfig;
 
 /// Long enough for a dead node to be detected, and for an agent to reconnect.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The most nodes that an error names.
 const NAMES_MAX: usize = 5;
