@@ -9,7 +9,9 @@ type Target = fn(&[u8]);
 
 const CRATES: &[&[(&str, Target)]] = &[
     mesh_gossip::fuzz::TARGETS,
+    mesh_identity::fuzz::TARGETS,
     node::fuzz::TARGETS,
+    proxy_acme::fuzz::TARGETS,
     proxy_config::fuzz::TARGETS,
     proxy_dns::fuzz::TARGETS,
     proxy_filters::fuzz::TARGETS,
