@@ -193,10 +193,11 @@ def _loss(mesh: Mesh, plan: Plan) -> list[Any]:
     def datagrams() -> list[float]:
         return [sum(counts) for counts in zip(*(node.datagrams() for node in mesh.nodes), strict=True)]
 
-    started, before = time.time(), datagrams()
+    started = time.time()
     with lossy.dropping(LOSS):
+        before = datagrams()
         time.sleep(plan.loss_seconds)
-    sent, received = (after - earlier for after, earlier in zip(datagrams(), before, strict=True))
+        sent, received = (after - earlier for after, earlier in zip(datagrams(), before, strict=True))
     alarms = sum(len(node.events("peer is down", started)) for node in mesh.nodes)
     lost = Figure("gossip datagrams lost", "%", {OURS: 100 * (1 - received / sent)})
     name = f"false alarms in {plan.loss_seconds:g} s of loss"
