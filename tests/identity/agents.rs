@@ -9,7 +9,9 @@ use mesh_identity::CredentialsDir;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status, Streaming};
 
-use crate::harness::{Authority, Node, SecureMesh, Traffic, Upstream, get, https_get, until};
+use crate::harness::{
+    Authority, Node, SecureMesh, Traffic, Upstream, get, https_get, skein, until,
+};
 
 const PLUGIN: &str = "../../config-examples/plugins/showcase/showcase.wasm";
 const RECEIVED: &str = "skein_agent_entries_received_total";
@@ -256,4 +258,38 @@ async fn an_agents_credentials_and_disk_yield_only_its_own_config() {
             .overview()
             .is_some_and(|status| status["nodes"].as_array().unwrap().len() == 1)
     });
+}
+
+#[test]
+fn an_agent_follows_a_restored_mesh_back_to_an_older_config() {
+    let mut mesh = SecureMesh::start(1);
+    let agent = mesh.add_agent(&[]);
+    let config = |body: &str| {
+        format!(
+            "{{kind: Listener, name: web, bind: ':8080', protocol: http}}\n---\n\
+             {{kind: VirtualHost, name: all, domains: ['*'], \
+               routes: [{{respond: {{status: 200, body: {body}}}}}]}}"
+        )
+    };
+    let text = |path: PathBuf| path.to_str().unwrap().to_owned();
+    let [snapshot, old] = ["snapshot", "old"].map(|name| text(mesh.dir.path().join(name)));
+    mesh.apply(&config("saved"));
+    mesh.skein(&["snapshot", "save", &snapshot]).ok();
+    mesh.apply(&config("later"));
+
+    let server = &mut mesh.nodes[0];
+    server.kill();
+    std::fs::rename(&server.data, &old).unwrap();
+    let restore = format!(
+        "snapshot restore {snapshot} --data-dir {} --data-key-file {old}/data-keys --name n1 \
+         --advertise {}",
+        text(server.data.clone()),
+        server.ip
+    );
+    skein(&restore.split(' ').collect::<Vec<_>>()).ok();
+    server.start();
+    until("the agent runs the restored config", || {
+        serves(&mesh.nodes[agent], "/", "saved")
+    });
+    mesh.wait_synced();
 }

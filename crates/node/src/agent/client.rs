@@ -5,20 +5,17 @@ mod failover;
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::sync::Arc;
 use std::time::Duration;
 
 use control_api::MESSAGE_BYTES_MAX;
 use control_api::agent as pb;
 use control_api::agent::feed_client::FeedClient;
 use lifecycle::supervisor;
-use mesh_identity::Trust;
 use model::{ConfigRevision, HostPort, MeshId};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prost::Message;
 use telemetry::Registry;
-use tls::Dialer;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
@@ -27,6 +24,7 @@ use tonic::{Status, Streaming};
 use crate::agent::replica::{Replica, Update};
 use crate::agent::wire::HEARTBEAT_INTERVAL;
 use crate::blocking;
+use crate::identity::local::LocalIdentity;
 use crate::secrets::data_keys::{DataKeyError, DataKeys};
 use crate::state::feed::FeedStatus;
 use crate::state::phase::PhaseHandle;
@@ -81,9 +79,7 @@ impl ClientMetrics {
 /// The task that keeps an agent's replica current.
 pub(crate) struct Client {
     pub(crate) replica: Replica,
-    pub(crate) dialer: Dialer,
-    /// Lists the servers.
-    pub(crate) trust: watch::Receiver<Arc<Trust>>,
+    pub(crate) identity: LocalIdentity,
     pub(crate) data_keys: DataKeys,
     pub(crate) phase: PhaseHandle,
     pub(crate) metrics: ClientMetrics,
@@ -104,13 +100,15 @@ impl Client {
             self.metrics.failures.inc();
             let address = server.as_ref().map(HostPort::to_string);
             let address = address.unwrap_or_default();
-            if self.metrics.connected.set(0) == 1 {
+            // A removal is reported once, by the task that keeps the credentials.
+            let is_removed = self.identity.is_removed();
+            if self.metrics.connected.set(0) == 1 && !is_removed {
                 tracing::warn!(server = address, fault = %error, "the stream from a server ended");
             } else {
                 tracing::debug!(server = address, fault = %error, "failed to open a stream");
             }
             let delay = failover.failed(server, &self.servers(), &mut rand::rng());
-            if failover.has_exhausted() {
+            if failover.has_exhausted() && !is_removed {
                 self.report_exhausted(&address, &error);
             }
             tokio::time::sleep(delay).await;
@@ -118,7 +116,7 @@ impl Client {
     }
 
     fn servers(&self) -> Vec<HostPort> {
-        self.trust.borrow().client_addresses().cloned().collect()
+        self.identity.trust().client_addresses().cloned().collect()
     }
 
     /// Reports the first error only, because the status is gossiped.
@@ -150,7 +148,7 @@ impl Client {
             request.digests.clear();
         }
         let endpoint = Endpoint::from_shared(format!("http://{server}"))?;
-        let connecting = endpoint.connect_with_connector(self.dialer.clone());
+        let connecting = endpoint.connect_with_connector(self.identity.dialer());
         let channel = timeout(CONNECT_TIMEOUT, connecting).await??;
         let mut client = FeedClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let response = timeout(RESPONSE_TIMEOUT, client.subscribe(request)).await??;

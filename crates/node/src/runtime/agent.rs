@@ -138,8 +138,7 @@ impl<'a> Agent<'a> {
         );
         let client = Client {
             replica,
-            dialer: self.identity.dialer(),
-            trust: self.identity.watch_trust(),
+            identity: self.identity.clone(),
             data_keys: data_plane.data_keys.clone(),
             phase: PhaseHandle::new(&node.phase),
             metrics: ClientMetrics::default(),

@@ -9,7 +9,7 @@ use std::time::{Instant, SystemTime};
 
 use control_api::v1;
 use mesh_gossip::{Liveness, NodeMetadata, Peers};
-use model::{ConfigRevision, HostPort, NodeId};
+use model::{ConfigRevision, HostPort, MeshId, NodeId};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role};
 
@@ -42,7 +42,8 @@ impl StatusBoard {
     /// The status of the mesh.
     pub(crate) fn status(&self, inputs: &Inputs<'_>) -> v1::StatusResponse {
         let leader = inputs.raft.leader.as_ref().map(|leader| leader.id);
-        self.record_revisions(inputs.image.config_revision(), inputs.peers, inputs.now);
+        let (mesh_id, committed) = (inputs.raft.mesh_id, inputs.image.config_revision());
+        self.record_revisions(mesh_id, committed, inputs.peers, inputs.now);
         let revisions = self.clock();
         let mut nodes: BTreeMap<NodeId, v1::NodeStatus> = BTreeMap::new();
         let local_id = inputs.local.identity.node_id;
@@ -92,11 +93,23 @@ impl StatusBoard {
 
     /// Records the newest revision of the store or any peer. A revision that a node applied is
     /// committed.
-    pub(crate) fn record_revisions(&self, image: ConfigRevision, peers: &Peers, now: Instant) {
-        let revisions = peers.iter().filter(|peer| !peer.foreign);
+    pub(crate) fn record_revisions(
+        &self,
+        mesh_id: Option<MeshId>,
+        image: ConfigRevision,
+        peers: &Peers,
+        now: Instant,
+    ) {
+        // Not `foreign`, which lags when an agent's mesh id changes.
+        let revisions = peers.iter().filter(|peer| {
+            let both = mesh_id.zip(peer.metadata.identity.mesh_id);
+            both.is_none_or(|(ours, theirs)| ours == theirs)
+        });
         let revisions = revisions.map(|peer| peer.metadata.state.config_revision);
         let newest = revisions.fold(image, ConfigRevision::max);
-        self.clock().record(newest, now);
+        let mut clock = self.clock();
+        clock.set_mesh(mesh_id);
+        clock.record(newest, now);
     }
 
     /// The newest config revision that the store or any peer is known to have.

@@ -67,8 +67,15 @@ impl StatusHandle {
         let active = sources.active.borrow().clone();
         let refused = self.refused(&active);
         let load_percent = sources.load.borrow().published_percent;
+        let identity = metadata::identity(&sources.info, sources.gossip.address());
+        // After a restore, an agent is in the new mesh before it runs that mesh's config. Peers
+        // would take the old revision for a committed one.
+        let is_foreign = sources.info.is_agent() && active.mesh_id != identity.mesh_id;
         let state = NodeState {
-            config_revision: active.revision(),
+            config_revision: match is_foreign {
+                true => ConfigRevision::default(),
+                false => active.revision(),
+            },
             refused_count: refused.len(),
             refused,
             warnings: self.warnings(),
@@ -80,7 +87,6 @@ impl StatusHandle {
             load_percent,
             challenge_revision: *sources.challenge_revision.borrow(),
         };
-        let identity = metadata::identity(&sources.info, sources.gossip.address());
         NodeMetadata { identity, state }
     }
 

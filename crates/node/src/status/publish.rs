@@ -167,7 +167,8 @@ pub(crate) async fn track_revisions(status: StatusHandle) {
         });
         if !is_recorded {
             let now = Instant::now();
-            status.board.record_revisions(revision, &current, now);
+            let mesh_id = status.sources.info.mesh_id();
+            (status.board).record_revisions(mesh_id, revision, &current, now);
             recorded = Some((revision, current));
         }
         tokio::select! {

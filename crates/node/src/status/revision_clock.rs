@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use model::ConfigRevision;
+use model::{ConfigRevision, MeshId};
 
 /// How long a node may lack a revision before it is STALE, allowing for propagation.
 pub(crate) const STALE_AFTER: Duration = Duration::from_secs(2);
@@ -17,9 +17,22 @@ pub(crate) struct RevisionClock {
     first_seen: VecDeque<(ConfigRevision, Instant)>,
     /// The newest revision whose time was dropped.
     forgotten: ConfigRevision,
+    mesh_id: Option<MeshId>,
 }
 
 impl RevisionClock {
+    /// Starts over if the mesh has changed, as it does for an agent after a restore.
+    pub(crate) fn set_mesh(&mut self, mesh_id: Option<MeshId>) {
+        if self
+            .mesh_id
+            .zip(mesh_id)
+            .is_some_and(|(old, new)| old != new)
+        {
+            *self = Self::default();
+        }
+        self.mesh_id = mesh_id.or(self.mesh_id);
+    }
+
     /// Records a committed revision. Does nothing unless it is the newest so far.
     pub(crate) fn record(&mut self, revision: ConfigRevision, now: Instant) {
         if revision <= self.newest() {
