@@ -9,7 +9,7 @@ use mesh_identity::TrustDomain;
 use serde::Serialize;
 use store_client::ClientError;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
+use tonic::{Code, Response};
 
 use crate::client::options::duration;
 use crate::client::session::{MeshCommand, Session};
@@ -67,26 +67,23 @@ impl MeshCommand for Adopt {
 async fn adopt(session: &Session, request: &AdoptRequest) -> Result<AdoptResponse, CommandError> {
     let call = |channel| async move { AdoptionClient::new(channel).adopt(request.clone()).await };
     let response = session.store().read(call).await;
-    response
-        .map(tonic::Response::into_inner)
-        .map_err(|error| match error {
-            ClientError::Answered {
-                code: Code::Unimplemented,
-                ..
-            } => CommandError::new(
-                ErrorKind::Refused,
-                "this server's version has no built-in CA; upgrade every member to 0.2 first",
-            ),
-            ClientError::Answered {
-                code: Code::FailedPrecondition,
-                message,
-            } => CommandError::new(ErrorKind::Refused, message),
-            ClientError::Answered {
-                code: Code::InvalidArgument,
-                message,
-            } => CommandError::usage(message),
-            other => other.into(),
-        })
+    response.map(Response::into_inner).map_err(command_error)
+}
+
+fn command_error(error: ClientError) -> CommandError {
+    let kind = match &error {
+        ClientError::Answered { code, .. } => match code {
+            Code::Unimplemented => {
+                let message = "this server has no built-in CA; upgrade every member to 0.2 first";
+                return CommandError::new(ErrorKind::Refused, message);
+            }
+            Code::FailedPrecondition => ErrorKind::Refused,
+            Code::InvalidArgument => ErrorKind::Usage,
+            _ => return error.into(),
+        },
+        _ => return error.into(),
+    };
+    CommandError::new(kind, CommandError::from(error).message)
 }
 
 #[derive(Debug, Serialize)]

@@ -244,6 +244,24 @@ async fn an_expired_certificate_loads_and_is_replaced_in_use() {
 }
 
 #[tokio::test]
+async fn a_server_that_dies_later_is_not_reported_as_a_failed_handshake() {
+    let root = Root::new("root", None);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let uri = format!("https://{}", listener.local_addr().unwrap());
+    let serve = async {
+        let (stream, _) = listener.accept().await.unwrap();
+        let mut stream = ServerStream::accept(stream, &root.port(), || ());
+        stream.write_u8(1).await.unwrap();
+        stream.flush().await.unwrap();
+    };
+    let (stream, ()) = tokio::join!(root.enrollment().dial(uri.parse().unwrap()), serve);
+    let mut stream = stream.unwrap();
+    assert_eq!(stream.read_u8().await.unwrap(), 1);
+    let error = stream.read_u8().await.unwrap_err();
+    assert_eq!(error.to_string(), "the server closed the connection");
+}
+
+#[tokio::test]
 async fn ordinary_clients_work_with_a_recent_root() {
     let old = Root::new("root", None);
     let new = old.rotated(4);

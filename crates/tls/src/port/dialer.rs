@@ -322,6 +322,10 @@ enum State {
 impl ClientStream {
     /// Adds the likely cause to an error, and logs it.
     fn explain(&mut self, error: io::Error) -> io::Error {
+        let is_established = self.2.is_none();
+        if is_established && error.kind() == io::ErrorKind::UnexpectedEof {
+            return io::Error::new(error.kind(), "the server closed the connection");
+        }
         let error = self.1.explain(error);
         if let Some(dialer) = self.2.take() {
             dialer.log_once(&self.1.authority, &error);
