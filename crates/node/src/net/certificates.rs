@@ -84,13 +84,6 @@ impl Certificates {
         }
     }
 
-    /// Whether every connection to the client port uses TLS.
-    pub(crate) fn requires_client_tls(&self) -> bool {
-        self.client
-            .as_ref()
-            .is_some_and(|it| !it.allows_plaintext())
-    }
-
     /// The TLS client for other nodes' peer ports; `None` for plaintext.
     pub(crate) fn dialer(&self) -> Option<Dialer> {
         self.dialer.clone()

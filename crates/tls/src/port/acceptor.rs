@@ -92,8 +92,7 @@ impl Acceptor {
         matches!(self.certificates, Certificates::Mesh(_))
     }
 
-    /// Whether the port also serves connections without TLS.
-    pub fn allows_plaintext(&self) -> bool {
+    pub(crate) fn allows_plaintext(&self) -> bool {
         self.allows_plaintext
     }
 
