@@ -73,6 +73,7 @@ fn one_file_restores_the_ca_the_secrets_the_agents_and_the_logins() {
     destroy(&mut mesh.nodes[1]);
 
     let data = mesh.nodes[0].data.to_str().unwrap().to_owned();
+    let host = mesh.nodes[0].ip.to_string();
     let restore = |file: &str, passphrase: &[u8]| {
         let arguments = [
             "snapshot",
@@ -82,6 +83,8 @@ fn one_file_restores_the_ca_the_secrets_the_agents_and_the_logins() {
             &data,
             "--name",
             "n1",
+            "--advertise",
+            &host,
         ];
         skein_with_input(&arguments, passphrase)
     };

@@ -41,7 +41,7 @@ pub fn run(mut options: NodeOptions) -> Result<(), RunError> {
     runtime.spawn(supervisor::feed_watchdog());
     let result = runtime.block_on(async {
         lifecycle::ignore_reload_signals()?;
-        restart::run(options).await
+        Box::pin(restart::run(options)).await
     });
     runtime.shutdown_timeout(EXIT_TIMEOUT);
     result

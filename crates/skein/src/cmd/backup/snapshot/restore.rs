@@ -106,7 +106,9 @@ impl Restore {
             return Ok(None);
         }
         let name = self.name.clone().map_or_else(host_name, Ok)?;
-        let server = RestoredServer::new(image.clone(), keys, name, self.advertise.as_ref());
+        let default_route = || node::default_route_ip().map(Host::Ip);
+        let advertise = self.advertise.clone().or_else(default_route);
+        let server = RestoredServer::new(image.clone(), keys, name, advertise.as_ref());
         let refused = |error| format!("{}: {error}", self.file.display());
         server
             .map(Some)
