@@ -89,7 +89,7 @@ fn keys_rotate_under_traffic_although_the_leader_is_killed() {
         assert_eq!(node.metric("skein_ca_roots"), 1.0);
     }
 
-    // The old leader's certificate has not expired, but nobody trusts its root any more.
+    // The old leader's certificate has not expired, but no node trusts its root any more.
     mesh.nodes[leader].start();
     let late_agent = mesh.prepare_join(&early_token);
     mesh.add(late_agent);
