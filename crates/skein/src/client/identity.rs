@@ -178,8 +178,14 @@ impl Identity {
     }
 
     /// Writes a login's latest credentials, unless `logout` or `login` has replaced it meanwhile.
+    ///
+    /// `--endpoints` may name a copy that was restored from a snapshot. Its trust document is not
+    /// saved, because it would direct all later commands to the copy.
     pub(crate) fn save(&self, credentials: &Credentials) -> Result<(), CommandError> {
-        let is_same = |saved: Credentials| saved.profile.id == credentials.profile.id;
+        let is_same = |saved: Credentials| {
+            saved.profile.id == credentials.profile.id
+                && (self.endpoints.is_empty() || saved.trust.mesh_id == credentials.trust.mesh_id)
+        };
         if self.context.is_some() && self.dir.load()?.is_some_and(is_same) {
             self.dir.save(credentials)?;
         }
