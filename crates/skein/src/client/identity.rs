@@ -60,7 +60,10 @@ impl Identity {
         let dir = CredentialsDir::of_node(Path::new(DEFAULT_DATA_DIR));
         let user = rustix::process::geteuid().as_raw();
         if dir.path().metadata().is_ok_and(|it| it.uid() == user) && dir.is_set_up() {
-            return Self::load(dir, None, options).map(Some);
+            let identity = Self::load(dir, None, options)?;
+            // During an adoption, the node accepts these credentials only after its restart.
+            let is_adopting = identity.credentials().trust.adopting;
+            return Ok((!is_adopting).then_some(identity));
         }
         Ok(None)
     }
