@@ -14,7 +14,7 @@ use crate::key::{KeyPair, PublicKey};
 use crate::record::{IdentityRecord, Labels};
 use crate::trust::Trust;
 
-/// What a node or a login knows about itself. It does not change after joining.
+/// What a node or a login knows about itself. Only `advertise` changes after joining.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
     /// The identity's id.
@@ -25,7 +25,7 @@ pub struct Profile {
     pub name: NodeName,
     /// The labels from its token.
     pub labels: Labels,
-    /// The host that a node advertised when it joined.
+    /// The host that a node advertised when it joined, or its latest `--advertise`.
     pub advertise: Option<String>,
 }
 

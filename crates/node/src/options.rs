@@ -37,6 +37,8 @@ pub struct NodeOptions {
     pub data_dir: PathBuf,
     /// Where its ports listen, and what they advertise.
     pub addresses: Addresses,
+    /// `--advertise`, which a node with the built-in CA remembers for its next start.
+    pub advertise: Option<model::Host>,
     /// The number of nodes to wait for before bootstrapping.
     pub bootstrap_expect: usize,
     /// Whether `bootstrap_expect` was set explicitly.
@@ -273,6 +275,7 @@ impl NodeOptions {
             name,
             data_dir: PathBuf::from("./skein-data"),
             addresses: Addresses::default(),
+            advertise: None,
             bootstrap_expect: 1,
             is_bootstrap_expect_given: false,
             join: Vec::new(),

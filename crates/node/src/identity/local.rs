@@ -9,6 +9,7 @@ use mesh_identity::{
     Certificate, Credentials, CredentialsDir, DirectoryError, GossipKeys, Profile, RenewalError,
     Trust, unix_now,
 };
+use model::Host;
 use tls::{Dialer, LoadError, MeshCredentials, ServerCheck, date};
 use tokio::sync::watch;
 
@@ -65,14 +66,20 @@ struct Inner {
 
 impl LocalIdentity {
     /// Loads the credentials in `data_dir`. Returns `None` if there are none, as in a mesh without
-    /// the built-in CA.
-    pub(crate) fn load(data_dir: &Path) -> Result<Option<Self>, IdentityError> {
+    /// the built-in CA. `advertise` replaces the remembered host, which the keeper then saves.
+    pub(crate) fn load(
+        data_dir: &Path,
+        advertise: Option<&Host>,
+    ) -> Result<Option<Self>, IdentityError> {
         let directory = CredentialsDir::of_node(data_dir);
-        let Some(credentials) = directory.load()? else {
+        let Some(mut credentials) = directory.load()? else {
             return Ok(None);
         };
         if !credentials.profile.role.is_node() {
             return Err(IdentityError::NotANode);
+        }
+        if let Some(host) = advertise {
+            credentials.profile.advertise = Some(host.to_string());
         }
         Ok(Some(Self(Arc::new(Inner {
             profile: credentials.profile.clone(),

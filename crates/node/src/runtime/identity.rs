@@ -51,7 +51,7 @@ pub(super) struct NodeIdentity {
 impl NodeIdentity {
     /// Loads the identity in the data directory; `None` in a mesh without the built-in CA.
     pub(super) fn load(options: &NodeOptions) -> Result<Option<Self>, RunError> {
-        let local = match LocalIdentity::load(&options.data_dir)? {
+        let local = match LocalIdentity::load(&options.data_dir, options.advertise.as_ref())? {
             Some(local) => local,
             None if options.has_builtin_ca => return Err(RunError::NoCredentials),
             None => return Ok(None),

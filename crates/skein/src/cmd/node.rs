@@ -182,6 +182,7 @@ impl Node {
         let options = NodeOptions {
             data_dir,
             addresses,
+            advertise: self.advertise,
             timings,
             bootstrap_expect: self.bootstrap_expect.unwrap_or(default.bootstrap_expect),
             is_bootstrap_expect_given: self.bootstrap_expect.is_some(),
