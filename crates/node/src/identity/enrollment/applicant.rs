@@ -82,7 +82,11 @@ impl Applicant {
             Role::Agent => {
                 // Clients such as etcdctl check only the host, and would take it for that server.
                 let servers = identities.iter().filter(|it| it.role == Role::Server);
-                hosts.retain(|host| !servers.clone().any(|it| it.hosts.contains(host)));
+                let taken: Vec<_> = servers
+                    .flat_map(|it| &it.hosts)
+                    .map(|it| canonical(it))
+                    .collect();
+                hosts.retain(|host| !taken.contains(&canonical(host)));
                 (addresses.client, addresses.peer) = (None, None);
             }
             Role::Admin | Role::Viewer => (hosts, addresses) = Default::default(),
@@ -130,6 +134,14 @@ pub(super) fn check_name(
         )));
     }
     Ok(())
+}
+
+/// One spelling for all the spellings of `host` that a TLS client may treat as equal.
+fn canonical(host: &str) -> String {
+    match host.parse::<Host>() {
+        Ok(Host::Ip(ip)) => ip.to_canonical().to_string(),
+        _ => host.trim_end_matches('.').to_ascii_lowercase(),
+    }
 }
 
 fn name_refusal(message: String) -> Status {
@@ -196,9 +208,11 @@ mod tests {
     #[test]
     fn an_agent_gets_neither_the_host_nor_the_name_of_another_node() {
         let (server, agent) = (token(Role::Server, &[]), token(Role::Agent, &[]));
-        let existing = applicant(&server, "n1", &["n1.example"]).record(&server, &[], 0);
+        let hosts = ["n1.example", "m1.example.", "10.0.0.1"];
+        let existing = applicant(&server, "n1", &hosts).record(&server, &[], 0);
         let existing = [existing.unwrap()];
-        let joining = applicant(&agent, "a1", &["N1.example", "a1.example"]);
+        let hosts = ["N1.example.", "m1.example", "::ffff:10.0.0.1", "a1.example"];
+        let joining = applicant(&agent, "a1", &hosts);
         let record = joining.record(&agent, &existing, 0).unwrap();
         assert_eq!(record.hosts, ["a1.example"]);
         assert_eq!(record.addresses.client, None);
