@@ -210,6 +210,18 @@ impl CaRecord {
     }
 }
 
+/// An expired, self-signed certificate, which stands in for a lost one until the next renewal.
+pub(crate) fn placeholder_certificate(id: SpiffeId, key: &KeyPair) -> Result<Certificate, CaError> {
+    let public_key = key.public_key();
+    let leaf = template::Leaf {
+        id,
+        public_key: &public_key,
+        hosts: &[],
+        ttl_seconds: 1,
+    };
+    template::sign_leaf(&leaf, key, 0)
+}
+
 /// The private keys of the active and the next root.
 #[derive(Debug, Clone)]
 pub struct CaKeys(Vec<KeyPair>);

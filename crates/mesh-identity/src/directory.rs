@@ -11,9 +11,11 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::ca::placeholder_certificate;
 use crate::certificate::Certificate;
 use crate::credentials::{Credentials, Profile};
 use crate::gossip::GossipKeys;
+use crate::id::SpiffeId;
 use crate::key::KeyPair;
 use crate::trust::Trust;
 
@@ -103,6 +105,8 @@ impl CredentialsDir {
     }
 
     /// Reads the credentials. Returns `None` if the directory is not set up.
+    ///
+    /// A damaged certificate is replaced by one that has expired, since renewal needs only the key.
     pub fn load(&self) -> Result<Option<Credentials>, DirectoryError> {
         if !self.is_set_up() {
             return Ok(None);
@@ -110,7 +114,16 @@ impl CredentialsDir {
         let IdentityFile { profile, trust } =
             self.read(IDENTITY_FILE, |text| serde_json::from_str(text))?;
         let key = self.read(KEY_FILE, KeyPair::from_pem)?;
-        let certificate = self.read(CERTIFICATE_FILE, str::parse::<Certificate>)?;
+        let certificate = self.read(CERTIFICATE_FILE, |text| {
+            text.parse::<Certificate>().or_else(|_| {
+                let id = SpiffeId {
+                    trust_domain: trust.trust_domain.clone(),
+                    role: profile.role,
+                    id: profile.id,
+                };
+                placeholder_certificate(id, &key)
+            })
+        })?;
         if *certificate.public_key() != key.public_key() {
             return Err(DirectoryError::Damaged {
                 path: self.key_file(),
@@ -272,11 +285,26 @@ mod tests {
     }
 
     #[test]
+    fn a_damaged_certificate_is_due_for_renewal() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let directory = CredentialsDir::of_node(data_dir.path());
+        let ca = TestCa::new();
+        directory.save(&ca.enroll(1, Role::Server)).unwrap();
+        fs::write(directory.certificate_file(), "").unwrap();
+        let mut loaded = directory.load().unwrap().unwrap();
+        assert!(loaded.needs_renewal(NOW) && !loaded.certificate.is_valid_at(NOW));
+        loaded.to_tls().unwrap();
+        let renewed = ca.renew(&loaded, NOW);
+        loaded.accept_renewal(renewed, ca.trust()).unwrap();
+        assert!(!loaded.needs_renewal(NOW));
+    }
+
+    #[test]
     fn a_damaged_file_is_named() {
         let data_dir = tempfile::tempdir().unwrap();
         let directory = CredentialsDir::of_node(data_dir.path());
         let credentials = TestCa::new().enroll(1, Role::Server);
-        for name in [KEY_FILE, CERTIFICATE_FILE, IDENTITY_FILE, GOSSIP_KEYS_FILE] {
+        for name in [KEY_FILE, IDENTITY_FILE, GOSSIP_KEYS_FILE] {
             for content in [String::new(), KeyPair::generate().to_pem()] {
                 directory.save(&credentials).unwrap();
                 fs::write(directory.path().join(name), content).unwrap();

@@ -31,7 +31,9 @@ pub(super) fn check_data_dir(data_dir: &Path) -> Result<(), CommandError> {
         error::ErrorKind::Refused,
         format!(
             "{} belongs to a mesh without the built-in CA; run it with `skein node` and see `skein \
-             ca adopt --help`, or use an empty --data-dir",
+             ca adopt --help`, or use an empty --data-dir; if it had the built-in CA and its \
+             credentials/ was deleted, instead restore that directory, remove the node and join \
+             again, or use `skein snapshot restore`",
             data_dir.display()
         ),
     ))
