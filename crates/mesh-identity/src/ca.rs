@@ -169,12 +169,18 @@ impl CaRecord {
     }
 
     /// Whether [`advance`](Self::advance) should be called. A root is replaced without a request
-    /// halfway through its life.
+    /// halfway through its life, or if it is not yet valid because a wrong clock dated it.
     pub fn is_due(&self, now: u64) -> bool {
-        let is_old = self.rotation.stage() == Stage::Stable && now >= self.active.renew_at();
+        let is_old = self.rotation.stage() == Stage::Stable && self.active.needs_renewal(now);
+        // The overlap of the rotation that activated such a root must not delay its replacement.
+        let is_postdated = now < self.active.not_before();
         let timing = Timing {
             introducing_seconds: INTRODUCING_SECONDS,
-            overlap_seconds: self.certificate_ttl_seconds,
+            overlap_seconds: if is_postdated {
+                0
+            } else {
+                self.certificate_ttl_seconds
+            },
         };
         is_old || self.rotation.is_due(timing, now)
     }

@@ -103,3 +103,20 @@ fn a_root_is_replaced_years_before_it_expires() {
     assert!(!ca.record.is_due(start + 365 * DAY));
     assert_eq!(ca.record.rotation().generation(), 2);
 }
+
+#[test]
+fn a_root_from_a_clock_that_was_ahead_is_replaced_within_seconds() {
+    for stages_before_correction in 1..=3 {
+        let mut ca = TestCa::new();
+        for _ in 0..stages_before_correction {
+            ca.advance(NOW + 6 * 365 * DAY);
+        }
+        for now in NOW..NOW + 20 {
+            if ca.record.is_due(now) {
+                ca.advance(now);
+            }
+        }
+        assert_eq!(ca.record.rotation().generation(), 3);
+        assert!(ca.record.active_root().is_valid_at(NOW + 20));
+    }
+}
