@@ -26,10 +26,30 @@ pub(super) const INTERNAL_ROOT: &str = "certificates/internal-root";
 
 /// Whether a node that runs `config` needs the record `key`. Every node needs every challenge,
 /// because the CA may reach a node that only has a listener on port 80.
-pub(crate) fn is_needed_by(key: &str, config: &CompiledConfig) -> bool {
-    let issued = ISSUED.split(key);
-    CHALLENGES.split(key).is_some()
-        || issued.is_some_and(|(issuer, host)| config.needs_certificate(issuer, host))
+///
+/// A certificate from another ACME CA is needed until the record that replaces it `exists`.
+pub(crate) fn is_needed_by(
+    key: &str,
+    config: &CompiledConfig,
+    exists: impl Fn(&str) -> bool,
+) -> bool {
+    let Some((issuer, host)) = ISSUED.split(key) else {
+        return CHALLENGES.split(key).is_some();
+    };
+    let mut listeners = config.listeners.values();
+    listeners.any(|listener| {
+        let Some(own) = listener.issuer() else {
+            return false;
+        };
+        let replacement = || {
+            ISSUED.key(&CertificateId {
+                issuer: own.id.clone(),
+                host: host.into(),
+            })
+        };
+        listener.needs_certificate(&own.id, host)
+            && (*own.id == *issuer || (own.can_fall_back_to(issuer) && !exists(&replacement())))
+    })
 }
 
 /// A prefix with one record per certificate.
@@ -116,10 +136,10 @@ mod tests {
             host: "a.test".into(),
         };
         let config = CompiledConfig::default();
-        assert!(is_needed_by(&CHALLENGES.key(&id), &config));
+        assert!(is_needed_by(&CHALLENGES.key(&id), &config, |_| false));
         let account = format!("{ACCOUNTS_PREFIX}ca");
         for key in [&ISSUED.key(&id), &ORDERS.key(&id), &account, INTERNAL_ROOT] {
-            assert!(!is_needed_by(key, &config), "{key}");
+            assert!(!is_needed_by(key, &config, |_| false), "{key}");
         }
     }
 }

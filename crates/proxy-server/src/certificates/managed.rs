@@ -2,7 +2,7 @@
 //!
 //! They are not config: the node replaces them at any time, and the next handshake uses them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -33,7 +33,8 @@ pub struct ManagedCertificates(Arc<RwLock<State>>);
 /// Keys are parsed and generated before the lock is taken, so workers never wait for that.
 #[derive(Debug, Default)]
 struct State {
-    certificates: HashMap<CertificateId, ServerCertificate>,
+    /// By host, then by issuer.
+    certificates: HashMap<Arc<str>, BTreeMap<Arc<str>, ServerCertificate>>,
     /// By token.
     http_challenges: HashMap<String, Challenge>,
     /// By host.
@@ -62,13 +63,21 @@ impl ManagedCertificates {
             &PemSource::inline("certificate_chain", &name, chain_pem),
             &PemSource::inline("private_key", &name, key_pem),
         )?;
-        self.write().certificates.insert(id, certificate);
+        let mut state = self.write();
+        let by_issuer = state.certificates.entry(id.host).or_default();
+        by_issuer.insert(id.issuer, certificate);
         Ok(())
     }
 
     /// Removes a certificate, if it is present.
     pub fn remove(&self, id: &CertificateId) {
-        self.write().certificates.remove(id);
+        let mut state = self.write();
+        if let Some(by_issuer) = state.certificates.get_mut(&id.host) {
+            by_issuer.remove(&id.issuer);
+            if by_issuer.is_empty() {
+                state.certificates.remove(&id.host);
+            }
+        }
     }
 
     /// Replaces all challenges.
@@ -123,15 +132,22 @@ impl ManagedCertificates {
 
     /// A listener never reveals the certificates of another listener's virtual hosts.
     fn get(&self, listener: &Listener, host: &str) -> Option<ServerCertificate> {
-        let issuer = &listener.issuer()?.id;
-        if !listener.needs_certificate(issuer, host) {
+        let issuer = listener.issuer()?;
+        if !listener.needs_certificate(&issuer.id, host) {
             return None;
         }
-        let id = CertificateId {
-            issuer: issuer.clone(),
-            host: host.into(),
-        };
-        self.read().certificates.get(&id).cloned()
+        let state = self.read();
+        let by_issuer = state.certificates.get(host)?;
+        if let Some(own) = by_issuer.get(&issuer.id) {
+            return Some(own.clone());
+        }
+        // The ACME directory has changed, and the new CA has not issued a certificate yet.
+        let others = by_issuer
+            .iter()
+            .filter(|(id, _)| issuer.can_fall_back_to(id));
+        let unexpired = others.filter_map(|(_, it)| Some((it.valid_until()?, it)));
+        let (_, latest) = unexpired.max_by_key(|(not_after, _)| *not_after)?;
+        Some(latest.clone())
     }
 
     /// The key authorization of a pending HTTP-01 challenge.

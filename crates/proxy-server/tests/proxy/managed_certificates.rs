@@ -101,6 +101,17 @@ async fn certificates_are_served_by_name_and_replaced_without_a_config_change() 
 }
 
 #[tokio::test]
+async fn auto_falls_back_to_another_acme_ca_but_not_to_the_internal_root() {
+    let ca = Authority::new();
+    let proxy = TestProxy::start(&site("auto", "[a.test]")).await;
+    let edge = proxy.address("edge");
+    install(&proxy, &ca, id("internal", "a.test"));
+    assert_eq!(served(&ca, edge, "a.test").await, None);
+    let previous = install(&proxy, &ca, id("previous-ca", "a.test"));
+    assert_eq!(served(&ca, edge, "a.test").await, Some(previous));
+}
+
+#[tokio::test]
 async fn only_a_pending_http_challenge_bypasses_routing() {
     let proxy = TestProxy::start(&site("{issuer: auto, mode: optional}", "['*']")).await;
     let managed = proxy.server.managed_certificates();

@@ -11,6 +11,7 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use sha2::{Digest as _, Sha256};
 
+use crate::clock::now;
 use crate::error::connection::TlsError;
 use crate::load::material::{CertificatePem, certified_key};
 use crate::provider::provider;
@@ -22,7 +23,10 @@ pub const ACME_ALPN: &str = "acme-tls/1";
 
 /// A validated certificate chain and its key. Cheap to clone.
 #[derive(Clone)]
-pub struct ServerCertificate(Arc<SingleCertAndKey>);
+pub struct ServerCertificate {
+    resolver: Arc<SingleCertAndKey>,
+    not_after: u64,
+}
 
 impl ServerCertificate {
     /// Parses a certificate chain and its key. The certificate may have expired.
@@ -30,17 +34,25 @@ impl ServerCertificate {
     /// # Errors
     /// Either is malformed, or they do not match.
     pub fn load(chain: &PemSource, key: &PemSource) -> Result<Self, LoadError> {
-        let (certified, _) = certified_key(CertificatePem {
+        let (certified, validity) = certified_key(CertificatePem {
             chain_source: chain,
             key_source: key,
             chain: &read(chain)?,
             key: &read(key)?,
         })?;
-        Ok(Self(Arc::new(certified.into())))
+        Ok(Self {
+            resolver: Arc::new(certified.into()),
+            not_after: validity.not_after,
+        })
+    }
+
+    /// The last second of its validity, since the Unix epoch; `None` once that has passed.
+    pub fn valid_until(&self) -> Option<u64> {
+        (self.not_after >= now()).then_some(self.not_after)
     }
 
     pub(crate) fn resolver(&self) -> Arc<SingleCertAndKey> {
-        Arc::clone(&self.0)
+        Arc::clone(&self.resolver)
     }
 }
 

@@ -112,9 +112,16 @@ impl View {
             let revision = catalog.config_revision;
             let compiled = catalog.linked.compile(&agent, previous, revision);
             for (key, entry) in &catalog.certificates {
-                if let Some(Section::Records(relative)) = Section::of(key)
-                    && certificates::is_needed_by(relative, &compiled.config)
-                {
+                let Some(Section::Records(relative)) = Section::of(key) else {
+                    continue;
+                };
+                let prefix = key.strip_suffix(relative).unwrap_or_default();
+                let exists = |other: &str| {
+                    catalog
+                        .certificates
+                        .contains_key(format!("{prefix}{other}").as_str())
+                };
+                if certificates::is_needed_by(relative, &compiled.config, exists) {
                     needed.insert(key.clone(), entry.clone());
                 }
             }

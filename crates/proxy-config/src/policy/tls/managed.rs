@@ -218,6 +218,12 @@ impl ListenerIssuer {
         };
         Self { kind, id }
     }
+
+    /// Whether a certificate from the issuer with the id `other` may be served until this one has
+    /// issued its own. Only ACME CAs replace each other.
+    pub fn can_fall_back_to(&self, other: &str) -> bool {
+        self.kind == IssuerKind::Auto && other != INTERNAL_ISSUER
+    }
 }
 
 impl fmt::Display for ListenerIssuer {
