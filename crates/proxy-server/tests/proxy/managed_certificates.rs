@@ -97,6 +97,11 @@ async fn certificates_are_served_by_name_and_replaced_without_a_config_change() 
     let tls = format!("{{issuer: internal, certificates: [{}]}}", own.yaml());
     proxy.apply(&site(&tls, domains)).await;
     assert_eq!(served(&ca, edge, "x.c.test").await, Some(leaf(&own)));
+    assert_eq!(served(&ca, edge, "a.test").await, Some(renewed.clone()));
+
+    let expired = ca.issue_expired("expired", &["a.test"]);
+    let tls = format!("{{issuer: internal, certificates: [{}]}}", expired.yaml());
+    proxy.apply(&site(&tls, domains)).await;
     assert_eq!(served(&ca, edge, "a.test").await, Some(renewed));
 }
 

@@ -133,9 +133,12 @@ impl ServerContext {
         Session::server(Arc::new(config))
     }
 
-    /// Whether one of this context's certificates matches a server name.
+    /// Whether one of this context's certificates matches a server name, and has not expired.
     pub fn has_certificate_for(&self, server_name: &str) -> bool {
-        self.0.current().resolver.has_match(server_name)
+        self.0
+            .current()
+            .resolver
+            .has_unexpired_match(server_name, now())
     }
 
     /// Whether a failed handshake should be logged as a warning: the operator can fix its cause,

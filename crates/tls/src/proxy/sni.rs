@@ -62,9 +62,15 @@ impl NamedCertificate {
     }
 }
 
+/// A certificate under one of its names.
+struct Candidate {
+    key: Arc<CertifiedKey>,
+    not_after: u64,
+}
+
 /// The certificates of a listener.
 pub(crate) struct SniResolver {
-    by_name: HashMap<Box<str>, Vec<Arc<CertifiedKey>>>,
+    by_name: HashMap<Box<str>, Vec<Candidate>>,
     /// In config order; the first suitable one is the default.
     all: Vec<Arc<CertifiedKey>>,
     require_sni_match: bool,
@@ -83,7 +89,10 @@ impl SniResolver {
         let mut all = Vec::with_capacity(pairs.len());
         for pair in pairs {
             for name in pair.names {
-                by_name.entry(name).or_default().push(Arc::clone(&pair.key));
+                by_name.entry(name).or_default().push(Candidate {
+                    key: Arc::clone(&pair.key),
+                    not_after: pair.not_after,
+                });
             }
             all.push(pair.key);
         }
@@ -94,14 +103,16 @@ impl SniResolver {
         }
     }
 
-    /// Whether a certificate matches `name`.
-    pub(crate) fn has_match(&self, name: &str) -> bool {
-        self.matching(name).next().is_some()
+    /// Whether a certificate matches `name`, and the first that does has not expired at `now`.
+    pub(crate) fn has_unexpired_match(&self, name: &str, now: u64) -> bool {
+        self.matching(name)
+            .next()
+            .is_some_and(|it| it.not_after >= now)
     }
 
     /// The certificates for `name`, exact matches first. A wildcard matches one label (RFC 6125,
     /// 6.4.3).
-    fn matching(&self, name: &str) -> impl Iterator<Item = &Arc<CertifiedKey>> {
+    fn matching(&self, name: &str) -> impl Iterator<Item = &Candidate> {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         let wildcard = name.split_once('.').map(|(_, rest)| format!("*.{rest}"));
         let wildcard = wildcard.and_then(|wildcard| self.by_name.get(&*wildcard));
@@ -115,7 +126,7 @@ impl ResolvesServerCert for SniResolver {
         let schemes = hello.signature_schemes();
         let fits = |key: &&Arc<CertifiedKey>| key.key.choose_scheme(schemes).is_some();
         let named = hello.server_name().map(|name| self.matching(name));
-        let found = named.into_iter().flatten().find(fits);
+        let found = named.into_iter().flatten().map(|it| &it.key).find(fits);
         let default = self.all.iter().filter(|_| !self.require_sni_match);
         found
             .or_else(|| default.into_iter().find(fits))
