@@ -103,7 +103,7 @@ impl Account {
         let contact = email.map(mailto);
         let contact = contact.as_deref();
         let updated = self.0.update_contacts(contact.as_slice()).await;
-        updated.map_err(Error::from_library)
+        updated.map_err(Error::from_account_request)
     }
 
     /// Orders a certificate for one DNS name or IP address.
@@ -116,7 +116,10 @@ impl Account {
             Err(_) => Identifier::Dns(host.to_owned()),
         }];
         let order = self.0.new_order(&NewOrder::new(&identifiers)).await;
-        Ok(Order::new(order.map_err(Error::from_library)?, host))
+        Ok(Order::new(
+            order.map_err(Error::from_account_request)?,
+            host,
+        ))
     }
 
     /// Fetches an earlier order for `host`, at whatever stage it has reached.

@@ -16,6 +16,8 @@ pub struct Error {
     kind: ErrorKind,
     message: String,
     retry_after: Option<Duration>,
+    /// The CA's problem type is `unauthorized`, whose meaning depends on the request.
+    is_unauthorized: bool,
 }
 
 /// The class of an [`Error`].
@@ -29,7 +31,7 @@ pub enum ErrorKind {
     RateLimited,
     /// The CA could not validate the challenge.
     Validation,
-    /// The CA does not know the account, which must be registered again.
+    /// The CA does not know the account or has deactivated it, so one must be registered again.
     UnknownAccount,
     /// The CA rejected a request, or returned an unusable certificate.
     Rejected,
@@ -51,6 +53,7 @@ impl Error {
             kind,
             message: printable.take(MESSAGE_CHARS_MAX).collect(),
             retry_after: None,
+            is_unauthorized: false,
         }
     }
 
@@ -81,7 +84,20 @@ impl Error {
             "serverInternal" | "badNonce" => (ErrorKind::Unavailable, "the CA failed"),
             _ => (ErrorKind::Rejected, "the CA rejected the request"),
         };
-        Self::new(kind, format!("{summary}: {}", describe(problem)))
+        Self {
+            is_unauthorized: problem_type(problem) == "unauthorized",
+            ..Self::new(kind, format!("{summary}: {}", describe(problem)))
+        }
+    }
+
+    /// For a request that every valid account may make, where `unauthorized` means that the account
+    /// is deactivated (RFC 8555, 7.3.6).
+    pub(crate) fn from_account_request(error: instant_acme::Error) -> Self {
+        let mut error = Self::from_library(error);
+        if error.is_unauthorized {
+            error.kind = ErrorKind::UnknownAccount;
+        }
+        error
     }
 
     pub(crate) fn from_library(error: instant_acme::Error) -> Self {
@@ -118,4 +134,23 @@ pub(crate) fn describe(problem: &Problem) -> String {
     let details = std::iter::once(&problem.detail).chain(subproblems);
     let details: Vec<&str> = details.filter_map(Option::as_deref).collect();
     format!("{} ({})", details.join(": "), problem_type(problem))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn response(name: &str) -> instant_acme::Error {
+        let json = format!(r#"{{"type": "{PROBLEM_PREFIX}{name}"}}"#);
+        instant_acme::Error::Api(serde_json::from_str(&json).unwrap())
+    }
+
+    #[test]
+    fn unauthorized_means_a_deactivated_account_only_for_an_account_request() {
+        let kind = |name| Error::from_account_request(response(name)).kind();
+        assert_eq!(kind("unauthorized"), ErrorKind::UnknownAccount);
+        assert_eq!(kind("invalidContact"), ErrorKind::Rejected);
+        let other = Error::from_library(response("unauthorized"));
+        assert_eq!(other.kind(), ErrorKind::Rejected);
+    }
 }
