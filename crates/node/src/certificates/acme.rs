@@ -140,7 +140,14 @@ impl Acme {
             email: issuer.email.clone(),
         };
         if let Some(stored) = stored.filter(|it| it.decode().as_ref() != Some(&state)) {
-            account.set_email(state.email.as_deref()).await?;
+            if let Err(error) = account.set_email(state.email.as_deref()).await {
+                if error.kind() == ErrorKind::UnknownAccount {
+                    return Err(error);
+                }
+                // Orders do not depend on the address. The next attempt repeats the update.
+                tracing::warn!(fault = %error, "failed to update the ACME contact address");
+                return Ok(account);
+            }
             let change = Change::new().expect(name, stored.revision);
             let change = change.put(name, &state, stored.secret);
             // After a conflict, the next attempt repeats the update.
