@@ -50,6 +50,11 @@ impl InternalRoot {
         })
     }
 
+    /// The first second in which it is valid.
+    pub fn not_before(&self) -> u64 {
+        self.not_after.saturating_sub(ROOT_LIFETIME + BACKDATE)
+    }
+
     /// Whether a certificate that is issued at `now` would outlive the root.
     pub fn is_expiring(&self, now: u64) -> bool {
         self.not_after < now + LEAF_LIFETIME
@@ -113,6 +118,7 @@ mod tests {
             assert_eq!(certificate.validity.not_before, NOW - BACKDATE);
             assert_eq!(certificate.validity.not_after, NOW + LEAF_LIFETIME);
         }
+        assert_eq!(root.not_before(), NOW - BACKDATE);
         assert!(!root.is_expiring(root.not_after - LEAF_LIFETIME));
         assert!(root.is_expiring(root.not_after - DAY));
     }

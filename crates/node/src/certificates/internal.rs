@@ -21,6 +21,14 @@ pub(super) async fn obtain(
             replace_root(records, revision(record.as_ref())).await?;
             continue;
         };
+        // This server's clock may be the wrong one, so the operator decides.
+        if root.not_before() > now() {
+            return Err(Error::local(format!(
+                "the internal root is not valid before {}; correct the leader's clock, or run \
+                 `skein cert rotate-root` if the root was created with a wrong one",
+                tls::date(root.not_before())
+            )));
+        }
         // Clients trust this root, so a lost key is no reason to replace it unasked.
         let root_key = record.open(keys, INTERNAL_ROOT).map_err(|_| {
             Error::local(

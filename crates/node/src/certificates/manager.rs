@@ -97,7 +97,10 @@ impl Manager {
             let is_changed = image.config_revision() != seen.config_revision()
                 || records::changed(&seen, &image, PREFIX);
             seen = image;
-            if attempts.collect_finished() || is_changed || now() >= next_plan {
+            // A longer wait means that the clock was set back.
+            let is_waiting =
+                (1..=PLAN_INTERVAL_MAX).contains(&u64::saturating_sub(next_plan, now()));
+            if attempts.collect_finished() || is_changed || !is_waiting {
                 let has_data_keys = elected.elapsed() > DATA_KEY_WAIT;
                 let result = self.start_due(&mut attempts, has_data_keys).await;
                 next_plan = result.unwrap_or_else(|status| {
@@ -142,7 +145,7 @@ impl Manager {
         let (mut due, mut next) = (Vec::new(), now + PLAN_INTERVAL_MAX);
         for (id, certificate) in needed {
             let can_open = |key: &_| !has_data_keys || self.keys.can_open(key);
-            match plan::due_time(&set, &id, &certificate.issuer, can_open) {
+            match plan::due_time(&set, &id, &certificate.issuer, now, can_open) {
                 time if time <= now => due.push((time, id, certificate.issuer)),
                 time => next = next.min(time),
             }

@@ -11,6 +11,9 @@ use crate::certificates::record::{
 };
 use crate::records::{Record, RecordSet};
 
+/// How far in the future a certificate's validity may begin before it is replaced, in seconds.
+const CLOCK_SKEW_MAX: u64 = 60;
+
 /// The certificates that the config needs on any node.
 pub(super) type Needed = BTreeMap<CertificateId, ManagedCertificate>;
 
@@ -20,6 +23,7 @@ pub(super) fn due_time(
     set: &RecordSet,
     id: &CertificateId,
     issuer: &Issuer,
+    now: u64,
     can_open: impl Fn(&PrivateKey) -> bool,
 ) -> u64 {
     if let Some(order) = ORDERS.get(set, id).and_then(Record::decode::<OrderState>) {
@@ -34,8 +38,11 @@ pub(super) fn due_time(
         return 0;
     };
     let root = || Some(set.get(INTERNAL_ROOT)?.decode::<InternalRoot>()?.name);
+    // It was signed while the leader's clock was ahead. An ACME CA uses its own clock, so ordering
+    // again from one would only repeat until its rate limit.
+    let is_postdated = issued.certificate.validity.not_before > now + CLOCK_SKEW_MAX;
     match issuer {
-        Issuer::Internal if issued.root != root() => 0,
+        Issuer::Internal if is_postdated || issued.root != root() => 0,
         _ => issued.renew_at,
     }
 }
@@ -120,14 +127,14 @@ mod tests {
         })
     }
 
-    /// A certificate that is due at 600 and expires at 900.
+    /// A certificate that is valid from 300, is due at 600 and expires at 900.
     fn issued() -> RecordSet {
         let issued = Issued {
             certificate: Certificate {
                 chain: String::new(),
                 serial: "1".into(),
                 validity: Validity {
-                    not_before: 0,
+                    not_before: 300,
                     not_after: 900,
                 },
             },
@@ -152,7 +159,7 @@ mod tests {
     }
 
     fn due(set: &RecordSet) -> u64 {
-        due_time(set, &id(), &Issuer::Internal, |_| true)
+        due_time(set, &id(), &Issuer::Internal, 400, |_| true)
     }
 
     #[test]
@@ -160,9 +167,16 @@ mod tests {
         let mut set = issued();
         assert_eq!(due(&set), 600);
         assert_eq!(due(&RecordSet::new()), 0);
-        assert_eq!(due_time(&set, &id(), &Issuer::Internal, |_| false), 0);
+        assert_eq!(due_time(&set, &id(), &Issuer::Internal, 400, |_| false), 0);
         set.insert(INTERNAL_ROOT.into(), root("second"));
         assert_eq!(due(&set), 0);
+    }
+
+    #[test]
+    fn an_internal_certificate_that_is_not_valid_yet_is_due() {
+        let due_at = |now| due_time(&issued(), &id(), &Issuer::Internal, now, |_| true);
+        assert_eq!(due_at(300 - CLOCK_SKEW_MAX), 600);
+        assert_eq!(due_at(299 - CLOCK_SKEW_MAX), 0);
     }
 
     #[test]

@@ -123,7 +123,7 @@ fn describe(
     let certificate = issued.map(|issued| issued.certificate);
     let order = ORDERS.get(set, id).and_then(Record::decode::<OrderState>);
     let order = order.unwrap_or_default();
-    let due = needed.map(|needed| plan::due_time(set, id, &needed.issuer, |_| true));
+    let due = needed.map(|needed| plan::due_time(set, id, &needed.issuer, now, |_| true));
     let not_after = certificate.as_ref().map(|it| it.validity.not_after);
     let state = match (due, not_after) {
         (None, _) => State::Unused,
