@@ -27,9 +27,11 @@ pub(crate) struct Inherited {
 pub(crate) struct Systemd(());
 
 impl Systemd {
-    /// A unit without `FileDescriptorStoreMax` also counts: systemd then discards what it is sent.
+    /// `FDSTORE` is the store's capacity. Without a store, this process's own copies would queue
+    /// connections during the drain that no later process accepts.
     pub(crate) fn detect() -> Option<Self> {
-        env::var_os("NOTIFY_SOCKET").map(|_| Self(()))
+        let capacity: u32 = env::var("FDSTORE").ok()?.parse().ok()?;
+        (capacity > 0 && env::var_os("NOTIFY_SOCKET").is_some()).then_some(Self(()))
     }
 }
 
