@@ -40,11 +40,13 @@ use crate::state::images::{ImageStream, VerifiedImage};
 use catalog::Catalog;
 use entry::Resealer;
 use pages::Pages;
-use subscription::Subscription;
+use subscription::{NO_QUORUM, Subscription};
 use views::{ViewStream, Views};
 
 /// How long a call waits for this server to reach the agent's revision.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a call waits for a quorum, so that an election refuses no agent.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 /// The streams of one agent on one server; further ones are refused. An agent needs one, but those
 /// of its broken connections linger until they time out.
 const STREAMS_PER_AGENT_MAX: usize = 4;
@@ -149,6 +151,30 @@ impl Feed {
             )),
         }
     }
+
+    /// A server that may miss changes accepts only an agent for which it has something newer.
+    /// Otherwise it would end the stream after a few heartbeats, and accept the agent again.
+    async fn require_quorum(
+        &self,
+        request: &pb::SubscribeRequest,
+        mesh_id: u64,
+    ) -> Result<(), Status> {
+        let feed = &*self.0;
+        let catalog = Arc::clone(&feed.catalogs.borrow());
+        if request.mesh_id != mesh_id
+            || request.revision < catalog.revision
+            || request.config_revision < catalog.config_revision.0
+        {
+            return Ok(());
+        }
+        let mut status = feed.store.status_watch();
+        let reached = tokio::time::timeout(QUORUM_TIMEOUT, status.wait_for(|it| it.quorum));
+        let has_quorum = matches!(reached.await, Ok(Ok(_)));
+        if has_quorum && feed.store.corruption().is_none() {
+            return Ok(());
+        }
+        Err(Status::unavailable(NO_QUORUM))
+    }
 }
 
 impl feed_server::Feed for Feed {
@@ -171,6 +197,7 @@ impl feed_server::Feed for Feed {
         let feed = &*self.0;
         let mesh_id = feed.store.mesh_id().map_or(0, |id| id.0);
         self.catch_up(&request, mesh_id).await?;
+        self.require_quorum(&request, mesh_id).await?;
 
         let resealer = Resealer {
             mesh_keys: feed.keys.clone(),

@@ -15,6 +15,8 @@ use crate::agent::wire::HEARTBEAT_INTERVAL;
 /// A server that lacks a quorum for this many heartbeats may be cut off, and sends its agents away.
 /// An election takes less.
 const HEARTBEATS_WITHOUT_QUORUM_MAX: u32 = 3;
+pub(super) const NO_QUORUM: &str =
+    "skein: this server has no quorum or a corrupt state, and may miss changes";
 
 pub(super) struct Subscription {
     pub(super) store: Store,
@@ -88,9 +90,7 @@ impl Subscription {
             self.heartbeats_without_quorum += 1;
         }
         if self.heartbeats_without_quorum >= HEARTBEATS_WITHOUT_QUORUM_MAX {
-            return Err(Status::unavailable(
-                "skein: this server has no quorum or a corrupt state, and may miss changes",
-            ));
+            return Err(Status::unavailable(NO_QUORUM));
         }
         Ok(pb::SubscribeResponse::default())
     }
