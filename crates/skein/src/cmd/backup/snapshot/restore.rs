@@ -196,11 +196,15 @@ impl Report for RestoreReport {
             )?;
         }
         if self.builtin_ca {
-            return writeln!(
+            writeln!(
                 out,
                 "Next: start the node with `skein init --data-dir {}`, and add servers with new \
-                 tokens.\nAgents and logins reconnect if a server has one of the old addresses.",
+                 tokens.",
                 self.data_dir
+            )?;
+            return writeln!(
+                out,
+                "Agents and logins reconnect if a server has one of the old addresses."
             );
         }
         writeln!(
