@@ -222,7 +222,7 @@ fn json_has_the_documented_fields() {
         })
     );
     let members = run(&["members"]).ok().json();
-    assert_eq!(fields(&members), ["term", "members"]);
+    assert_eq!(fields(&members), ["term", "members", "agents"]);
     let member = &members["members"][0];
     assert_eq!(
         fields(member),
