@@ -8,5 +8,7 @@ mod version;
 
 pub use address::{Host, HostPort, ParseAddressError};
 pub use ids::{ConfigRevision, MeshId, NodeId, NodeName, ParseIdError, ParseNameError};
-pub use reserved::{CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, MODULE_PREFIX, RESERVED_PREFIX};
+pub use reserved::{
+    CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, MODULE_PREFIX, RESERVED_PREFIX,
+};
 pub use version::{ParseVersionError, Version};
