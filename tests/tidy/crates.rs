@@ -15,6 +15,8 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("telemetry", 0, ""),
     ("store-mvcc", 1, "store"),
     ("mesh-health", 1, "mesh"),
+    ("mesh-report", 1, "mesh"),
+    ("rollout", 1, ""),
     ("proxy-config", 1, "proxy"),
     ("proxy-balance", 1, "proxy"),
     ("store-api", 2, "store"),
@@ -35,6 +37,7 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("proxy-trace", 4, "proxy"),
     ("proxy-wasm", 5, "proxy"),
     ("proxy-server", 6, "proxy"),
+    ("dashboard", 6, ""),
     ("admin", 7, ""),
     ("node", 8, ""),
     ("skein", 9, ""),
@@ -55,10 +58,11 @@ const SAME_LAYER: &[(&str, &str)] = &[
     ("proxy-balance", "mesh-health"),
 ];
 
-/// The allowed dependencies between families: the proxy reads the health view.
+/// The allowed dependencies between families: the proxy reads the health view, and fills in reports.
 const ACROSS_FAMILIES: &[(&str, &str)] = &[
     ("proxy-balance", "mesh-health"),
     ("proxy-server", "mesh-health"),
+    ("proxy-server", "mesh-report"),
 ];
 
 /// Third-party engines, and the only crate that may depend on each.

@@ -40,6 +40,14 @@ package! {
     /// The keys for a complete backup: `proto/backup.proto`.
     backup, "generated/skein.backup.v1.rs"
 }
+package! {
+    /// Config history and roll-outs: `proto/change.proto`.
+    change, "generated/skein.change.v1.rs"
+}
+package! {
+    /// Reports of nodes, and the views that merge them: `proto/report.proto`.
+    report, "generated/skein.report.v1.rs"
+}
 
 /// The prefix of the error message for a rejected config. The resource, path, error and remedy
 /// follow.

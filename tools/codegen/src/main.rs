@@ -50,6 +50,8 @@ const CRATES: &[ProtoCrate] = &[
             "agent.proto",
             "certificate.proto",
             "backup.proto",
+            "change.proto",
+            "report.proto",
         ],
         ordered_maps: true,
         descriptors: false,

@@ -1,0 +1,1 @@
+//! The read-only web dashboard: its embedded files, routes and traffic graph.

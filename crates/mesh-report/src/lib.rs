@@ -1,0 +1,1 @@
+//! What each node reports about its traffic and health, and the merged views of it.

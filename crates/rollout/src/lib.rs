@@ -1,0 +1,1 @@
+//! The decisions of a staged roll-out, as a pure state machine.
