@@ -6,12 +6,14 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
 mod backup;
+mod changes;
 mod config;
 mod demo;
 mod envoy;
 mod etcd;
 mod harness;
 mod identity;
+mod inspect;
 mod membership;
 mod process;
 mod proxy;

@@ -1,0 +1,1 @@
+//! Config history, rollback and staged roll-outs.

@@ -1,0 +1,1 @@
+//! Reports of nodes, and the views and commands that show them.
