@@ -5,6 +5,7 @@
 
 mod tolerance;
 
+pub use importing::change;
 pub use tolerance::failure_tolerance;
 
 /// Declares a module with the generated messages, clients and servers of one package.
@@ -40,9 +41,12 @@ package! {
     /// The keys for a complete backup: `proto/backup.proto`.
     backup, "generated/skein.backup.v1.rs"
 }
-package! {
-    /// Config history and roll-outs: `proto/change.proto`.
-    change, "generated/skein.change.v1.rs"
+/// Packages that import `skein.v1`, which generated code finds at `super::super::v1`.
+mod importing {
+    package! {
+        /// Config history and roll-outs: `proto/change.proto`.
+        change, "generated/skein.change.v1.rs"
+    }
 }
 package! {
     /// Reports of nodes, and the views that merge them: `proto/report.proto`.
