@@ -80,6 +80,13 @@ pub struct Metadata {
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
+    /// The set of files that the resource belongs to. `skein apply --owner NAME` sets it, and
+    /// `--prune` deletes the owner's resources that are no longer in its files.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub owner: Option<Name>,
     /// The nodes on which the resource applies. Not allowed for `Defaults`, `Secret` and `Plugin`.
     ///
     /// Default: all nodes.
@@ -144,6 +151,18 @@ impl Resource {
         self.id().key()
     }
 
+    /// The owner's name, if the resource has one.
+    pub fn owner(&self) -> Option<&str> {
+        self.metadata.owner.as_ref().map(Name::as_str)
+    }
+
+    /// This resource with another owner, or with none.
+    #[must_use]
+    pub fn with_owner(mut self, owner: Option<Name>) -> Self {
+        self.metadata.owner = owner;
+        self
+    }
+
     /// The stored form: fields in a fixed order, defaults omitted, and durations and sizes in their
     /// largest whole unit. Equal resources have identical bytes.
     pub fn canonical_json(&self) -> Vec<u8> {
@@ -177,6 +196,7 @@ impl Resource {
             name: _,
             labels,
             annotations,
+            owner: _,
             nodes: _,
         } = &self.metadata;
         Report::collect(|at| {

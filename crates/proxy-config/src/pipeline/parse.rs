@@ -31,6 +31,7 @@ const COMMON_FIELDS: &[&str] = &[
     "name",
     "labels",
     "annotations",
+    "owner",
     "nodes",
 ];
 
@@ -294,14 +295,13 @@ impl Reader {
 /// Separates the fields of [`Metadata`] from those of the kind, and drops `kind` and `schema`.
 fn split_metadata(tree: Node, kind: Kind) -> (Node, Node) {
     const HEAD_FIELDS: [&str; 2] = ["kind", "schema"];
-    const METADATA_FIELDS: [&str; 5] = ["namespace", "name", "labels", "annotations", "nodes"];
     let position = tree.position;
     let (mut metadata, mut rest) = (Vec::new(), Vec::new());
     if let Value::Map(entries) = tree.value {
         for entry in entries {
             match &*entry.key {
-                key if METADATA_FIELDS.contains(&key) => metadata.push(entry),
                 key if HEAD_FIELDS.contains(&key) => {}
+                key if COMMON_FIELDS.contains(&key) => metadata.push(entry),
                 _ => rest.push(entry),
             }
         }

@@ -244,9 +244,19 @@ mod tests {
     }
 
     #[test]
+    fn an_owner_needs_version_0_2_on_every_kind() {
+        for kind in Kind::ALL {
+            let key = format!("/skein/config/default/{kind}/x");
+            let errors = newer_than(v(1), &key, br#"{"owner":"git"}"#);
+            assert!(errors.iter().any(|error| error.path == "owner"), "{kind}");
+        }
+    }
+
+    #[test]
     fn finds_the_additions_of_version_0_2() {
         let of_0_2 = ADDITIONS.iter().filter(|addition| addition.since == v(2));
         let mut found: Vec<_> = of_0_2
+            .filter(|addition| addition.path != "owner")
             .map(|addition| format!("{}.{}", addition.kind, addition.path))
             .collect();
         found.sort();

@@ -92,7 +92,7 @@ impl Reference {
     /// The example for a field. A metadata field may borrow the example of another kind.
     fn example(&self, type_name: &str, field: &str) -> Option<&String> {
         let find = |name: &str| self.examples.get(&(name.to_owned(), field.to_owned()));
-        let is_common = ["namespace", "labels", "annotations", "nodes"].contains(&field);
+        let is_common = ["namespace", "labels", "annotations", "owner", "nodes"].contains(&field);
         find(type_name).or_else(|| find("VirtualHost").filter(|_| is_common))
     }
 
