@@ -1,0 +1,31 @@
+//! The views of the mesh that the dashboard and the command line show, as JSON.
+//!
+//! Times are milliseconds since the Unix epoch. Every field has a default, so that an older command
+//! can read a newer node's views. Names, paths and messages are users' text: show them as text.
+
+mod certificates;
+mod changes;
+mod common;
+mod doctor;
+mod endpoints;
+mod errors;
+mod events;
+mod explain;
+mod graph;
+mod overview;
+mod top;
+
+pub use certificates::{CertificateRow, Certificates};
+pub use changes::{
+    Config, Diff, History, Refusal, ResourceChange, ResourceRow, RolloutView, Rollouts,
+    StageFigures, StageView, Version, VersionSummary,
+};
+pub use common::{EndpointCounts, Health, MissingNode, Origin, Traffic, ViewError, ViewName};
+pub use doctor::{Doctor, Finding, Outcome};
+pub use endpoints::{Ejection, EndpointRow, EndpointState, Endpoints, ProbeVerdict};
+pub use errors::{ErrorRow, Errors};
+pub use events::{EventRow, Events};
+pub use explain::Explain;
+pub use graph::{GraphEdge, GraphLayer, GraphNode, Layer, TrafficGraph};
+pub use overview::{NodeRow, Overview, Problem, Sample, Severity};
+pub use top::{Top, TopRow};

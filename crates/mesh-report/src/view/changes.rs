@@ -1,0 +1,205 @@
+//! The views of the config and its changes. Private keys are redacted in all of them.
+//!
+//! | view | parameters |
+//! |---|---|
+//! | `config` | `version`, `kind`, `search`, `resource` (`Kind/namespace/name`), `limit` |
+//! | `history` | `before` (a version), `limit` |
+//! | `version` | `version` |
+//! | `diff` | `from`, `to` (default: the newest) |
+//! | `rollouts` | none |
+
+use serde::{Deserialize, Serialize};
+
+use crate::view::common::Origin;
+
+/// The resources of one version.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Config {
+    /// Where the view comes from.
+    pub origin: Origin,
+    /// The version.
+    pub version: u64,
+    /// The resources that match, by kind and name.
+    pub resources: Vec<ResourceRow>,
+    /// The number of rows over the limit.
+    pub omitted: usize,
+    /// The text of the resource that the `resource` parameter names.
+    pub document: Option<String>,
+}
+
+/// One resource.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResourceRow {
+    /// `Kind/namespace/name`.
+    pub id: String,
+    /// Its kind.
+    pub kind: String,
+    /// `name`, or `namespace/name` outside of `default`.
+    pub name: String,
+    /// Its owner label.
+    pub owner: Option<String>,
+    /// The nodes that could not apply it.
+    pub refused_by: Vec<Refusal>,
+}
+
+/// One node's reason for not applying a resource.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Refusal {
+    /// The node.
+    pub node: String,
+    /// The error and its remedy.
+    pub error: String,
+}
+
+/// A page of versions.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct History {
+    /// Where the view comes from.
+    pub origin: Origin,
+    /// The newest version.
+    pub current: u64,
+    /// The versions, newest first.
+    pub versions: Vec<VersionSummary>,
+    /// Whether older versions are kept.
+    pub has_more: bool,
+}
+
+/// One version, without its diff.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VersionSummary {
+    /// Its number.
+    pub version: u64,
+    /// When it was committed.
+    pub time_ms: u64,
+    /// Who made it.
+    pub author: String,
+    /// Whether the author was authenticated.
+    pub is_author_verified: bool,
+    /// The author's message, or empty.
+    pub message: String,
+    /// How it was made, such as `rollback to 7`; empty for a plain change.
+    pub note: String,
+    /// The first of the resources that it changed.
+    pub changes: Vec<ResourceChange>,
+    /// The number of resources that it changed.
+    pub change_count: usize,
+}
+
+/// A resource that differs between two versions.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResourceChange {
+    /// `Kind/namespace/name`.
+    pub resource: String,
+    /// `created`, `changed` or `deleted`.
+    pub action: String,
+    /// A unified diff without file headers; only in the `version` and `diff` views.
+    pub diff: Option<String>,
+}
+
+/// One version, with the diffs in its summary.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Version {
+    /// Where the view comes from.
+    pub origin: Origin,
+    /// The version.
+    pub summary: VersionSummary,
+    /// The version before it.
+    pub previous: Option<u64>,
+    /// Its roll-out, or the one that it reverted.
+    pub rollout: Option<RolloutView>,
+}
+
+/// The difference between two versions.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Diff {
+    /// Where the view comes from.
+    pub origin: Origin,
+    /// The old side.
+    pub from: u64,
+    /// The new side.
+    pub to: u64,
+    /// The resources that differ.
+    pub changes: Vec<ResourceChange>,
+    /// The number of resources over the limit.
+    pub omitted: usize,
+}
+
+/// The roll-outs that are kept.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rollouts {
+    /// Where the view comes from.
+    pub origin: Origin,
+    /// The active one.
+    pub current: Option<RolloutView>,
+    /// The others, newest first.
+    pub finished: Vec<RolloutView>,
+}
+
+/// One roll-out, or one change that needs confirmation.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RolloutView {
+    /// The version that it sends out.
+    pub version: u64,
+    /// The version that the waiting nodes run.
+    pub previous_version: u64,
+    /// Who started it.
+    pub author: String,
+    /// The author's message, or empty.
+    pub message: String,
+    /// `running`, `paused`, `confirming`, `completed`, `reverted` or `aborted`.
+    pub state: String,
+    /// What it waits for, or why it ended.
+    pub reason: String,
+    /// When it started.
+    pub started_ms: u64,
+    /// When it ended.
+    pub ended_ms: Option<u64>,
+    /// When it reverts unless it is confirmed.
+    pub confirm_by_ms: Option<u64>,
+    /// The version that undid it.
+    pub reverted_by: Option<u64>,
+    /// Its stages, in order.
+    pub stages: Vec<StageView>,
+}
+
+/// One stage of a roll-out.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StageView {
+    /// Its name.
+    pub name: String,
+    /// `pending`, `running`, `passed`, `promoted` (by an operator), `failed` or `skipped`.
+    pub state: String,
+    /// The nodes that it adds.
+    pub nodes: Vec<String>,
+    /// How much of the bake time has passed.
+    pub progress_percent: u8,
+    /// The traffic of the nodes that run the new version.
+    pub changed: Option<StageFigures>,
+    /// The traffic that it is compared with.
+    pub baseline: Option<StageFigures>,
+}
+
+/// The traffic that a stage is judged by.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StageFigures {
+    /// All requests.
+    pub requests: u64,
+    /// 5xx responses, gRPC errors and failed connections.
+    pub errors: u64,
+    /// 4xx responses.
+    pub client_errors: u64,
+    /// The latency percentile that is judged.
+    pub latency_ms: Option<f64>,
+}

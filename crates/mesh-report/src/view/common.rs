@@ -1,0 +1,186 @@
+//! What every view shares: its name, its origin and its traffic figures.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// The name of a view, as in `/ui/api/VIEW` and `Views.Query`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ViewName {
+    /// Quorum, nodes and the traffic of the whole mesh.
+    Overview,
+    /// The traffic graph.
+    Graph,
+    /// The health of endpoints.
+    Endpoints,
+    /// The busiest nodes, listeners, virtual hosts, routes, clusters or endpoints.
+    Top,
+    /// Recent failed requests.
+    Errors,
+    /// The timeline of events.
+    Events,
+    /// Checks of the mesh's health.
+    Doctor,
+    /// Certificates and their expiry.
+    Certificates,
+    /// The resources of the config.
+    Config,
+    /// The versions of the config.
+    History,
+    /// One version, with its changes.
+    Version,
+    /// The difference between two versions.
+    Diff,
+    /// The active roll-out and the finished ones.
+    Rollouts,
+    /// How a request would be routed.
+    Explain,
+}
+
+impl ViewName {
+    /// Every view.
+    pub const ALL: [Self; 14] = [
+        Self::Overview,
+        Self::Graph,
+        Self::Endpoints,
+        Self::Top,
+        Self::Errors,
+        Self::Events,
+        Self::Doctor,
+        Self::Certificates,
+        Self::Config,
+        Self::History,
+        Self::Version,
+        Self::Diff,
+        Self::Rollouts,
+        Self::Explain,
+    ];
+
+    /// The name in URLs.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Overview => "overview",
+            Self::Graph => "graph",
+            Self::Endpoints => "endpoints",
+            Self::Top => "top",
+            Self::Errors => "errors",
+            Self::Events => "events",
+            Self::Doctor => "doctor",
+            Self::Certificates => "certificates",
+            Self::Config => "config",
+            Self::History => "history",
+            Self::Version => "version",
+            Self::Diff => "diff",
+            Self::Rollouts => "rollouts",
+            Self::Explain => "explain",
+        }
+    }
+}
+
+impl fmt::Display for ViewName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl FromStr for ViewName {
+    type Err = ViewError;
+
+    fn from_str(name: &str) -> Result<Self, ViewError> {
+        let found = Self::ALL.into_iter().find(|view| view.as_str() == name);
+        found.ok_or_else(|| {
+            let known = Self::ALL.map(Self::as_str).join(", ");
+            ViewError::NotFound(format!("unknown view; use one of {known}"))
+        })
+    }
+}
+
+/// Why a view cannot be produced. Each variant holds the message for the user.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ViewError {
+    /// A parameter is invalid: HTTP 400, gRPC `INVALID_ARGUMENT`.
+    Invalid(String),
+    /// The view, version or resource does not exist: HTTP 404, gRPC `NOT_FOUND`.
+    NotFound(String),
+    /// This node cannot produce the view, but another may: HTTP 503, gRPC `UNAVAILABLE`.
+    Unavailable(String),
+}
+
+impl fmt::Display for ViewError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Invalid(message) | Self::NotFound(message) | Self::Unavailable(message)) = self;
+        f.write_str(message)
+    }
+}
+
+impl std::error::Error for ViewError {}
+
+/// Which node produced a view, and which nodes it lacks.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Origin {
+    /// The name of the node that produced the view.
+    pub reported_by: String,
+    /// When the data was collected.
+    pub time_ms: u64,
+    /// How long to wait before the next query; an earlier one may return the same data.
+    pub refresh_ms: u64,
+    /// The nodes whose reports are not included.
+    pub missing: Vec<MissingNode>,
+}
+
+/// A node that did not send its report.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MissingNode {
+    /// Its name.
+    pub node: String,
+    /// Why the report is missing.
+    pub reason: String,
+}
+
+/// Traffic over the last few seconds. A TCP connection or UDP session counts as one request.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Traffic {
+    /// All requests.
+    pub requests_per_second: f64,
+    /// 5xx responses, gRPC errors and failed connections.
+    pub errors_per_second: f64,
+    /// 4xx responses.
+    pub client_errors_per_second: f64,
+    /// The median latency; `None` without requests, or where it is not measured.
+    pub p50_ms: Option<f64>,
+    /// The 99th percentile of the latency.
+    pub p99_ms: Option<f64>,
+}
+
+/// How well something works, from best to worst.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Health {
+    /// There is no traffic and no health check to judge by.
+    #[default]
+    Idle,
+    /// Nothing is wrong.
+    Healthy,
+    /// Some requests or endpoints fail.
+    Degraded,
+    /// Many requests fail, or no endpoint is healthy.
+    Failing,
+}
+
+/// Endpoints by state. Each is counted once.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EndpointCounts {
+    /// Those that pass their health checks.
+    pub healthy: usize,
+    /// Those that fail their health checks.
+    pub unhealthy: usize,
+    /// Those that at least one node has ejected, unless they are unhealthy.
+    pub ejected: usize,
+    /// Those without a verdict, which get traffic.
+    pub unknown: usize,
+}

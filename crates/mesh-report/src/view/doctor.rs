@@ -1,0 +1,46 @@
+//! The `doctor` view, which has no parameters.
+
+use serde::{Deserialize, Serialize};
+
+use crate::view::common::Origin;
+
+/// The results of all checks.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Doctor {
+    /// Where the view comes from.
+    pub origin: Origin,
+    /// The worst outcome of any finding.
+    pub outcome: Outcome,
+    /// At least one for each check.
+    pub findings: Vec<Finding>,
+}
+
+/// The result of a check, for the mesh or for one node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Finding {
+    /// `quorum`, `nodes`, `clocks`, `fsync`, `links`, `versions`, `certificates` or `config`.
+    pub check: String,
+    /// Whether it passed.
+    pub outcome: Outcome,
+    /// The node that it concerns.
+    pub node: Option<String>,
+    /// What was found.
+    pub message: String,
+    /// What to do, unless it passed.
+    pub remedy: Option<String>,
+}
+
+/// The outcome of a check, from best to worst.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// It passed.
+    #[default]
+    Ok,
+    /// It needs attention soon.
+    Warning,
+    /// It needs attention now.
+    Failure,
+}

@@ -1,0 +1,19 @@
+//! The `explain` view: how the responding node would route a request.
+//!
+//! Parameters: `url`, `method`, `host` and any number of `header` (`name: value`).
+
+use serde::{Deserialize, Serialize};
+
+use crate::view::common::Origin;
+
+/// The route of one request.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Explain {
+    /// Where the view comes from.
+    pub origin: Origin,
+    /// What `skein explain -o json` prints.
+    pub explanation: serde_json::Value,
+    /// What `skein explain` prints.
+    pub text: String,
+}
