@@ -1,3 +1,7 @@
 //! What each node reports about its traffic and health, and the merged views of it.
+//!
+//! This crate does no I/O. Nodes of different versions exchange these types as JSON, so every field
+//! has a default and unknown fields are ignored.
 
+pub mod report;
 pub mod view;
