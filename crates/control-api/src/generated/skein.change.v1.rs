@@ -48,6 +48,9 @@ pub struct ApplyRequest {
     /// Allows replacing a resource that has another owner with one that has a new owner.
     #[prost(bool, tag = "8")]
     pub take_over: bool,
+    /// Limits `prune` to this namespace; empty for all namespaces.
+    #[prost(string, tag = "9")]
+    pub prune_namespace: ::prost::alloc::string::String,
 }
 /// A request to restore an earlier config.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
