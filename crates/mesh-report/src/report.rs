@@ -1,0 +1,76 @@
+//! One node's report, and the request that names its parts.
+//!
+//! A report may come from an agent, so nothing that processes one may panic on its content.
+
+mod counters;
+mod endpoints;
+mod failure;
+mod timeline;
+mod traffic;
+
+use std::collections::BTreeMap;
+
+use model::ConfigRevision;
+use serde::{Deserialize, Serialize};
+
+pub use counters::{Counters, EndpointTraffic, Flow, FlowKey, OVERFLOW};
+pub use endpoints::{Availability, Ejection, EndpointState, Health};
+pub use failure::{Failure, FailureQuery};
+pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};
+pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Traffic};
+
+/// The parts of a report that the caller wants. The default is the header alone.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReportRequest {
+    /// Selects [`Report::counters`].
+    pub counters: bool,
+    /// Selects [`Report::recent`], for at least this many seconds, up to [`WINDOW_MAX`].
+    pub recent_secs: Option<u64>,
+    /// Selects [`Report::timeline`].
+    pub timeline: bool,
+    /// Selects [`Report::availability`].
+    pub availability: bool,
+    /// Selects [`Report::endpoints`].
+    pub endpoints: bool,
+    /// Selects [`Report::endpoints`], but only those that are ejected or in connect back-off.
+    pub avoided_endpoints: bool,
+    /// Limits availability and endpoints to these clusters (`namespace/name`), unless it is empty.
+    pub clusters: Vec<String>,
+    /// Selects [`Report::failures`].
+    pub failures: Option<FailureQuery>,
+}
+
+/// What a node reports. Parts that were not requested are empty.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// The node's wall clock, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// A random number that changes when the process restarts.
+    pub incarnation: u64,
+    /// The time since the process started, in milliseconds.
+    pub uptime_ms: u64,
+    /// The revision of the config that the proxy runs.
+    pub config_revision: ConfigRevision,
+    /// The traffic since the process started.
+    pub counters: Counters,
+    /// The traffic of the last seconds, up to the moment of the report.
+    pub recent: Counters,
+    /// The total traffic of the last 15 minutes, oldest first.
+    pub timeline: Vec<Point>,
+    /// How many endpoints each cluster (`namespace/name`) has and can use.
+    pub availability: BTreeMap<String, Availability>,
+    /// The endpoints of each cluster (`namespace/name`).
+    pub endpoints: BTreeMap<String, Vec<EndpointState>>,
+    /// Recent failed requests and connections, newest first.
+    pub failures: Vec<Failure>,
+}
+
+impl Report {
+    /// The traffic between two reports of one node that both have [`Report::counters`], or `None`
+    /// if the node restarted in between.
+    pub fn traffic_since(&self, earlier: &Self) -> Option<Counters> {
+        (self.incarnation == earlier.incarnation).then(|| self.counters.since(&earlier.counters))
+    }
+}

@@ -1,0 +1,168 @@
+//! A node's traffic by flow and endpoint: differences between readings, and sums.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::traffic::{Traffic, is_default};
+
+/// The virtual host and route of the flow that counts the traffic beyond a node's limit of flows.
+/// No name starts with `_`.
+pub const OVERFLOW: &str = "_other";
+
+/// The traffic of a span of time. Only flows and endpoints with traffic are listed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Counters {
+    /// The length of the span, in milliseconds.
+    pub span_ms: u64,
+    /// The traffic of all listeners.
+    pub total: Traffic,
+    /// The same traffic by the way it took. Each request is in one flow.
+    pub flows: Vec<Flow>,
+    /// The attempts at each endpoint, retries and mirrored requests included.
+    pub endpoints: Vec<EndpointTraffic>,
+}
+
+/// A way through the proxy, named as in the labels of metrics.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FlowKey {
+    /// The listener's name.
+    pub listener: Arc<str>,
+    /// The virtual host's name. Absent for TCP and UDP, and if no route matched.
+    #[serde(skip_serializing_if = "is_default")]
+    pub host: Option<Arc<str>>,
+    /// The route's name, or else its index in the virtual host. Present whenever the host is.
+    #[serde(skip_serializing_if = "is_default")]
+    pub route: Option<Arc<str>>,
+    /// The cluster as `namespace/name`. Absent if the request ended before one was chosen.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster: Option<Arc<str>>,
+}
+
+/// The traffic of one way through the proxy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Flow {
+    /// The way.
+    pub key: FlowKey,
+    /// Identifies the series in its process. A flow that expires and returns gets a new one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub series: u64,
+    /// What was counted.
+    pub traffic: Traffic,
+}
+
+/// The attempts at one endpoint.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EndpointTraffic {
+    /// The cluster as `namespace/name`.
+    pub cluster: Arc<str>,
+    /// The endpoint's address, as in access logs.
+    pub address: Arc<str>,
+    /// The attempts that got a response head or failed.
+    pub requests: u64,
+    /// Those that failed or got a 5xx response.
+    #[serde(skip_serializing_if = "is_default")]
+    pub errors: u64,
+}
+
+impl Counters {
+    /// What one process counted after its reading `earlier`.
+    pub fn since(&self, earlier: &Self) -> Self {
+        let flows = earlier.flows.iter();
+        let before: HashMap<_, _> = flows.map(|flow| (flow.series, &flow.traffic)).collect();
+        let flows = self.flows.iter().filter_map(|flow| {
+            let before = before.get(&flow.series);
+            let traffic = before.map_or(flow.traffic, |before| flow.traffic.since(before));
+            (!traffic.is_empty()).then(|| Flow {
+                traffic,
+                ..flow.clone()
+            })
+        });
+        let endpoints = earlier.endpoints.iter();
+        let before: HashMap<_, _> = endpoints.map(|it| (it.key(), it)).collect();
+        let endpoints = self.endpoints.iter().filter_map(|now| {
+            let before = before.get(&now.key());
+            let before = before.filter(|before| before.requests <= now.requests);
+            let requests = now.requests - before.map_or(0, |before| before.requests);
+            let errors = before.map_or(now.errors, |it| now.errors.saturating_sub(it.errors));
+            (requests > 0 || errors > 0).then(|| EndpointTraffic {
+                requests,
+                errors,
+                ..now.clone()
+            })
+        });
+        Self {
+            span_ms: self.span_ms.saturating_sub(earlier.span_ms),
+            total: self.total.since(&earlier.total),
+            flows: flows.collect(),
+            endpoints: endpoints.collect(),
+        }
+    }
+
+    /// Adds up the traffic of several nodes, sorted by key. The span is the longest of theirs, and
+    /// the series are 0.
+    pub fn sum<'a>(all: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut sum = Self::default();
+        let mut flows: BTreeMap<&FlowKey, Traffic> = BTreeMap::new();
+        let mut endpoints = BTreeMap::new();
+        for counters in all {
+            sum.span_ms = sum.span_ms.max(counters.span_ms);
+            sum.total.add(&counters.total);
+            for flow in &counters.flows {
+                flows.entry(&flow.key).or_default().add(&flow.traffic);
+            }
+            for endpoint in &counters.endpoints {
+                let entry = endpoints.entry(endpoint.key());
+                entry
+                    .and_modify(|sum: &mut EndpointTraffic| sum.add(endpoint))
+                    .or_insert_with(|| endpoint.clone());
+            }
+        }
+        let flow = |(key, traffic): (&FlowKey, Traffic)| Flow {
+            key: key.clone(),
+            series: 0,
+            traffic,
+        };
+        sum.flows = flows.into_iter().map(flow).collect();
+        sum.endpoints = endpoints.into_values().collect();
+        sum
+    }
+
+    /// Adds up the flows for which `group` returns the same value, such as their virtual host.
+    pub fn group_by<'a, K: Ord>(
+        &'a self,
+        group: impl Fn(&'a FlowKey) -> Option<K>,
+    ) -> BTreeMap<K, Traffic> {
+        let mut groups: BTreeMap<K, Traffic> = BTreeMap::new();
+        for flow in &self.flows {
+            if let Some(key) = group(&flow.key) {
+                groups.entry(key).or_default().add(&flow.traffic);
+            }
+        }
+        groups
+    }
+
+    /// Converts a count in this span to a rate.
+    pub fn per_second(&self, count: u64) -> f64 {
+        match self.span_ms {
+            0 => 0.0,
+            span_ms => count as f64 * 1000.0 / span_ms as f64,
+        }
+    }
+}
+
+impl EndpointTraffic {
+    fn key(&self) -> (&str, &str) {
+        (&self.cluster, &self.address)
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.requests = self.requests.saturating_add(other.requests);
+        self.errors = self.errors.saturating_add(other.errors);
+    }
+}

@@ -1,0 +1,62 @@
+//! The state of a cluster's endpoints, as one node sees it.
+
+use serde::{Deserialize, Serialize};
+
+use super::traffic::is_default;
+
+/// How many endpoints of a cluster a node can use.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Availability {
+    /// The configured, registered and resolved endpoints.
+    pub endpoints: u32,
+    /// Those that neither fail their health checks nor are ejected.
+    pub healthy: u32,
+}
+
+/// One endpoint of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EndpointState {
+    /// The address, as in access logs.
+    pub address: String,
+    /// The endpoint's zone, if it has one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub zone: Option<String>,
+    /// The merged result of all probers, which this node's load balancer uses.
+    #[serde(skip_serializing_if = "is_default")]
+    pub health: Health,
+    /// This node's own verdict, if it is one of the endpoint's probers and has reached one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub verdict: Option<Health>,
+    /// Set while this node's outlier detection ejects the endpoint.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ejection: Option<Ejection>,
+    /// This node avoids the endpoint because connecting to it failed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_backing_off: bool,
+}
+
+/// The result of an endpoint's health checks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Health {
+    /// It passes them.
+    Healthy,
+    /// It fails them.
+    Unhealthy,
+    /// It has none, or no fresh result. It gets traffic.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// An ejection by outlier detection.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Ejection {
+    /// The detection type, such as `consecutive_5xx`.
+    pub reason: String,
+    /// The time until the endpoint returns, in milliseconds.
+    pub remaining_ms: u64,
+}

@@ -1,0 +1,88 @@
+//! A failed request or connection, and the query that selects some.
+
+use serde::{Deserialize, Serialize};
+
+use super::counters::FlowKey;
+
+/// A request or connection that counted as an error or a client error. It holds no query string,
+/// credentials or body.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Failure {
+    /// When it ended, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// How long it took, in microseconds.
+    pub duration_micros: u64,
+    /// Its listener, virtual host, route and cluster.
+    pub flow: FlowKey,
+    /// The endpoint that responded or was tried last.
+    pub endpoint: Option<String>,
+    /// The client's IP address, after skipping trusted proxies.
+    pub client: String,
+    /// As in access logs, such as `HTTP/1.1` or `TCP`.
+    pub protocol: String,
+    /// The request's `x-request-id`. Empty for a connection, like the method and the path.
+    pub request_id: String,
+    /// The request's method.
+    pub method: String,
+    /// The request's host, or the server name of a passthrough connection.
+    pub authority: String,
+    /// The request's path, without its query.
+    pub path: String,
+    /// The response's status, or 0 if there was none.
+    pub status: u16,
+    /// The status of a gRPC call.
+    pub grpc_status: Option<u16>,
+    /// The codes of the response flags, such as `UF`.
+    pub flags: Vec<String>,
+    /// What went wrong, in words. Empty if the upstream itself sent the error.
+    pub details: String,
+    /// The number of attempts at an upstream.
+    pub attempts: u32,
+    /// The trace's id in hexadecimal, if tracing is enabled.
+    pub trace_id: Option<String>,
+    /// Whether it counted as a client error rather than an error.
+    pub is_client_error: bool,
+}
+
+/// Selects failures.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FailureQuery {
+    /// Only those whose request id starts with this, or whose trace id is this.
+    pub request_id: Option<String>,
+    /// Only those of this cluster (`namespace/name`).
+    pub cluster: Option<String>,
+    /// Only those of this virtual host.
+    pub host: Option<String>,
+    /// Whether to include client errors.
+    pub client_errors: bool,
+    /// The maximum number; the newest are kept.
+    pub limit: usize,
+}
+
+impl Default for FailureQuery {
+    fn default() -> Self {
+        Self {
+            request_id: None,
+            cluster: None,
+            host: None,
+            client_errors: true,
+            limit: 100,
+        }
+    }
+}
+
+impl FailureQuery {
+    /// Whether `failure` meets every condition.
+    pub fn matches(&self, failure: &Failure) -> bool {
+        let has_id = |id: &String| {
+            failure.request_id.starts_with(id) || failure.trace_id.as_ref() == Some(id)
+        };
+        let FlowKey { cluster, host, .. } = &failure.flow;
+        (self.client_errors || !failure.is_client_error)
+            && self.request_id.as_ref().is_none_or(has_id)
+            && (self.cluster.is_none() || self.cluster.as_deref() == cluster.as_deref())
+            && (self.host.is_none() || self.host.as_deref() == host.as_deref())
+    }
+}
