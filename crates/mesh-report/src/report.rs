@@ -5,6 +5,8 @@
 mod counters;
 mod endpoints;
 mod failure;
+#[cfg(test)]
+mod tests;
 mod timeline;
 mod traffic;
 
@@ -33,8 +35,9 @@ pub struct ReportRequest {
     pub availability: bool,
     /// Selects [`Report::endpoints`].
     pub endpoints: bool,
-    /// Selects [`Report::endpoints`], but only those that are ejected or in connect back-off.
-    pub avoided_endpoints: bool,
+    /// Limits the endpoints to those that the node itself probes, ejects or avoids, and omits the
+    /// clusters without any.
+    pub notable_only: bool,
     /// Limits availability and endpoints to these clusters (`namespace/name`), unless it is empty.
     pub clusters: Vec<String>,
     /// Selects [`Report::failures`].
