@@ -1,5 +1,6 @@
 //! Commands, transactions and proposals. They mirror etcd's requests.
 
+pub(crate) mod history;
 pub(crate) mod response;
 pub(crate) mod validate;
 pub(crate) mod write_set;
@@ -8,6 +9,7 @@ use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision, Version};
 
 use crate::auth::{AuthOp, Caller};
+use crate::command::history::HistoryOp;
 use crate::key_range::KeyRange;
 
 /// A command with its caller and the config revision that it was validated against.
@@ -20,6 +22,8 @@ pub struct Proposal {
     /// The command applies only if this is still the config revision. It is required for a command
     /// that modifies config ([`touches_config`]).
     pub config_guard: Option<ConfigRevision>,
+    /// Records the command in the config history.
+    pub history: Option<Box<HistoryOp>>,
 }
 
 /// A state machine command, replicated through the log.
@@ -248,6 +252,15 @@ impl Proposal {
             command,
             caller: Caller::Anonymous,
             config_guard: None,
+            history: None,
+        }
+    }
+
+    /// The oldest version that can apply this proposal.
+    pub fn since(&self) -> Version {
+        match self.history {
+            Some(_) => self.command.since().max(HistoryOp::SINCE),
+            None => self.command.since(),
         }
     }
 

@@ -9,6 +9,7 @@
 mod auth;
 mod changes;
 mod command;
+pub mod config_history;
 mod error;
 mod image;
 mod key_range;
@@ -20,6 +21,7 @@ pub use auth::{
     Access, Auth, AuthError, AuthOp, Caller, PasswordHash, Permission, Role, TokenKey, User,
 };
 pub use changes::{Changes, KeyEvent};
+pub use command::history::{HistoryOp, VersionOp};
 pub use command::response::{
     DeleteResult, GrantResult, KeepAliveResult, Outcome, PutResult, RangeResult, Response,
     TickResult, TxnResult,

@@ -9,6 +9,7 @@ pub(crate) mod leases;
 
 use model::CONFIG_PREFIX;
 
+use crate::command::history::HistoryOp;
 use crate::command::response::{Outcome, Response, TxnResult};
 use crate::command::{
     Command, Compare, CompareResult, CompareTarget, Op, Proposal, PutOp, TxnOp, touches_config,
@@ -51,7 +52,7 @@ impl Machine {
     pub fn apply(&mut self, proposal: &Proposal) -> Outcome {
         let guarded = self.check_caller(proposal);
         let guarded = guarded.and_then(|()| self.check_guard(proposal));
-        let result = guarded.and_then(|()| self.image.execute(&proposal.command));
+        let result = guarded.and_then(|()| self.image.execute(proposal));
         Outcome {
             revision: self.image.revision(),
             config_revision: self.image.config_revision(),
@@ -74,7 +75,9 @@ impl Machine {
             Some(guard) => guard == now,
             None => !touches_config(&proposal.command),
         };
-        if matches {
+        let versions = proposal.history.iter().flat_map(|it| it.versions());
+        let mut expectations = versions.flat_map(|version| &version.records.compares);
+        if matches && expectations.all(|compare| self.image.evaluate(compare)) {
             Ok(())
         } else {
             Err(CommandError::ConfigGuardMismatch { now })
@@ -89,28 +92,31 @@ impl Image {
     /// # Errors
     /// The same as when it is applied, except for the config guard.
     pub fn read_txn(&self, txn: &TxnOp) -> Result<TxnResult, CommandError> {
-        self.clone().execute_txn(txn)
+        self.clone().execute_txn(txn, None)
     }
 
-    fn execute(&mut self, command: &Command) -> Result<Response, CommandError> {
-        match command {
+    fn execute(&mut self, proposal: &Proposal) -> Result<Response, CommandError> {
+        let history = proposal.history.as_deref();
+        match &proposal.command {
             Command::Put(op) => {
                 op.validate()?;
                 self.check_lease(op)?;
                 self.check_exists(op)?;
-                let mut edit = Edit::begin(self);
+                let mut edit = Edit::with_history(self, history);
                 let result = edit.put(op);
+                edit.record(true);
                 edit.commit();
                 Ok(Response::Put(result))
             }
             Command::Delete(op) => {
                 op.validate()?;
-                let mut edit = Edit::begin(self);
+                let mut edit = Edit::with_history(self, history);
                 let result = edit.delete(op);
+                edit.record(true);
                 edit.commit();
                 Ok(Response::Delete(result))
             }
-            Command::Txn(op) => self.execute_txn(op).map(Response::Txn),
+            Command::Txn(op) => self.execute_txn(op, history).map(Response::Txn),
             Command::Compact { revision } => {
                 self.compact(*revision)?;
                 Ok(Response::Compact)
@@ -130,14 +136,19 @@ impl Image {
         }
     }
 
-    fn execute_txn(&mut self, txn: &TxnOp) -> Result<TxnResult, CommandError> {
+    fn execute_txn(
+        &mut self,
+        txn: &TxnOp,
+        history: Option<&HistoryOp>,
+    ) -> Result<TxnResult, CommandError> {
         // The operation limit is a per-node setting, so it must not affect apply, which has to be
         // identical on all members.
         txn.validate(usize::MAX)?;
         let mut path = Vec::new();
         self.plan(txn, &mut path)?;
-        let mut edit = Edit::begin(self);
+        let mut edit = Edit::with_history(self, history);
         let result = edit.txn(txn, &mut path.iter());
+        edit.record(result.succeeded);
         edit.commit();
         Ok(result)
     }

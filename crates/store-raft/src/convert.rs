@@ -14,9 +14,11 @@ use store_mvcc::{
 };
 
 pub(crate) mod auth;
+mod envelope;
 pub(crate) mod leases;
 
 pub use auth::{permission_from_pb, permission_to_pb};
+pub use envelope::{attach, detach};
 
 /// An error from converting a request or a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -58,16 +60,21 @@ pub fn proposal_to_pb(proposal: &Proposal) -> pb::Proposal {
         Command::Tick(op) => Encoded::LeaseTick(leases::tick_to_pb(*op)),
         Command::Auth(op) => Encoded::Auth(auth::change_to_pb(op)),
     };
-    pb::Proposal {
+    let mut encoded = pb::Proposal {
         command: Some(command),
         caller: auth::caller_to_pb(&proposal.caller),
         config_guard: proposal.config_guard.map(|revision| revision.0),
+    };
+    if let Some(history) = &proposal.history {
+        attach(&mut encoded, &envelope::history_to_pb(history));
     }
+    encoded
 }
 
 /// Decodes a proposal. Keys and values share the message's buffers.
-pub fn proposal_from_pb(proposal: pb::Proposal) -> Result<Proposal, ConvertError> {
+pub fn proposal_from_pb(mut proposal: pb::Proposal) -> Result<Proposal, ConvertError> {
     use pb::proposal::Command as Encoded;
+    let history = detach(&mut proposal)?.map(envelope::history_from_pb);
     let command = match proposal.command.ok_or(ConvertError::Unknown("command"))? {
         Encoded::Put(request) => Command::Put(put_from_pb(request)),
         Encoded::DeleteRange(request) => Command::Delete(delete_from_pb(request)),
@@ -89,6 +96,7 @@ pub fn proposal_from_pb(proposal: pb::Proposal) -> Result<Proposal, ConvertError
         command,
         caller: auth::caller_from_pb(proposal.caller),
         config_guard: proposal.config_guard.map(ConfigRevision),
+        history: history.transpose()?.map(Box::new),
     })
 }
 

@@ -182,7 +182,7 @@ impl Proposer {
         let queued = Queued {
             encoded,
             size,
-            since: proposal.command.since(),
+            since: proposal.since(),
             claimed: claimed.clone(),
             responder,
         };

@@ -40,10 +40,11 @@ pub use limits::{
 pub use membership::autopilot::{Liveness, MemberState, VOTERS_MAX, VOTERS_MIN};
 pub use membership::join_client::{JoinError, Joined, request_join, request_rejoin};
 pub use membership::removal::MemberRemoval;
+pub use request::context::ChangeContext;
 pub use request::deadline::LeaderDeadline;
-pub use request::response::{CommandResponse, WriteOutcome};
+pub use request::response::{CommandResponse, WriteOutcome, auth_error};
 pub use server::StoreServer;
 pub use services::forward::{DataKeyStore, ForwardService, NodeDescription};
 pub use watch::hub::WatchHub;
 pub use write::Writer;
-pub use write::admission::{Admission, AdmissionError};
+pub use write::admission::{Admission, AdmissionError, Admitted};

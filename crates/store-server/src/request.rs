@@ -1,5 +1,6 @@
 //! Building blocks that every request uses: deadlines, response headers and conversions.
 
+pub(crate) mod context;
 pub(crate) mod deadline;
 pub(crate) mod error;
 pub(crate) mod header;

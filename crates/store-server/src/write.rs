@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use store_api::errors;
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, Image, Outcome, Proposal};
+use store_mvcc::{Caller, Command, HistoryOp, Image, Outcome, Proposal, touches_config};
 use store_raft::{ProposeError, RaftStatus, Role, Store, validate_proposal};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
-use tonic::Status;
+use tonic::{Extensions, Status};
 
 use crate::alarms;
 use crate::auth::authorizer::Authorizer;
@@ -31,6 +31,7 @@ use crate::forward::client::LeaderClient;
 use crate::lease::clock::LeaseClock;
 use crate::limits::Limits;
 use crate::membership::cluster_version::ClusterVersion;
+use crate::request::context::ChangeContext;
 use crate::request::deadline::LeaderDeadline;
 use crate::request::error::{WriteError, invalid_proposal};
 use crate::request::response::{CommandResponse, WriteOutcome, command_error};
@@ -122,15 +123,46 @@ impl Writer {
         command: Command,
         leader_deadline: LeaderDeadline,
     ) -> Result<WriteOutcome, Status> {
-        self.submit_limited(caller, command, TxnLimit::Internal, leader_deadline)
+        self.submit_change(caller, command, None, leader_deadline)
             .await
     }
 
-    /// Like [`Writer::submit`], with a limit on transaction size.
+    /// Like [`Writer::submit`], for a config change. With a `context`, the command passes admission
+    /// even if it writes nothing.
+    ///
+    /// # Errors
+    /// Those of [`Writer::submit`].
+    pub async fn submit_change(
+        &self,
+        caller: &Caller,
+        command: Command,
+        context: Option<ChangeContext>,
+        leader_deadline: LeaderDeadline,
+    ) -> Result<WriteOutcome, Status> {
+        self.submit_limited(
+            caller,
+            command,
+            context,
+            TxnLimit::Internal,
+            leader_deadline,
+        )
+        .await
+    }
+
+    /// The context of an etcd client's command, if it changes config and the leader can read one.
+    pub(crate) fn context_of(&self, command: &Command, call: &Extensions) -> Option<ChangeContext> {
+        if !touches_config(command) || self.local_image().cluster_version() < HistoryOp::SINCE {
+            return None;
+        }
+        self.inner.admission_queue.context_of(call)
+    }
+
+    /// Like [`Writer::submit_change`], with a limit on transaction size.
     pub(crate) async fn submit_limited(
         &self,
         caller: &Caller,
         command: Command,
+        context: Option<ChangeContext>,
         limit: TxnLimit,
         leader_deadline: LeaderDeadline,
     ) -> Result<WriteOutcome, Status> {
@@ -155,12 +187,16 @@ impl Writer {
             let attempt = match (role, &leader) {
                 (Role::Stopped, _) => return Err(proposed.mark(errors::stopped())),
                 (Role::Leader, _) => {
-                    self.submit_as_leader(caller.clone(), proposal.command.clone())
+                    self.submit_as_leader(caller.clone(), proposal.command.clone(), context.clone())
                         .await
                 }
                 (_, Some(leader)) => {
                     let sent = self.inner.admission_queue.seal_for_forwarding(&proposal);
-                    let outcome = self.inner.leader.propose(leader, &sent, deadline).await;
+                    let forwarded =
+                        self.inner
+                            .leader
+                            .propose(leader, &sent, context.as_ref(), deadline);
+                    let outcome = forwarded.await;
                     if let Ok(outcome) = &outcome {
                         self.wait_for_local_apply(outcome.revision, leader_deadline)
                             .await;
@@ -227,11 +263,12 @@ impl Writer {
         &self,
         caller: Caller,
         command: Command,
+        context: Option<ChangeContext>,
     ) -> Result<WriteOutcome, WriteError> {
-        let outcome = if internal::is_own_write(&caller, &command) {
+        let outcome = if context.is_none() && internal::is_own_write(&caller, &command) {
             self.propose_internal(command).await?
         } else {
-            self.propose_checked(caller, command).await?
+            self.propose_checked(caller, command, context).await?
         };
         let Outcome {
             revision,
@@ -262,6 +299,7 @@ impl Writer {
         &self,
         caller: Caller,
         command: Command,
+        context: Option<ChangeContext>,
     ) -> Result<Outcome, WriteError> {
         let Inner {
             store,
@@ -275,10 +313,15 @@ impl Writer {
         versions
             .check_command(&command)
             .map_err(WriteError::Final)?;
-        alarms::check_write(&store.image(), &caller, &command).map_err(WriteError::Final)?;
+        let alarms = match &context {
+            // Like a read, a rollback is blocked by `CORRUPT` but not by `NOSPACE`.
+            Some(context) if context.is_rollback => alarms::check_read(&store.image()),
+            _ => alarms::check_write(&store.image(), &caller, &command),
+        };
+        alarms.map_err(WriteError::Final)?;
         let route = route(&command).map_err(|error| WriteError::Final(error.to_status()))?;
         Ok(match route {
-            Route::Direct => match command {
+            Route::Direct if context.is_none() => match command {
                 Command::Compact { revision } => {
                     compaction::compact(store, caller, revision).await?
                 }
@@ -291,13 +334,13 @@ impl Writer {
                     store.propose(&proposal).await?
                 }
             },
-            Route::Admission => {
+            Route::Direct | Route::Admission => {
                 internal::check_deletes(&store.image(), &command)
                     .map_err(|error| WriteError::Final(error.to_status()))?;
                 versions.initialize().await;
                 self.inner
                     .admission_queue
-                    .run(store, quota, caller, command)
+                    .run(store, quota, caller, command, context)
                     .await?
             }
         })

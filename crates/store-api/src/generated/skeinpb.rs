@@ -114,6 +114,37 @@ pub mod proposal {
         Auth(super::AuthChange),
     }
 }
+/// Accompanies a config change, from cluster version 0.2 on. The proposal's command is then a
+/// transaction with the real command in `success`, and in `failure` a put of this message under the
+/// empty key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Attachment {
+    /// When forwarded: the author and the options of the change, which only admission reads.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub request: ::prost::bytes::Bytes,
+    /// When forwarded: the change restores an earlier config.
+    #[prost(bool, tag = "2")]
+    pub rollback: bool,
+    /// In the log: the version that a put, a delete or the `success` branch makes, if any.
+    #[prost(message, optional, tag = "3")]
+    pub success: ::core::option::Option<ConfigVersion>,
+    /// In the log: the version that the `failure` branch makes, if any.
+    #[prost(message, optional, tag = "4")]
+    pub failure: ::core::option::Option<ConfigVersion>,
+}
+/// One version in the config history.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfigVersion {
+    /// Its author, time and message.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub note: ::prost::bytes::Bytes,
+    /// The versions up to and including this one are deleted.
+    #[prost(uint64, tag = "2")]
+    pub trim_through: u64,
+    /// The records that change with it.
+    #[prost(message, optional, tag = "3")]
+    pub records: ::core::option::Option<super::etcdserverpb::TxnRequest>,
+}
 /// Grants a lease. The leader fills in age_ms, and the id if it is 0.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseGrant {

@@ -3,6 +3,8 @@
 //! Key-values change immediately, and the revision on `commit`. An edit without changes creates no
 //! revision. Edits cannot fail, because commands are validated first.
 
+mod history;
+
 use std::slice;
 use std::sync::Arc;
 
@@ -11,8 +13,10 @@ use model::{CONFIG_PREFIX, ConfigRevision};
 use smallvec::SmallVec;
 
 use crate::changes::{Changes, KeyEvent};
+use crate::command::history::HistoryOp;
 use crate::command::response::{DeleteResult, PutResult, RangeResult, Response, TxnResult};
 use crate::command::{DeleteOp, Op, PutOp, RangeOp, TxnOp};
+use crate::config_history;
 use crate::image::{Image, KeyAt, query};
 use crate::key_value::{KeyValue, SharedKeyValue};
 
@@ -22,16 +26,31 @@ pub(crate) struct Edit<'a> {
     /// The revision that `commit` creates.
     revision: i64,
     events: SmallVec<[KeyEvent; 1]>,
+    history: Option<&'a HistoryOp>,
+    /// The revision makes a version of the config history.
+    is_version: bool,
 }
 
 impl<'a> Edit<'a> {
     pub(crate) fn begin(image: &'a mut Image) -> Self {
+        Self::with_history(image, None)
+    }
+
+    /// Begins a revision for a proposal that may be [recorded](Self::record).
+    pub(crate) fn with_history(image: &'a mut Image, history: Option<&'a HistoryOp>) -> Self {
         let revision = image.meta.revision + 1;
         Self {
             image,
             revision,
             events: SmallVec::new(),
+            history,
+            is_version: false,
         }
+    }
+
+    fn changes_config(&self) -> bool {
+        let in_config = |change: &KeyEvent| change.kv.key.starts_with(CONFIG_PREFIX.as_bytes());
+        self.is_version || self.events.iter().any(in_config)
     }
 
     /// Creates the revision, unless nothing changed.
@@ -39,8 +58,7 @@ impl<'a> Edit<'a> {
         if self.events.is_empty() {
             return;
         }
-        let in_config = |change: &KeyEvent| change.kv.key.starts_with(CONFIG_PREFIX.as_bytes());
-        let config_changed = self.events.iter().any(in_config);
+        let config_changed = self.changes_config();
         let changes = Changes {
             revision: self.revision,
             events: self.events,
@@ -64,29 +82,35 @@ impl<'a> Edit<'a> {
             Some(kv) if op.ignore_lease => kv.lease,
             _ => op.lease,
         };
-        let (key, create_revision, version) = match current {
-            Some(kv) => (kv.key.clone(), kv.create_revision, kv.version + 1),
-            None => (Bytes::copy_from_slice(&op.key), self.revision, 1),
-        };
-        let (mod_revision, sub) = (self.revision, self.next_sub());
-        let kv = KeyValue {
-            key,
-            value,
-            create_revision,
-            mod_revision,
-            version,
-            lease,
-            sub,
-        };
-        self.replace(Arc::new(kv));
+        let kv = self.successor(current, &op.key);
+        self.replace(Arc::new(KeyValue { value, lease, ..kv }));
         let prev = self.events.last().and_then(|change| change.prev.clone());
         PutResult {
             prev: prev.filter(|_| op.prev_kv),
         }
     }
 
+    /// The version of `key` that follows `current`, without a value or a lease.
+    fn successor(&self, current: Option<&SharedKeyValue>, key: &[u8]) -> KeyValue {
+        let (key, create_revision, version) = match current {
+            Some(kv) => (kv.key.clone(), kv.create_revision, kv.version + 1),
+            None => (Bytes::copy_from_slice(key), self.revision, 1),
+        };
+        KeyValue {
+            key,
+            create_revision,
+            mod_revision: self.revision,
+            version,
+            sub: self.next_sub(),
+            ..KeyValue::default()
+        }
+    }
+
     pub(crate) fn delete(&mut self, op: &DeleteOp) -> DeleteResult {
-        let matching: Vec<SharedKeyValue> = self.image.live(&op.range).cloned().collect();
+        let mut matching: Vec<SharedKeyValue> = self.image.live(&op.range).cloned().collect();
+        if self.history.is_some() {
+            matching.retain(|kv| !config_history::is_protected(&kv.key));
+        }
         for kv in &matching {
             self.delete_key(kv.key.clone());
         }

@@ -135,6 +135,7 @@ fn proposals_round_trip() {
                     command: command.clone(),
                     caller,
                     config_guard,
+                    history: None,
                 };
                 let bytes = proposal_to_pb(&proposal).encode_to_vec();
                 let decoded = pb::Proposal::decode(&bytes[..]).unwrap();

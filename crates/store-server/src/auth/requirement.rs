@@ -21,12 +21,13 @@ pub(super) enum Requirement {
 }
 
 /// Path prefixes of the methods that authorize each message themselves.
-const AUTHORIZED_PER_MESSAGE: [&str; 8] = [
+const AUTHORIZED_PER_MESSAGE: [&str; 9] = [
     "/etcdserverpb.KV/",
     "/etcdserverpb.Watch/",
     "/etcdserverpb.Lease/LeaseGrant",
     "/etcdserverpb.Lease/LeaseKeepAlive",
     "/etcdserverpb.Lease/LeaseRevoke",
+    "/skein.change.v1.Changes/Apply",
     "/skein.v1.Config/Apply",
     "/v3electionpb.Election/",
     "/v3lockpb.Lock/",
@@ -55,6 +56,9 @@ pub(super) fn requirement_for(path: &str) -> Requirement {
         | "/etcdserverpb.Maintenance/Snapshot" => Requirement::Root,
         "/skein.v1.Config/RotateDataKey" => Requirement::RootLinearizable,
         "/skein.v1.Mesh/Explain" | "/skein.v1.Mesh/Graph" => Requirement::ReadConfig,
+        // A write also needs write permission, which the service checks.
+        _ if path.starts_with("/skein.change.v1.") => Requirement::ReadConfig,
+        "/skein.report.v1.Views/Query" => Requirement::ReadConfig,
         "/skein.certificate.v1.Certificates/List" => Requirement::ReadConfig,
         "/skein.certificate.v1.Certificates/InternalRoot" => Requirement::User,
         _ if path.starts_with("/skein.certificate.v1.") => Requirement::RootLinearizable,

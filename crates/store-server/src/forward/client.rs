@@ -25,6 +25,7 @@ use tonic::{Code, Request, Status};
 
 use crate::forward::sender::{ProposalSender, SendError};
 use crate::limits::FORWARD_RESPONSE_BYTES_MAX;
+use crate::request::context::ChangeContext;
 use crate::request::error::WriteError;
 use crate::request::response::{CommandResponse, WriteOutcome};
 
@@ -65,10 +66,19 @@ impl LeaderClient {
         &self,
         leader: &Leader,
         proposal: &Proposal,
+        context: Option<&ChangeContext>,
         deadline: Instant,
     ) -> Result<WriteOutcome, WriteError> {
         let sender = self.sender(&leader.peer_addr).map_err(not_forwarded)?;
-        let proposal = convert::proposal_to_pb(proposal);
+        let mut proposal = convert::proposal_to_pb(proposal);
+        if let Some(context) = context {
+            let attachment = pb::Attachment {
+                request: context.request.clone(),
+                rollback: context.is_rollback,
+                ..pb::Attachment::default()
+            };
+            convert::attach(&mut proposal, &attachment);
+        }
         let reply = sender.propose(proposal, deadline).await;
         reply.map_or_else(
             |error| Err(write_error_from_send(&error, leader)),

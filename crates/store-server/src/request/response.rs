@@ -209,7 +209,7 @@ pub(crate) fn command_error(error: &CommandError) -> Status {
 }
 
 /// etcd's error for a denied call or an invalid change of users or roles.
-pub(crate) fn auth_error(error: AuthError) -> Status {
+pub fn auth_error(error: AuthError) -> Status {
     match error {
         AuthError::RootUserMissing => errors::root_user_not_exist(),
         AuthError::RootRoleMissing => errors::root_role_not_exist(),

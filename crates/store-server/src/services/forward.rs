@@ -26,6 +26,7 @@ use crate::limits::{FORWARD_BYTES_MAX, REPLY_BYTES_MAX};
 use crate::membership::autopilot::Liveness;
 use crate::membership::changes::MembershipChanges;
 use crate::membership::join_handler::{JoinHandler, JoinRejection, member_to_pb};
+use crate::request::context::ChangeContext;
 use crate::request::error::WriteError;
 use crate::request::response::{CommandResponse, WriteOutcome};
 use crate::write::{Writer, internal};
@@ -235,18 +236,30 @@ impl ForwardService {
         }
     }
 
-    async fn propose_checked(&self, proposal: pb::Proposal) -> Result<WriteOutcome, WriteError> {
-        let proposal = convert::proposal_from_pb(proposal).map_err(|error| {
+    async fn propose_checked(
+        &self,
+        mut proposal: pb::Proposal,
+    ) -> Result<WriteOutcome, WriteError> {
+        let unknown = |error: convert::ConvertError| {
             let unknown = Status::unimplemented(format!("skein: {error}"));
             WriteError::Final(Proposed::No.mark(unknown))
-        })?;
+        };
+        let attachment = convert::detach(&mut proposal).map_err(unknown)?;
+        let context = attachment.map(|attachment| ChangeContext {
+            request: attachment.request,
+            is_rollback: attachment.rollback,
+        });
+        let proposal = convert::proposal_from_pb(proposal).map_err(unknown)?;
         // Apart from writes of internal keys, only the leader itself acts as the system caller.
-        let is_own_write = internal::is_own_write(&proposal.caller, &proposal.command);
+        let is_own_write =
+            context.is_none() && internal::is_own_write(&proposal.caller, &proposal.command);
         let caller = match proposal.caller {
             Caller::Internal if !is_own_write => Caller::Anonymous,
             caller => caller,
         };
-        self.writer.submit_as_leader(caller, proposal.command).await
+        self.writer
+            .submit_as_leader(caller, proposal.command, context)
+            .await
     }
 }
 

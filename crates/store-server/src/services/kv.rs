@@ -11,7 +11,7 @@ use store_api::etcdserverpb::request_op::Request as Op;
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Command, Image, RangeResult, SharedKeyValue};
 use store_raft::{Store, convert};
-use tonic::{Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status};
 
 use crate::auth::guard::caller_of;
 use crate::corruption;
@@ -40,6 +40,13 @@ pub(crate) struct KvService {
     limits: Limits,
 }
 
+/// The parts of a write request besides its message.
+struct WriteCall {
+    caller: Caller,
+    extensions: Extensions,
+    leader_deadline: LeaderDeadline,
+}
+
 impl KvService {
     pub(crate) fn new(
         store: Store,
@@ -62,6 +69,19 @@ impl KvService {
         let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let caller = caller_of(&request);
         (request.into_inner(), caller, leader_deadline)
+    }
+
+    /// Like [`Self::split_request`], and also returns the extensions, which identify the author.
+    fn split_write<T>(&self, request: Request<T>) -> (T, WriteCall) {
+        let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
+        let caller = caller_of(&request);
+        let (_, extensions, message) = request.into_parts();
+        let call = WriteCall {
+            caller,
+            extensions,
+            leader_deadline,
+        };
+        (message, call)
     }
 
     fn check_size(&self, request: &impl Message) -> Result<(), Status> {
@@ -104,13 +124,14 @@ impl KvService {
 
     async fn write(
         &self,
-        caller: &Caller,
+        call: &WriteCall,
         command: Command,
-        leader_deadline: LeaderDeadline,
     ) -> Result<(CommandResponse, pb::ResponseHeader), Status> {
+        let (caller, leader_deadline) = (&call.caller, call.leader_deadline);
+        let context = self.writer.context_of(&command, &call.extensions);
         let outcome = self
             .writer
-            .submit_limited(caller, command, TxnLimit::Client, leader_deadline)
+            .submit_limited(caller, command, context, TxnLimit::Client, leader_deadline)
             .await?;
         let WriteOutcome {
             revision, response, ..
@@ -189,14 +210,10 @@ impl Kv for KvService {
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        let (request, caller, leader_deadline) = self.split_request(request);
+        let (request, call) = self.split_write(request);
         self.check_size(&request)?;
         match self
-            .write(
-                &caller,
-                Command::Put(convert::put_from_pb(request)),
-                leader_deadline,
-            )
+            .write(&call, Command::Put(convert::put_from_pb(request)))
             .await?
         {
             (CommandResponse::Put(response), header) => Ok(Response::new(pb::PutResponse {
@@ -211,14 +228,10 @@ impl Kv for KvService {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let (request, caller, leader_deadline) = self.split_request(request);
+        let (request, call) = self.split_write(request);
         self.check_size(&request)?;
         match self
-            .write(
-                &caller,
-                Command::Delete(convert::delete_from_pb(request)),
-                leader_deadline,
-            )
+            .write(&call, Command::Delete(convert::delete_from_pb(request)))
             .await?
         {
             (CommandResponse::Delete(response), header) => {
@@ -235,7 +248,7 @@ impl Kv for KvService {
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let (request, caller, leader_deadline) = self.split_request(request);
+        let (request, call) = self.split_write(request);
         self.check_size(&request)?;
         let consistency = Consistency::of_txn(&request);
         let txn = convert::txn_from_pb(request).map_err(|error| {
@@ -245,10 +258,10 @@ impl Kv for KvService {
             txn.validate(self.limits.txn_ops)
                 .map_err(|error| command_error(&error))?;
             // Clients treat every transaction as a write, so state that nothing was proposed.
-            let image = self.image(consistency, leader_deadline).await;
+            let image = self.image(consistency, call.leader_deadline).await;
             let image = image.map_err(|status| Proposed::No.mark(status))?;
             let command = Command::Txn(txn);
-            let authorized = image.check_command(&caller, &command);
+            let authorized = image.check_command(&call.caller, &command);
             authorized.map_err(auth_error)?;
             let Command::Txn(txn) = command else {
                 return Err(unexpected_response());
@@ -258,10 +271,7 @@ impl Kv for KvService {
             let response = response::txn(result, image.revision());
             return Ok(Response::new(pb::TxnResponse { header, ..response }));
         }
-        match self
-            .write(&caller, Command::Txn(txn), leader_deadline)
-            .await?
-        {
+        match self.write(&call, Command::Txn(txn)).await? {
             (CommandResponse::Txn(response), header) => Ok(Response::new(pb::TxnResponse {
                 header: Some(header),
                 ..response
@@ -275,10 +285,10 @@ impl Kv for KvService {
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         // Compaction is always physical: apply drops the old versions.
-        let (request, caller, leader_deadline) = self.split_request(request);
+        let (request, call) = self.split_write(request);
         let revision = request.revision;
         let command = Command::Compact { revision };
-        match self.write(&caller, command, leader_deadline).await? {
+        match self.write(&call, command).await? {
             (CommandResponse::Compact(_), header) => Ok(Response::new(pb::CompactionResponse {
                 header: Some(header),
             })),

@@ -1,10 +1,11 @@
 //! The interface through which the node validates config changes before they are proposed.
 
 use store_api::verdict::{CONFIG_REFUSED, Proposed};
-use store_mvcc::{Command, Image};
-use tonic::Status;
+use store_mvcc::{Command, HistoryOp, Image};
+use tonic::{Extensions, Status};
 
 use crate::limits::REJECTION_TEXT_MAX;
+use crate::request::context::ChangeContext;
 
 /// Validates config changes before they are proposed. The node implements it with the config
 /// compiler.
@@ -17,8 +18,39 @@ pub trait Admission: Send + Sync + 'static {
     /// The reason why the command must not be proposed.
     fn admit(&self, image: &Image, command: Command) -> Result<Command, AdmissionError>;
 
+    /// Like [`Admission::admit`], and also decides how the change is recorded in the config
+    /// history. The default records nothing.
+    ///
+    /// # Errors
+    /// The reason why the command must not be proposed.
+    fn admit_change(
+        &self,
+        image: &Image,
+        command: Command,
+        _context: Option<&ChangeContext>,
+        _quota_bytes: u64,
+    ) -> Result<Admitted, AdmissionError> {
+        let command = self.admit(image, command)?;
+        let history = None;
+        Ok(Admitted { command, history })
+    }
+
+    /// The context of a config change that an etcd client sent, given the extensions of its call.
+    fn context_of(&self, _call: &Extensions) -> Option<ChangeContext> {
+        None
+    }
+
     /// Seals the secrets in a command for its way to the leader, which will admit it.
     fn seal_for_forwarding(&self, command: Command) -> Command;
+}
+
+/// A change that passed admission.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Admitted {
+    /// The command to propose.
+    pub command: Command,
+    /// How it is recorded.
+    pub history: Option<HistoryOp>,
 }
 
 /// Why a change was rejected: `<resource>: <path>: <cause>; <remedy>`.

@@ -8,20 +8,21 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::MODULE_PREFIX;
+use model::{ConfigRevision, MODULE_PREFIX};
 use store_api::errors;
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Command, CommandError, Outcome, Proposal, touches_config};
 use store_raft::Store;
 use tokio::sync::{Mutex, Semaphore};
-use tonic::Status;
+use tonic::{Extensions, Status};
 
 use crate::limits::{ADMISSION_ATTEMPTS_MAX, ADMISSION_QUEUE_MAX};
+use crate::request::context::ChangeContext;
 use crate::request::error::WriteError;
-use crate::write::admission::Admission;
+use crate::write::admission::{Admission, Admitted};
 use crate::write::quota::Quota;
 
-/// How long a rejected change waits for a new cluster to agree on its version.
+/// How long a change waits for a new cluster to agree on its version.
 const FIRST_VERSION_WAIT: Duration = Duration::from_secs(2);
 
 pub(crate) struct AdmissionQueue {
@@ -37,6 +38,10 @@ impl AdmissionQueue {
             slots: Semaphore::new(ADMISSION_QUEUE_MAX),
             serial: Arc::default(),
         }
+    }
+
+    pub(crate) fn context_of(&self, call: &Extensions) -> Option<ChangeContext> {
+        self.admission.context_of(call)
     }
 
     /// Seals the secrets in a config change before it is forwarded to the leader.
@@ -60,6 +65,7 @@ impl AdmissionQueue {
         quota: &Quota,
         caller: Caller,
         command: Command,
+        context: Option<ChangeContext>,
     ) -> Result<Outcome, WriteError> {
         let busy = || WriteError::Final(Proposed::No.mark(errors::too_many_requests()));
         let _slot = self.slots.try_acquire().map_err(|_| busy())?;
@@ -67,14 +73,21 @@ impl AdmissionQueue {
         for _ in 0..ADMISSION_ATTEMPTS_MAX {
             let image = store.image();
             // Whether a module may change depends on the config too.
-            let is_guarded =
-                touches_config(&command) || command.writes_below(MODULE_PREFIX.as_bytes());
+            let is_guarded = context.is_some()
+                || touches_config(&command)
+                || command.writes_below(MODULE_PREFIX.as_bytes());
             let config_guard = is_guarded.then(|| image.config_revision());
             let has_version = image.meta().version.is_some();
             let (admission, candidate) = (self.admission.clone(), command.clone());
+            let (submitted, quota_bytes) = (context.clone(), quota.bytes());
             // Validation continues if the caller is dropped, and holds the lock until it finishes.
-            let result =
-                tokio::task::spawn_blocking(move || (admission.admit(&image, candidate), guard));
+            let result = tokio::task::spawn_blocking(move || {
+                let context = submitted.as_ref();
+                (
+                    admission.admit_change(&image, candidate, context, quota_bytes),
+                    guard,
+                )
+            });
             let result = result.await.map_err(|error| {
                 // A panic during validation must not count as approval.
                 let text = format!("skein: the admission check failed: {error}; see the log");
@@ -83,17 +96,22 @@ impl AdmissionQueue {
             let (result, returned_guard) = result?;
             guard = returned_guard;
             // A new cluster counts as 0.1 until it agrees on a version, and would reject every
-            // newer field.
-            if result.is_err() && !has_version && wait_for_cluster_version(store).await {
+            // newer field and leave its first change out of the history.
+            let needs_version = result.is_err() || config_guard == Some(ConfigRevision(0));
+            if needs_version && !has_version && wait_for_cluster_version(store).await {
                 continue;
             }
-            let admitted = result.map_err(|error| WriteError::Final(error.to_status()))?;
-            // Check the admitted command, as it will be stored. The forwarded form may be larger.
-            quota.check(&admitted).map_err(WriteError::Final)?;
+            let Admitted { command, history } =
+                result.map_err(|error| WriteError::Final(error.to_status()))?;
+            if !context.as_ref().is_some_and(|context| context.is_rollback) {
+                // Check the command as it will be stored. The forwarded form may be larger.
+                quota.check(&command).map_err(WriteError::Final)?;
+            }
             let proposal = Proposal {
-                command: admitted,
+                command,
                 caller: caller.clone(),
                 config_guard,
+                history: history.map(Box::new),
             };
             let outcome = store.propose(&proposal).await?;
             if !matches!(

@@ -5,7 +5,7 @@
 
 use model::{INTERNAL_PREFIX, Version};
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, DeleteOp, Image, KeyRange, Op, RangeEnd, TxnOp};
+use store_mvcc::{Caller, Command, DeleteOp, Image, KeyRange, Op, RangeEnd, TxnOp, config_history};
 use tonic::Status;
 
 use crate::write::admission::AdmissionError;
@@ -43,7 +43,8 @@ pub(crate) fn check_version(image: &Image) -> Result<(), Status> {
     Ok(())
 }
 
-/// Rejects a client's command if it could delete an internal key that exists.
+/// Rejects a client's command if it could delete an internal key that exists. Deletes skip the
+/// config history, so it does not count.
 pub(crate) fn check_deletes(image: &Image, command: &Command) -> Result<(), AdmissionError> {
     match command {
         Command::Delete(delete) => check_delete(image, delete),
@@ -68,6 +69,7 @@ fn check_delete(image: &Image, delete: &DeleteOp) -> Result<(), AdmissionError> 
     let internal = KeyRange::prefix(INTERNAL_PREFIX);
     if image
         .live(&internal)
+        .filter(|kv| !config_history::is_protected(&kv.key))
         .any(|kv| delete.range.contains(&kv.key))
     {
         return Err(AdmissionError {
