@@ -12,6 +12,7 @@
 //! | `secrets` | Sealing of Secrets, and the data keys |
 //! | `records` | The node's own replicated state, below `/skein/internal/` |
 //! | `identity` | The built-in CA: credentials, key rotation, enrollment and access |
+//! | `history` | Versions of the config, their differences, and undoing them |
 //! | `discovery` | DNS names, registered endpoints and health checks |
 //! | `rate_limits` | Exchanging the shares of mesh-wide rate limits |
 //! | `plugins` | Admitting, caching and deleting the modules of plugins |
@@ -33,6 +34,7 @@ mod config;
 mod discovery;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod history;
 mod identity;
 mod last_known_good;
 mod membership;

@@ -144,11 +144,15 @@ impl Change {
     }
 
     pub(crate) fn into_command(self) -> Command {
-        Command::Txn(TxnOp {
+        Command::Txn(self.into_txn())
+    }
+
+    pub(crate) fn into_txn(self) -> TxnOp {
+        TxnOp {
             compares: self.compares,
             success: self.ops,
             failure: Vec::new(),
-        })
+        }
     }
 }
 
