@@ -5,6 +5,7 @@
 //! its own [`Upstream`] for a cluster, which picks endpoints and takes connections from their
 //! [`pool`]s. The circuit breakers are node-wide, in [`shared`].
 
+mod attempts;
 mod connect_backoff;
 mod endpoint_set;
 pub(crate) mod manager;

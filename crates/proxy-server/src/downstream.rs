@@ -12,6 +12,7 @@ pub(crate) mod http2;
 pub(crate) mod linger;
 pub(crate) mod overload;
 pub(crate) mod passthrough;
+mod report;
 pub(crate) mod tcp;
 pub(crate) mod udp;
 mod verdict;

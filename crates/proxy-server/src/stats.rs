@@ -1,9 +1,12 @@
-//! Counters, response flags and the access log.
+//! Counters, response flags, recent failures and the access log.
 
 pub(crate) mod access_log;
 pub(crate) mod counters;
+pub(crate) mod failures;
 pub(crate) mod flags;
+pub(crate) mod flows;
 pub(crate) mod handshake;
+pub(crate) mod outcome;
 pub(crate) mod rejection;
 pub(crate) mod routes;
 
@@ -11,6 +14,8 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use access_log::output::LogOutputs;
+use failures::FailureLog;
+use flows::FlowStats;
 use routes::RouteStats;
 
 /// What all workers report to. Clones share their state.
@@ -18,6 +23,8 @@ use routes::RouteStats;
 pub(crate) struct NodeStats {
     pub(crate) logs: LogOutputs,
     pub(crate) routes: RouteStats,
+    pub(crate) flows: FlowStats,
+    pub(crate) failures: FailureLog,
 }
 
 impl NodeStats {
@@ -30,6 +37,8 @@ impl NodeStats {
         Ok(Self {
             logs: LogOutputs::start(stdout, data_dir)?,
             routes: RouteStats::new(workers),
+            flows: FlowStats::new(workers),
+            failures: FailureLog::default(),
         })
     }
 }

@@ -6,7 +6,7 @@
 pub(crate) mod client_session;
 pub(crate) mod http2;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use self::client_session::Owner;
 use self::http2::Http2Pool;
+use super::attempts::EndpointAttempts;
 use super::connect_backoff::{ConnectBackoff, ConnectBackoffs};
 use super::shared::{ClusterShared, Permit};
 use crate::net::io::{Reader, Writer, reset};
@@ -41,6 +42,8 @@ pub(crate) struct Endpoint {
     /// The address as text, for the access log.
     pub(crate) label: Box<str>,
     active: Cell<u32>,
+    /// Set by this worker's first attempt.
+    pub(super) attempts: OnceCell<EndpointAttempts>,
     /// The moving average of its response times.
     pub(super) ewma: Cell<Ewma>,
     /// Since when it has been eligible, if it is.
@@ -242,6 +245,7 @@ impl Endpoint {
             hostname: endpoint.hostname.clone(),
             label: endpoint.label().into(),
             active: Cell::new(0),
+            attempts: OnceCell::new(),
             ewma: Cell::new(ewma),
             eligible_since: Cell::new(None),
             idle: RefCell::new(Vec::new()),

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use proxy_config::compiled::Limits;
 use tls::ClientContext;
 
+use super::attempts::AttemptTable;
 use super::connect_backoff::ConnectBackoffs;
 use super::endpoint_set::PublishedEndpointSet;
 use super::outlier::ejections::SharedEjections;
@@ -21,6 +22,7 @@ pub(crate) struct ClusterShared {
     /// By worker index.
     pub(crate) workers: Box<[ClusterCounters]>,
     pub(crate) endpoint_set: PublishedEndpointSet,
+    pub(crate) attempts: AttemptTable,
     pub(crate) ejections: SharedEjections,
     pub(crate) connect_backoffs: Arc<ConnectBackoffs>,
     /// The TLS connector. The lock is taken only for new connections.
@@ -57,6 +59,7 @@ impl ClusterShared {
         Self {
             workers: (0..workers).map(|_| ClusterCounters::default()).collect(),
             endpoint_set: PublishedEndpointSet::default(),
+            attempts: AttemptTable::default(),
             ejections: SharedEjections::default(),
             connect_backoffs: Arc::default(),
             connector: Mutex::default(),

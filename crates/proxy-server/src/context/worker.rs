@@ -24,6 +24,8 @@ use crate::filters::WorkerFilters;
 use crate::net::clock::WallClock;
 use crate::stats::NodeStats;
 use crate::stats::access_log::AccessLogs;
+use crate::stats::failures::WorkerFailures;
+use crate::stats::flows::WorkerFlows;
 use crate::stats::routes::WorkerRouteStats;
 
 /// Above this many unparked connections on a worker, idle ones are parked immediately to free their
@@ -36,6 +38,8 @@ pub(crate) struct Worker {
     pub(crate) index: usize,
     pub(crate) log: AccessLogs,
     pub(crate) route_stats: WorkerRouteStats,
+    pub(crate) flows: WorkerFlows,
+    pub(crate) failures: WorkerFailures,
     pub(crate) spans: SpanBuffer,
     pub(crate) filters: WorkerFilters,
     pub(crate) managed_certificates: ManagedCertificates,
@@ -110,6 +114,8 @@ impl Worker {
             index,
             log: AccessLogs::new(stats.logs),
             route_stats: WorkerRouteStats::new(stats.routes, index),
+            flows: WorkerFlows::new(stats.flows, index),
+            failures: WorkerFailures::new(stats.failures),
             spans: SpanBuffer::new(spans),
             filters: WorkerFilters::default(),
             managed_certificates,
@@ -137,6 +143,7 @@ impl Worker {
     pub(crate) fn set_routing(&self, routing: Routing) {
         self.log.apply(&routing.config.defaults.access_logs);
         self.route_stats.reset();
+        self.flows.reset();
         *self.routing.borrow_mut() = Rc::new(routing);
     }
 

@@ -19,6 +19,7 @@ use crate::downstream::connection_filters::admit;
 use crate::downstream::drain::{CloseCommand, DRAIN_GRACE, join_all, log_panic};
 use crate::downstream::handshake::prepare;
 use crate::downstream::overload::OverloadPermit;
+use crate::downstream::report::Opening;
 use crate::downstream::{http1, tcp};
 use crate::net::bind::ListenSocket;
 use crate::net::io::Stream;
@@ -182,6 +183,7 @@ fn reject_overloaded(
 ) {
     let active = listener.active();
     active.counters(listener.worker).flags[ResponseFlag::Overload.index()].increment();
+    Opening::new(worker, &active, peer).failed(ResponseFlag::Overload);
     if matches!(active.config.protocol, Protocol::Http(_))
         && let Some(permit) = OverloadPermit::new(worker)
     {

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use crate::certificates::managed::ManagedCertificates;
 use crate::context::{Worker, WorkerListener};
+use crate::downstream::report::Opening;
 use crate::net::client_hello::{ClientHello, ClientHelloParser};
 use crate::net::io::{HandshakeError, Stream};
 use crate::net::proxy_protocol::{ProxyHeader, parse_header};
@@ -47,6 +48,7 @@ pub(crate) async fn prepare(
             "rejected a connection from outside the PROXY protocol's trusted sources"
         );
         counters.proxy_protocol_rejected.increment();
+        Opening::new(worker, &active, peer).rejected(&"not a trusted source of PROXY headers");
         return None;
     }
     // A PROXY header from an untrusted source is not interpreted.
@@ -62,6 +64,7 @@ pub(crate) async fn prepare(
                     "rejected a connection without a valid PROXY protocol header"
                 );
                 counters.proxy_protocol_rejected.increment();
+                Opening::new(worker, &active, peer).rejected(&"no valid PROXY protocol header");
                 return None;
             }
         }
@@ -83,7 +86,7 @@ pub(crate) async fn prepare(
             let tls_stream = accept_tls(
                 stream,
                 read_ahead,
-                peer,
+                Opening::new(worker, &active, peer),
                 handshake,
                 handshake_timeout,
                 counters,
@@ -215,11 +218,12 @@ async fn read_client_hello(stream: &mut TcpStream, received: &mut BytesMut) -> O
 async fn accept_tls(
     stream: TcpStream,
     read_ahead: BytesMut,
-    peer: SocketAddr,
+    opening: Opening<'_>,
     handshake: Handshake<'_>,
     handshake_timeout: Duration,
     counters: &ListenerCounters,
 ) -> Option<Stream> {
+    let peer = opening.client;
     let failure = match timeout(handshake_timeout, handshake.run(stream, read_ahead)).await {
         Ok(Ok(None)) => return None,
         Ok(Ok(Some(stream))) => {
@@ -237,6 +241,7 @@ async fn accept_tls(
             } else {
                 tracing::debug!(%peer, breach = %cause, "TLS handshake failed");
             }
+            opening.rejected(&format_args!("the TLS handshake failed: {cause}"));
             HandshakeFailure::Tls(cause.kind())
         }
         Ok(Err(HandshakeError::Closed(error))) => {

@@ -24,6 +24,7 @@ use crate::cluster::{
 use crate::context::{ActiveListener, ConnectionPermit, Worker, WorkerListener};
 use crate::downstream::drain::track_drain_deadline;
 use crate::downstream::passthrough::{UNRECOGNIZED_NAME, route};
+use crate::downstream::report::Opening;
 use crate::http::address_key;
 use crate::net::io::{ReadSize, Reader, Stream, Writer, reset};
 use crate::net::proxy_protocol::AddressPair;
@@ -96,6 +97,7 @@ pub(crate) async fn serve(
     counters.time.record(ended - started);
     if let Some(flag) = flag {
         counters.flags[flag.index()].increment();
+        record.report_failure(Opening::new(worker, &active, peer), flag, ended - started);
     }
     if worker.log.is_enabled() {
         record.write_access_log(worker, &active, &addresses, flag, ended - started);
@@ -118,7 +120,7 @@ async fn reject(reader: Reader, mut writer: Writer, timer: &mut Timer, is_tls: b
     }
 }
 
-/// The access log data of one connection.
+/// What the access log and the node's reports show of one connection.
 #[derive(Debug, Default)]
 struct ConnectionRecord {
     received: Cell<u64>,
@@ -126,6 +128,7 @@ struct ConnectionRecord {
     upstream: RefCell<Option<Rc<Upstream>>>,
     /// The index of the last endpoint tried.
     endpoint: Cell<Option<usize>>,
+    is_connected: Cell<bool>,
     /// The SNI of a passthrough connection.
     server_name: RefCell<Option<Box<str>>>,
     tls: Option<Box<Handshake>>,
@@ -150,6 +153,22 @@ impl ConnectionRecord {
             tls: stream.session().and_then(handshake),
             ..Self::default()
         }
+    }
+
+    /// A connection that reached an endpoint has been reported as a success, however it ended.
+    fn report_failure(&self, opening: Opening<'_>, flag: ResponseFlag, duration: Duration) {
+        if self.is_connected.get() {
+            return;
+        }
+        let (upstream, server_name) = (self.upstream.borrow(), self.server_name.borrow());
+        let opening = Opening {
+            upstream: upstream.as_deref(),
+            endpoint: self.endpoint.get(),
+            server_name: server_name.as_deref(),
+            duration,
+            ..opening
+        };
+        opening.failed(flag);
     }
 
     fn write_access_log(
@@ -230,6 +249,7 @@ impl TcpProxy<'_> {
         };
         let _in_use = upstream.endpoints[endpoint].enter();
         counters.requests.increment();
+        self.report_connected(upstream);
 
         let cluster = &upstream.cluster.key;
         let outcome = self
@@ -243,6 +263,16 @@ impl TcpProxy<'_> {
         }
         upstream.wake_one();
         outcome.flag
+    }
+
+    fn report_connected(&self, upstream: &Upstream) {
+        self.record.is_connected.set(true);
+        let active = self.listener.active();
+        let opening = Opening {
+            upstream: Some(upstream),
+            ..Opening::new(self.worker, &active, self.addresses.client)
+        };
+        opening.succeeded();
     }
 
     /// Connects to an endpoint, and tries another after a failure.

@@ -25,6 +25,7 @@ use crate::cluster::open_udp;
 use crate::context::{Worker, WorkerListener};
 use crate::downstream::connection_filters::objections;
 use crate::downstream::drain::{CloseCommand, DRAIN_GRACE, join_all, log_panic};
+use crate::downstream::report::Opening;
 use crate::downstream::verdict::log_verdict;
 use crate::http::address_key;
 use crate::net::udp::Flow;
@@ -191,6 +192,7 @@ impl UdpListener {
             Err(flag) => {
                 counters.udp.dropped.increment();
                 counters.flags[flag.index()].increment();
+                Opening::new(&self.worker, &self.listener.active(), flow.client).failed(flag);
             }
         }
     }

@@ -7,6 +7,7 @@ use proxy_config::compiled::Protocol;
 use proxy_filters::FilterLog;
 
 use crate::context::{Worker, WorkerListener};
+use crate::downstream::report::Opening;
 use crate::stats::access_log::entry::Entry;
 use crate::stats::flags::ResponseFlag;
 
@@ -22,6 +23,7 @@ pub(super) fn log_verdict(
     let flag = filters.reply.as_ref().map(|_| ResponseFlag::FilterDenied);
     if let Some(flag) = flag {
         active.counters(listener.worker).flags[flag.index()].increment();
+        Opening::new(worker, &active, peer).failed(flag);
     }
     if !worker.log.is_enabled() {
         return;

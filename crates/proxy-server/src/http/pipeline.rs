@@ -30,6 +30,7 @@ use super::request::connection::ConnectionInfo;
 use super::request::context::{IncomingRequest, RequestContext};
 use super::request::forwarded::{incoming_request_id, new_request_id};
 use super::request::record::RequestRecord;
+use super::request::report::report;
 use super::request::target::Target;
 use super::request::upload_state::UploadState;
 use super::trace;
@@ -270,8 +271,8 @@ fn complete_reply(
     grpc::is_call(head).then(|| reply.convert_to_grpc(head))
 }
 
-/// Step 5: adds a finished request to the metrics, the access log and its trace. Returns when it
-/// ended.
+/// Step 5: adds a finished request to the metrics, the access log, the node's reports and its
+/// trace. Returns when it ended.
 pub(crate) fn log(
     connection: &ConnectionInfo,
     routing: &Routing,
@@ -280,6 +281,7 @@ pub(crate) fn log(
     record: &RequestRecord<'_>,
 ) -> Instant {
     let ended = record.finish(connection, routing, counters, head);
+    report(record, connection, routing, head, ended);
     trace::finish(connection, routing, head, record, ended);
     ended
 }

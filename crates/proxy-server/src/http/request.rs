@@ -8,6 +8,7 @@ pub(crate) mod filter_data;
 pub(crate) mod forwarded;
 pub(crate) mod head;
 pub(crate) mod record;
+pub(crate) mod report;
 pub(crate) mod target;
 pub(crate) mod trusted_headers;
 pub(crate) mod upload_state;

@@ -6,6 +6,7 @@ mod access_log;
 mod clusters;
 mod filters;
 mod outlier;
+mod report;
 mod routes;
 mod spans;
 mod tls;

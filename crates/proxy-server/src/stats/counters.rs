@@ -36,11 +36,20 @@ impl Counter {
     }
 }
 
-/// The upper bounds of the latency buckets in microseconds: Envoy's, without its largest ones.
-pub(crate) const BUCKETS_MICROS: [u64; 13] = [
-    500, 1_000, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000,
-    5_000_000, 10_000_000,
-];
+/// The upper bounds of the latency buckets in microseconds, which metrics and reports share.
+pub(crate) const BUCKETS_MICROS: [u64; 13] = mesh_report::report::LATENCY_BOUNDS_MICROS;
+
+/// The index of the first bucket that holds `duration`.
+#[inline]
+pub(crate) fn latency_bucket(duration: Duration) -> usize {
+    let micros = micros(duration);
+    let at = BUCKETS_MICROS.iter().position(|bound| micros <= *bound);
+    at.unwrap_or(BUCKETS_MICROS.len())
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
 
 /// A latency histogram.
 #[derive(Debug, Default)]
@@ -52,10 +61,8 @@ pub(crate) struct Histogram {
 
 impl Histogram {
     pub(crate) fn record(&self, duration: Duration) {
-        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let at = BUCKETS_MICROS.iter().position(|bound| micros <= *bound);
-        self.buckets[at.unwrap_or(BUCKETS_MICROS.len())].increment();
-        self.sum_micros.add(micros);
+        self.buckets[latency_bucket(duration)].increment();
+        self.sum_micros.add(micros(duration));
     }
 }
 

@@ -36,6 +36,7 @@ mod parked_connections;
 mod pki;
 mod protocol_matrix;
 mod proxy_protocol;
+mod reports;
 mod requests;
 mod retries;
 mod retry_conditions;

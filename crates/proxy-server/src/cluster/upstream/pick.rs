@@ -151,6 +151,13 @@ impl Upstream {
     }
 
     fn record_outcome(&self, endpoint: usize, seen: AttemptOutcome) {
+        let (shared, attempted) = (&self.shared, &self.endpoints[endpoint]);
+        let register = || (shared.attempts).counters(&attempted.label, shared.workers.len());
+        let attempts = &attempted.attempts.get_or_init(register)[self.worker];
+        attempts.requests.increment();
+        if !matches!(seen, AttemptOutcome::Status(..500)) {
+            attempts.errors.increment();
+        }
         if let Some(policy) = &self.cluster.outlier
             && let Some(counters) = self.outlier_counters.get(endpoint)
         {

@@ -19,6 +19,7 @@ use super::{BATCH, Flow, RECEIVE_BUFFER, UdpListener};
 use crate::cluster::{AttemptOutcome, Endpoint, Upstream, UpstreamSocket};
 use crate::context::{ActiveListener, WorkerListener};
 use crate::downstream::drain::track_drain_deadline;
+use crate::downstream::report::Opening;
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::stats::access_log::entry::{Entry, Transferred};
 use crate::stats::counters::GaugeGuard;
@@ -134,6 +135,7 @@ impl Session {
         let upstream = self.upstream.counters();
         counters.connections.increment();
         upstream.requests.increment();
+        self.opening(udp, &active).succeeded();
         let _active = GaugeGuard::new(&counters.connections_active);
         let _in_use = (
             GaugeGuard::new(&upstream.requests_active),
@@ -181,6 +183,9 @@ impl Session {
         let flag = self.outcome.take().flatten();
         if let Some(flag) = flag {
             counters.flags[flag.index()].increment();
+        }
+        if let Some(flag @ ResponseFlag::UpstreamConnectFailure) = flag {
+            self.opening(udp, &active).failed_later(flag);
         }
         counters.time.record(self.started.elapsed());
         drop(cleanup);
@@ -238,6 +243,14 @@ impl Session {
                 }
             }
         });
+    }
+
+    fn opening<'a>(&'a self, udp: &'a UdpListener, listener: &'a ActiveListener) -> Opening<'a> {
+        Opening {
+            upstream: Some(&self.upstream),
+            endpoint: Some(self.endpoint_index),
+            ..Opening::new(&udp.worker, listener, self.flow.client)
+        }
     }
 
     fn entry<'a>(&'a self, listener: &'a ActiveListener, flag: Option<ResponseFlag>) -> Entry<'a> {

@@ -1,0 +1,115 @@
+//! Adds TCP connections and UDP sessions to the node's reports.
+//!
+//! They are counted when they open, because they may last for hours.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use mesh_report::report::Failure;
+use proxy_config::compiled::Protocol;
+use tokio::time::Instant;
+
+use crate::cluster::Upstream;
+use crate::context::{ActiveListener, Worker};
+use crate::stats::failures::excerpt;
+use crate::stats::flags::ResponseFlag;
+use crate::stats::flows::FlowParts;
+use crate::stats::outcome::OutcomeClass;
+
+/// What is known about a connection or session when it opens, or fails to.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Opening<'a> {
+    pub(super) worker: &'a Worker,
+    pub(super) listener: &'a ActiveListener,
+    pub(super) client: SocketAddr,
+    pub(super) upstream: Option<&'a Upstream>,
+    /// The index in `upstream` of the endpoint that was tried last.
+    pub(super) endpoint: Option<usize>,
+    /// The SNI of a passthrough connection.
+    pub(super) server_name: Option<&'a str>,
+    pub(super) duration: Duration,
+}
+
+impl<'a> Opening<'a> {
+    pub(super) fn new(
+        worker: &'a Worker,
+        listener: &'a ActiveListener,
+        client: SocketAddr,
+    ) -> Self {
+        Self {
+            worker,
+            listener,
+            client,
+            upstream: None,
+            endpoint: None,
+            server_name: None,
+            duration: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn succeeded(&self) {
+        (self.worker.flows).count(self.flow(), OutcomeClass::Success, None);
+    }
+
+    /// Reports that it reached no endpoint.
+    pub(super) fn failed(&self, flag: ResponseFlag) {
+        let class = OutcomeClass::of_failed_connection(flag);
+        self.worker.flows.count(self.flow(), class, None);
+        self.keep(class, Some(flag), &details(flag));
+    }
+
+    /// Reports that the endpoint of a UDP session that had opened turned out to be unreachable.
+    pub(super) fn failed_later(&self, flag: ResponseFlag) {
+        self.worker.flows.count_late_error(self.flow());
+        self.keep(OutcomeClass::Error, Some(flag), &details(flag));
+    }
+
+    /// Reports that its PROXY header or TLS handshake was not acceptable.
+    pub(super) fn rejected(&self, details: &dyn Display) {
+        (self.worker.flows).count(self.flow(), OutcomeClass::ClientError, None);
+        self.keep(OutcomeClass::ClientError, None, details);
+    }
+
+    fn flow(&self) -> FlowParts<'a> {
+        FlowParts {
+            listener: &self.listener.label,
+            route: None,
+            cluster: self.upstream.map(|upstream| &upstream.configured.key),
+        }
+    }
+
+    #[cold]
+    fn keep(&self, class: OutcomeClass, flag: Option<ResponseFlag>, details: &dyn Display) {
+        let protocol = match self.listener.config.protocol {
+            Protocol::Http(_) | Protocol::Tcp(_) => "TCP",
+            Protocol::TlsPassthrough(_) => "TLS",
+            Protocol::Udp(_) => "UDP",
+        };
+        let endpoint = self.upstream.zip(self.endpoint);
+        self.worker.failures.add(class, Instant::now(), || Failure {
+            duration_micros: self.duration.as_micros() as u64,
+            flow: self.flow().key(),
+            endpoint: endpoint.map(|(upstream, index)| upstream.endpoints[index].label.to_string()),
+            client: self.client.ip().to_string(),
+            protocol: protocol.to_owned(),
+            authority: excerpt(self.server_name.unwrap_or_default()),
+            flags: Vec::from_iter(flag.map(|flag| flag.code().to_owned())),
+            details: excerpt(&details.to_string()),
+            ..Failure::default()
+        });
+    }
+}
+
+fn details(flag: ResponseFlag) -> &'static str {
+    match flag {
+        ResponseFlag::NoRoute => "no route matches the connection",
+        ResponseFlag::NoCluster => "the cluster does not exist",
+        ResponseFlag::NoHealthyUpstream => "the cluster has no usable endpoint",
+        ResponseFlag::UpstreamConnectFailure => "failed to connect to the upstream",
+        ResponseFlag::UpstreamOverflow | ResponseFlag::Overload => "a connection limit was reached",
+        ResponseFlag::FilterDenied => "a filter denied the connection",
+        ResponseFlag::DrainTimeout => "the listener is draining",
+        _ => "the client sent no valid ClientHello in time",
+    }
+}

@@ -1,0 +1,126 @@
+//! The proxy's parts of the node's report: traffic, endpoints and recent failures.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use mesh_health::{HealthView, Reports, Verdict};
+use mesh_report::report::{
+    Availability, Counters, Ejection, EndpointState, Failure, FailureQuery, Health, ReportRequest,
+};
+
+use super::ProxyMetrics;
+use crate::cluster::{ClusterShared, SharedClusters};
+
+impl ProxyMetrics {
+    /// The traffic since the proxy started. Expired series are removed here, so call it regularly.
+    pub fn counters(&self) -> Counters {
+        let mut counters = self.stats.flows.read(Instant::now());
+        for (key, shared) in &self.clusters(&[]) {
+            shared.attempts.read(key, &mut counters.endpoints);
+        }
+        counters
+    }
+
+    /// The recent failures that `query` selects, newest first.
+    pub fn failures(&self, query: &FailureQuery) -> Vec<Failure> {
+        self.stats.failures.find(query)
+    }
+
+    /// The endpoint counts of the clusters with these keys, or of all if there are no keys.
+    pub fn availability(&self, keys: &[String]) -> BTreeMap<String, Availability> {
+        let health = self.sources().health.clone();
+        let mut all = BTreeMap::new();
+        for (key, shared) in &self.clusters(keys) {
+            let Some(endpoint_set) = shared.endpoint_set.newest() else {
+                continue;
+            };
+            let (endpoints, ejected) = (&endpoint_set.cluster.endpoints, ejections(shared));
+            let healthy = endpoints.iter().filter(|endpoint| {
+                merged_health(&health, key, endpoint.address) != Health::Unhealthy
+                    && !ejected.contains_key(&endpoint.address)
+            });
+            let availability = Availability {
+                endpoints: endpoints.len() as u32,
+                healthy: healthy.count() as u32,
+            };
+            all.insert(key.to_string(), availability);
+        }
+        all
+    }
+
+    /// The endpoints that `request` selects. `verdicts` are the results of this node's own probes.
+    pub fn endpoints(
+        &self,
+        request: &ReportRequest,
+        verdicts: &Reports,
+    ) -> BTreeMap<String, Vec<EndpointState>> {
+        let (health, now) = (self.sources().health.clone(), tokio::time::Instant::now());
+        let mut all = BTreeMap::new();
+        for (key, shared) in &self.clusters(&request.clusters) {
+            let Some(endpoint_set) = shared.endpoint_set.newest() else {
+                continue;
+            };
+            let (probed, mut ejected) = (verdicts.get(key), ejections(shared));
+            let states = endpoint_set
+                .cluster
+                .endpoints
+                .iter()
+                .filter_map(|endpoint| {
+                    let address = endpoint.address;
+                    let verdict = probed.and_then(|report| report.verdicts.get(&address));
+                    let ejection = ejected.remove(&address);
+                    let is_backing_off = shared.connect_backoffs.remaining(address, now).is_some();
+                    let is_notable = verdict.is_some() || ejection.is_some() || is_backing_off;
+                    (is_notable || !request.notable_only).then(|| EndpointState {
+                        address: endpoint.label(),
+                        zone: endpoint.zone.as_deref().map(str::to_owned),
+                        health: merged_health(&health, key, address),
+                        verdict: verdict.map(|verdict| match verdict {
+                            Verdict::Healthy => Health::Healthy,
+                            Verdict::Unhealthy => Health::Unhealthy,
+                        }),
+                        ejection,
+                        is_backing_off,
+                    })
+                });
+            let states: Vec<_> = states.collect();
+            if !(request.notable_only && states.is_empty()) {
+                all.insert(key.to_string(), states);
+            }
+        }
+        all
+    }
+
+    /// A copy, so that a report does not hold the lock that applying a config needs.
+    fn clusters(&self, keys: &[String]) -> SharedClusters {
+        let all = self.sources().clusters.clone();
+        if keys.is_empty() {
+            return all;
+        }
+        let entry = |key: &String| Some((Arc::<str>::from(&**key), all.get(&**key)?.clone()));
+        keys.iter().filter_map(entry).collect()
+    }
+}
+
+fn merged_health(view: &HealthView, cluster: &str, address: SocketAddr) -> Health {
+    match view.health(cluster, address) {
+        mesh_health::Health::Unknown => Health::Unknown,
+        mesh_health::Health::Healthy => Health::Healthy,
+        mesh_health::Health::Unhealthy => Health::Unhealthy,
+    }
+}
+
+fn ejections(shared: &ClusterShared) -> HashMap<SocketAddr, Ejection> {
+    let active = shared.ejections.read().active.into_iter();
+    let ejections = active.map(|(address, ejection)| {
+        let remaining = ejection.until.saturating_duration_since(Instant::now());
+        let ejection = Ejection {
+            reason: ejection.kind.as_str().to_owned(),
+            remaining_ms: remaining.as_millis() as u64,
+        };
+        (address, ejection)
+    });
+    ejections.collect()
+}

@@ -1,0 +1,111 @@
+//! Classifies how a request or connection ended, for the node's reports.
+
+use super::flags::ResponseFlag;
+
+/// The gRPC statuses that blame the server, as in OpenTelemetry's conventions: UNKNOWN,
+/// DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS.
+const GRPC_SERVER_ERRORS: [u16; 6] = [2, 4, 12, 13, 14, 15];
+
+/// Whether a request or connection failed, and on which side.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OutcomeClass {
+    Success,
+    ClientError,
+    Error,
+}
+
+/// How an HTTP request ended.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct RequestEnd {
+    /// 0 if no response was started.
+    pub(crate) status: u16,
+    pub(crate) grpc_status: Option<u16>,
+    pub(crate) flag: Option<ResponseFlag>,
+    pub(crate) is_tunnel: bool,
+}
+
+impl OutcomeClass {
+    #[inline]
+    pub(crate) fn of_request(end: RequestEnd) -> Self {
+        match (end.status, end.grpc_status, end.flag) {
+            (500.., ..) => Self::Error,
+            // Without a status, the client has left.
+            (0 | 400.., ..) => Self::ClientError,
+            // A local 404 or 429 has a gRPC status that would blame the server.
+            (_, Some(1..), Some(flag)) if blames_client(flag) => Self::ClientError,
+            (_, Some(code), _) if GRPC_SERVER_ERRORS.contains(&code) => Self::Error,
+            (_, Some(1..), _) => Self::ClientError,
+            // Tunnels often end with a reset.
+            (.., Some(flag)) if breaks_response(flag) && !end.is_tunnel => Self::Error,
+            _ => Self::Success,
+        }
+    }
+
+    /// The class of a connection or session that reached no endpoint.
+    pub(crate) fn of_failed_connection(flag: ResponseFlag) -> Self {
+        match blames_client(flag) {
+            true => Self::ClientError,
+            false => Self::Error,
+        }
+    }
+}
+
+fn blames_client(flag: ResponseFlag) -> bool {
+    matches!(
+        flag,
+        ResponseFlag::NoRoute
+            | ResponseFlag::DownstreamTermination
+            | ResponseFlag::DownstreamReset
+            | ResponseFlag::DownstreamProtocolError
+            | ResponseFlag::RequestTimeout
+            | ResponseFlag::RateLimited
+            | ResponseFlag::FilterDenied
+            | ResponseFlag::ExternalDenied
+    )
+}
+
+/// Idle timeouts, drains and `max_stream_duration` also end a response early, but on purpose.
+fn breaks_response(flag: ResponseFlag) -> bool {
+    matches!(
+        flag,
+        ResponseFlag::UpstreamTermination
+            | ResponseFlag::UpstreamReset
+            | ResponseFlag::UpstreamProtocolError
+            | ResponseFlag::UpstreamTimeout
+            | ResponseFlag::FilterFailed
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use OutcomeClass::{ClientError, Error, Success};
+    use ResponseFlag::{DownstreamTermination, RateLimited, UpstreamReset};
+
+    use super::*;
+
+    #[test]
+    fn requests_are_classified_by_the_side_that_failed() {
+        for (status, grpc_status, flag, is_tunnel, expected) in [
+            (200, None, None, false, Success),
+            (304, None, None, false, Success),
+            (404, None, None, false, ClientError),
+            (503, None, None, false, Error),
+            (0, None, Some(DownstreamTermination), false, ClientError),
+            (200, None, Some(DownstreamTermination), false, Success),
+            (200, None, Some(UpstreamReset), false, Error),
+            (101, None, Some(UpstreamReset), true, Success),
+            (200, Some(0), None, false, Success),
+            (200, Some(5), None, false, ClientError),
+            (200, Some(14), None, false, Error),
+            (200, Some(14), Some(RateLimited), false, ClientError),
+        ] {
+            let end = RequestEnd {
+                status,
+                grpc_status,
+                flag,
+                is_tunnel,
+            };
+            assert_eq!(OutcomeClass::of_request(end), expected, "{end:?}");
+        }
+    }
+}
