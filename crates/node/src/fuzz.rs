@@ -6,6 +6,7 @@ use crate::agent::wire::check_record_round_trip;
 use crate::last_known_good::file::framed;
 use crate::last_known_good::journal::{self, first_line, frame_line};
 use crate::last_known_good::{ConfigWriter, FILE, HEADER, LastKnownGood};
+use crate::reports::wire::check_report;
 use crate::secrets::data_keys::check_round_trip;
 
 type Feed = fn(&[u8]);
@@ -15,6 +16,7 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("last_known_good", last_known_good),
     ("data_keys", check_round_trip),
     ("feed_record", check_record_round_trip),
+    ("report", check_report),
 ];
 
 /// Compacting the last-known-good files must not change the config that they hold.

@@ -15,6 +15,7 @@
 //! | `history` | Versions of the config, their differences, and undoing them |
 //! | `discovery` | DNS names, registered endpoints and health checks |
 //! | `rate_limits` | Exchanging the shares of mesh-wide rate limits |
+//! | `reports` | This node's report of its traffic, and fetching those of the others |
 //! | `plugins` | Admitting, caching and deleting the modules of plugins |
 //! | `config` | Admission, config sources and the reconciler |
 //! | `certificates` | Obtaining, renewing and serving managed certificates |
@@ -43,6 +44,7 @@ mod options;
 mod plugins;
 mod rate_limits;
 mod records;
+mod reports;
 mod runtime;
 mod secrets;
 mod state;

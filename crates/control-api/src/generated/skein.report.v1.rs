@@ -44,12 +44,34 @@ pub struct QueryResponse {
     #[prost(bytes = "bytes", tag = "1")]
     pub json: ::prost::bytes::Bytes,
 }
+/// A server's request to an agent.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportCall {
+    /// Identifies the call on its stream.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// A ReportRequest, as JSON.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub parts: ::prost::bytes::Bytes,
+}
+/// An agent's response to a ReportCall.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportReply {
+    /// The id of the call.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// A Report, as JSON.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub report: ::prost::bytes::Bytes,
+    /// Why there is no report; empty if there is one.
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+}
 /// Generated server implementations.
 pub mod reports_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
-    /// One node's report. A server serves it on its peer port. An agent serves it on its client port, to
-    /// server identities only.
+    /// A server's own report. Served on the peer port.
     pub trait Reports: Send + Sync + 'static {
         /// Returns the requested parts. Needs no quorum.
         fn get(
@@ -117,8 +139,7 @@ pub mod reports_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// One node's report. A server serves it on its peer port. An agent serves it on its client port, to
-    /// server identities only.
+    /// A server's own report. Served on the peer port.
     #[derive(Debug, Clone)]
     pub struct ReportsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -220,6 +241,196 @@ pub mod reports_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.report.v1.Reports", "Get"));
             self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod reporting_server {
+    #![allow(missing_docs)]
+    use std::sync::Arc;
+    /// The reports of agents, which accept no calls. Served on the client port of a mesh with the
+    /// built-in CA, to agent identities only.
+    pub trait Reporting: Send + Sync + 'static {
+        /// The response stream of [`Self::attach`].
+        type AttachStream: tonic::codegen::tokio_stream::Stream<
+                Item = Result<super::ReportCall, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        /// Stays open, so that the server can ask the calling agent for its report. An agent attaches to
+        /// every server. Its new stream to a server ends its previous one.
+        fn attach(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ReportReply>>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::AttachStream>, tonic::Status>,
+        > + Send;
+    }
+    /// Dispatches the calls of the service to a [`Reporting`].
+    #[derive(Debug)]
+    pub struct ReportingServer<T> {
+        inner: Arc<T>,
+        limits: rpc::MessageLimits,
+    }
+    impl<T> ReportingServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                limits: rpc::MessageLimits::default(),
+            }
+        }
+        /// Overrides the default message size limits.
+        #[must_use]
+        pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
+            Self { limits, ..self }
+        }
+    }
+    impl<T> Clone for ReportingServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                inner: Arc::clone(&self.inner),
+                limits: self.limits,
+            }
+        }
+    }
+    impl<T: Reporting> rpc::Service for ReportingServer<T> {
+        const NAME: &'static str = "skein.report.v1.Reporting";
+        fn call(&self, call: rpc::Call) -> rpc::Answering {
+            let (inner, limits) = (Arc::clone(&self.inner), self.limits);
+            match rpc::method(&call) {
+                "Attach" => {
+                    rpc::both_stream(
+                        call,
+                        limits,
+                        move |request| async move { inner.attach(request).await },
+                    )
+                }
+                _ => rpc::no_such_method(&call),
+            }
+        }
+    }
+}
+/// Generated client implementations.
+pub mod reporting_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The reports of agents, which accept no calls. Served on the client port of a mesh with the
+    /// built-in CA, to agent identities only.
+    #[derive(Debug, Clone)]
+    pub struct ReportingClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ReportingClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ReportingClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ReportingClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ReportingClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Stays open, so that the server can ask the calling agent for its report. An agent attaches to
+        /// every server. Its new stream to a server ends its previous one.
+        pub async fn attach(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::ReportReply>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ReportCall>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.report.v1.Reporting/Attach",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.report.v1.Reporting", "Attach"));
+            self.inner.streaming(req, path, codec).await
         }
     }
 }

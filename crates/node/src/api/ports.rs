@@ -38,6 +38,7 @@ use crate::identity::adoption::{Adoption, Transition};
 use crate::net::certificates::Certificates;
 use crate::net::sockets::Sockets;
 use crate::records::Records;
+use crate::reports::Reporters;
 use crate::secrets::data_keys::DataKeys;
 use crate::state::info::NodeInfo;
 use crate::state::store::StoreHandle;
@@ -75,6 +76,7 @@ pub(crate) struct Api {
     pub(crate) config_cache: ConfigCache,
     pub(crate) admin_pages: Arc<AdminPages>,
     pub(crate) mesh_service: MeshService,
+    pub(crate) reporters: Reporters,
 }
 
 impl Api {
@@ -117,7 +119,8 @@ impl Api {
         let handler = self.during_adoption(Transition::client_port, handler, &client);
         let client_server = serve_all(sockets.client, port, handler, shutdown);
 
-        let peer = Gate::for_peers(self.store.clone());
+        let reports = Services::default().with(self.reporters.peer_service());
+        let peer = Gate::for_peers(self.store.clone(), reports);
         let port = rpc::Port {
             protocols: Protocols::Http2,
             tls: self.certificates.peer.clone(),
@@ -252,6 +255,7 @@ impl Ports {
         });
         let services = Services::default()
             .with(store.peer_service())
+            .with(self.api.reporters.peer_service())
             .with(server.forward_service(describe, Arc::new(self.api.data_keys.clone())));
         self.peer.open(Arc::new(services));
     }

@@ -13,6 +13,7 @@ use crate::config::persist;
 use crate::identity::keeper::{Keeper, Source};
 use crate::identity::local::LocalIdentity;
 use crate::options::NodeOptions;
+use crate::reports::attach_to_servers;
 use crate::runtime::error::RunError;
 use crate::runtime::node::{Exit, Node, Startup};
 use crate::runtime::{shutdown, tasks};
@@ -146,5 +147,7 @@ impl<'a> Agent<'a> {
         };
         client.metrics.register(registry);
         tasks.spawn("feed client", client.run());
+        let reports = attach_to_servers(self.identity.clone(), node.reporters.local().clone());
+        tasks.spawn("report streams", reports);
     }
 }

@@ -9,6 +9,7 @@ use mesh_identity::CredentialsDir;
 use proxy_dns::DnsDiscovery;
 use proxy_filters::NodeContext;
 use proxy_filters::shares::ShareExchange;
+use proxy_server::health_check::HealthChecker;
 use proxy_server::{ProxyOptions, ProxyServer};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -19,6 +20,7 @@ use crate::discovery::dns;
 use crate::discovery::registrations::Registrations;
 use crate::options::NodeOptions;
 use crate::plugins::cache::ModuleCache;
+use crate::reports::{LocalReports, TrafficLog};
 use crate::runtime::error::RunError;
 use crate::runtime::file_limit;
 use crate::secrets::data_keys::DataKeys;
@@ -28,6 +30,7 @@ use crate::state::active_config::ActiveConfig;
 #[derive(Clone)]
 pub(super) struct DataPlane {
     pub(super) proxy: Arc<ProxyServer>,
+    pub(super) traffic: TrafficLog,
     pub(super) shares: Arc<ShareExchange>,
     pub(super) gossip_keys: KeyRing,
     pub(super) data_keys: DataKeys,
@@ -79,6 +82,7 @@ impl DataPlane {
             tracing::info!(%revision, listeners, "serving the last-known-good config");
         }
         Ok(Self {
+            traffic: TrafficLog::new(proxy.metrics()),
             proxy,
             shares,
             gossip_keys,
@@ -89,6 +93,14 @@ impl DataPlane {
             registrations: Arc::new(registrations),
             dns: Arc::new(dns),
         })
+    }
+
+    pub(super) fn local_reports(&self, checker: &HealthChecker) -> LocalReports {
+        LocalReports::new(
+            self.traffic.clone(),
+            self.active.subscribe(),
+            checker.reports(),
+        )
     }
 
     pub(super) fn has_config(&self) -> bool {

@@ -27,6 +27,7 @@ use crate::net::certificates::Certificates;
 use crate::net::sockets::Sockets;
 use crate::options::NodeOptions;
 use crate::records::Records;
+use crate::reports::Reporters;
 use crate::runtime::data_dir::{self, RejoinCause};
 use crate::runtime::data_plane::DataPlane;
 use crate::runtime::error::RunError;
@@ -47,6 +48,7 @@ pub(super) struct Node {
     /// Set in a mesh with the built-in CA.
     pub(super) identity: Option<NodeIdentity>,
     pub(super) gossip: Arc<Gossip>,
+    pub(super) reporters: Reporters,
     pub(super) store: watch::Sender<StoreState>,
     pub(super) phase: watch::Sender<Phase>,
     pub(super) config_cache: ConfigCache,
@@ -133,6 +135,15 @@ impl Node {
         let mesh_executor = Executor::start("mesh")?;
         let gossip = Arc::new(mesh_executor.enter(|| start_gossip(gossip, identity.as_ref()))?);
         let running_config = data_plane.active.borrow().compiled.checked();
+        let store = watch::Sender::new(StoreState::Opening);
+        let checker = HealthChecker::with_keys(Arc::new(data_plane.data_keys.clone()));
+        let reporters = Reporters::new(
+            Arc::clone(&info),
+            data_plane.local_reports(&checker),
+            StoreHandle::new(&store),
+            gossip.peers(),
+            certificates.dialer(),
+        );
         let node = Self {
             config_cache: ConfigCache::starting_from(running_config),
             config_writer: Arc::new(ConfigWriter::new(info.options.data_dir.clone())),
@@ -141,14 +152,15 @@ impl Node {
             certificates,
             identity,
             gossip,
-            store: watch::Sender::new(StoreState::Opening),
+            reporters,
+            store,
             phase: watch::Sender::new(Phase::Running),
             previously_applied,
             tasks: Tasks::default(),
             mesh_executor,
             health_executor: Executor::start_low_priority("health")?,
         };
-        let startup = node.startup(sockets);
+        let startup = node.startup(sockets, checker);
         Ok((node, startup))
     }
 
@@ -187,10 +199,10 @@ impl Node {
         }
     }
 
-    fn startup(&self, sockets: Sockets) -> Startup {
+    fn startup(&self, sockets: Sockets, checker: HealthChecker) -> Startup {
         let data_plane = &self.data_plane;
         let outputs = TaskOutputs {
-            checker: HealthChecker::with_keys(Arc::new(data_plane.data_keys.clone())),
+            checker,
             health: watch::Sender::default(),
             membership: watch::Sender::default(),
             load: watch::Sender::default(),
@@ -252,6 +264,7 @@ impl Node {
                 active: data_plane.active.subscribe(),
                 registry: Mutex::new(registry),
             }),
+            reporters: self.reporters.clone(),
             mesh_service: MeshService {
                 info: Arc::clone(&self.info),
                 status: status.clone(),

@@ -120,7 +120,8 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
                 let config = node.config_cache.clone();
                 let feed = tasks::start_feed(node, store, shutdown, &mut ports.registry());
                 let services = identity.services(&authority, config, shutdown);
-                ports.open_to_identities(services.with(feed));
+                let reporting = node.reporters.agent_service(shutdown);
+                ports.open_to_identities(services.with(feed).with(reporting));
                 ports.open_to_clients(&server.with_member_removal(Arc::new(authority)), adoption);
             }
             None => ports.open_to_clients(&server, adoption),

@@ -232,6 +232,7 @@ fn start_status_tasks(node: &Node, status: StatusHandle, load: watch::Sender<Loa
         "load sampler",
         load::measure(node.data_plane.proxy.clone(), load),
     );
+    tasks.spawn("traffic sampler", node.data_plane.traffic.clone().sample());
     tasks.spawn("status publisher", publish::gossip_metadata(status.clone()));
     tasks.spawn("revision tracker", publish::track_revisions(status));
     tasks.spawn("peer log", events::log_peers(node.gossip.peers()));

@@ -28,11 +28,11 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    /// A gate that rejects all calls until it is opened.
-    pub(super) fn for_peers(store: StoreHandle) -> Self {
+    /// A gate that rejects all calls except those of `storeless` until it is opened.
+    pub(super) fn for_peers(store: StoreHandle, storeless: Services) -> Self {
         Self {
             store,
-            storeless: Arc::default(),
+            storeless: Arc::new(storeless),
             services: Arc::default(),
             opened: watch::Sender::new(false),
             wait: Duration::ZERO,
@@ -43,8 +43,7 @@ impl Gate {
     pub(super) fn for_clients(store: StoreHandle, storeless: Services, wait: Duration) -> Self {
         Self {
             wait,
-            storeless: Arc::new(storeless),
-            ..Self::for_peers(store)
+            ..Self::for_peers(store, storeless)
         }
     }
 

@@ -7,6 +7,7 @@ use store_server::Operation;
 const ENROLLMENT: &str = "skein.identity.v1.Enrollment";
 const IDENTITY: &str = "skein.identity.v1.Identity";
 const AGENT_PACKAGE: &str = "skein.agent.v1.";
+const REPORTING: &str = "skein.report.v1.Reporting";
 const MESH: &str = "skein.v1.Mesh";
 const AUTH: &str = "etcdserverpb.Auth";
 
@@ -95,7 +96,7 @@ pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Ro
             Principal::Mesh(_) | Principal::FileCertificate => Ok(Route::Store),
         };
     };
-    let is_feed = service.starts_with(AGENT_PACKAGE);
+    let is_feed = service.starts_with(AGENT_PACKAGE) || service == REPORTING;
     let is_watch = (service, name) == (IDENTITY, "Watch");
     let needs_identity = is_feed || service == IDENTITY;
     let role = match principal {
@@ -161,6 +162,7 @@ mod tests {
             ("/skein.identity.v1.Identity/CreateToken", "sa"),
             ("/skein.identity.v1.Identity/ListIdentities", "sav"),
             ("/skein.agent.v1.Feed/Subscribe", "g"),
+            ("/skein.report.v1.Reporting/Attach", "g"),
             ("/some.new.Service/Method", "tfsa"),
         ] {
             assert_eq!(allowed(path), expected, "{path}");

@@ -1,0 +1,18 @@
+//! Reports: what each node has counted and seen, pulled on demand and never gossiped.
+//!
+//! `local` builds this node's report, and [`Reporters`] fetches those of the others. A server's is
+//! fetched from its peer port (`peer_port`). An agent accepts no calls, so it keeps a stream open
+//! to every server (`attachment`), over which that server asks for reports (`agents`).
+
+mod agents;
+mod attachment;
+mod local;
+mod peer_port;
+mod reporters;
+mod traffic_log;
+pub(crate) mod wire;
+
+pub(crate) use attachment::attach_to_servers;
+pub(crate) use local::{LocalReports, ReportPart};
+pub(crate) use reporters::{Fetched, Reporters, RoundTrip};
+pub(crate) use traffic_log::TrafficLog;
