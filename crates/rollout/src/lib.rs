@@ -1,1 +1,38 @@
 //! The decisions of a staged roll-out, as a pure state machine.
+//!
+//! A [`Rollout`] is the whole durable state, and lives in the store. Operators change it with
+//! [`Rollout::command`], and the leader with [`Controller::step`]. The controller holds only
+//! measurements, which a new leader takes again. Time is an argument, and there is no I/O.
+//!
+//! ```text
+//!             ┌─── next stage ───┐
+//!             ▼                  │
+//! staged ─► Preparing ───────► Baking ─► AwaitingConfirmation ─► Completed
+//!             ▲ ▼               ▲ ▼      (with a deadline only)
+//!             └──── Paused ─────┘        any active state ─► Reverted, Aborted
+//! ```
+
+mod baseline;
+mod clock;
+mod command;
+mod controller;
+mod evidence;
+mod judge;
+mod latency;
+mod observation;
+mod plan;
+mod policy;
+mod record;
+mod stage;
+mod text;
+mod traffic;
+
+pub use clock::Now;
+pub use command::{Command, CommandError};
+pub use controller::Controller;
+pub use latency::Latency;
+pub use observation::{Endpoints, Node, Report};
+pub use policy::{LowTraffic, Policy, Selector, StageRule, StageSize, Thresholds};
+pub use record::{Action, Audience, Change, Rollout, State};
+pub use stage::{Figures, Reference, Stage, StageState};
+pub use traffic::{Counts, Series, Traffic};

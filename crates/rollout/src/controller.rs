@@ -1,0 +1,212 @@
+//! The leader's side of a roll-out: one step from the stored record and an observation of the
+//! nodes to the next record.
+
+use std::collections::BTreeSet;
+
+use crate::baseline::{Baseline, NodeBaseline};
+use crate::clock::{Anchor, Checkpoint, Now};
+use crate::evidence::{Readings, Window};
+use crate::judge::{Judge, Verdict};
+use crate::observation::{Node, median_endpoints};
+use crate::plan::{Candidate, plan};
+use crate::policy::LowTraffic;
+use crate::record::{Rollout, State};
+use crate::stage::StageState;
+use crate::text::duration;
+
+/// How long a leader measures before it starts a stage, unless the bake time is shorter.
+const PREPARE_MS: u64 = 2000;
+
+/// The measurements of one leader for one roll-out.
+///
+/// A step assumes nothing about the fate of earlier results, so a write may fail, and commands may
+/// change the record between any two steps.
+#[derive(Debug, Default)]
+pub struct Controller {
+    version: u64,
+    anchor: Option<Anchor>,
+    readings: Readings,
+    /// The unabridged baseline of the stage that this leader last proposed to start.
+    proposed: Option<Baseline>,
+    judge: Option<Judge>,
+}
+
+impl Controller {
+    /// Returns the record to store, if it has changed. The write must be conditional on `stored`
+    /// still being current. Call this about once a second.
+    pub fn step(&mut self, stored: &Rollout, nodes: &[Node], now: Now) -> Option<Rollout> {
+        if !stored.is_active() {
+            return None;
+        }
+        let now_ms = self.elapsed_ms(stored, now);
+        let mut next = stored.clone();
+        next.progress.state_since_ms.get_or_insert(now_ms);
+        if stored.needs_reports() {
+            let window = self.readings.update(nodes, &stored.audience(), now_ms);
+            if stored.stage_state() == StageState::Running {
+                self.judge_stage(&mut next, nodes, &window, now_ms);
+            } else if stored.state == State::Preparing {
+                self.prepare(&mut next, nodes, now_ms, now.unix_ms);
+            }
+        }
+        enforce_deadline(&mut next, now_ms);
+        next.progress.state_since_ms.get_or_insert(now_ms);
+        if !is_worth_storing(stored, &next, now_ms) {
+            return None;
+        }
+        next.updated_at_ms = now.unix_ms;
+        next.progress.checkpoint = Checkpoint {
+            elapsed_ms: now_ms,
+            unix_ms: now.unix_ms,
+        };
+        Some(next)
+    }
+
+    /// The roll-out's own time.
+    fn elapsed_ms(&mut self, stored: &Rollout, now: Now) -> u64 {
+        if self.version != stored.change.version {
+            *self = Self::default();
+            self.version = stored.change.version;
+        }
+        let anchor = self.anchor.get_or_insert_with(|| Anchor {
+            elapsed_ms: stored.estimate_elapsed(now.unix_ms),
+            monotonic: now.monotonic,
+        });
+        let stored_ms = stored.progress.checkpoint.elapsed_ms;
+        anchor.elapsed_ms(now).max(stored_ms)
+    }
+
+    /// Starts the current stage once its nodes have been measured.
+    fn prepare(&mut self, next: &mut Rollout, nodes: &[Node], now_ms: u64, unix_ms: u64) {
+        let measured_ms = now_ms.saturating_sub(self.anchor.map_or(0, |it| it.elapsed_ms));
+        if measured_ms < PREPARE_MS.min(next.policy.bake_ms) {
+            return;
+        }
+        let usable = nodes.iter().filter(|node| node.usable_report().is_some());
+        let candidates = Vec::from_iter(usable.map(|node| {
+            let recent = self.readings.recent(&node.name);
+            Candidate {
+                node,
+                requests: recent.requests_to(&next.change.hosts),
+                error_share: recent.total.errors as f64 / recent.total.requests.max(1) as f64,
+            }
+        }));
+        if candidates.is_empty() {
+            next.reason = "no node can take the change: all are pinned or not responding".into();
+            if next.time_in_state(now_ms) >= next.policy.traffic_timeout_ms {
+                give_up(next);
+            }
+            return;
+        }
+        let planned = plan(next, nodes, candidates);
+        next.stages.truncate(next.stage);
+        next.stage = next.stages.len();
+        next.stages.extend(planned);
+        let stage = &mut next.stages[next.stage];
+        stage.state = StageState::Running;
+        stage.started_at_ms = Some(unix_ms);
+        next.progress.is_everywhere = stage.is_all;
+
+        let baseline = self.take_baseline(next, nodes, now_ms);
+        next.progress.baseline = baseline.bounded();
+        self.proposed = Some(baseline);
+        match next.progress.is_promoted {
+            true => next.advance(StageState::Promoted),
+            false => next.enter(State::Baking, String::new()),
+        }
+    }
+
+    /// Extends the baseline of the earlier stages with the nodes of the one that starts.
+    fn take_baseline(&self, next: &Rollout, nodes: &[Node], now_ms: u64) -> Baseline {
+        let mut baseline = self.baseline(next).clone();
+        baseline.taken_at_ms = now_ms;
+        let added = BTreeSet::from_iter(&next.stages[next.stage].nodes);
+        let mut earlier = std::mem::take(&mut baseline.nodes);
+        let mut reports = Vec::new();
+        for node in nodes {
+            let Some(report) = node.usable_report() else {
+                continue;
+            };
+            if let Some(mut known) = earlier.remove(&node.name) {
+                known.incarnation = report.incarnation;
+                baseline.nodes.insert(node.name.clone(), known);
+            } else if added.contains(&node.name) {
+                let recent = self.readings.recent(&node.name);
+                let known = NodeBaseline::new(report, &recent);
+                baseline.nodes.insert(node.name.clone(), known);
+                baseline.recent.add(&recent);
+                baseline.lifetime.add(&report.traffic);
+                reports.push(report);
+            }
+        }
+        let clusters = median_endpoints(reports.into_iter()).into_iter();
+        baseline.clusters = clusters.map(|(name, it)| (name.to_owned(), it)).collect();
+        baseline
+    }
+
+    /// The stored baseline, unabridged if this leader took it.
+    fn baseline<'a>(&'a self, rollout: &'a Rollout) -> &'a Baseline {
+        let stored = &rollout.progress.baseline;
+        let judged = self.judge.as_ref().map(Judge::baseline);
+        let mut known = self.proposed.iter().chain(judged);
+        let is_same =
+            |it: &&Baseline| it.taken_at_ms == stored.taken_at_ms && it.nodes == stored.nodes;
+        known.find(is_same).unwrap_or(stored)
+    }
+
+    fn judge_stage(&mut self, next: &mut Rollout, nodes: &[Node], window: &Window, now_ms: u64) {
+        let judge = match self.judge.take() {
+            Some(judge) if judge.stage() == next.stage => judge,
+            _ => Judge::new(next.stage, self.baseline(next).clone(), now_ms),
+        };
+        match self.judge.insert(judge).judge(next, nodes, window, now_ms) {
+            Verdict::Failed(reason) => {
+                next.close_stage(StageState::Failed);
+                next.enter(State::Reverted, reason);
+            }
+            _ if next.state == State::Paused => {}
+            Verdict::Passed => next.advance(StageState::Passed),
+            Verdict::Pending(reason) => next.reason = reason,
+            Verdict::TimedOut(reason) => {
+                next.reason = reason;
+                give_up(next);
+            }
+        }
+    }
+}
+
+/// Stops waiting for evidence, for the reason that the record already has.
+fn give_up(next: &mut Rollout) {
+    let reason = next.reason.clone();
+    match next.policy.on_low_traffic {
+        LowTraffic::Pause => next.enter(State::Paused, reason),
+        LowTraffic::Revert => next.stop(State::Reverted, reason),
+    }
+}
+
+/// Reverts a change whose operator is gone. That includes one who never returns to a paused stage.
+fn enforce_deadline(next: &mut Rollout, now_ms: u64) {
+    let within_ms = next.change.confirm_within_ms;
+    let Some(within_ms) = within_ms.filter(|ms| next.time_in_state(now_ms) >= *ms) else {
+        return;
+    };
+    let within = duration(within_ms);
+    let reason = match next.state {
+        State::AwaitingConfirmation => format!("not confirmed within {within}"),
+        State::Paused => format!("not confirmed, and paused for {within} ({})", next.reason),
+        _ => return,
+    };
+    next.stop(State::Reverted, reason);
+}
+
+/// Decisions are stored at once; figures and the clock only at intervals.
+fn is_worth_storing(stored: &Rollout, next: &Rollout, now_ms: u64) -> bool {
+    let baking_since = |it: &Rollout| it.stages.get(it.stage).map(|it| it.baking_since_ms);
+    let is_decision = stored.state != next.state
+        || stored.stage != next.stage
+        || stored.progress != next.progress
+        || baking_since(stored) != baking_since(next);
+    let age_ms = now_ms.saturating_sub(stored.progress.checkpoint.elapsed_ms);
+    let has_timer = next.state != State::Paused || next.change.confirm_within_ms.is_some();
+    is_decision || (age_ms >= next.write_interval_ms() && (has_timer || stored != next))
+}

@@ -1,0 +1,80 @@
+//! What the leader knows about each node at one moment.
+//!
+//! An agent's report is untrusted: any number in it may be wrong, and any text may be long.
+
+use std::collections::BTreeMap;
+
+use model::NodeName;
+use serde::{Deserialize, Serialize};
+
+use crate::traffic::Traffic;
+
+/// A node of the mesh, whether or not it responds.
+#[derive(Debug, Clone)]
+pub struct Node {
+    /// The node's name.
+    pub name: NodeName,
+    /// The node's labels, including `zone`.
+    pub labels: BTreeMap<String, String>,
+    /// Whether it leads the store.
+    pub is_leader: bool,
+    /// Whether it is pinned or has announced a shutdown. Such a node is neither chosen nor judged.
+    pub is_excused: bool,
+    /// Its report; `None` if it did not respond.
+    pub report: Option<Report>,
+}
+
+impl Node {
+    /// The report, unless the node is excused.
+    pub(crate) fn usable_report(&self) -> Option<&Report> {
+        self.report.as_ref().filter(|_| !self.is_excused)
+    }
+
+    pub(crate) fn zone(&self) -> Option<&str> {
+        self.labels.get("zone").map(String::as_str)
+    }
+}
+
+/// The state of a node that responds.
+#[derive(Debug, Clone, Default)]
+pub struct Report {
+    /// Differs between any two processes of the node.
+    pub incarnation: u64,
+    /// Whether the previous process stopped cleanly.
+    pub is_clean_start: bool,
+    /// Whether it runs the staged version, even if it refused parts of it.
+    pub has_applied: bool,
+    /// A worker panic, a stalled worker or a quarantine under the staged version.
+    pub failure: Option<String>,
+    /// The refused resources and failed listeners, each with its reason.
+    pub refused: BTreeMap<String, String>,
+    /// The traffic since the process started.
+    pub traffic: Traffic,
+    /// The endpoints of each cluster.
+    pub clusters: BTreeMap<String, Endpoints>,
+}
+
+/// The endpoints of one cluster, as one node sees them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+pub struct Endpoints {
+    /// Those that pass their health checks and are not ejected.
+    pub healthy: u32,
+    /// All of them.
+    pub total: u32,
+}
+
+/// Each cluster's endpoints as the median node sees them.
+pub(crate) fn median_endpoints<'a>(
+    reports: impl Iterator<Item = &'a Report>,
+) -> BTreeMap<&'a str, Endpoints> {
+    let mut views: BTreeMap<&str, Vec<Endpoints>> = BTreeMap::new();
+    for (cluster, endpoints) in reports.flat_map(|report| &report.clusters) {
+        views.entry(cluster).or_default().push(*endpoints);
+    }
+    let median = |mut views: Vec<Endpoints>| {
+        views.sort_unstable();
+        views[(views.len() - 1) / 2]
+    };
+    let views = views.into_iter();
+    views.map(|(name, views)| (name, median(views))).collect()
+}

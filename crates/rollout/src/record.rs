@@ -1,0 +1,339 @@
+//! The stored state of a roll-out, and its transitions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use model::NodeName;
+use serde::{Deserialize, Serialize};
+
+use crate::baseline::Baseline;
+use crate::clock::Checkpoint;
+use crate::policy::{Policy, Selector};
+use crate::stage::{Stage, StageState};
+use crate::text::{duration, names};
+
+/// How often the progress of a stage is stored.
+const PROGRESS_INTERVAL_MS: u64 = 1000;
+/// How often the figures of a paused roll-out are stored, which may stay paused for days.
+const PAUSED_INTERVAL_MS: u64 = 60_000;
+
+/// A roll-out, as the store holds it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollout {
+    /// The change that is rolled out.
+    pub change: Change,
+    /// Its progress or result.
+    pub state: State,
+    /// The policy from before the change.
+    #[serde(default)]
+    pub policy: Policy,
+    /// Empty until the leader has planned them, and for a change that is not staged.
+    #[serde(default)]
+    pub stages: Vec<Stage>,
+    /// The position of the current stage in `stages`.
+    #[serde(default)]
+    pub stage: usize,
+    /// Why it is paused or has ended, or what it waits for. May be empty.
+    #[serde(default)]
+    pub reason: String,
+    /// When the change was committed, in Unix time.
+    #[serde(default)]
+    pub started_at_ms: u64,
+    /// When the record last changed, in Unix time.
+    #[serde(default)]
+    pub updated_at_ms: u64,
+    /// The latest commands of operators, oldest first.
+    #[serde(default)]
+    pub actions: Vec<Action>,
+    /// The version that undid the change. Set by the caller that commits it.
+    #[serde(default)]
+    pub reverted_in: Option<u64>,
+    #[serde(default)]
+    pub(crate) progress: Progress,
+}
+
+/// The part of the record that only the state machine reads.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Progress {
+    pub(crate) checkpoint: Checkpoint,
+    /// When the state was entered, in the roll-out's own time. Only the leader knows that time, so
+    /// a command leaves it for the next step to fill in.
+    pub(crate) state_since_ms: Option<u64>,
+    /// Whether every node runs the change.
+    pub(crate) is_everywhere: bool,
+    /// Whether the current stage was promoted before it started.
+    pub(crate) is_promoted: bool,
+    pub(crate) baseline: Baseline,
+}
+
+/// A committed config change.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Change {
+    /// The version that it created.
+    pub version: u64,
+    /// Its author.
+    pub author: String,
+    /// Its message.
+    pub message: String,
+    /// The time for confirming it once it runs everywhere.
+    pub confirm_within_ms: Option<u64>,
+    /// The nodes that it affects; empty if it affects all.
+    pub selectors: Vec<Selector>,
+    /// The virtual hosts that it affects; empty if it may affect any traffic. Only requests to
+    /// these count towards the policy's minimum.
+    pub hosts: BTreeSet<String>,
+}
+
+/// The progress or result of a roll-out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    /// The leader measures the nodes of the next stage before they get the change.
+    Preparing,
+    /// A stage is being judged.
+    Baking,
+    /// It goes no further without an operator, but a stage that fails is still reverted.
+    Paused,
+    /// All nodes run the change, which is reverted unless it is confirmed in time.
+    AwaitingConfirmation,
+    /// The change stays.
+    Completed,
+    /// The change is undone automatically.
+    Reverted,
+    /// The change is undone by an operator.
+    Aborted,
+}
+
+impl State {
+    /// The name, as in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Preparing => "preparing",
+            Self::Baking => "baking",
+            Self::Paused => "paused",
+            Self::AwaitingConfirmation => "awaiting_confirmation",
+            Self::Completed => "completed",
+            Self::Reverted => "reverted",
+            Self::Aborted => "aborted",
+        }
+    }
+}
+
+/// A command that an operator gave.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Action {
+    /// When, in Unix time.
+    pub at_ms: u64,
+    /// The operator.
+    pub author: String,
+    /// Such as `pause` or `promote --all-now`.
+    pub command: String,
+}
+
+/// The nodes that have been given the change. It only grows during a roll-out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Audience {
+    /// Every node, including those that join later.
+    All,
+    /// Only these.
+    Nodes(BTreeSet<NodeName>),
+}
+
+impl Audience {
+    /// Whether the node is among them.
+    pub fn contains(&self, node: &NodeName) -> bool {
+        match self {
+            Self::All => true,
+            Self::Nodes(nodes) => nodes.contains(node),
+        }
+    }
+}
+
+impl Rollout {
+    /// A roll-out that no node runs yet. The leader's first steps plan its stages.
+    pub fn staged(change: Change, policy: Policy, unix_ms: u64) -> Self {
+        Self {
+            change,
+            state: State::Preparing,
+            policy,
+            stages: Vec::new(),
+            stage: 0,
+            reason: String::new(),
+            started_at_ms: unix_ms,
+            updated_at_ms: unix_ms,
+            actions: Vec::new(),
+            reverted_in: None,
+            progress: Progress {
+                checkpoint: Checkpoint {
+                    elapsed_ms: 0,
+                    unix_ms,
+                },
+                state_since_ms: Some(0),
+                ..Progress::default()
+            },
+        }
+    }
+
+    /// A change that all nodes run at once, and that only awaits confirmation.
+    pub fn unstaged(change: Change, unix_ms: u64) -> Self {
+        let mut rollout = Self::staged(change, Policy::default(), unix_ms);
+        rollout.finish_stages();
+        rollout.progress.state_since_ms = Some(0);
+        rollout
+    }
+
+    /// Whether it has not ended.
+    pub fn is_active(&self) -> bool {
+        self.state != State::Completed && !self.is_undone()
+    }
+
+    /// Whether it ended with the decision to undo the change.
+    pub fn is_undone(&self) -> bool {
+        matches!(self.state, State::Reverted | State::Aborted)
+    }
+
+    /// Whether every node has been given the change.
+    pub fn is_everywhere(&self) -> bool {
+        self.progress.is_everywhere
+    }
+
+    /// Whether the node has been given the change.
+    pub fn runs(&self, node: &NodeName) -> bool {
+        self.is_everywhere() || self.staged_nodes().any(|staged| staged == node)
+    }
+
+    /// The nodes that have been given the change.
+    pub fn audience(&self) -> Audience {
+        match self.is_everywhere() {
+            true => Audience::All,
+            false => Audience::Nodes(self.staged_nodes().cloned().collect()),
+        }
+    }
+
+    /// Whether the next step looks at the nodes.
+    pub fn needs_reports(&self) -> bool {
+        matches!(self.state, State::Preparing | State::Baking | State::Paused)
+    }
+
+    /// The approximate time left for confirming, if the roll-out awaits that.
+    pub fn confirm_remaining(&self, unix_ms: u64) -> Option<Duration> {
+        let within_ms = self.change.confirm_within_ms?;
+        let waited_ms = self.time_in_state(self.estimate_elapsed(unix_ms));
+        let remaining = Duration::from_millis(within_ms.saturating_sub(waited_ms));
+        (self.state == State::AwaitingConfirmation).then_some(remaining)
+    }
+
+    /// One line about its state, such as `version 7 is baking in stage 1 of 3 (one node: n2)`.
+    pub fn summary(&self) -> String {
+        let stage = match self.stages.get(self.stage) {
+            Some(stage) => {
+                let (number, count) = (self.stage + 1, self.stages.len());
+                let nodes = match stage.is_all {
+                    true => String::new(),
+                    false => format!(": {}", names(&stage.nodes)),
+                };
+                format!("stage {number} of {count} ({}{nodes})", stage.name)
+            }
+            None => "its first stage".to_owned(),
+        };
+        let state = match self.state {
+            State::Preparing => format!("is about to start {stage}"),
+            State::Baking => format!("is baking in {stage}"),
+            State::Paused => format!("is paused at {stage}"),
+            State::AwaitingConfirmation => "runs on all nodes and awaits confirmation".to_owned(),
+            State::Completed => "was rolled out to all nodes".to_owned(),
+            State::Reverted if self.is_judged_bad() => format!("was reverted in {stage}"),
+            State::Reverted => "was reverted".to_owned(),
+            State::Aborted => "was undone".to_owned(),
+        };
+        let separator = if self.reason.is_empty() { "" } else { ": " };
+        let (version, reason) = (self.change.version, &self.reason);
+        format!("version {version} {state}{separator}{reason}")
+    }
+
+    fn is_judged_bad(&self) -> bool {
+        self.stage_state() == StageState::Failed
+    }
+
+    pub(crate) fn staged_nodes(&self) -> impl Iterator<Item = &NodeName> {
+        let stages = self.stages.iter();
+        let started = stages.filter(|stage| stage.state != StageState::Pending);
+        started.flat_map(|stage| &stage.nodes)
+    }
+
+    pub(crate) fn stage_state(&self) -> StageState {
+        let stage = self.stages.get(self.stage);
+        stage.map_or(StageState::Pending, |stage| stage.state)
+    }
+
+    /// How often the leader stores the record while nothing important happens.
+    pub(crate) fn write_interval_ms(&self) -> u64 {
+        match (self.state, self.change.confirm_within_ms) {
+            (State::Paused | State::AwaitingConfirmation, Some(within_ms)) => {
+                (within_ms / 60).clamp(PROGRESS_INTERVAL_MS, PAUSED_INTERVAL_MS)
+            }
+            (State::Paused, None) => PAUSED_INTERVAL_MS,
+            _ => PROGRESS_INTERVAL_MS,
+        }
+    }
+
+    pub(crate) fn estimate_elapsed(&self, unix_ms: u64) -> u64 {
+        let checkpoint = self.progress.checkpoint;
+        checkpoint.estimate(unix_ms, self.write_interval_ms())
+    }
+
+    pub(crate) fn time_in_state(&self, elapsed_ms: u64) -> u64 {
+        let since_ms = self.progress.state_since_ms;
+        since_ms.map_or(0, |since_ms| elapsed_ms.saturating_sub(since_ms))
+    }
+
+    pub(crate) fn enter(&mut self, state: State, reason: String) {
+        self.state = state;
+        self.reason = reason;
+        self.progress.state_since_ms = None;
+        if !self.needs_reports() {
+            self.progress.baseline = Baseline::default();
+        }
+    }
+
+    /// Ends the running stage as passed or promoted, and moves on.
+    pub(crate) fn advance(&mut self, result: StageState) {
+        self.close_stage(result);
+        self.progress.is_promoted = false;
+        if self.is_everywhere() {
+            self.finish_stages();
+        } else {
+            self.stage += 1;
+            self.enter(State::Preparing, String::new());
+        }
+    }
+
+    pub(crate) fn finish_stages(&mut self) {
+        self.progress.is_everywhere = true;
+        match self.change.confirm_within_ms {
+            Some(within_ms) => {
+                let within = duration(within_ms);
+                let reason = format!("it is reverted unless confirmed within {within}");
+                self.enter(State::AwaitingConfirmation, reason);
+            }
+            None => self.enter(State::Completed, String::new()),
+        }
+    }
+
+    /// Gives the running stage, if there is one, its result.
+    pub(crate) fn close_stage(&mut self, result: StageState) {
+        let stage = self.stages.get_mut(self.stage);
+        if let Some(stage) = stage.filter(|stage| stage.state == StageState::Running) {
+            stage.state = result;
+        }
+    }
+
+    /// Ends the roll-out without a verdict on its stage.
+    pub(crate) fn stop(&mut self, state: State, reason: String) {
+        self.close_stage(StageState::Stopped);
+        self.enter(state, reason);
+    }
+}
