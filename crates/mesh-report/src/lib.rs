@@ -3,5 +3,6 @@
 //! This crate does no I/O. Nodes of different versions exchange these types as JSON, so every field
 //! has a default and unknown fields are ignored.
 
+pub mod merge;
 pub mod report;
 pub mod view;

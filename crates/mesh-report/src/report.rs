@@ -2,6 +2,7 @@
 //!
 //! A report may come from an agent, so nothing that processes one may panic on its content.
 
+mod certificate;
 mod counters;
 mod endpoints;
 mod failure;
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use model::ConfigRevision;
 use serde::{Deserialize, Serialize};
 
+pub use certificate::CertificateUse;
 pub use counters::{Counters, EndpointTraffic, Flow, FlowKey, OVERFLOW};
 pub use endpoints::{Availability, Ejection, EndpointState, Health};
 pub use failure::{Failure, FailureQuery};
@@ -40,6 +42,8 @@ pub struct ReportRequest {
     pub notable_only: bool,
     /// Limits availability and endpoints to these clusters (`namespace/name`), unless it is empty.
     pub clusters: Vec<String>,
+    /// Selects [`Report::certificates`].
+    pub certificates: bool,
     /// Selects [`Report::failures`].
     pub failures: Option<FailureQuery>,
 }
@@ -66,6 +70,8 @@ pub struct Report {
     pub availability: BTreeMap<String, Availability>,
     /// The endpoints of each cluster (`namespace/name`).
     pub endpoints: BTreeMap<String, Vec<EndpointState>>,
+    /// The certificates that the node presents.
+    pub certificates: Vec<CertificateUse>,
     /// Recent failed requests and connections, newest first.
     pub failures: Vec<Failure>,
 }

@@ -17,8 +17,8 @@ mod top;
 
 pub use certificates::{CertificateRow, Certificates};
 pub use changes::{
-    Config, Diff, History, Refusal, ResourceChange, ResourceRow, RolloutView, Rollouts,
-    StageFigures, StageView, Version, VersionSummary,
+    Config, Diff, History, Refusal, ResourceChange, ResourceRow, RolloutAction, RolloutView,
+    Rollouts, StageFigures, StageView, Version, VersionSummary,
 };
 pub use common::{EndpointCounts, Health, MissingNode, Origin, Traffic, ViewError, ViewName};
 pub use doctor::{Doctor, Finding, Outcome};

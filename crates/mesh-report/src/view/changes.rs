@@ -98,7 +98,8 @@ pub struct ResourceChange {
     pub resource: String,
     /// `created`, `changed` or `deleted`.
     pub action: String,
-    /// A unified diff without file headers; only in the `version` and `diff` views.
+    /// A unified diff without file headers. Only the `version` and `diff` views have it, and only
+    /// up to a total size.
     pub diff: Option<String>,
 }
 
@@ -170,6 +171,20 @@ pub struct RolloutView {
     pub reverted_by: Option<u64>,
     /// Its stages, in order.
     pub stages: Vec<StageView>,
+    /// The commands of operators, oldest first.
+    pub actions: Vec<RolloutAction>,
+}
+
+/// A command that an operator gave to a roll-out.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RolloutAction {
+    /// When it was given.
+    pub time_ms: u64,
+    /// The operator.
+    pub author: String,
+    /// Such as `pause` or `promote --all-now`.
+    pub command: String,
 }
 
 /// One stage of a roll-out.
@@ -178,7 +193,8 @@ pub struct RolloutView {
 pub struct StageView {
     /// Its name.
     pub name: String,
-    /// `pending`, `running`, `passed`, `promoted` (by an operator), `failed` or `skipped`.
+    /// `pending`, `running`, `passed`, `promoted` (by an operator), `failed`, `stopped` (before a
+    /// verdict) or `skipped`.
     pub state: String,
     /// The nodes that it adds.
     pub nodes: Vec<String>,
@@ -188,6 +204,10 @@ pub struct StageView {
     pub changed: Option<StageFigures>,
     /// The traffic that it is compared with.
     pub baseline: Option<StageFigures>,
+    /// Where `baseline` is from: `unchanged_nodes`, `before` (the change) or `none`.
+    pub compared_with: String,
+    /// Something that did not fail the stage, but that an operator should know; may be empty.
+    pub note: String,
 }
 
 /// The traffic that a stage is judged by.
@@ -200,6 +220,6 @@ pub struct StageFigures {
     pub errors: u64,
     /// 4xx responses.
     pub client_errors: u64,
-    /// The latency percentile that is judged.
+    /// An upper bound of the 90th percentile of the latency.
     pub latency_ms: Option<f64>,
 }

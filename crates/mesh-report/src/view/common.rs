@@ -136,7 +136,7 @@ pub struct Origin {
 pub struct MissingNode {
     /// Its name.
     pub node: String,
-    /// Why the report is missing.
+    /// Why the report is missing, as words that follow the name, such as `is down`.
     pub reason: String,
 }
 

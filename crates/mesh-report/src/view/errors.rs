@@ -1,7 +1,8 @@
 //! The `errors` view: recent failed requests of all nodes.
 //!
-//! Parameters: `request_id`, `node`, `cluster`, `status` (`503` or `5xx`), `search` (text in any
-//! field) and `limit`.
+//! Parameters: `request_id` (its start, or a trace id), `node`, `cluster`, `host` (a virtual host),
+//! `status` (`503`, `5xx`, or `errors` for all but client errors), `search` (text in any field) and
+//! `limit`.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,27 +30,39 @@ pub struct ErrorRow {
     pub time_ms: u64,
     /// Its request id.
     pub request_id: String,
+    /// Its trace id, if tracing is enabled.
+    pub trace_id: Option<String>,
     /// The client's address.
     pub client: String,
+    /// As in access logs, such as `HTTP/1.1` or `TCP`.
+    pub protocol: String,
     /// The method.
     pub method: String,
     /// The host.
     pub host: String,
-    /// The path, without the values of its query.
+    /// The path, without its query.
     pub path: String,
     /// The response's status; 0 if there was none.
     pub status: u16,
-    /// Why it failed.
+    /// The status of a gRPC call.
+    pub grpc_status: Option<u16>,
+    /// Whether it counts as a client error.
+    pub is_client_error: bool,
+    /// The codes of the response flags, such as `UF`.
+    pub flags: Vec<String>,
+    /// Why it failed; empty if the upstream itself sent the error.
     pub reason: String,
+    /// The number of attempts at an upstream.
+    pub attempts: u32,
     /// How long it took.
     pub duration_ms: f64,
     /// The listener.
     pub listener: String,
     /// The virtual host.
     pub virtual_host: String,
-    /// The route.
+    /// The route's name, or else its index.
     pub route: String,
-    /// The cluster.
+    /// The cluster, as `namespace/name`.
     pub cluster: String,
     /// The endpoint of the last attempt.
     pub endpoint: String,

@@ -20,6 +20,11 @@ use crate::pipeline::compile::CompiledConfig;
 use crate::policy::tls::{CaSource, CertificateSource};
 use crate::value::name::Name;
 
+/// How the label of an edge to a mirror starts.
+const MIRROR: &str = "mirror";
+/// How the label of an edge to a cluster that a filter calls starts.
+const CALLED_BY: &str = "called by";
+
 /// A graph whose edges follow the flow of requests.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Graph {
@@ -73,6 +78,13 @@ pub struct GraphEdge {
     pub to: String,
     /// A weight such as `90/100`, or another annotation; may be empty.
     pub label: String,
+}
+
+impl GraphEdge {
+    /// Whether it stands for mirrored requests or a filter's calls, which are not the client's own.
+    pub fn is_side_call(&self) -> bool {
+        self.label.starts_with(MIRROR) || self.label.starts_with(CALLED_BY)
+    }
 }
 
 /// The graph of what one node runs.
@@ -136,7 +148,7 @@ impl Builder<'_> {
             let called = filter.kind.clusters().into_iter();
             for cluster in called.filter_map(|name| self.clusters.get(name)) {
                 let to = self.cluster(cluster);
-                self.edge(&from, &to, format!("called by {}", filter.id.name));
+                self.edge(&from, &to, format!("{CALLED_BY} {}", filter.id.name));
             }
         }
     }
@@ -235,7 +247,7 @@ impl Builder<'_> {
                 }
                 for mirror in &route.mirror {
                     let cluster = self.cluster(&mirror.cluster);
-                    let label = format!("mirror {} %", mirror.percent);
+                    let label = format!("{MIRROR} {} %", mirror.percent);
                     self.edge(&route_id, &cluster, label);
                 }
             }

@@ -1,0 +1,13 @@
+//! Turns the reports of several nodes into the rows of views.
+
+mod certificates;
+mod endpoints;
+mod errors;
+mod rates;
+mod search;
+
+pub use certificates::certificates;
+pub use endpoints::{EndpointAttempts, endpoints};
+pub use errors::errors;
+pub use rates::{rates, samples};
+pub use search::Search;

@@ -1,0 +1,186 @@
+//! Merges what the nodes know about each endpoint.
+
+use std::collections::{BTreeMap, HashMap};
+
+use model::NodeName;
+
+use super::rates::rates;
+use crate::report::{self, Counters, Report};
+use crate::view::{Ejection, EndpointCounts, EndpointRow, EndpointState, ProbeVerdict, Traffic};
+
+/// One row for each endpoint that any report lists, by cluster and address. `traffic` is the sum
+/// of the nodes' recent traffic.
+pub fn endpoints(reports: &BTreeMap<NodeName, Report>, traffic: &Counters) -> Vec<EndpointRow> {
+    let mut rows: BTreeMap<(&str, &str), EndpointRow> = BTreeMap::new();
+    for (node, report) in reports {
+        for (cluster, endpoints) in &report.endpoints {
+            for endpoint in endpoints {
+                let key = (cluster.as_str(), endpoint.address.as_str());
+                add(rows.entry(key).or_default(), node, endpoint);
+            }
+        }
+    }
+    let attempts = EndpointAttempts::new(traffic);
+    let finish = |((cluster, address), row): ((&str, &str), EndpointRow)| EndpointRow {
+        cluster: cluster.to_owned(),
+        address: address.to_owned(),
+        state: state(&row),
+        traffic: attempts.at(cluster, address),
+        ..row
+    };
+    rows.into_iter().map(finish).collect()
+}
+
+/// Adds one node's view. Until all are added, `row.state` is the worst health that any node uses.
+fn add(row: &mut EndpointRow, node: &NodeName, endpoint: &report::EndpointState) {
+    if let Some(zone) = &endpoint.zone {
+        row.zone.clone_from(zone);
+    }
+    row.state = row.state.max(match endpoint.health {
+        report::Health::Unknown => EndpointState::Unknown,
+        report::Health::Healthy => EndpointState::Healthy,
+        report::Health::Unhealthy => EndpointState::Unhealthy,
+    });
+    if let Some(verdict) = endpoint.verdict.filter(|it| *it != report::Health::Unknown) {
+        row.probes.push(ProbeVerdict {
+            node: node.to_string(),
+            healthy: verdict == report::Health::Healthy,
+        });
+    }
+    row.ejections
+        .extend(endpoint.ejection.iter().map(|ejection| Ejection {
+            node: node.to_string(),
+            reason: ejection.reason.clone(),
+            remaining_ms: ejection.remaining_ms,
+        }));
+}
+
+/// The majority of the probers decides, as it does for a node that is none of them. If no prober
+/// has reported, the nodes may still know their verdicts from gossip.
+fn state(row: &EndpointRow) -> EndpointState {
+    let failing = row.probes.iter().filter(|probe| !probe.healthy).count();
+    let checked = match row.probes.len() {
+        0 => row.state,
+        probes if failing * 2 > probes => EndpointState::Unhealthy,
+        _ => EndpointState::Healthy,
+    };
+    match row.ejections.is_empty() {
+        true => checked,
+        false => checked.max(EndpointState::Ejected),
+    }
+}
+
+/// The attempts in some [`Counters`], by endpoint.
+#[derive(Debug)]
+pub struct EndpointAttempts<'a> {
+    by_endpoint: HashMap<(&'a str, &'a str), &'a report::EndpointTraffic>,
+    span_ms: u64,
+}
+
+impl<'a> EndpointAttempts<'a> {
+    /// Indexes `counters`.
+    pub fn new(counters: &'a Counters) -> Self {
+        let endpoints = counters.endpoints.iter();
+        let by_endpoint = endpoints.map(|it| ((&*it.cluster, &*it.address), it));
+        Self {
+            by_endpoint: by_endpoint.collect(),
+            span_ms: counters.span_ms,
+        }
+    }
+
+    /// The rates of the attempts at one endpoint of `cluster` (`namespace/name`).
+    pub fn at(&self, cluster: &str, address: &str) -> Traffic {
+        let Some(attempts) = self.by_endpoint.get(&(cluster, address)) else {
+            return Traffic::default();
+        };
+        let counts = report::Traffic {
+            requests: attempts.requests,
+            errors: attempts.errors,
+            ..report::Traffic::default()
+        };
+        rates(&counts, self.span_ms)
+    }
+}
+
+impl EndpointCounts {
+    /// Counts `rows` by state.
+    pub fn of<'a>(rows: impl IntoIterator<Item = &'a EndpointRow>) -> Self {
+        let mut counts = Self::default();
+        for row in rows {
+            *match row.state {
+                EndpointState::Unknown => &mut counts.unknown,
+                EndpointState::Healthy => &mut counts.healthy,
+                EndpointState::Ejected => &mut counts.ejected,
+                EndpointState::Unhealthy => &mut counts.unhealthy,
+            } += 1;
+        }
+        counts
+    }
+
+    /// The number of endpoints.
+    pub fn total(&self) -> usize {
+        self.healthy + self.unhealthy + self.ejected + self.unknown
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::Health::{Healthy, Unhealthy};
+
+    /// The row of one endpoint, of which each node reports one of `states`.
+    fn merged(states: &[report::EndpointState]) -> EndpointRow {
+        let reports = states.iter().enumerate().map(|(index, state)| {
+            let report = Report {
+                endpoints: [("default/web".to_owned(), vec![state.clone()])].into(),
+                ..Report::default()
+            };
+            (format!("n{index}").parse().unwrap(), report)
+        });
+        let mut rows = endpoints(&reports.collect(), &Counters::default());
+        assert_eq!(rows.len(), 1);
+        rows.remove(0)
+    }
+
+    fn prober(verdict: report::Health) -> report::EndpointState {
+        report::EndpointState {
+            health: verdict,
+            verdict: Some(verdict),
+            ..report::EndpointState::default()
+        }
+    }
+
+    #[test]
+    fn the_majority_of_the_probers_decides() {
+        let row = merged(&[prober(Healthy), prober(Unhealthy), prober(Healthy)]);
+        assert_eq!(row.state, EndpointState::Healthy);
+        let probes = row.probes.iter().map(|it| (it.node.as_str(), it.healthy));
+        assert!(probes.eq([("n0", true), ("n1", false), ("n2", true)]));
+        let row = merged(&[prober(Unhealthy), prober(Unhealthy), prober(Healthy)]);
+        assert_eq!(row.state, EndpointState::Unhealthy);
+    }
+
+    #[test]
+    fn gossiped_health_counts_if_no_prober_reports() {
+        let bystander = report::EndpointState {
+            verdict: None,
+            ..prober(Unhealthy)
+        };
+        assert_eq!(merged(&[bystander]).state, EndpointState::Unhealthy);
+        let unchecked = report::EndpointState::default();
+        assert_eq!(merged(&[unchecked]).state, EndpointState::Unknown);
+    }
+
+    #[test]
+    fn an_ejection_shows_unless_the_endpoint_is_unhealthy() {
+        let ejecting = report::EndpointState {
+            ejection: Some(report::Ejection::default()),
+            ..report::EndpointState::default()
+        };
+        let row = merged(&[prober(Healthy), ejecting.clone()]);
+        assert_eq!(row.state, EndpointState::Ejected);
+        assert_eq!(row.ejections[0].node, "n1");
+        let row = merged(&[prober(Unhealthy), ejecting]);
+        assert_eq!(row.state, EndpointState::Unhealthy);
+    }
+}
