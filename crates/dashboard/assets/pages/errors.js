@@ -1,0 +1,61 @@
+// The recent failed requests of all nodes.
+
+/** @import { ErrorRow, Errors } from "../views.js" */
+import { activeFilter, choice, search } from "../controls.js";
+import { h } from "../dom.js";
+import * as format from "../format.js";
+import { urlWith } from "../router.js";
+import { badge, detail, empty, omitted, table } from "../widgets.js";
+
+/** @type {import("../page.js").Page<Errors>} */
+export const errors = {
+  title: "Failed requests",
+  summary: "The most recent failures on every node, without an access log",
+  parameters: ["search", "status", "node", "cluster", "request_id"],
+  controls: () => [
+    search("Search paths, reasons and request ids"),
+    choice("status", "Status", [["", "All"], ["5xx", "5xx"], ["4xx", "4xx"]]),
+    activeFilter("node", "Node"),
+    activeFilter("cluster", "Cluster"),
+    activeFilter("request_id", "Request id"),
+  ],
+  render({ requests, omitted: rest }, parameters) {
+    const none = parameters.toString() ? "No failed requests match" : "No recent failed requests";
+    if (requests.length === 0) return h("section.card", {}, empty(none));
+    const rows = table(requests, (row) => `${row.node} ${row.time_ms} ${row.request_id}`, [
+      { title: "Time", class: "short", cell: ended },
+      { title: "Status", class: "narrow", cell: status },
+      { title: "Request", cell: request },
+      { title: "Reason", cell: (row) => [row.reason, detail(routing(row))] },
+      { title: "Upstream", cell: (row) => [filterLink("cluster", row.cluster), detail(row.endpoint)] },
+      { title: "Node", cell: (row) => [filterLink("node", row.node), detail(row.client && `from ${row.client}`)] },
+    ]);
+    return h("section.card", {}, rows, omitted(rest));
+  },
+};
+
+/** @param {ErrorRow} row */
+function ended({ time_ms, duration_ms }) {
+  return [h("time", { title: format.date(time_ms) }, format.clock(time_ms)), detail(format.latency(duration_ms))];
+}
+
+/** @param {ErrorRow} row */
+function status({ status }) {
+  return badge(String(status || "none"), status >= 400 && status < 500 ? "warn" : "bad");
+}
+
+/** @param {ErrorRow} row */
+function request({ method, host, path, request_id }) {
+  const target = method ? `${method} ${host}${path}` : host || "connection";
+  return [h("span.mono", {}, target), request_id && detail(filterLink("request_id", request_id))];
+}
+
+/** @param {ErrorRow} row */
+function routing({ listener, virtual_host, route }) {
+  return [listener, virtual_host, route].filter(Boolean).map(format.shortName).join(" › ");
+}
+
+/** @param {string} name @param {string} value */
+function filterLink(name, value) {
+  return value ? h("a", { href: urlWith({ [name]: value }) }, format.shortName(value)) : format.NONE;
+}

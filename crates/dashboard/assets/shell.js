@@ -1,0 +1,88 @@
+// The frame around every page: navigation, title, and the state of the connection.
+
+/** @import { Page } from "./page.js" */
+/** @import { Poller } from "./poller.js" */
+import { h } from "./dom.js";
+import * as format from "./format.js";
+import { icon } from "./icons.js";
+import { NAVIGATION, PAGES } from "./pages.js";
+import { currentParameters, redraw } from "./router.js";
+import { isDark, toggleTheme } from "./theme.js";
+import { message, notice } from "./widgets.js";
+
+/** @param {string} name @param {Poller} poller */
+export function shell(name, poller) {
+  const page = PAGES[name];
+  const parameters = currentParameters();
+  const { data, error, isLoading, isDisconnected, isPaused } = poller;
+  const controls = page.controls?.(parameters, data);
+  const content = data ? page.render(data, parameters) : isLoading && !error && h("div.empty", {}, "Loading…");
+  return [
+    h("button.skip", { onclick: focusTitle }, "Skip to content"),
+    navigation(page.parent ?? name),
+    h(
+      "main",
+      { key: name, class: (isDisconnected || isPaused) && "frozen", "data-page": name },
+      h("header.title", {}, heading(page), connection(page, poller)),
+      h("div.alerts", { key: "alerts", role: "alert" }, alerts(poller)),
+      controls && h("div.controls", { key: "controls" }, controls),
+      h("div.content", { key: "content", class: isDisconnected && "outdated", "aria-busy": `${isLoading}` }, content),
+    ),
+  ];
+}
+
+export function focusTitle() {
+  document.querySelector("h1")?.focus({ preventScroll: true });
+}
+
+/** @param {Page<any>} page */
+function heading(page) {
+  return h("div", {}, h("h1", { tabindex: -1 }, page.title), h("p", {}, page.summary));
+}
+
+/** @param {string} current */
+function navigation(current) {
+  const groups = NAVIGATION.map(({ title, pages }) => {
+    const links = pages.map((name) =>
+      h("a", { href: name, "aria-current": name === current && "page" }, icon(name), PAGES[name].title),
+    );
+    return h("div.group", { role: "group", "aria-label": title }, h("span", { "aria-hidden": "true" }, title), links);
+  });
+  const switchTheme = () => {
+    toggleTheme();
+    redraw();
+  };
+  return h(
+    "nav",
+    { "aria-label": "Pages" },
+    h("a.brand", { href: "overview" }, h("img", { src: "assets/icon.svg", alt: "", width: 26, height: 26 }), "Skein"),
+    groups,
+    h("button", { id: "theme", onclick: switchTheme }, icon("theme"), isDark() ? "Light theme" : "Dark theme"),
+  );
+}
+
+/** @param {Page<any>} page @param {Poller} poller */
+function connection(page, poller) {
+  if (page.isStatic) return null;
+  const { data, isPaused, isDisconnected } = poller;
+  const [tone, state] = isDisconnected ? ["bad", "Disconnected"] : isPaused ? ["warn", "Paused"] : ["ok", "Live"];
+  const action = isPaused ? "Resume" : "Pause";
+  return h(
+    "div.connection",
+    {},
+    h("span.legend", { class: tone }, state),
+    data && h("span.quiet", { key: "origin" }, `${format.clock(data.origin.time_ms)} from ${data.origin.reported_by}`),
+    h("button.button", { id: "pause", onclick: () => poller.togglePause() }, icon(isPaused ? "play" : "pause"), action),
+  );
+}
+
+/** @param {Poller} poller */
+function alerts({ data, error, isDisconnected }) {
+  const outdated = data && ` This is the state at ${format.clock(data.origin.time_ms)}.`;
+  if (error && isDisconnected) return notice("bad", h("strong", {}, "No update: "), message(error), ".", outdated);
+  if (error) return notice("bad", message(error));
+  const missing = data?.origin.missing ?? [];
+  if (missing.length === 0) return null;
+  const nodes = format.some(missing.map(({ node, reason }) => `${node} (${reason})`), 3);
+  return notice("warn", h("strong", {}, `No report from ${format.plural(missing.length, "node")}: `), nodes);
+}

@@ -1,0 +1,107 @@
+// The JSON of the views, for the type checker. `mesh_report::view` defines and documents each field.
+
+export type Health = "idle" | "healthy" | "degraded" | "failing";
+export type Severity = "info" | "warning" | "error";
+export type Layer = "listener" | "virtual_host" | "route" | "cluster" | "endpoint";
+
+export interface View {
+  origin: { reported_by: string; time_ms: number; refresh_ms: number; missing: { node: string; reason: string }[] };
+}
+export interface Traffic {
+  requests_per_second: number; errors_per_second: number; client_errors_per_second: number;
+  p50_ms: number | null; p99_ms: number | null;
+}
+export interface EndpointCounts { healthy: number; unhealthy: number; ejected: number; unknown: number }
+
+export interface Overview extends View {
+  mesh_id: string; leader: string | null; has_quorum: boolean; voters: number; failure_tolerance: number | null;
+  config_revision: number; cluster_version: string; traffic: Traffic; history: Sample[]; nodes: NodeRow[];
+  listeners: number; virtual_hosts: number; clusters: number; endpoints: EndpointCounts;
+  problems: { severity: Severity; message: string; graph_node: string | null }[];
+  last_change: VersionSummary | null; rollout: Rollout | null;
+}
+export interface Sample { time_ms: number; traffic: Traffic }
+export interface NodeRow {
+  name: string; role: string; state: string; zone: string; version: string; config_revision: number;
+  load_percent: number; traffic: Traffic | null; problems: string[];
+}
+
+export interface Graph extends View {
+  width: number; height: number; nodes: GraphNode[]; edges: GraphEdge[];
+  layers: { kind: Layer; x: number; shown: number; omitted: number }[];
+}
+export interface GraphNode {
+  id: string; kind: Layer; label: string; detail: string; resource: string | null; filters: string[];
+  x: number; y: number; width: number; height: number; health: Health; reason: string | null; traffic: Traffic;
+  endpoints: EndpointCounts | null; is_match: boolean;
+}
+export interface GraphEdge {
+  from: string; to: string; label: string; health: Health; traffic: Traffic | null; points: [number, number][];
+}
+
+export interface Top extends View {
+  by: string; total: Traffic; omitted: number;
+  rows: { name: string; detail: string; graph_node: string | null; health: Health; traffic: Traffic }[];
+}
+export interface Endpoints extends View { counts: EndpointCounts; endpoints: EndpointRow[]; omitted: number }
+export interface EndpointRow {
+  cluster: string; address: string; zone: string; state: string; traffic: Traffic;
+  probes: { node: string; healthy: boolean }[]; ejections: { node: string; reason: string; remaining_ms: number }[];
+}
+export interface Errors extends View { requests: ErrorRow[]; omitted: number }
+export interface ErrorRow {
+  node: string; time_ms: number; request_id: string; client: string; method: string; host: string; path: string;
+  status: number; reason: string; duration_ms: number; listener: string; virtual_host: string; route: string;
+  cluster: string; endpoint: string;
+}
+export interface Events extends View {
+  omitted: number;
+  events: {
+    id: string; time_ms: number; kind: string; severity: Severity; subject: string; message: string; nodes: string[];
+    version: number | null;
+  }[];
+}
+export interface Doctor extends View {
+  outcome: string;
+  findings: { check: string; outcome: string; node: string | null; message: string; remedy: string | null }[];
+}
+export interface Certificates extends View {
+  certificates: {
+    kind: string; name: string; issuer: string; state: string; health: Health; used_by: string[];
+    not_after_ms: number | null; next_attempt_ms: number | null; last_error: string | null;
+  }[];
+}
+export interface Explain extends View {
+  text: string;
+  explanation: {
+    outcome: string; listener: { name: string; bind: string } | null;
+    virtual_host: { name: string; domains: string[] } | null;
+    tried: { index: number; conditions: string; mismatch: string | null }[];
+  };
+}
+
+export interface Config extends View {
+  version: number; omitted: number; document: string | null;
+  resources: {
+    id: string; kind: string; name: string; owner: string | null; refused_by: { node: string; error: string }[];
+  }[];
+}
+export interface History extends View { current: number; versions: VersionSummary[]; has_more: boolean }
+export interface VersionSummary {
+  version: number; time_ms: number; author: string; is_author_verified: boolean; message: string; note: string;
+  changes: ResourceChange[]; change_count: number;
+}
+export interface ResourceChange { resource: string; action: string; diff: string | null }
+export interface Version extends View { summary: VersionSummary; previous: number | null; rollout: Rollout | null }
+export interface Diff extends View { from: number; to: number; changes: ResourceChange[]; omitted: number }
+export interface Rollouts extends View { current: Rollout | null; finished: Rollout[] }
+export interface Rollout {
+  version: number; previous_version: number; author: string; message: string; state: string; reason: string;
+  started_ms: number; ended_ms: number | null; confirm_by_ms: number | null; reverted_by: number | null;
+  stages: Stage[];
+}
+export interface Stage {
+  name: string; state: string; nodes: string[]; progress_percent: number;
+  changed: StageFigures | null; baseline: StageFigures | null;
+}
+export interface StageFigures { requests: number; errors: number; client_errors: number; latency_ms: number | null }
