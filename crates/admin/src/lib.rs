@@ -1,4 +1,4 @@
-//! The admin HTTP server: metrics, readiness, the active config and the mesh status.
+//! The admin HTTP server: metrics, readiness, the active config, the status and the dashboard.
 //!
 //! This crate handles HTTP only; the node supplies the content through [`AdminSource`]. Every
 //! endpoint is read-only.
@@ -6,7 +6,8 @@
 mod access;
 mod pages;
 mod server;
+mod ui;
 
 pub use access::{Access, AdminGuard};
-pub use pages::{AdminSource, Readiness};
+pub use pages::{AdminSource, Readiness, ViewFuture};
 pub use server::AdminServer;

@@ -1,6 +1,9 @@
 //! Routes an admin request to its page and builds the response. Does no I/O.
 
+use std::pin::Pin;
+
 use bytes::Bytes;
+use dashboard::routes::{ViewError, ViewQuery};
 use http::{Method, Response, StatusCode, header};
 use http_body_util::Full;
 use serde_json::{Value, json};
@@ -18,7 +21,16 @@ pub trait AdminSource: Send + Sync + 'static {
     fn config_dump(&self) -> Value;
     /// The status of every node in the mesh, as seen from this node.
     fn status(&self) -> Value;
+    /// The JSON of a dashboard view. Unlike the other methods it must not block, because it runs on
+    /// the admin port's thread. By default a source has no views.
+    fn view(&self, query: ViewQuery) -> ViewFuture<'_> {
+        let message = format!("this node has no view `{}`", query.view);
+        Box::pin(std::future::ready(Err(ViewError::NotFound(message))))
+    }
 }
+
+/// The result of [`AdminSource::view`].
+pub type ViewFuture<'a> = Pin<Box<dyn Future<Output = Result<Bytes, ViewError>> + Send + 'a>>;
 
 /// Whether this node should be sent traffic, and if not, why.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +47,7 @@ pub enum Readiness {
 const INDEX: &str = "\
 skein admin (read-only)
 
+/ui           the dashboard
 /ready        200 if this node should receive traffic, otherwise 503 with the reason
 /metrics      Prometheus text or OpenMetrics, selected by the Accept header
 /config_dump  the active config, as JSON

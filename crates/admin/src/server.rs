@@ -23,6 +23,7 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use crate::access::{AdminGuard, Grant};
 use crate::pages::{AdminSource, Query, respond};
+use crate::ui;
 
 /// At this limit a new connection closes the oldest, so idle ones cannot block `/ready`.
 const CONNECTIONS_MAX: usize = 128;
@@ -103,6 +104,7 @@ impl AdminServer {
         let (source, guard) = (Arc::clone(&self.source), self.guard.clone());
         let by_address = Grant::by_address(client, self.trusts_remote_clients);
         let identity = stream.client_identity();
+        let is_open_to_loopback = self.tls.is_none() && !self.trusts_remote_clients;
         let service = service_fn(move |request: Request<_>| {
             let header = |name: &str| request.headers().get(name)?.to_str().ok();
             let access = guard.as_ref().and_then(|guard| guard.access(&identity));
@@ -112,7 +114,15 @@ impl AdminServer {
                 exposition: Exposition::negotiate(header),
                 grant: access.map_or(by_address, Grant::ByIdentity),
             };
-            handle_request(query, Arc::clone(&source), Arc::clone(&permits))
+            let route = dashboard::routes::serves(&query.path)
+                .then(|| ui::route(&request, query.grant, is_open_to_loopback));
+            let (source, permits) = (Arc::clone(&source), Arc::clone(&permits));
+            async move {
+                match route {
+                    Some(route) => Ok(ui::respond(route, &*source).await.map(Full::new)),
+                    None => handle_request(query, source, permits).await,
+                }
+            }
         });
         let mut builder = Builder::new(TokioExecutor::new());
         builder
