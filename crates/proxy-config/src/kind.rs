@@ -11,6 +11,7 @@ pub mod filter;
 pub(crate) mod listener;
 pub(crate) mod plugin;
 pub(crate) mod resource;
+pub(crate) mod rollout_policy;
 pub(crate) mod secret;
 pub(crate) mod virtual_host;
 
@@ -34,6 +35,7 @@ use dependency::{Claim, Dependency};
 use listener::ListenerSpec;
 use plugin::PluginSpec;
 use resource::Metadata;
+use rollout_policy::RolloutPolicySpec;
 use secret::SecretSpec;
 use virtual_host::VirtualHostSpec;
 
@@ -50,6 +52,8 @@ kinds! {
     VirtualHost(VirtualHostSpec),
     /// An address to bind.
     Listener(ListenerSpec),
+    /// How config changes are staged and judged.
+    RolloutPolicy(RolloutPolicySpec),
 }
 
 /// The behavior of one resource kind, implemented by its spec.
@@ -174,6 +178,11 @@ macro_rules! kinds {
 use kinds;
 
 impl Kind {
+    /// Whether a mesh has at most one resource of this kind, which therefore needs no name.
+    pub fn is_singleton(self) -> bool {
+        matches!(self, Self::Defaults | Self::RolloutPolicy)
+    }
+
     /// The kind with exactly this name.
     fn from_exact(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.as_str() == name)
@@ -208,7 +217,11 @@ impl FromStr for Kind {
         let word = plain(text);
         let is_valid = |kind: &Self| {
             let known = plain(kind.as_str());
-            word == known || word.strip_suffix('s') == Some(known.as_str())
+            let plural = match known.strip_suffix('y') {
+                Some(stem) => format!("{stem}ies"),
+                None => format!("{known}s"),
+            };
+            word == known || word == plural
         };
         Self::ALL
             .into_iter()

@@ -10,6 +10,9 @@ pub use crate::kind::listener::passthrough::{TlsMatchSpec, TlsRouteSpec};
 pub use crate::kind::listener::{ListenerProtocol, ListenerSpec};
 pub use crate::kind::plugin::PluginSpec;
 pub use crate::kind::resource::{Metadata, RESOURCE_BYTES_MAX, Resource, ResourceId};
+pub use crate::kind::rollout_policy::{
+    LowTrafficAction, RolloutPolicySpec, StageSpec, ThresholdsSpec,
+};
 pub use crate::kind::secret::SecretSpec;
 pub use crate::kind::virtual_host::VirtualHostSpec;
 pub use crate::kind::virtual_host::expect::Expectation;

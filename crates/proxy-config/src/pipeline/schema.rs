@@ -43,10 +43,9 @@ fn kind_schema(kind: Kind, generator: &mut SchemaGenerator) -> Value {
     let mut required = vec![json!("kind")];
     for part in [&common, &schema] {
         if let Some(Value::Array(names)) = part.get("required") {
-            // Defaults is a singleton, so its name is optional.
             let names = names
                 .iter()
-                .filter(|name| kind != Kind::Defaults || **name != "name");
+                .filter(|name| !kind.is_singleton() || **name != "name");
             required.extend(names.cloned());
         }
     }

@@ -20,6 +20,7 @@ mod passthrough;
 mod reference;
 mod retrying;
 mod rewriting;
+mod rollout_policy;
 mod subsets;
 mod tls;
 mod tracing;
