@@ -39,6 +39,7 @@ use crate::cmd::member::list::Members;
 use crate::cmd::node::{Init, Join, Node};
 use crate::cmd::plugin::PluginCommand;
 use crate::cmd::register::Register;
+use crate::cmd::rollout::RolloutCommand;
 use crate::cmd::secret::SecretCommand;
 use crate::demo::Demo;
 use crate::demo::upstream::Upstream;
@@ -92,6 +93,8 @@ pub(crate) enum Command {
     Apply(Remote<Apply>),
     #[command(subcommand)]
     Config(ConfigCommand),
+    #[command(subcommand)]
+    Rollout(RolloutCommand),
     Status(Remote<Status>),
     Members(Remote<Members>),
     #[command(subcommand)]
@@ -153,6 +156,7 @@ impl Command {
             Self::Watch(command) => command.run(),
             Self::Apply(command) => command.run(),
             Self::Config(command) => command.run(),
+            Self::Rollout(command) => command.run(),
             Self::Status(command) => command.run(),
             Self::Members(command) => command.run(),
             Self::Member(command) => command.run(),

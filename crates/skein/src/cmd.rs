@@ -19,4 +19,5 @@ pub(crate) mod member;
 pub(crate) mod node;
 pub(crate) mod plugin;
 pub(crate) mod register;
+pub(crate) mod rollout;
 pub(crate) mod secret;

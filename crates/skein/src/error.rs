@@ -21,6 +21,8 @@ pub(crate) enum ErrorKind {
     OutcomeUnknown,
     /// The config was committed, but not every live node has applied it (`apply --wait`).
     NotApplied,
+    /// The config was committed, and its roll-out has undone it.
+    Reverted,
     /// The command line is invalid.
     Usage,
     /// The request was rejected and nothing was changed, for example because of an invalid config.
@@ -39,6 +41,7 @@ impl ErrorKind {
             Self::Unreachable => "unreachable",
             Self::OutcomeUnknown => "outcome_unknown",
             Self::NotApplied => "not_applied",
+            Self::Reverted => "reverted",
             Self::Usage => "usage",
             Self::Refused => "refused",
             Self::NotFound => "not_found",
@@ -58,7 +61,11 @@ impl ErrorKind {
     pub(crate) fn exit_code(self) -> u8 {
         match self {
             Self::OutputClosed => 0,
-            Self::Failed | Self::Unreachable | Self::OutcomeUnknown | Self::NotApplied => 1,
+            Self::Failed
+            | Self::Unreachable
+            | Self::OutcomeUnknown
+            | Self::NotApplied
+            | Self::Reverted => 1,
             Self::Usage => 2,
             Self::Refused => 3,
             Self::NotFound => 4,
@@ -283,6 +290,7 @@ mod tests {
             (ErrorKind::Unreachable, 1),
             (ErrorKind::OutcomeUnknown, 1),
             (ErrorKind::NotApplied, 1),
+            (ErrorKind::Reverted, 1),
             (ErrorKind::Usage, 2),
             (ErrorKind::Refused, 3),
             (ErrorKind::NotFound, 4),

@@ -1,12 +1,14 @@
-//! Reads a password or another credential from standard input.
+//! Reads from the user: a credential, or the answer to a question.
 
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use crate::error::CommandError;
+use crate::error::{CommandError, ErrorKind};
 
 const LINE_BYTES_MAX: usize = 8192;
+const CONTROLLING_TERMINAL: &str = "/dev/tty";
 
 /// How often a credential is typed at a terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +42,35 @@ pub(crate) fn read_credential(name: &str, entries: Entries) -> Result<Vec<u8>, C
         );
     tcsetattr(&stdin, OptionalActions::Now, &original).map_err(io::Error::from)?;
     confirmed
+}
+
+/// Whether a user at a terminal can be asked a question.
+pub(crate) fn is_interactive() -> bool {
+    io::stdin().is_terminal()
+}
+
+/// Like [`is_interactive`], for a command whose standard input carries data.
+pub(crate) fn is_interactive_in_pipeline() -> bool {
+    io::stderr().is_terminal() && File::open(CONTROLLING_TERMINAL).is_ok()
+}
+
+/// Asks a question at the terminal, and fails unless the answer is yes.
+pub(crate) fn confirm(question: &str) -> Result<(), CommandError> {
+    // Unlike a closed output, a question that cannot be asked must not end in success.
+    let failed = |error| CommandError::failed(format!("failed to ask: {error}; use --yes"));
+    let input: Box<dyn Read> = match is_interactive() {
+        true => Box::new(io::stdin()),
+        false => Box::new(File::open(CONTROLLING_TERMINAL).map_err(failed)?),
+    };
+    write!(io::stderr(), "{question} [y/N] ").map_err(failed)?;
+    let answer = first_line(BufReader::new(input), "answer").unwrap_or_default();
+    match answer.trim_ascii().to_ascii_lowercase().as_slice() {
+        b"y" | b"yes" => Ok(()),
+        _ => Err(CommandError::new(
+            ErrorKind::Refused,
+            "cancelled; nothing was changed",
+        )),
+    }
 }
 
 fn first_line(input: impl BufRead, name: &str) -> Result<Vec<u8>, CommandError> {

@@ -177,6 +177,20 @@ impl Session {
         connect(&[endpoint.to_owned()], self.timeout, tls, credentials)
     }
 
+    /// Returns a client that also fails over to the servers that are not among the endpoints.
+    pub(crate) async fn client_for_all_servers(&self) -> Client {
+        let nodes = self.status().await.unwrap_or_default().nodes;
+        let servers = nodes.into_iter().filter(|it| it.role() != v1::Role::Agent);
+        let mut endpoints = self.endpoints.clone();
+        for address in servers.filter_map(|server| Some(server.addresses?.client)) {
+            if !address.is_empty() && !endpoints.iter().any(|it| it.ends_with(&address)) {
+                endpoints.push(address);
+            }
+        }
+        let (tls, credentials) = (self.tls.clone(), self.credentials.clone());
+        connect(&endpoints, self.timeout, tls, credentials).unwrap_or_else(|_| self.client.clone())
+    }
+
     /// The request timeout.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout

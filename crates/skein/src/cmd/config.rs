@@ -3,18 +3,25 @@
 pub(crate) mod apply;
 mod changes;
 mod documents;
+mod edit;
+mod editor;
+mod history;
 mod manifest;
+mod report;
 pub(crate) mod resources;
-mod selector;
+mod rollback;
+pub(crate) mod selector;
+pub(crate) mod submit;
 mod validate;
 mod wait;
 
 use std::process::ExitCode;
 
 use crate::client::runner::{Remote, run_local};
+use crate::cmd::rollout::steer::Confirm;
 use crate::output::Format;
 
-/// Inspect, compare, validate and delete config resources
+/// Inspect, edit and validate the config, and use its history
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ConfigCommand {
     Get(Remote<resources::Get>),
@@ -22,6 +29,11 @@ pub(crate) enum ConfigCommand {
     Delete(Remote<resources::Delete>),
     Diff(Remote<resources::Diff>),
     Export(Remote<resources::Export>),
+    Edit(Remote<edit::Edit>),
+    History(Remote<history::History>),
+    Show(Remote<history::Show>),
+    Rollback(Remote<rollback::Rollback>),
+    Confirm(Remote<Confirm>),
     Validate(validate::Validate),
     Schema(validate::Schema),
 }
@@ -34,6 +46,11 @@ impl ConfigCommand {
             Self::Delete(command) => command.run(),
             Self::Diff(command) => command.run(),
             Self::Export(command) => command.run(),
+            Self::Edit(command) => command.run(),
+            Self::History(command) => command.run(),
+            Self::Show(command) => command.run(),
+            Self::Rollback(command) => command.run(),
+            Self::Confirm(command) => command.run(),
             Self::Validate(command) => run_local(command.output, |output| command.run(output)),
             Self::Schema(_) => run_local(Format::Text, validate::write_schema),
         }

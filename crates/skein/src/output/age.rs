@@ -1,6 +1,8 @@
-//! Compact relative times, such as `3s` or `5h`.
+//! Times for people: relative ones, such as `3s` or `5h`, and dates.
 
 use std::time::{SystemTime, UNIX_EPOCH};
+
+use chrono::DateTime;
 
 /// Seconds from the Unix epoch to `time`; 0 for a clock set before it.
 pub(crate) fn unix_seconds(time: SystemTime) -> u64 {
@@ -22,6 +24,14 @@ pub(crate) fn since(started: Option<u64>, now: u64) -> String {
         3_600..86_400 => format!("{}h", seconds / 3_600),
         _ => format!("{}d", seconds / 86_400),
     }
+}
+
+/// Formats Unix seconds as `2026-03-01 14:05:09`, in UTC; empty if they are out of range.
+pub(crate) fn utc(seconds: u64) -> String {
+    let seconds = i64::try_from(seconds).ok();
+    let time = seconds.and_then(|seconds| DateTime::from_timestamp(seconds, 0));
+    time.map(|time| time.format("%F %T").to_string())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

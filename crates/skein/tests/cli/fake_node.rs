@@ -8,6 +8,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use control_api::change::changes_server::ChangesServer;
+use control_api::change::rollouts_server::RolloutsServer;
 use control_api::v1::config_server::{Config, ConfigServer};
 use control_api::v1::mesh_server::{Mesh, MeshServer};
 use control_api::v1::{self, ApplyRequest, ExplainRequest};
@@ -21,6 +23,8 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
+
+use crate::fake_changes::{ChangeScript, ChangeService};
 
 /// The node's scripted responses and the requests that it received.
 #[derive(Debug, Default)]
@@ -53,12 +57,26 @@ pub(crate) enum StreamEnd {
 pub(crate) struct FakeNode {
     pub(crate) address: SocketAddr,
     script: Arc<Mutex<Script>>,
+    changes: ChangeService,
     _runtime: Runtime,
 }
 
 impl FakeNode {
-    /// A node that follows `script`.
+    /// A node that follows `script`. Like version 0.1, it has no history and no roll-outs.
     pub(crate) fn start(script: Script) -> Self {
+        Self::serve(script, Services::default(), ChangeService::default())
+    }
+
+    /// A node that also has the services for the history and roll-outs.
+    pub(crate) fn start_with_changes(script: Script, changes: ChangeScript) -> Self {
+        let changes = ChangeService(Arc::new(Mutex::new(changes)));
+        let services = Services::default()
+            .with(ChangesServer::new(changes.clone()))
+            .with(RolloutsServer::new(changes.clone()));
+        Self::serve(script, services, changes)
+    }
+
+    fn serve(script: Script, services: Services, changes: ChangeService) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -68,7 +86,7 @@ impl FakeNode {
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
         let service = Service(Arc::clone(&script));
-        let services = Services::default()
+        let services = services
             .with(ConfigServer::new(service.clone()))
             .with(MeshServer::new(service.clone()))
             .with(MaintenanceServer::new(service.clone()))
@@ -82,6 +100,7 @@ impl FakeNode {
         Self {
             address,
             script,
+            changes,
             _runtime: runtime,
         }
     }
@@ -89,6 +108,11 @@ impl FakeNode {
     /// Reads or changes the script while the node runs.
     pub(crate) fn script<T>(&self, read: impl FnOnce(&mut Script) -> T) -> T {
         read(&mut self.script.lock().unwrap())
+    }
+
+    /// Like [`Self::script`], for the history and roll-outs.
+    pub(crate) fn changes<T>(&self, read: impl FnOnce(&mut ChangeScript) -> T) -> T {
+        read(&mut self.changes.0.lock().unwrap())
     }
 }
 

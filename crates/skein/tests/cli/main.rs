@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a step that fails here fails its test")]
 
+mod changes;
+mod fake_changes;
 mod fake_node;
 mod snapshot;
 mod terminal;

@@ -20,8 +20,19 @@ pub(crate) enum Action {
     Deleted,
 }
 
+impl From<v1::Action> for Action {
+    fn from(action: v1::Action) -> Self {
+        match action {
+            v1::Action::Created => Self::Created,
+            v1::Action::Changed => Self::Changed,
+            v1::Action::Deleted => Self::Deleted,
+            v1::Action::Unchanged | v1::Action::Unspecified => Self::Unchanged,
+        }
+    }
+}
+
 impl Action {
-    fn as_str(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Created => "created",
             Self::Changed => "changed",
@@ -75,18 +86,13 @@ impl Change {
     }
 
     /// Converts a change reported by the leader.
-    pub(crate) fn from_proto(change: v1::Change) -> Result<Self, CommandError> {
+    fn from_proto(change: v1::Change) -> Result<Self, CommandError> {
         let present = |bytes: &bytes::Bytes| {
             (!bytes.is_empty())
                 .then(|| manifest::parse(bytes))
                 .transpose()
         };
-        let action = match change.action() {
-            v1::Action::Created => Action::Created,
-            v1::Action::Changed => Action::Changed,
-            v1::Action::Deleted => Action::Deleted,
-            v1::Action::Unchanged | v1::Action::Unspecified => Action::Unchanged,
-        };
+        let action = change.action().into();
         let resource = change.resource.unwrap_or_default();
         Ok(Self {
             before: present(&change.before)?,
@@ -96,6 +102,16 @@ impl Change {
             name: resource.name,
             action,
         })
+    }
+
+    /// Converts all changes of a response.
+    pub(crate) fn all_from_proto(changes: Vec<v1::Change>) -> Result<Vec<Self>, CommandError> {
+        changes.into_iter().map(Self::from_proto).collect()
+    }
+
+    /// Whether the resource is created, changed or deleted.
+    pub(crate) fn has_effect(&self) -> bool {
+        self.action != Action::Unchanged
     }
 
     fn label(&self) -> String {

@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use control_api::v1;
 use node::secret_warning;
 use proxy_config::resource::Spec;
 use proxy_config::{
@@ -128,6 +129,16 @@ impl Documents {
 }
 
 impl Inputs {
+    /// Inputs that do not come from this option.
+    pub(super) fn new(inputs: Vec<PathBuf>) -> Self {
+        Self { inputs }
+    }
+
+    /// Whether one of the inputs is standard input.
+    pub(super) fn reads_stdin(&self) -> bool {
+        self.inputs.iter().any(|path| is_stdin(path))
+    }
+
     /// Reads all documents and rejects duplicates. If `namespace` is given, it replaces the
     /// namespace `default`, whether explicit or implied.
     pub(crate) fn load(&self, namespace: Option<&str>) -> Result<Documents, CommandError> {
@@ -170,6 +181,15 @@ impl Inputs {
             )));
         }
         Ok(Documents { resources, texts })
+    }
+}
+
+/// The resource as part of a request.
+pub(super) fn document(resource: &Resource) -> v1::Document {
+    let source = resource.location.as_ref().map(ToString::to_string);
+    v1::Document {
+        source: source.unwrap_or_default(),
+        json: resource.canonical_json().into(),
     }
 }
 

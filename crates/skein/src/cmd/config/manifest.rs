@@ -45,6 +45,12 @@ pub(crate) fn yaml(resource: &Value) -> String {
     to_yaml(&Value::Object(ordered))
 }
 
+/// Renders resources as a stream of YAML documents.
+pub(crate) fn stream(resources: &[Value]) -> String {
+    let documents: Vec<_> = resources.iter().map(yaml).collect();
+    documents.join("---\n")
+}
+
 /// Renders YAML that is safe on a terminal and parses back to `value`.
 ///
 /// The serializer does not escape bidirectional controls. Strings with unprintable characters are

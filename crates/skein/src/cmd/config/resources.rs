@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::path::PathBuf;
 
-use control_api::v1;
+use control_api::{change, v1};
 use model::CONFIG_PREFIX;
-use proxy_config::{Kind, Resource, ResourceId, parse_value};
+use proxy_config::{Kind, Resource, parse_value};
 use serde::Serialize;
 use serde_json::Value;
 use store_api::etcdserverpb::{RangeRequest, RangeResponse};
@@ -16,11 +17,11 @@ use store_api::mvccpb::KeyValue;
 use store_client::prefix_end;
 
 use crate::client::session::{MeshCommand, Session};
-use crate::cmd::config::apply::{self, Mode};
 use crate::cmd::config::changes::{Change, Summary};
 use crate::cmd::config::documents::Inputs;
-use crate::cmd::config::manifest;
-use crate::cmd::config::selector::Selector;
+use crate::cmd::config::selector::{Selector, reference_to};
+use crate::cmd::config::submit::{self, ChangeFlags};
+use crate::cmd::config::{history, manifest};
 use crate::error::CommandError;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
@@ -56,18 +57,28 @@ Example:
 pub(crate) struct Delete {
     #[command(flatten)]
     selector: Selector,
+    #[command(flatten)]
+    change: ChangeFlags,
 }
 
-/// Compare documents with the stored config
+/// Compare two versions, or documents with the stored config
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Example:
+Examples:
+  skein config diff 7 9
+  skein config diff 7            # from version 7 to the current config
   skein config diff -f config/
 
 To also validate the documents against the rest of the config, use `skein apply --dry-run`.")]
 pub(crate) struct Diff {
-    #[command(flatten)]
-    inputs: Inputs,
+    /// The version to compare from
+    #[arg(required_unless_present = "files", conflicts_with = "files")]
+    from: Option<u64>,
+    /// The version to compare to [default: the current config]
+    to: Option<u64>,
+    /// YAML or JSON file, directory or `-` for standard input, as for `skein apply`; repeatable
+    #[arg(short = 'f', long = "file", value_name = "FILE|DIR|-")]
+    files: Vec<PathBuf>,
 }
 
 /// Print all resources as YAML, in a form that `skein apply` accepts
@@ -78,14 +89,14 @@ Examples:
   skein config export --namespace team-a > team-a.yaml")]
 pub(crate) struct Export {}
 
-fn not_found(reference: &v1::ResourceRef) -> CommandError {
+pub(super) fn not_found(reference: &v1::ResourceRef) -> CommandError {
     let label = manifest::label(&reference.kind, &reference.namespace, &reference.name);
     CommandError::not_found(format!(
         "no {label}; run `skein config list` to see all resources"
     ))
 }
 
-fn key(reference: &v1::ResourceRef) -> String {
+pub(super) fn key(reference: &v1::ResourceRef) -> String {
     let v1::ResourceRef {
         kind,
         namespace,
@@ -141,22 +152,26 @@ impl MeshCommand for Delete {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let reference = self.selector.reference(session)?;
         let missing = not_found(&reference);
-        let request = v1::ApplyRequest {
+        let request = change::ApplyRequest {
             deletes: vec![reference],
-            ..Default::default()
+            ..self.change.request()
         };
-        let report = apply::send(session, request, Mode::Applied).await?;
+        let report = submit::send(session, &request).await?;
         if report.is_empty() {
             Err(missing)
         } else {
-            output.show(&report)
+            self.change.finish(report, session, output).await
         }
     }
 }
 
 impl MeshCommand for Diff {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let resources = self.inputs.load(session.namespace())?.resources;
+        if let Some(from) = self.from {
+            let request = change::DiffRequest { from, to: self.to };
+            return history::diff(session, request, output).await;
+        }
+        let resources = Inputs::new(self.files).load(session.namespace())?.resources;
         let prefix_end = prefix_end(CONFIG_PREFIX.as_bytes());
         let request = RangeRequest {
             key: CONFIG_PREFIX.into(),
@@ -282,12 +297,7 @@ impl DiffReport {
             .map(|kv| (&*kv.key, &*kv.value))
             .collect();
         let change = |resource: &Resource| {
-            let ResourceId { kind, name } = resource.id();
-            let reference = v1::ResourceRef {
-                kind: kind.to_string(),
-                namespace: name.namespace.to_string(),
-                name: name.name.to_string(),
-            };
+            let reference = reference_to(&resource.id());
             let before = stored.get(resource.key().as_bytes()).copied();
             Change::between(reference, before, Some(&redacted_json(resource, before)))
         };
@@ -306,7 +316,12 @@ impl DiffReport {
 /// Returns the resource as it would be stored, for comparison. Private keys are never shown; a key
 /// counts as unchanged if the stored Secret has the same certificate.
 fn redacted_json(resource: &Resource, before: Option<&[u8]>) -> Vec<u8> {
-    let resource = resource.clone().with_fault_starts_of(before);
+    let mut resource = resource.clone().with_fault_starts_of(before);
+    // A document without an owner keeps the stored one.
+    if resource.owner().is_none() {
+        let before = before.and_then(|before| manifest::parse(before).ok());
+        resource.metadata.owner = before.and_then(|it| it["owner"].as_str()?.parse().ok());
+    }
     let before = before.filter(|_| resource.kind() == Kind::Secret);
     let before = before.and_then(|before| parse_value(&resource.key(), before).ok());
     match before {
@@ -343,13 +358,7 @@ impl ExportReport {
 
 impl Report for ExportReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        for (index, resource) in self.resources.iter().enumerate() {
-            if index > 0 {
-                writeln!(out, "---")?;
-            }
-            out.write_all(manifest::yaml(resource).as_bytes())?;
-        }
-        Ok(())
+        out.write_all(manifest::stream(&self.resources).as_bytes())
     }
 }
 
@@ -445,6 +454,13 @@ team       Listener  edge  5
             (&json["mod_revision"], &json["resource"]["name"]),
             (&json!(5), &json!("no"))
         );
+    }
+
+    #[test]
+    fn a_diff_does_not_show_the_stored_owner_as_removed() {
+        let owned = documents().remove(0).with_owner("git".parse().ok());
+        let (text, _) = rendered(&DiffReport::new(&stored(&[owned]), &documents()[..1]).unwrap());
+        assert_eq!(text, "unchanged  Cluster/no\n1 unchanged\n");
     }
 
     #[test]

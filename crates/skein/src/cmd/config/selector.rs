@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use control_api::v1;
-use proxy_config::{DEFAULT_NAMESPACE, Kind, ParseKindError};
+use proxy_config::{DEFAULT_NAMESPACE, Kind, ParseKindError, ResourceId};
 
 use crate::client::session::Session;
 use crate::error::CommandError;
@@ -11,11 +11,11 @@ use crate::error::CommandError;
 /// A resource given as `Cluster api`, or as `Cluster/api` like in error messages.
 #[derive(Debug, clap::Args)]
 pub(super) struct Selector {
-    /// Resource kind (Listener, VirtualHost, Cluster, Secret, Plugin or Defaults;
-    /// case-insensitive), or KIND/NAME
-    kind: Label,
+    /// Resource kind (Listener, VirtualHost, Cluster, Secret, Plugin, Defaults or
+    /// RolloutPolicy; case-insensitive), or KIND/NAME
+    pub(super) kind: Label,
     /// Resource name
-    name: Option<String>,
+    pub(super) name: Option<String>,
 }
 
 impl Selector {
@@ -51,12 +51,21 @@ impl Selector {
     }
 }
 
+/// Identifies a resource in a request.
+pub(crate) fn reference_to(id: &ResourceId) -> v1::ResourceRef {
+    v1::ResourceRef {
+        kind: id.kind.to_string(),
+        namespace: id.name.namespace.to_string(),
+        name: id.name.name.to_string(),
+    }
+}
+
 /// `Cluster`, `Cluster/api` or `Cluster/team/api`.
 #[derive(Debug, Clone)]
-struct Label {
-    kind: Kind,
+pub(super) struct Label {
+    pub(super) kind: Kind,
     /// `name` or `namespace/name`.
-    path: Option<String>,
+    pub(super) path: Option<String>,
 }
 
 impl FromStr for Label {

@@ -7,8 +7,8 @@ use node::validate_secret;
 use proxy_config::{ConfigSet, validate_config};
 use serde::Serialize;
 
-use crate::cmd::config::apply::write_warnings;
 use crate::cmd::config::documents::Inputs;
+use crate::cmd::config::report::write_warnings;
 use crate::error::{CommandError, DiagnosticLine};
 use crate::output::age;
 use crate::output::{Format, Output, Report};

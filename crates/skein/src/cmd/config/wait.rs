@@ -2,17 +2,38 @@
 //!
 //! A timeout does not roll the config back.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use control_api::v1;
 use serde::Serialize;
 
+use crate::client::options::duration;
 use crate::client::session::Session;
 use crate::cmd::inspect::status::state_label;
 use crate::error::{CommandError, DiagnosticLine, ErrorKind};
 use crate::output::Output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a node names as the refused resource when it is pinned or has quarantined a version.
+const WHOLE_CONFIG: &str = "config";
+
+/// The `--wait` option.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct WaitFlag {
+    /// Wait up to DURATION until every live node is SYNCED [default: 30s]
+    #[arg(
+        id = "wait",
+        long = "wait",
+        value_name = "DURATION",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "30s",
+        value_parser = duration
+    )]
+    pub(super) timeout: Option<Duration>,
+}
 
 /// The outcome of a successful wait.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -21,6 +42,13 @@ pub(crate) struct Applied {
     pub(crate) nodes: Vec<String>,
     /// Time since the change was acknowledged.
     pub(crate) waited_ms: u64,
+}
+
+impl fmt::Display for Applied {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (nodes, ms) = (self.nodes.join(", "), self.waited_ms);
+        write!(f, "applied on {nodes} after {ms} ms")
+    }
 }
 
 /// How far the nodes are in applying a config revision.
@@ -109,14 +137,7 @@ fn progress(status: &v1::StatusResponse, config_revision: u64) -> Progress {
     let synced = |node: &&v1::NodeStatus| arrived(node) && node.state() == v1::ConfigState::Synced;
     let behind: Vec<_> = live()
         .filter(|node| !synced(node))
-        .map(|node| {
-            format!(
-                "{} is {} at {}",
-                node.name,
-                state_label(node.state()),
-                node.config_revision
-            )
-        })
+        .map(why_behind)
         .collect();
     match live().count() {
         0 => Progress::Waiting {
@@ -125,6 +146,15 @@ fn progress(status: &v1::StatusResponse, config_revision: u64) -> Progress {
         },
         _ if behind.is_empty() => Progress::Applied(live().map(|node| node.name.clone()).collect()),
         live => Progress::Waiting { behind, live },
+    }
+}
+
+fn why_behind(node: &v1::NodeStatus) -> String {
+    let (name, state) = (&node.name, state_label(node.state()));
+    let position = format!("{name} is {state} at {}", node.config_revision);
+    match node.refused.iter().find(|it| it.resource == WHOLE_CONFIG) {
+        Some(refusal) => format!("{position}: {}", refusal.fault),
+        None => position,
     }
 }
 
@@ -197,6 +227,16 @@ mod tests {
         let behind = vec!["a is SYNCED at 4".into(), "b is REFUSED at 4".into()];
         assert_eq!(progress_of(nodes), Progress::Waiting { behind, live: 3 });
         assert!(matches!(progress_of(Vec::new()), Progress::Waiting { .. }));
+    }
+
+    #[test]
+    fn a_pinned_node_is_named_with_the_reason() {
+        let mut pinned = node("a", v1::ConfigState::Refused, 3);
+        pinned.refused.push(v1::Refusal {
+            resource: "config".into(),
+            fault: "pinned".into(),
+        });
+        assert_eq!(why_behind(&pinned), "a is REFUSED at 3: pinned");
     }
 
     #[test]

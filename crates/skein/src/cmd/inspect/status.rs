@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::SystemTime;
 
-use control_api::v1;
+use control_api::{change, v1};
 use model::{MeshId, NodeId};
 use serde::Serialize;
 use store_api::etcdserverpb::MemberListRequest;
 
+use crate::client::changes;
 use crate::client::session::{MeshCommand, Session};
+use crate::cmd::rollout::report::Rollout;
 use crate::error::CommandError;
 use crate::output::age;
 use crate::output::table::Table;
@@ -26,7 +28,7 @@ Examples:
   skein status -o json | jq '.nodes[] | select(.state != \"SYNCED\")'
 
 States:
-  SYNCED   runs the latest config
+  SYNCED   runs the latest config, or the previous one while it waits for its stage of a roll-out
   STALE    has been behind for more than 2 s, or its store has stopped
   REFUSED  could not apply a resource and kept its previous version; the errors are listed
   DOWN     has failed or left")]
@@ -40,12 +42,12 @@ impl MeshCommand for Status {
         let is_open = |node: &v1::NodeStatus| {
             node.name == status.answered_by && node.role() != v1::Role::None
         };
-        let voters = match status.nodes.iter().any(is_open) {
-            true => voters(session).await,
-            false => Vec::new(),
+        let (voters, rollout) = match status.nodes.iter().any(is_open) {
+            true => (voters(session).await, last_rollout(session).await),
+            false => (Vec::new(), None),
         };
         let now = age::unix_seconds(SystemTime::now());
-        output.show(&StatusReport::new(status, &voters, now))
+        output.show(&StatusReport::new(status, &voters, now).with_rollout(rollout))
     }
 }
 
@@ -60,6 +62,16 @@ async fn voters(session: &Session) -> Vec<u64> {
         .filter(|it| !it.is_learner)
         .map(|it| it.id)
         .collect()
+}
+
+/// The newest roll-out; `None` if it cannot be read, as from a 0.1 node.
+async fn last_rollout(session: &Session) -> Option<Rollout> {
+    let request = change::StatusRequest {
+        version: 0,
+        limit: 1,
+    };
+    let mut response = changes::rollouts(session, request).await.ok()?;
+    response.rollouts.pop().map(Rollout::from)
 }
 
 /// The result of `status`.
@@ -80,6 +92,7 @@ struct StatusReport {
     history_bytes: u64,
     quota_bytes: u64,
     nodes: Vec<Node>,
+    rollout: Option<Rollout>,
     #[serde(skip)]
     now: u64,
 }
@@ -259,7 +272,23 @@ impl StatusReport {
             history_bytes: response.history_bytes,
             quota_bytes: response.quota_bytes,
             nodes: response.nodes.into_iter().map(Node::from).collect(),
+            rollout: None,
             now,
+        }
+    }
+
+    /// Adds a roll-out if it is active, or if undoing it was the last change.
+    fn with_rollout(mut self, rollout: Option<Rollout>) -> Self {
+        let revision = Some(self.config_revision);
+        self.rollout = rollout.filter(|it| it.is_active() || it.undone_by == revision);
+        self
+    }
+
+    fn config_cell(&self, node: &Node) -> String {
+        let mut waiting = self.rollout.iter().flat_map(|it| &it.waiting_nodes);
+        match waiting.any(|name| *name == node.name) {
+            true => format!("{} (waiting)", node.config_revision),
+            false => node.config_revision.to_string(),
         }
     }
 
@@ -380,7 +409,7 @@ impl Report for StatusReport {
                 node.role.to_owned(),
                 node.state.to_owned(),
                 age::since(node.since_unix, self.now),
-                node.config_revision.to_string(),
+                self.config_cell(node),
                 node.version.clone(),
                 node.zone.clone(),
                 node.addresses.client.clone(),
@@ -389,6 +418,9 @@ impl Report for StatusReport {
         }
         table.write(out)?;
         writeln!(out, "{}", self.tolerance())?;
+        if let Some(rollout) = &self.rollout {
+            writeln!(out, "{}", rollout.summary())?;
+        }
         if let Some(warning) = self.space_warning() {
             writeln!(out, "{warning}")?;
         }

@@ -5,10 +5,9 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use bytes::Bytes;
-use control_api::v1;
+use control_api::{change, v1};
 use proxy_config::resource::{Metadata, PluginSpec, Spec};
 use proxy_config::{MODULE_BYTES_MAX, ModuleId, Reference, Resource, ResourceId, Size};
 use sha2::{Digest, Sha256};
@@ -16,9 +15,8 @@ use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use store_client::prefix_end;
 
 use super::stored;
-use crate::client::options::duration;
 use crate::client::session::{MeshCommand, Session};
-use crate::cmd::config::apply::{self, Mode};
+use crate::cmd::config::submit::{self, ChangeFlags};
 use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
 
@@ -39,16 +37,8 @@ pub(crate) struct Add {
     name: Reference,
     /// The module: a proxy-wasm binary of at most 32 MiB
     file: PathBuf,
-    /// Wait up to DURATION until every live node is SYNCED [default: 30s]
-    #[arg(
-        long,
-        value_name = "DURATION",
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "30s",
-        value_parser = duration
-    )]
-    wait: Option<Duration>,
+    #[command(flatten)]
+    change: ChangeFlags,
 }
 
 impl MeshCommand for Add {
@@ -64,16 +54,15 @@ impl MeshCommand for Add {
             output.progress("");
             uploaded?;
         }
-        let request = v1::ApplyRequest {
+        let request = change::ApplyRequest {
             documents: vec![v1::Document {
                 source: self.file.display().to_string(),
                 json: plugin.canonical_json().into(),
             }],
-            ..Default::default()
+            ..self.change.request()
         };
-        let mut report = apply::send(session, request, Mode::Applied).await?;
-        report.wait(session, self.wait, output).await?;
-        output.show(&report)
+        let report = submit::send(session, &request).await?;
+        self.change.finish(report, session, output).await
     }
 }
 

@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use control_api::v1;
+use control_api::{change, v1};
 use node::secret_warning;
 use proxy_config::resource::{Metadata, SecretSpec, Spec};
 use proxy_config::{
@@ -14,9 +14,8 @@ use proxy_config::{
 };
 use store_api::etcdserverpb::RangeRequest;
 
-use crate::client::options::duration;
 use crate::client::session::{MeshCommand, Session};
-use crate::cmd::config::apply::{self, Mode};
+use crate::cmd::config::submit::{self, ChangeFlags};
 use crate::error::{CommandError, DiagnosticLine, ErrorKind};
 use crate::output::{Output, age};
 
@@ -46,16 +45,8 @@ pub(crate) struct Create {
     /// Trusted CAs, instead of a certificate and key
     #[arg(long, value_name = "FILE", conflicts_with_all = ["cert_file", "key_file"])]
     ca_file: Option<PathBuf>,
-    /// Wait up to DURATION until every live node is SYNCED [default: 30s]
-    #[arg(
-        long,
-        value_name = "DURATION",
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "30s",
-        value_parser = duration
-    )]
-    wait: Option<Duration>,
+    #[command(flatten)]
+    change: ChangeFlags,
 }
 
 impl MeshCommand for Create {
@@ -80,19 +71,18 @@ impl MeshCommand for Create {
         if let Some(previous) = stored(session, &secret.key()).await? {
             secret.metadata = previous.metadata;
         }
-        let request = v1::ApplyRequest {
+        let request = change::ApplyRequest {
             documents: vec![v1::Document {
                 source: String::new(),
                 json: secret.canonical_json().into(),
             }],
-            ..Default::default()
+            ..self.change.request()
         };
-        let mut report = apply::send(session, request, Mode::Applied).await?;
+        let mut report = submit::send(session, &request).await?;
         let warning = secret_warning(&secret, age::unix_seconds(SystemTime::now()));
         let warning = warning.map(|warning| DiagnosticLine::from_text(warning.to_string()));
         report.warnings.extend(warning);
-        report.wait(session, self.wait, output).await?;
-        output.show(&report)
+        self.change.finish(report, session, output).await
     }
 }
 

@@ -1,0 +1,235 @@
+//! The result of a config change, as text and JSON.
+
+use std::io::{self, Write};
+
+use control_api::change;
+use serde::Serialize;
+
+use crate::cmd::config::changes::{Change, Summary};
+use crate::cmd::config::wait::Applied;
+use crate::cmd::rollout::report::Rollout;
+use crate::error::{CommandError, DiagnosticLine};
+use crate::output::Report;
+
+/// Whether a change is committed or only validated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// The change is committed.
+    Applied,
+    /// The change is only validated.
+    DryRun,
+}
+
+/// The result of every command that changes the config.
+#[derive(Debug, Serialize)]
+pub(crate) struct ApplyReport {
+    dry_run: bool,
+    pub(super) config_revision: u64,
+    revision: i64,
+    summary: Summary,
+    changes: Vec<Change>,
+    pub(crate) warnings: Vec<DiagnosticLine>,
+    applied: Option<Applied>,
+    /// The 0.1 name of `applied`.
+    in_force: Option<Applied>,
+    /// The endpoint that responded.
+    endpoint: String,
+    /// Whether the change goes out in stages.
+    pub(super) staged: bool,
+    /// The last state of that roll-out, if the command followed it.
+    pub(super) rollout: Option<Rollout>,
+    /// The version whose roll-out the change ended and undid.
+    ended_rollout: Option<u64>,
+    /// The version whose config a rollback restored.
+    pub(super) restored_version: Option<u64>,
+}
+
+impl ApplyReport {
+    pub(super) fn new(
+        response: change::ChangeResponse,
+        mode: Mode,
+        endpoint: &str,
+    ) -> Result<Self, CommandError> {
+        let result = response.result.unwrap_or_default();
+        let changes = Change::all_from_proto(result.changes)?;
+        Ok(Self {
+            dry_run: mode == Mode::DryRun,
+            config_revision: result.config_revision,
+            revision: result.revision,
+            summary: Summary::count(&changes),
+            changes,
+            warnings: Vec::new(),
+            applied: None,
+            in_force: None,
+            endpoint: endpoint.to_owned(),
+            staged: response.staged,
+            rollout: None,
+            ended_rollout: (response.ended_rollout != 0).then_some(response.ended_rollout),
+            restored_version: None,
+        })
+    }
+
+    /// Whether nothing was affected, as when deleting a resource that does not exist.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
+
+    /// Whether it changes a resource or ends a roll-out.
+    pub(super) fn has_effect(&self) -> bool {
+        self.changes.iter().any(Change::has_effect) || self.ended_rollout.is_some()
+    }
+
+    pub(super) fn set_applied(&mut self, applied: Applied) {
+        self.in_force = Some(applied.clone());
+        self.applied = Some(applied);
+    }
+
+    /// Writes the diffs and side effects, for an operator to approve.
+    pub(super) fn write_plan(&self, out: &mut dyn Write) -> io::Result<()> {
+        for change in self.changes.iter().filter(|change| change.has_effect()) {
+            change.write_diff(out)?;
+        }
+        self.write_side_effects(out)?;
+        writeln!(out, "plan: {}", self.summary.line())
+    }
+
+    fn write_side_effects(&self, out: &mut dyn Write) -> io::Result<()> {
+        let (restores, ends) = match self.dry_run {
+            true => ("would restore", "would end"),
+            false => ("restored", "ended"),
+        };
+        if let Some(version) = self.restored_version {
+            writeln!(out, "{restores} the config of version {version}")?;
+        }
+        if let Some(version) = self.ended_rollout {
+            writeln!(
+                out,
+                "{ends} the roll-out of version {version}, undoing its change"
+            )?;
+        }
+        if self.dry_run && self.staged {
+            writeln!(out, "would roll out in stages")?;
+        }
+        write_warnings(&self.warnings, out)
+    }
+}
+
+impl Report for ApplyReport {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        for change in &self.changes {
+            match self.dry_run {
+                true => change.write_diff(out)?,
+                false => change.write_line(out)?,
+            }
+        }
+        self.write_side_effects(out)?;
+        let prefix = if self.dry_run { "dry run at " } else { "" };
+        let (revision, summary) = (self.config_revision, self.summary.line());
+        writeln!(out, "{prefix}config revision {revision}: {summary}")?;
+        match &self.applied {
+            Some(applied) => writeln!(out, "{applied}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Writes one line per warning.
+pub(crate) fn write_warnings(warnings: &[DiagnosticLine], out: &mut dyn Write) -> io::Result<()> {
+    let mut warnings = warnings.iter();
+    warnings.try_for_each(|warning| writeln!(out, "warning: {}", warning.text))
+}
+
+#[cfg(test)]
+mod tests {
+    use control_api::v1;
+    use serde_json::json;
+
+    use super::*;
+    use crate::output::rendered;
+
+    fn report(mode: Mode) -> ApplyReport {
+        let json =
+            |balance: &str| format!(r#"{{"kind":"Cluster","name":"a","balance":"{balance}"}}"#);
+        let resource = |name: &str| v1::ResourceRef {
+            kind: "Cluster".into(),
+            namespace: "default".into(),
+            name: name.into(),
+        };
+        let changed = v1::Change {
+            resource: Some(resource("a")),
+            action: v1::Action::Changed.into(),
+            before: json("random").into(),
+            after: json("ip_hash").into(),
+        };
+        let same = v1::Change {
+            resource: Some(resource("b")),
+            action: v1::Action::Unchanged.into(),
+            before: json("random").into(),
+            after: json("random").into(),
+        };
+        let response = change::ChangeResponse {
+            result: Some(v1::ApplyResponse {
+                config_revision: 4,
+                revision: 90,
+                changes: vec![changed, same],
+            }),
+            ..Default::default()
+        };
+        ApplyReport::new(response, mode, "").unwrap()
+    }
+
+    #[test]
+    fn prints_one_line_per_resource_and_a_summary() {
+        let mut report = report(Mode::Applied);
+        report.set_applied(Applied {
+            nodes: vec!["n1".into(), "n2".into()],
+            waited_ms: 41,
+        });
+        report.warnings = vec![DiagnosticLine::from_text("Secret/s: it is old; renew it")];
+        let (text, json) = rendered(&report);
+        let expected = "\
+changed    Cluster/a
+unchanged  Cluster/b
+warning: Secret/s: it is old; renew it
+config revision 4: 1 changed, 1 unchanged
+applied on n1, n2 after 41 ms
+";
+        assert_eq!(text, expected);
+        assert_eq!(
+            json["summary"],
+            json!({"created": 0, "changed": 1, "unchanged": 1, "deleted": 0})
+        );
+        assert_eq!(
+            (&json["config_revision"], &json["revision"]),
+            (&json!(4), &json!(90))
+        );
+        assert_eq!(json["changes"][0]["action"], "changed");
+        assert_eq!(json["dry_run"], false);
+        assert_eq!(
+            json["warnings"],
+            json!([{"text": "Secret/s: it is old; renew it"}])
+        );
+        assert_eq!(json["in_force"], json["applied"]);
+        assert_eq!(
+            json["applied"],
+            json!({"nodes": ["n1", "n2"], "waited_ms": 41})
+        );
+    }
+
+    #[test]
+    fn a_dry_run_shows_the_lines_that_would_change() {
+        let (text, json) = rendered(&report(Mode::DryRun));
+        assert!(
+            text.contains("    - balance: random\n    + balance: ip_hash\n"),
+            "{text}"
+        );
+        assert!(
+            text.ends_with("dry run at config revision 4: 1 changed, 1 unchanged\n"),
+            "{text}"
+        );
+        assert_eq!(
+            (&json["dry_run"], &json["in_force"]),
+            (&json!(true), &json!(null))
+        );
+    }
+}

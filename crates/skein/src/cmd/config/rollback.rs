@@ -1,0 +1,82 @@
+//! `skein config rollback`: restores an earlier config as a new version.
+
+use control_api::change;
+
+use crate::client::changes;
+use crate::client::session::{MeshCommand, Session};
+use crate::cmd::config::report::{ApplyReport, Mode};
+use crate::cmd::config::submit;
+use crate::cmd::config::wait::WaitFlag;
+use crate::error::CommandError;
+use crate::output::Output;
+use crate::prompt;
+
+/// Undo the last change, or restore the config of an earlier version
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein config rollback              # undo the last change
+  skein config rollback 7 -m 'Checkout fails since version 8'
+  skein config rollback 7 --dry-run
+
+A rollback is a new version, so a second `skein config rollback` undoes the first. It goes to all
+nodes at once, and aborts an active roll-out. On a terminal, it shows its plan and asks.")]
+pub(crate) struct Rollback {
+    /// The version whose config to restore [default: the one before the last change]
+    #[arg(id = "number", value_name = "VERSION")]
+    version: Option<u64>,
+    /// The reason for the rollback, for `skein config history`
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
+    /// Validate on the leader and show the changes without applying them
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+    /// Roll back without showing the plan and asking
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    wait: WaitFlag,
+}
+
+impl MeshCommand for Rollback {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        if session.namespace().is_some() {
+            return Err(CommandError::usage(
+                "a rollback restores the config of all namespaces; remove --namespace",
+            ));
+        }
+        if self.dry_run {
+            return output.show(&self.send(session, Mode::DryRun, None).await?);
+        }
+        let mut expected = None;
+        if !self.yes && prompt::is_interactive() {
+            let plan = self.send(session, Mode::DryRun, None).await?;
+            expected = Some(submit::approve(plan, "Roll back?").await?);
+        }
+        let report = self.send(session, Mode::Applied, expected).await?;
+        submit::wait_and_show(report, self.wait, session, output).await
+    }
+}
+
+impl Rollback {
+    async fn send(
+        &self,
+        session: &Session,
+        mode: Mode,
+        expected_config_revision: Option<u64>,
+    ) -> Result<ApplyReport, CommandError> {
+        let request = change::RollbackRequest {
+            version: self.version,
+            options: Some(change::ChangeOptions {
+                dry_run: mode == Mode::DryRun,
+                expected_config_revision,
+                ..submit::options(self.message.as_deref())
+            }),
+        };
+        let response = changes::rollback(session, &request).await?;
+        let restored = response.restored_version;
+        let mut report = ApplyReport::new(response, mode, session.store().preferred_endpoint())?;
+        report.restored_version = Some(restored);
+        Ok(report)
+    }
+}

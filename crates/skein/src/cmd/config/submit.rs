@@ -1,0 +1,205 @@
+//! What all commands that change the config share: their options, approving a plan, and following
+//! the change to the nodes.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use control_api::change::{self, Staging};
+use serde::Serialize;
+
+use crate::client::changes;
+use crate::client::options::duration;
+use crate::client::session::Session;
+use crate::cmd::config::report::{ApplyReport, Mode};
+use crate::cmd::config::wait::{self, WaitFlag};
+use crate::cmd::rollout::follow::follow;
+use crate::cmd::rollout::report::{Rollout, confirmation_reminder};
+use crate::error::CommandError;
+use crate::output::{Format, Output, Report};
+use crate::prompt;
+
+/// How a change is recorded and delivered.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ChangeFlags {
+    /// The reason for the change, for `skein config history`
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
+    /// Send the change to the nodes in stages, show the progress, and revert if a stage fails
+    #[arg(long)]
+    rollout: bool,
+    /// Return as soon as the roll-out has started
+    #[arg(long, requires = "rollout", conflicts_with = "wait")]
+    detach: bool,
+    /// Send the change to all nodes at once, whatever the RolloutPolicy says; ends and undoes an
+    /// active roll-out
+    #[arg(long, conflicts_with = "rollout")]
+    all_now: bool,
+    /// Revert the change unless `skein config confirm` follows within DURATION
+    #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "all_now")]
+    confirm_within: Option<Duration>,
+    #[command(flatten)]
+    wait: WaitFlag,
+}
+
+impl ChangeFlags {
+    /// A request with these options and no resources.
+    pub(crate) fn request(&self) -> change::ApplyRequest {
+        let staging = match (self.rollout, self.all_now) {
+            (true, _) => Staging::Staged,
+            (_, true) => Staging::AllNow,
+            _ => Staging::Unspecified,
+        };
+        let confirm_within = self.confirm_within.unwrap_or_default();
+        change::ApplyRequest {
+            options: Some(options(self.message.as_deref())),
+            staging: staging.into(),
+            confirm_within_ms: confirm_within.as_millis().try_into().unwrap_or(u64::MAX),
+            ..Default::default()
+        }
+    }
+
+    /// Shows a committed change, and follows it to the nodes if that was requested.
+    pub(crate) async fn finish(
+        &self,
+        mut report: ApplyReport,
+        session: &Session,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
+        let version = report.config_revision;
+        let follows = (self.rollout && !self.detach) || self.wait.timeout.is_some();
+        if follows && !report.has_effect() {
+            // A repeated command must not report success for a change that is still being judged.
+            report.staged = is_rolling_out(session, version).await;
+        }
+        if follows && report.staged {
+            return self.follow(report, session, output).await;
+        }
+        let reminder = match self.confirm_within {
+            _ if report.staged => Some(format!(
+                "version {version} is rolling out in stages; follow it with `skein rollout status \
+                 --watch`"
+            )),
+            Some(time) if report.has_effect() => {
+                Some(confirmation_reminder(version, time.as_secs()))
+            }
+            _ => None,
+        };
+        let shown = wait_and_show(report, self.wait, session, output).await;
+        if let Some(reminder) = reminder {
+            output.note(&reminder);
+        }
+        shown
+    }
+
+    async fn follow(
+        &self,
+        mut report: ApplyReport,
+        session: &Session,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
+        // Text shows the change before its progress; JSON is one value, at the end.
+        let is_text = output.format() == Format::Text;
+        let shown = if is_text {
+            output.show(&report)
+        } else {
+            Ok(())
+        };
+        let version = report.config_revision;
+        output.note(&format!(
+            "rolling out version {version}; it continues if you interrupt this command"
+        ));
+        let rollout = follow(session, version, output).await?;
+        let outcome = rollout.outcome();
+        if outcome.is_ok() {
+            output.note(&rollout.summary());
+            if let Some(timeout) = self.wait.timeout {
+                let applied = wait::wait(session, version, timeout, output).await?;
+                output.note(&applied.to_string());
+                report.set_applied(applied);
+            }
+        }
+        report.rollout = Some(rollout);
+        let shown = if is_text { shown } else { output.show(&report) };
+        // A closed output must not hide a revert from the exit code.
+        outcome.and(shown)
+    }
+}
+
+/// The options of a write by this user.
+pub(super) fn options(message: Option<&str>) -> change::ChangeOptions {
+    change::ChangeOptions {
+        message: message.unwrap_or_default().to_owned(),
+        claimed_author: changes::claimed_author(),
+        ..Default::default()
+    }
+}
+
+/// Commits a change.
+pub(crate) async fn send(
+    session: &Session,
+    request: &change::ApplyRequest,
+) -> Result<ApplyReport, CommandError> {
+    let response = changes::apply(session, request).await?;
+    ApplyReport::new(
+        response,
+        Mode::Applied,
+        session.store().preferred_endpoint(),
+    )
+}
+
+/// Validates a change on the leader, and reports the effect that it would have.
+pub(super) async fn plan(
+    session: &Session,
+    request: &change::ApplyRequest,
+) -> Result<ApplyReport, CommandError> {
+    let mut request = request.clone();
+    request.options.get_or_insert_default().dry_run = true;
+    let response = changes::apply(session, &request).await?;
+    ApplyReport::new(response, Mode::DryRun, session.store().preferred_endpoint())
+}
+
+/// Shows a plan that has an effect, and asks for approval. Returns the config revision for which
+/// the plan holds.
+pub(super) async fn approve(
+    plan: ApplyReport,
+    question: &'static str,
+) -> Result<u64, CommandError> {
+    let revision = plan.config_revision;
+    if plan.has_effect() {
+        // Standard output is for the result alone.
+        let shown = Output::new(Format::Text, io::stderr(), io::sink()).show(&Plan(plan));
+        shown.map_err(|error| CommandError::failed(error.message))?;
+        // The session keeps its connection and its certificate fresh while the user reads.
+        let answer = tokio::task::spawn_blocking(|| prompt::confirm(question)).await;
+        answer.map_err(|error| CommandError::failed(error.to_string()))??;
+    }
+    Ok(revision)
+}
+
+/// Shows a change that goes to all nodes at once; with `--wait`, after they have applied it.
+pub(super) async fn wait_and_show(
+    mut report: ApplyReport,
+    flag: WaitFlag,
+    session: &Session,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
+    if let Some(timeout) = flag.timeout {
+        report.set_applied(wait::wait(session, report.config_revision, timeout, output).await?);
+    }
+    output.show(&report)
+}
+
+async fn is_rolling_out(session: &Session, version: u64) -> bool {
+    let response = changes::rollouts(session, change::StatusRequest { version, limit: 1 }).await;
+    let rollouts = response.unwrap_or_default().rollouts;
+    rollouts.into_iter().any(|it| Rollout::from(it).is_active())
+}
+
+#[derive(Serialize)]
+struct Plan(ApplyReport);
+
+impl Report for Plan {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.0.write_plan(out)
+    }
+}

@@ -1,0 +1,148 @@
+//! `skein rollout promote`, `pause`, `resume` and `abort`, and `skein config confirm`.
+
+use control_api::change::{self, SteerAction};
+
+use super::report::Rollout;
+use super::status::StatusReport;
+use crate::client::changes;
+use crate::client::session::{MeshCommand, Session};
+use crate::error::{CommandError, ErrorKind};
+use crate::output::Output;
+
+/// End the current stage without a verdict, and start the next
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein rollout promote              # for example, when there is too little traffic to judge
+  skein rollout promote --all-now
+
+The roll-out records who promoted it.")]
+pub(crate) struct Promote {
+    #[command(flatten)]
+    target: Target,
+    /// Skip all remaining stages
+    #[arg(long)]
+    all_now: bool,
+}
+
+/// Hold the roll-out in its current stage
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein rollout pause
+
+A paused roll-out is still reverted if its stage fails.")]
+pub(crate) struct Pause {
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Continue a paused roll-out
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein rollout resume && skein rollout status --watch")]
+pub(crate) struct Resume {
+    #[command(flatten)]
+    target: Target,
+}
+
+/// End the roll-out, and undo its change in a new version
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein rollout abort")]
+pub(crate) struct Abort {
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Keep a change that was applied with --confirm-within
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein apply -f edge.yaml --confirm-within 5m
+  skein config confirm
+
+If the change has already been reverted, the exit code is 4.")]
+pub(crate) struct Confirm {
+    #[command(flatten)]
+    target: Target,
+}
+
+/// The roll-out that a command is meant for.
+#[derive(Debug, clap::Args)]
+struct Target {
+    /// Fail unless this is the version in progress
+    #[arg(id = "number", value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
+    version: Option<u64>,
+}
+
+impl Target {
+    async fn steer(
+        self,
+        action: SteerAction,
+        session: &Session,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
+        let version = self.version.unwrap_or(0);
+        let request = change::SteerRequest {
+            action: action.into(),
+            version,
+            claimed_author: changes::claimed_author(),
+        };
+        match changes::steer(session, &request).await {
+            Ok(response) => output.show(&StatusReport {
+                rollout: response.rollout.map(Rollout::from),
+            }),
+            Err(mut error) if error.kind == ErrorKind::NotFound => {
+                // An operator who is too late needs to know how it ended.
+                let request = change::StatusRequest { version, limit: 1 };
+                let last = changes::rollouts(session, request).await;
+                if let Some(last) = last.ok().and_then(|mut it| it.rollouts.pop()) {
+                    error.message += &format!(" ({})", Rollout::from(last).summary());
+                }
+                Err(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl MeshCommand for Promote {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let action = match self.all_now {
+            true => SteerAction::PromoteAll,
+            false => SteerAction::Promote,
+        };
+        self.target.steer(action, session, output).await
+    }
+}
+
+impl MeshCommand for Pause {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        self.target.steer(SteerAction::Pause, session, output).await
+    }
+}
+
+impl MeshCommand for Resume {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        self.target
+            .steer(SteerAction::Resume, session, output)
+            .await
+    }
+}
+
+impl MeshCommand for Abort {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        self.target.steer(SteerAction::Abort, session, output).await
+    }
+}
+
+impl MeshCommand for Confirm {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        self.target
+            .steer(SteerAction::Confirm, session, output)
+            .await
+    }
+}
