@@ -28,11 +28,24 @@ groups:
           summary: "{{ $labels.instance }} failed to apply a resource; see skein status."
       # The offset keeps a config that changes all the time from looking stale.
       - alert: SkeinConfigStale
-        expr: skein_config_revision < on (job) group_left () max by (job) (skein_config_revision_committed offset 1m)
+        expr: |
+          skein_config_revision < on (job) group_left () max by (job) (skein_config_revision_committed offset 1m)
+          unless on (job, instance) skein_rollout_waiting == 1
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} runs an older config than its mesh has committed."
+      - alert: SkeinRolloutPaused
+        expr: max by (job) (skein_rollout_paused) == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "A paused roll-out blocks config changes in {{ $labels.job }}; see skein rollout status."
+      - alert: SkeinRolloutReverted
+        expr: time() - max by (job) (skein_rollout_reverted_unix_seconds) < 15 * 60
+        labels: { severity: warning }
+        annotations:
+          summary: "A config change in {{ $labels.job }} was reverted; skein rollout status shows why."
       # Lower the threshold if your certificates are renewed less than a week before they expire.
       - alert: SkeinCertificateExpiring
         expr: |

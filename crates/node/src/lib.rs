@@ -13,6 +13,7 @@
 //! | `records` | The node's own replicated state, below `/skein/internal/` |
 //! | `identity` | The built-in CA: credentials, key rotation, enrollment and access |
 //! | `history` | Versions of the config, their differences, and undoing them |
+//! | `staging` | The record of a roll-out, and the rules for config writes around it |
 //! | `discovery` | DNS names, registered endpoints and health checks |
 //! | `rate_limits` | Exchanging the shares of mesh-wide rate limits |
 //! | `reports` | This node's report of its traffic, and fetching those of the others |
@@ -47,6 +48,7 @@ mod records;
 mod reports;
 mod runtime;
 mod secrets;
+mod staging;
 mod state;
 mod status;
 

@@ -59,9 +59,12 @@ pub struct Position {
     /// The store revision.
     #[prost(int64, tag = "2")]
     pub revision: i64,
-    /// The config revision; 0 if the mesh has no config yet.
+    /// The config revision that the agent should run; 0 if the mesh has no config yet.
     #[prost(uint64, tag = "3")]
     pub config_revision: u64,
+    /// The version of a roll-out that has not reached all nodes; 0 if there is none.
+    #[prost(uint64, tag = "4")]
+    pub staged_version: u64,
 }
 /// Generated server implementations.
 pub mod feed_server {

@@ -175,6 +175,8 @@ impl Client {
         let current = FeedStatus {
             mesh_id: MeshId(update.position.mesh_id),
             config_revision: Some(ConfigRevision(update.position.config_revision)),
+            staged_version: Some(ConfigRevision(update.position.staged_version))
+                .filter(|it| it.0 > 0),
             error: None,
         };
         let replace = |it: &mut FeedStatus| std::mem::replace(it, current.clone()) != current;

@@ -22,7 +22,7 @@ use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, try_unfold};
 use lifecycle::Shutdown;
 use mesh_identity::{IdentityId, IdentityRecord, record_key};
-use model::INTERNAL_PREFIX;
+use model::{INTERNAL_PREFIX, NodeName};
 use prometheus_client::metrics::gauge::Gauge;
 use proxy_config::compiled::TargetNode;
 use store_mvcc::Image;
@@ -35,6 +35,7 @@ use crate::blocking;
 use crate::config::cache::ConfigCache;
 use crate::identity::verifier::MeshCaller;
 use crate::secrets::data_keys::{AgentKey, DataKeys};
+use crate::staging::record::{self, Current};
 use crate::state::images::{ImageStream, VerifiedImage};
 
 use catalog::Catalog;
@@ -95,6 +96,7 @@ impl Feed {
         feed.wanted.notified().await;
         let mut images = ImageStream::of(&feed.store);
         let mut before: Option<Image> = None;
+        let mut rollout = None;
         loop {
             let VerifiedImage {
                 mut image,
@@ -102,15 +104,18 @@ impl Feed {
             } = images.next().await;
             if repaired {
                 cache.invalidate();
-                before = None;
+                (before, rollout) = (None, None);
             }
-            let config_revision = feed.catalogs.borrow().config_revision;
-            if image.config_revision() != config_revision
+            record::refresh(&mut rollout, &image);
+            let staged = rollout.as_ref().filter(|it| Current::is_staged(it));
+            let known = Arc::clone(&feed.catalogs.borrow());
+            if image.config_revision() != known.config_revision
+                || !record::has_same_nodes(staged, known.staged.as_ref())
                 || before
                     .as_ref()
                     .is_none_or(|it| catalog::is_changed(it, &image))
             {
-                let mut next = Catalog::clone(&feed.catalogs.borrow());
+                let mut next = Catalog::clone(&known);
                 let (cache, store) = (cache.clone(), feed.store.clone());
                 let advance = move || {
                     let config = cache.at_least(&image).clone();
@@ -131,7 +136,12 @@ impl Feed {
     }
 
     /// Waits until the catalog is at least as new as this server's store and as the agent.
-    async fn catch_up(&self, request: &pb::SubscribeRequest, mesh_id: u64) -> Result<(), Status> {
+    async fn catch_up(
+        &self,
+        request: &pb::SubscribeRequest,
+        agent: &NodeName,
+        mesh_id: u64,
+    ) -> Result<(), Status> {
         let feed = &*self.0;
         feed.wanted.notify_one();
         let mut revision = feed.store.image().revision();
@@ -142,7 +152,8 @@ impl Feed {
         }
         let mut progress = feed.progress.subscribe();
         let reached = progress.wait_for(|progress| {
-            *progress >= revision && feed.catalogs.borrow().config_revision.0 >= config_revision
+            let offered = feed.catalogs.borrow().for_agent(agent).config_revision;
+            *progress >= revision && offered.0 >= config_revision
         });
         match tokio::time::timeout(CATCH_UP_TIMEOUT, reached).await {
             Ok(Ok(_)) => Ok(()),
@@ -157,10 +168,11 @@ impl Feed {
     async fn require_quorum(
         &self,
         request: &pb::SubscribeRequest,
+        agent: &NodeName,
         mesh_id: u64,
     ) -> Result<(), Status> {
         let feed = &*self.0;
-        let catalog = Arc::clone(&feed.catalogs.borrow());
+        let catalog = Arc::clone(feed.catalogs.borrow().for_agent(agent));
         if request.mesh_id != mesh_id
             || request.revision < catalog.revision
             || request.config_revision < catalog.config_revision.0
@@ -196,8 +208,8 @@ impl feed_server::Feed for Feed {
         let permit = StreamPermit::acquire(&self.0, agent.id)?;
         let feed = &*self.0;
         let mesh_id = feed.store.mesh_id().map_or(0, |id| id.0);
-        self.catch_up(&request, mesh_id).await?;
-        self.require_quorum(&request, mesh_id).await?;
+        self.catch_up(&request, &agent.name, mesh_id).await?;
+        self.require_quorum(&request, &agent.name, mesh_id).await?;
 
         let resealer = Resealer {
             mesh_keys: feed.keys.clone(),
@@ -212,7 +224,7 @@ impl feed_server::Feed for Feed {
             pages: Pages::new(resealer, request.digests),
             data_key_changes: feed.keys.changes(),
             shutdown: feed.shutdown.clone(),
-            config_revision: None,
+            position: None,
             heartbeats_without_quorum: 0,
         };
         let responses = try_unfold((subscription, permit), |mut state| async move {

@@ -69,6 +69,7 @@ impl Replica {
                 mesh_id: active.mesh_id.map_or(0, |id| id.0),
                 revision: consumers.registrations.revision(active.mesh_id),
                 config_revision: active.revision().0,
+                staged_version: 0,
             },
             is_synced: false,
             config: watch::Sender::new(ReceivedConfig {

@@ -14,6 +14,7 @@ use crate::certificates::propagation::Propagation;
 use crate::certificates::record::{ACCOUNTS_PREFIX, AccountState, CHALLENGES, now};
 use crate::records::{self, Change, Record, Records};
 use crate::secrets::data_keys::DataKeys;
+use crate::staging;
 
 /// What all ACME attempts of a server share.
 pub(super) struct Acme {
@@ -97,7 +98,7 @@ impl Acme {
             let image = attempt.publish(&challenge).await?;
             let stored = records::get(&image, &CHALLENGES.key(&attempt.id));
             let stored = stored.ok_or_else(|| Error::local("the challenge was deleted"))?;
-            let config = image.config_revision();
+            let config = staging::record::common_revision(&image);
             drop(image);
             match self.propagation.wait(stored.revision, config).await {
                 Err(error) if attempt.state.failures == 0 => return Err(error),

@@ -220,8 +220,12 @@ impl Attempts {
     }
 }
 
-/// The certificates that the config of `image`, or a newer one, needs. Blocks.
+/// The certificates that the config of `image`, or a newer one, needs, and those that nodes still
+/// serve while they wait for a roll-out. Blocks.
 pub(super) fn needed(config: &ConfigCache, image: &Image) -> Needed {
-    let resources = config.at_least(image).checked.resources().clone();
-    managed_certificates(&resources)
+    let config = config.at_least(image).clone();
+    let configs = config.previous.as_deref().into_iter().chain([&config]);
+    configs
+        .flat_map(|it| managed_certificates(it.checked.resources()))
+        .collect()
 }

@@ -1,14 +1,18 @@
 //! A cache of the committed config, parsed and linked once per node.
 //!
 //! Admission, dry runs and the reconciler share it. Advancing to a newer image costs work
-//! proportional to what changed.
+//! proportional to what changed. During a staged roll-out it also holds the previous config, so that
+//! a config and the decision about which nodes may run it always come from the same image.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use model::{CONFIG_PREFIX, ConfigRevision};
+use model::{CONFIG_PREFIX, ConfigRevision, NodeName};
 use planted::Bug;
 use proxy_config::{Change, ConfigSet, Validated};
 use store_mvcc::{Image, KeyRange};
+
+use crate::history;
+use crate::staging::record::{self, Current};
 
 /// The newest committed config requested on this node. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -30,6 +34,10 @@ pub(crate) struct CachedConfig {
     /// The result of the most recently admitted change. It is usually what commits next, and then
     /// need not be parsed or linked again.
     pub(crate) expected: Option<Validated>,
+    /// The active roll-out.
+    pub(crate) rollout: Option<Current>,
+    /// The config that waiting nodes run; set while the roll-out has not reached all nodes.
+    pub(crate) previous: Option<Arc<CachedConfig>>,
 }
 
 impl ConfigCache {
@@ -59,6 +67,7 @@ impl ConfigCache {
     pub(crate) fn invalidate(&self) {
         let mut cached = self.lock();
         (cached.revision, cached.config_revision) = Default::default();
+        (cached.rollout, cached.previous) = (None, None);
     }
 
     fn lock(&self) -> MutexGuard<'_, CachedConfig> {
@@ -67,16 +76,64 @@ impl ConfigCache {
 }
 
 impl CachedConfig {
+    /// The config that `node` should run.
+    pub(crate) fn for_node(&self, node: &NodeName) -> &Self {
+        let is_waiting = self.rollout.as_ref().is_some_and(|it| it.is_waiting(node));
+        let previous = self.previous.as_deref().filter(|_| is_waiting);
+        previous.unwrap_or(self)
+    }
+
     fn advance(&mut self, image: &Image) {
         if image.revision() < self.revision {
             return;
         }
+        let before = self.checked.clone();
         if image.config_revision() != self.config_revision || self.revision == 0 {
             self.read(image);
             self.link();
+            self.previous = None;
         }
         self.config_revision = image.config_revision();
         self.revision = image.revision();
+
+        record::refresh(&mut self.rollout, image);
+        let known = self.previous.take();
+        if let Some(staged) = self.rollout.as_ref().filter(|it| it.is_staged()) {
+            // A data key rotation reseals the history without a new config revision.
+            let is_current =
+                |it: &Arc<Self>| !history::changed_since(image, staged.version(), it.revision);
+            let known = known.filter(is_current);
+            self.previous = known.or_else(|| Some(Arc::new(self.undone(image, staged, before))));
+        }
+    }
+
+    /// This config without the staged change. `base` is any linked config, preferably a similar one.
+    fn undone(&self, image: &Image, staged: &Current, base: Validated) -> Self {
+        let mut set = self.set.clone();
+        match history::previous_values(image, staged.version()) {
+            Some(values) => {
+                let changes = values.iter().map(|(key, value)| Change {
+                    key,
+                    value: value.as_deref(),
+                    mod_revision: 0,
+                });
+                set.apply_reusing(changes, base.resources());
+            }
+            None => {
+                tracing::error!(
+                    version = %staged.version(),
+                    "the history lacks the staged version; waiting nodes keep their config"
+                );
+                set = base.resources().clone();
+            }
+        }
+        Self {
+            config_revision: staged.previous_revision(),
+            revision: image.revision(),
+            checked: base.next(&set).unwrap_or(base),
+            set,
+            ..Self::default()
+        }
     }
 
     /// Reads the changed keys, or all of them if the history in between was compacted.

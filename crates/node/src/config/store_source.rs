@@ -1,14 +1,18 @@
 //! The [`ConfigSource`] of a store member: reads the config from the local store's images.
+//!
+//! While a staged roll-out has not reached this node, it yields the previous version.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use model::NodeName;
 use store_mvcc::Image;
 use tokio::sync::watch;
 
 use crate::config::cache::ConfigCache;
 use crate::config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
 use crate::plugins::cache::ModuleCache;
+use crate::staging::record::{self, Current};
 use crate::state::images::{ImageStream, VerifiedImage};
 use crate::state::info::NodeInfo;
 use crate::state::store::StoreHandle;
@@ -26,6 +30,8 @@ pub(crate) struct StoreSource {
     is_serving: bool,
     /// `None` until the store is open.
     images: Option<ImageStream>,
+    /// The active roll-out in the last image.
+    rollout: Option<Current>,
 }
 
 impl StoreSource {
@@ -43,6 +49,7 @@ impl StoreSource {
             modules,
             is_serving,
             images: None,
+            rollout: None,
         }
     }
 
@@ -66,13 +73,17 @@ impl ConfigSource for StoreSource {
         let VerifiedImage { image, repaired } = images.next().await;
         if repaired {
             self.cache.invalidate();
+            self.rollout = None;
         }
-        let cache = self.cache.clone();
+        record::refresh(&mut self.rollout, &image);
+        let (cache, node) = (self.cache.clone(), self.info.options.name.clone());
+        let awaited = self.rollout.as_ref();
+        let awaited = awaited.filter(|it| it.is_waiting(&node));
         ConfigUpdate {
             mesh_id: self.info.mesh_id(),
-            revision: image.config_revision(),
+            revision: awaited.map_or(image.config_revision(), Current::previous_revision),
             is_correction: repaired,
-            load: Box::new(move || load(&cache, &image)),
+            load: Box::new(move || load(&cache, &image, &node)),
         }
     }
 
@@ -81,8 +92,9 @@ impl ConfigSource for StoreSource {
     }
 }
 
-fn load(cache: &ConfigCache, image: &Image) -> LoadedConfig {
-    let cached = cache.at_least(image).clone();
+fn load(cache: &ConfigCache, image: &Image, node: &NodeName) -> LoadedConfig {
+    // The cache may be ahead of the image, so only it knows whether this node may run its config.
+    let cached = cache.at_least(image).for_node(node).clone();
     let is_linked = cached.checked.is_same_as(&cached.set);
     LoadedConfig {
         revision: cached.config_revision,
@@ -112,6 +124,9 @@ mod tests {
     use store_mvcc::{Command, Machine, Proposal, PutOp};
 
     use super::*;
+    use crate::history::testing::Recorder;
+    use crate::staging::testing::{in_first_stage, name, preparing};
+    use crate::state::records::Change;
 
     fn image_with_config() -> Image {
         let mut machine = Machine::new();
@@ -120,6 +135,47 @@ mod tests {
         proposal.config_guard = Some(machine.image().config_revision());
         machine.apply(&proposal).result.unwrap();
         machine.image()
+    }
+
+    /// The revision and the cluster names that `node` loads.
+    fn loaded(cache: &ConfigCache, image: &Image, node: &str) -> (u64, Vec<String>) {
+        let config = load(cache, image, &name(node));
+        assert!(config.linked.is_some());
+        let names = config.resources.resources().map(|it| it.name().to_string());
+        (config.revision.0, names.collect())
+    }
+
+    #[test]
+    fn a_waiting_node_loads_the_previous_version_from_any_state_of_the_cache() {
+        let only = |name: &str| {
+            let key = format!("/skein/config/default/Cluster/{name}");
+            let common = r#""schema":1,"kind":"Cluster","namespace":"default""#;
+            let value = format!(r#"{{{common},"name":"{name}","endpoints":["10.0.0.1:80"]}}"#);
+            [(key.into(), value.into())].into()
+        };
+        let mut store = Recorder::default();
+        store.set(&only("old"));
+        let before = store.machine.image();
+        store.set(&only("new"));
+        let mut record = |rollout: &rollout::Rollout| {
+            let change = record::store(Change::new(), &store.machine.image(), rollout);
+            let proposal = Proposal::internal(change.into_command());
+            store.machine.apply(&proposal).result.unwrap();
+            store.machine.image()
+        };
+        let (old, new) = ((1, vec!["old".to_owned()]), (2, vec!["new".to_owned()]));
+
+        let (cache, rollout) = (ConfigCache::default(), in_first_stage(preparing(2)));
+        let staged = record(&rollout);
+        assert_eq!(loaded(&cache, &staged, "n1"), new);
+        assert_eq!(loaded(&cache, &staged, "n2"), old);
+        // The cache is ahead of this image, which has no record.
+        assert_eq!(loaded(&cache, &before, "n2"), old);
+        cache.invalidate();
+        assert_eq!(loaded(&cache, &staged, "n2"), old);
+
+        let completed = rollout.command(rollout::Command::PromoteAll, "ann", 0);
+        assert_eq!(loaded(&cache, &record(&completed.unwrap()), "n2"), new);
     }
 
     #[tokio::test]

@@ -9,6 +9,8 @@ pub(crate) struct FeedStatus {
     pub(crate) mesh_id: MeshId,
     /// The newest config revision received; `None` until the first update since the start.
     pub(crate) config_revision: Option<ConfigRevision>,
+    /// The version of a roll-out that has not reached all nodes.
+    pub(crate) staged_version: Option<ConfigRevision>,
     /// Set while every server has failed.
     pub(crate) error: Option<String>,
 }
@@ -18,6 +20,7 @@ impl FeedStatus {
         Self {
             mesh_id,
             config_revision: None,
+            staged_version: None,
             error: None,
         }
     }

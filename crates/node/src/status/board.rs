@@ -13,14 +13,16 @@ use model::{ConfigRevision, HostPort, MeshId, NodeId};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role};
 
+use crate::staging::waiting::WaitingNodes;
 use crate::state::info::client_address;
 use crate::status::agents;
-use crate::status::revision_clock::RevisionClock;
+use crate::status::revision_clock::{RevisionClock, STALE_AFTER};
 
 /// Builds the mesh status, and remembers when each config revision was first seen.
 #[derive(Debug, Default)]
 pub(crate) struct StatusBoard {
     revisions: Mutex<RevisionClock>,
+    waiting: Mutex<WaitingNodes>,
 }
 
 /// The inputs of one status.
@@ -44,17 +46,17 @@ impl StatusBoard {
         let leader = inputs.raft.leader.as_ref().map(|leader| leader.id);
         let (mesh_id, committed) = (inputs.raft.mesh_id, inputs.image.config_revision());
         self.record_revisions(mesh_id, committed, inputs.peers, inputs.now);
-        let revisions = self.clock();
+        let (revisions, waiting) = (self.clock(), self.waiting());
         let mut nodes: BTreeMap<NodeId, v1::NodeStatus> = BTreeMap::new();
         let local_id = inputs.local.identity.node_id;
         let mut local = describe(inputs.local, inputs.started);
-        local.set_state(config_state(inputs.local, &revisions, inputs.now));
+        local.set_state(config_state(inputs.local, &revisions, &waiting, inputs.now));
         nodes.insert(local_id, local);
         for peer in inputs.peers.iter().filter(|peer| !peer.foreign) {
             let id = peer.metadata.identity.node_id;
             let mut node = describe(&peer.metadata, peer.since);
             node.set_state(match peer.liveness {
-                Liveness::Alive => config_state(&peer.metadata, &revisions, inputs.now),
+                Liveness::Alive => config_state(&peer.metadata, &revisions, &waiting, inputs.now),
                 Liveness::Down | Liveness::Left => v1::ConfigState::Down,
             });
             nodes.insert(id, node);
@@ -117,6 +119,11 @@ impl StatusBoard {
         self.clock().newest()
     }
 
+    /// The nodes that wait for a roll-out.
+    pub(super) fn waiting(&self) -> MutexGuard<'_, WaitingNodes> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn clock(&self) -> MutexGuard<'_, RevisionClock> {
         self.revisions
             .lock()
@@ -128,11 +135,15 @@ impl StatusBoard {
 fn config_state(
     metadata: &NodeMetadata,
     revisions: &RevisionClock,
+    waiting: &WaitingNodes,
     now: Instant,
 ) -> v1::ConfigState {
     let state = &metadata.state;
+    let is_behind = revisions.is_stale(state.config_revision, now)
+        && !waiting.contains(&metadata.identity.name, state.config_revision)
+        && !waiting.were_released(state.config_revision, STALE_AFTER, now);
     // A node whose store has stopped will miss future changes, even if it is current now.
-    if state.store_stopped || revisions.is_stale(state.config_revision, now) {
+    if state.store_stopped || is_behind {
         v1::ConfigState::Stale
     } else if state.refused_count > 0 || state.listeners.iter().any(|it| it.fault.is_some()) {
         v1::ConfigState::Refused

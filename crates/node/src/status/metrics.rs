@@ -8,11 +8,13 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
+use rollout::State;
 use store_raft::{Role, Store};
 use telemetry::Registry;
 
 use crate::backup::BackupStats;
 use crate::discovery::dns;
+use crate::staging::record;
 use crate::status::board::failure_tolerance;
 use crate::status::handle::StatusHandle;
 use crate::status::process::ProcessCollector;
@@ -67,6 +69,7 @@ impl Collector for NodeCollector {
         }
         if let Some(store) = self.status.sources.store.get() {
             encode_store(&mut out, &store)?;
+            encode_rollouts(&mut out, &store)?;
             encode_integrity(&mut out, &store)?;
             self.encode_raft(&mut out, &store)?;
         }
@@ -83,6 +86,15 @@ impl NodeCollector {
         let active = sources.active.borrow().clone();
         let help = "The config revision that is active on this node";
         out.put("skein_config_revision", help, active.revision().0)?;
+        let help =
+            "1 while this node runs the previous config because a roll-out has not reached it";
+        let name = &sources.info.options.name;
+        let is_waiting = self
+            .status
+            .board
+            .waiting()
+            .contains(name, active.revision());
+        out.put("skein_rollout_waiting", help, is_waiting)?;
         let help = "Errors in resources that this node could not apply";
         let refused = self.status.refused(&active).len();
         out.put("skein_config_refused", help, refused)?;
@@ -153,6 +165,24 @@ fn encode_store(out: &mut Gauges<'_>, store: &Store) -> fmt::Result {
     out.put("skein_store_keys", "Keys in the store", image.len())?;
     let help = "Memory used by keys, values and history";
     out.put("skein_store_resident_bytes", help, image.resident_bytes())
+}
+
+fn encode_rollouts(out: &mut Gauges<'_>, store: &Store) -> fmt::Result {
+    let image = store.image();
+    let active = record::current(&image).map(|it| it.rollout);
+    let help = "The version that is being rolled out or awaits confirmation; 0 if there is none";
+    let version = active.as_ref().map_or(0, |it| it.change.version);
+    out.put("skein_rollout_version", help, version)?;
+    let is_paused = active.is_some_and(|it| it.state == State::Paused);
+    out.put(
+        "skein_rollout_paused",
+        "1 while a roll-out is paused",
+        is_paused,
+    )?;
+    let help = "When a version was last reverted automatically; 0 if no kept roll-out was";
+    let reverted = record::all(&image).find(|it| it.state == State::Reverted);
+    let seconds = reverted.map_or(0, |it| it.updated_at_ms / 1000);
+    out.put("skein_rollout_reverted_unix_seconds", help, seconds)
 }
 
 fn encode_integrity(out: &mut Gauges<'_>, store: &Store) -> fmt::Result {

@@ -146,11 +146,12 @@ fn log_foreign_nodes(peers: &Peers, logged: &mut BTreeSet<NodeId>) {
 }
 
 /// Records when each config revision is first seen, so that staleness does not depend on when the
-/// status is requested. Never returns.
+/// status is requested. Also follows which nodes wait for a roll-out. Never returns.
 pub(crate) async fn track_revisions(status: StatusHandle) {
     let mut peers = status.sources.gossip.peers();
     let mut store = status.sources.store.subscribe();
     let mut images = None;
+    let mut feed = status.sources.info.feed.clone();
     let mut recorded = None;
     loop {
         if images.is_none() {
@@ -158,7 +159,12 @@ pub(crate) async fn track_revisions(status: StatusHandle) {
             images = open.map(|store| store.images());
         }
         if let Some(images) = &mut images {
-            images.borrow_and_update();
+            let image = images.borrow_and_update().clone();
+            status.board.waiting().follow_store(&image, Instant::now());
+        }
+        if let Some(feed) = &mut feed {
+            let staged = feed.borrow_and_update().staged_version;
+            status.board.waiting().follow_feed(staged, Instant::now());
         }
         let revision = status.sources.store.config_revision();
         let current = peers.borrow_and_update().clone();
@@ -173,6 +179,7 @@ pub(crate) async fn track_revisions(status: StatusHandle) {
         }
         tokio::select! {
             Ok(()) = changed(&mut images) => {}
+            Ok(()) = changed(&mut feed) => {}
             Ok(()) = store.changed(), if images.is_none() => {}
             Ok(()) = peers.changed() => {}
             else => return std::future::pending().await,

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use model::{ConfigRevision, ENDPOINT_PREFIX, INTERNAL_PREFIX};
+use model::{ConfigRevision, ENDPOINT_PREFIX, INTERNAL_PREFIX, NodeName};
 use proxy_config::{ConfigSet, SelectorTerms, Validated};
 use store_mvcc::{Image, KeyRange, KeyValue};
 
 use crate::agent::feed::entry::{Entries, Entry};
 use crate::config::cache::CachedConfig;
+use crate::staging::record::Current;
 use crate::{certificates, records};
 
 /// Cheap to clone.
@@ -26,6 +27,10 @@ pub(super) struct Catalog {
     pub(super) modules: Entries,
     /// The records of automatic HTTPS, including those that never leave the servers.
     pub(super) certificates: Entries,
+    /// The active roll-out, while it has not reached all nodes.
+    pub(super) staged: Option<Current>,
+    /// The catalog of the agents that wait for `staged`. It has the same sequence number.
+    previous: Option<Arc<Catalog>>,
 }
 
 /// Whether endpoints or certificates may differ between the images.
@@ -39,22 +44,62 @@ pub(super) fn is_changed(before: &Image, after: &Image) -> bool {
 }
 
 impl Catalog {
+    /// The catalog that `agent` may receive: this one, or that of the previous version.
+    pub(super) fn for_agent<'a>(self: &'a Arc<Self>, agent: &NodeName) -> &'a Arc<Self> {
+        let previous = self.previous.as_ref().filter(|_| !self.is_for(agent));
+        previous.unwrap_or(self)
+    }
+
+    /// Whether `agent` should run this catalog's config.
+    pub(super) fn is_for(&self, agent: &NodeName) -> bool {
+        let staged = self.staged.as_ref();
+        staged.is_none_or(|staged| staged.is_waiting(agent) != self.is_ahead())
+    }
+
+    /// Whether only the nodes in a roll-out's stages run this catalog's config.
+    pub(super) fn is_ahead(&self) -> bool {
+        self.previous.is_some()
+    }
+
     /// Moves to `image`, which is at least as new as `config`. The cost is proportional to the
     /// changes since `before`, the previous image; without one, everything is read again.
     pub(super) fn advance(&mut self, before: Option<&Image>, image: &Image, config: CachedConfig) {
         self.sequence += 1;
         self.revision = image.revision();
-        if before.is_none() {
+        self.staged = config.rollout.clone().filter(Current::is_staged);
+        self.read_entries(before, image);
+        let known = self.previous.take();
+        let previous = config.previous.as_deref().map(|config| {
+            let mut previous = Self {
+                sequence: self.sequence,
+                revision: self.revision,
+                staged: self.staged.clone(),
+                endpoints: self.endpoints.clone(),
+                certificates: self.certificates.clone(),
+                ..known.as_deref().unwrap_or(&*self).clone()
+            };
+            previous.set_config(image, config, before.is_none());
+            Arc::new(previous)
+        });
+        self.previous = previous;
+        self.set_config(image, &config, before.is_none());
+    }
+
+    fn set_config(&mut self, image: &Image, config: &CachedConfig, is_reload: bool) {
+        if is_reload {
             self.modules.clear();
         }
-        if before.is_none() || config.config_revision != self.config_revision {
+        if is_reload || config.config_revision != self.config_revision {
             self.read_modules(image, &config.set);
         }
         self.terms.advance(&config.set);
         self.config_revision = config.config_revision;
-        self.config = config.set;
-        self.linked = config.checked;
+        self.config = config.set.clone();
+        self.linked = config.checked.clone();
+    }
 
+    /// Reads the endpoints and certificates.
+    fn read_entries(&mut self, before: Option<&Image>, image: &Image) {
         let certificates = format!("{INTERNAL_PREFIX}{}", certificates::PREFIX);
         let mut apply = |kv: &KeyValue| {
             if kv.key.starts_with(ENDPOINT_PREFIX.as_bytes()) {

@@ -2,7 +2,6 @@
 
 use control_api::agent as pb;
 use lifecycle::{Shutdown, block_in_place};
-use model::ConfigRevision;
 use store_raft::Store;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -28,7 +27,7 @@ pub(super) struct Subscription {
     pub(super) data_key_changes: watch::Receiver<usize>,
     pub(super) shutdown: Shutdown,
     /// That of the last update sent; `None` before the first.
-    pub(super) config_revision: Option<ConfigRevision>,
+    pub(super) position: Option<pb::Position>,
     pub(super) heartbeats_without_quorum: u32,
 }
 
@@ -51,7 +50,7 @@ impl Subscription {
             if let Some(page) = self.pages.next() {
                 return Ok(page);
             }
-            if self.config_revision.is_some() {
+            if self.position.is_some() {
                 tokio::select! {
                     () = self.views.changed() => {}
                     Ok(()) = self.data_key_changes.changed(), if self.pages.has_unopened() => {}
@@ -67,18 +66,21 @@ impl Subscription {
 
     async fn start_update(&mut self) {
         let view = self.views.latest().await;
-        let config_revision = view.catalog.config_revision;
+        let staged = view.catalog.staged.as_ref();
         let position = pb::Position {
             mesh_id: self.mesh_id,
             revision: view.catalog.revision,
-            config_revision: config_revision.0,
+            config_revision: view.catalog.config_revision.0,
+            staged_version: staged.map_or(0, |it| it.version().0),
         };
         let has_changes = match self.pages.is_large(&view.entries) {
             true => block_in_place(|| self.pages.prepare(&view.entries)),
             false => self.pages.prepare(&view.entries),
         };
         // An agent reports every config revision as applied, also one that changes nothing for it.
-        if self.config_revision.replace(config_revision) != Some(config_revision) || has_changes {
+        let versions = |it: pb::Position| (it.config_revision, it.staged_version);
+        if self.position.replace(position).map(versions) != Some(versions(position)) || has_changes
+        {
             self.pages.start(position);
         }
     }

@@ -11,6 +11,8 @@ use store_mvcc::{Command, DeleteOp, KeyRange, Machine, Proposal, PutOp};
 use super::*;
 use crate::agent::wire;
 use crate::config::cache::CachedConfig;
+use crate::staging::testing::{in_first_stage, preparing};
+use crate::state::records::Change;
 
 const CERTIFICATE: &str = r#""-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----""#;
 
@@ -50,6 +52,17 @@ impl Server {
         self.config.set = ConfigSet::from_iter(resources);
         self.config.config_revision.0 += 1;
         self.publish();
+    }
+
+    /// Applies `documents` as a version that only the agent `n1` runs.
+    fn stage(&mut self, documents: &[String]) {
+        let rollout = in_first_stage(preparing(self.config.config_revision.0 + 1));
+        let change = record::store(Change::new(), &self.machine.image(), &rollout);
+        let proposal = Proposal::internal(change.into_command());
+        self.machine.apply(&proposal).result.unwrap();
+        self.config.previous = Some(Arc::new(self.config.clone()));
+        self.config.rollout = record::current(&self.machine.image());
+        self.apply(documents);
     }
 
     fn write(&mut self, command: Command) {
@@ -244,4 +257,30 @@ async fn a_server_without_the_data_key_leaves_the_agents_copy_alone() {
     let mut new = server.agent("a1", "edge");
     assert_eq!(new.update().await, ["+Listener/shop", "+Secret/shop"]);
     assert_eq!(new.private_key("shop"), None);
+}
+
+#[tokio::test]
+async fn a_waiting_agent_keeps_the_previous_version_and_gets_its_endpoints() {
+    let mut server = Server::new();
+    server.apply(&[cluster("old", "{tier: edge}")]);
+    let [mut staged, mut waiting] = ["n1", "n2"].map(|name| server.agent(name, "edge"));
+    assert_eq!(staged.update().await, waiting.update().await);
+
+    server.stage(&[cluster("new", "{tier: edge}")]);
+    assert_eq!(staged.update().await, ["+Cluster/new", "-Cluster/old"]);
+    assert!(waiting.update().await.is_empty());
+    assert_eq!(waiting.views.latest().await.catalog.config_revision.0, 1);
+    server.register("old/1");
+    assert!(staged.update().await.is_empty());
+    assert_eq!(waiting.update().await, ["+old/1"]);
+    let mut joined = server.agent("n3", "edge");
+    assert_eq!(joined.update().await, ["+Cluster/old", "+old/1"]);
+
+    (server.config.rollout, server.config.previous) = (None, None);
+    server.publish();
+    assert!(staged.update().await.is_empty());
+    assert_eq!(
+        waiting.update().await,
+        ["+Cluster/new", "-Cluster/old", "-old/1"]
+    );
 }

@@ -16,7 +16,15 @@ type SharedView = tokio::sync::Mutex<Arc<View>>;
 
 /// The views of the classes that have a subscriber.
 #[derive(Default)]
-pub(super) struct Views(Mutex<BTreeMap<NodeClass, Weak<SharedView>>>);
+pub(super) struct Views(Mutex<BTreeMap<Audience, Weak<SharedView>>>);
+
+/// The agents that share a view.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Audience {
+    class: NodeClass,
+    /// They run a staged version. The waiting agents, which are more, keep the view that they had.
+    is_ahead: bool,
+}
 
 /// One agent's position in the sequence of catalogs.
 pub(super) struct ViewStream {
@@ -28,14 +36,17 @@ pub(super) struct ViewStream {
 }
 
 impl Views {
-    fn of(&self, class: &NodeClass) -> Arc<SharedView> {
+    fn of(&self, audience: &Audience) -> Arc<SharedView> {
         let mut views = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        views.get(class).and_then(Weak::upgrade).unwrap_or_else(|| {
-            views.retain(|_, view| view.strong_count() > 0);
-            let view = Arc::new(SharedView::new(Arc::new(View::new(class.clone()))));
-            views.insert(class.clone(), Arc::downgrade(&view));
-            view
-        })
+        views
+            .get(audience)
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| {
+                views.retain(|_, view| view.strong_count() > 0);
+                let view = Arc::new(SharedView::new(Arc::new(View::new(audience.class.clone()))));
+                views.insert(audience.clone(), Arc::downgrade(&view));
+                view
+            })
     }
 }
 
@@ -63,9 +74,13 @@ impl ViewStream {
     /// The agent's view of the newest catalog.
     pub(super) async fn latest(&mut self) -> Arc<View> {
         loop {
-            let catalog = self.catalogs.borrow_and_update().clone();
-            let class = catalog.terms.class_of(&self.agent);
-            let shared = self.shared.insert(self.views.of(&class));
+            let newest = self.catalogs.borrow_and_update().clone();
+            let catalog = Arc::clone(newest.for_agent(&self.agent.node));
+            let audience = Audience {
+                class: catalog.terms.class_of(&self.agent),
+                is_ahead: catalog.is_ahead(),
+            };
+            let shared = self.shared.insert(self.views.of(&audience));
             let mut view = Arc::clone(shared).lock_owned().await;
             if view.catalog.sequence < catalog.sequence {
                 let agent = self.agent.clone();
@@ -75,8 +90,11 @@ impl ViewStream {
                 };
                 return blocking::run(advance).await;
             }
-            // The view may be of a newer catalog, under which this agent has another class.
-            if view.catalog.terms.class_of(&self.agent) == class {
+            // The view may be of a newer catalog, under which this agent has another class or
+            // must wait for a roll-out.
+            if view.catalog.terms.class_of(&self.agent) == audience.class
+                && view.catalog.is_for(&self.agent.node)
+            {
                 return Arc::clone(&view);
             }
         }
