@@ -9,7 +9,8 @@ use model::NodeName;
 use serde::{Deserialize, Serialize};
 
 use crate::observation::{Endpoints, Report};
-use crate::traffic::Traffic;
+use crate::rate::Rate;
+use crate::traffic::{Counts, Traffic};
 
 /// The stored series. A new leader compares the others with the unchanged nodes or their parent.
 const STORED_SERIES_MAX: usize = 100;
@@ -20,6 +21,9 @@ const STORED_REFUSALS_MAX: usize = 16;
 /// Longer names are not stored.
 const NAME_BYTES_MAX: usize = 300;
 
+/// The evidence that a node's recent traffic differs from its earlier traffic.
+const DIFFERENT: f64 = 3.0;
+
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Baseline {
@@ -29,8 +33,8 @@ pub(crate) struct Baseline {
     pub(crate) nodes: BTreeMap<NodeName, NodeBaseline>,
     /// Their traffic in the seconds before the change.
     pub(crate) recent: Traffic,
-    /// Their traffic since they started: more requests, but perhaps with a past outage among them.
-    pub(crate) lifetime: Traffic,
+    /// A larger sample of their traffic; see [`usual_traffic`].
+    pub(crate) usual: Traffic,
     pub(crate) clusters: BTreeMap<String, Endpoints>,
 }
 
@@ -44,10 +48,31 @@ impl Baseline {
             taken_at_ms: self.taken_at_ms,
             nodes: self.nodes.clone(),
             recent: bounded_traffic(&self.recent),
-            lifetime: bounded_traffic(&self.lifetime),
+            usual: bounded_traffic(&self.usual),
             clusters: clusters.map(|(name, it)| (name.clone(), *it)).collect(),
         }
     }
+}
+
+/// A node's traffic since it started, except where its recent traffic contradicts that. An outage
+/// that is over must not excuse a new one, and one that has just begun is not the change's fault.
+pub(crate) fn usual_traffic(lifetime: &Traffic, recent: &Traffic) -> Traffic {
+    let choose = |lifetime: Counts, recent: Counts| {
+        let differs = |bad: fn(&Counts) -> u64| {
+            let rate = |it: &Counts| Rate::new(bad(it), it.requests);
+            rate(&recent).difference(rate(&lifetime)) >= DIFFERENT
+        };
+        match differs(|it| it.errors) || differs(|it| it.client_errors) {
+            true => recent,
+            false => lifetime,
+        }
+    };
+    let mut usual = lifetime.clone();
+    usual.total = choose(usual.total, recent.total);
+    for (series, counts) in &mut usual.series {
+        *counts = choose(*counts, recent.get(Some(series)));
+    }
+    usual
 }
 
 /// Prefers the series that already failed, because they would otherwise be blamed on the change.
@@ -68,7 +93,7 @@ fn bounded_traffic(traffic: &Traffic) -> Traffic {
 pub(crate) struct NodeBaseline {
     /// The node's process when the current stage started.
     pub(crate) incarnation: u64,
-    /// The node's traffic in the seconds before the change.
+    /// The node's usual traffic before the change.
     pub(crate) requests: u64,
     pub(crate) errors: u64,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -77,13 +102,13 @@ pub(crate) struct NodeBaseline {
 }
 
 impl NodeBaseline {
-    pub(crate) fn new(report: &Report, recent: &Traffic) -> Self {
+    pub(crate) fn new(report: &Report, usual: &Traffic) -> Self {
         let refused = report.refused.keys();
         let refused = refused.filter(|name| name.len() <= NAME_BYTES_MAX);
         Self {
             incarnation: report.incarnation,
-            requests: recent.total.requests,
-            errors: recent.total.errors,
+            requests: usual.total.requests,
+            errors: usual.total.errors,
             refused: refused.take(STORED_REFUSALS_MAX).cloned().collect(),
             refused_count: report.refused.len(),
         }

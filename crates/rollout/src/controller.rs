@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::baseline::{Baseline, NodeBaseline};
+use crate::baseline::{Baseline, NodeBaseline, usual_traffic};
 use crate::clock::{Anchor, Checkpoint, Now};
 use crate::evidence::{Readings, Window};
 use crate::judge::{Judge, Verdict};
@@ -132,10 +132,11 @@ impl Controller {
                 baseline.nodes.insert(node.name.clone(), known);
             } else if added.contains(&node.name) {
                 let recent = self.readings.recent(&node.name);
-                let known = NodeBaseline::new(report, &recent);
+                let usual = usual_traffic(&report.traffic, &recent);
+                let known = NodeBaseline::new(report, &usual);
                 baseline.nodes.insert(node.name.clone(), known);
                 baseline.recent.add(&recent);
-                baseline.lifetime.add(&report.traffic);
+                baseline.usual.add(&usual);
                 reports.push(report);
             }
         }

@@ -167,7 +167,7 @@ impl Judge {
         let candidates = [
             (Reference::UnchangedNodes, &self.windows.whole.unchanged),
             (Reference::Before, &self.baseline.recent),
-            (Reference::Before, &self.baseline.lifetime),
+            (Reference::Before, &self.baseline.usual),
         ];
         let found = candidates.into_iter().find(|(_, it)| it.total.requests > 0);
         found.unwrap_or((Reference::None, &self.baseline.recent))

@@ -22,6 +22,7 @@ mod latency;
 mod observation;
 mod plan;
 mod policy;
+mod rate;
 mod record;
 mod stage;
 mod text;

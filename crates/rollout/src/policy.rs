@@ -79,7 +79,8 @@ pub enum Selector {
 }
 
 impl Selector {
-    pub(crate) fn selects(&self, node: &Node) -> bool {
+    /// Whether the node is in the set.
+    pub fn selects(&self, node: &Node) -> bool {
         match self {
             Self::Names(names) => names.contains(&node.name),
             Self::Labels(labels) => labels

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::finding::{Finding, Severity};
-use super::statistics::{Rate, Rise, SUFFICIENT, Test};
+use super::statistics::{Rise, SUFFICIENT, Test};
 use crate::baseline::Baseline;
 use crate::evidence::Window;
 use crate::policy::{Thresholds, fraction};
+use crate::rate::Rate;
 use crate::stage::Reference;
 use crate::text::{duration, percent};
 use crate::traffic::{Counts, Series};
@@ -17,7 +18,9 @@ const REFERENCE_MIN: f64 = 5.0;
 const SLOW_FACTOR: u64 = 2;
 /// Latency is judged from this many requests on each side.
 const TIMED_MIN: u64 = 10;
-/// A route has lost its traffic if it has no request where this many are expected.
+/// A route has lost its traffic if it has less than this share of the expected requests, and at
+/// least `EXPECTED_MIN` are expected.
+const LOST_SHARE: f64 = 0.1;
 const EXPECTED_MIN: f64 = 4.0;
 
 /// A kind of bad response.
@@ -77,12 +80,18 @@ impl Comparison<'_> {
     pub(super) fn latency(&self) -> Option<Finding> {
         Finding::worst(self.series().filter_map(|series| {
             let baseline = self.baseline;
-            let references = [&self.window.unchanged, &baseline.recent, &baseline.lifetime];
-            let mut references = references.into_iter().map(|it| it.get(series).latency);
-            let p90_ms = references.find(|it| it.count() >= TIMED_MIN)?.p90_ms()?;
+            let references = [&self.window.unchanged, &baseline.recent, &baseline.usual];
+            let references = references.map(|it| it.get(series));
+            let is_timed = |it: &Counts| it.latency.count() >= TIMED_MIN;
+            let p90_ms = references.into_iter().find(is_timed)?.latency.p90_ms()?;
             let limit_ms = (p90_ms * SLOW_FACTOR).max(self.thresholds.latency_floor_ms);
             let rate = |it: Counts| Rate::new(it.latency.slower_than(limit_ms), it.latency.count());
-            let test = self.test(series, rate, fraction(self.thresholds.slow_requests));
+            let mut test = self.test(series, rate, fraction(self.thresholds.slow_requests));
+            // Latency drifts more than error rates do, so the recent past is the better reference.
+            let recent = baseline.recent.get(series);
+            if is_timed(&recent) {
+                test.before = rate(recent);
+            }
             let rise = test
                 .run()
                 .filter(|it| it.changed.total >= TIMED_MIN as f64)?;
@@ -98,11 +107,10 @@ impl Comparison<'_> {
     }
 
     fn test(&self, series: Option<&Series>, rate: impl Fn(Counts) -> Rate, margin: f64) -> Test {
-        let recent = rate(self.baseline.recent.get(series));
         Test {
             changed: rate(self.window.changed.get(series)),
             unchanged: rate(self.window.unchanged.get(series)),
-            before: Rate::representative(recent, rate(self.baseline.lifetime.get(series))),
+            before: rate(self.baseline.usual.get(series)),
             assumed: None,
             margin,
             // The total is not one among many: a large config must not make it less sensitive.
@@ -135,7 +143,7 @@ impl Comparison<'_> {
         let host = series.and_then(Series::parent);
         let parent = host.map(|host| Series::Host(host.to_owned()));
         let mut rates = Vec::new();
-        for traffic in [&self.window.unchanged, &self.baseline.lifetime] {
+        for traffic in [&self.window.unchanged, &self.baseline.usual] {
             rates.extend([traffic.total, traffic.get(parent.as_ref())].map(|it| signal.rate(it)));
             let Some(host) = host else { continue };
             // A route that was renamed brings its errors along.
@@ -178,17 +186,11 @@ impl Comparison<'_> {
             let test = Test {
                 changed: rate(*counts),
                 before: Rate::new(own.errors, own.requests),
+                assumed: (own.errors == 0).then_some(all.before),
                 tests: nodes.len(),
                 ..all
             };
-            // It must also stand out from the whole stage's past, which is the larger sample.
-            let against_all = Test {
-                before: all.before,
-                ..test
-            };
-            let is_excused = test.before.total > 0.0
-                && test.changed.share() <= test.before.share() + test.margin;
-            let rise = against_all.run().filter(|_| !is_excused)?;
+            let rise = test.run()?;
             Some(describe(rise, None, name.as_str(), Signal::Errors.verb()))
         })
     }
@@ -200,37 +202,39 @@ impl Comparison<'_> {
         let Window {
             changed, unchanged, ..
         } = self.window;
-        let Baseline {
-            recent, lifetime, ..
-        } = self.baseline;
+        let Baseline { recent, usual, .. } = self.baseline;
         let is_sufficient = unchanged.total.requests as f64 >= SUFFICIENT;
         let reference = if is_sufficient { unchanged } else { recent };
         let (mut lost, mut share) = (Vec::new(), 0.0);
         for (route, counts) in &reference.series {
             let own = Rate::new(counts.requests, reference.total.requests).share();
-            let is_expected = own * changed.total.requests as f64 >= EXPECTED_MIN;
-            let was_served = route.parent().is_some() && lifetime.series.contains_key(route);
-            if was_served && is_expected && !changed.series.contains_key(route) {
+            let expected = own * changed.total.requests as f64;
+            let was_served = route.parent().is_some() && usual.series.contains_key(route);
+            if was_served
+                && expected >= EXPECTED_MIN
+                && (changed.get(Some(route)).requests as f64) < expected * LOST_SHARE
+            {
                 lost.push(route);
                 share += own;
             }
         }
         let first = lost.first()?;
         let threshold = fraction(self.thresholds.client_errors);
-        // The threshold applies to the lost requests alone, but never more finely than by half.
-        let margin = share * threshold.max(0.5);
+        // The threshold applies to the lost requests alone.
+        let margin = share * threshold;
         let rate = |counts| Signal::ClientErrors.rate(counts);
         let rise = self.test(None, rate, margin).run();
-        if let Some(rise) = rise.filter(|_| threshold < 1.0) {
+        let explains_loss = |it: &Rise| it.changed.share() - it.reference.share() >= share / 2.0;
+        if let Some(rise) = rise.filter(|it| threshold < 1.0 && explains_loss(it)) {
             let mut finding = describe(rise, None, self.staged, Signal::ClientErrors.verb());
-            finding.reason += &format!(", and {first} no longer gets any");
+            finding.reason += &format!(", and {first} lost its traffic");
             return Some(finding);
         }
         let new_routes = changed.series.keys();
-        let new_routes = new_routes.filter(|it| !lifetime.series.contains_key(it));
+        let new_routes = new_routes.filter(|it| !usual.series.contains_key(it));
         let renamed_in: BTreeSet<_> = new_routes.map(Series::parent).collect();
         let silent = lost.iter().find(|it| !renamed_in.contains(&it.parent()))?;
-        let reason = format!("{silent} has completed no request on {}", self.staged);
+        let reason = format!("{silent} completes hardly any requests on {}", self.staged);
         Some(Finding::new(Severity::Hint, reason))
     }
 }

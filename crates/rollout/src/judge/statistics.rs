@@ -1,10 +1,10 @@
 //! Tells a real rise in a share of requests from chance.
 //!
-//! The measure is the log-likelihood ratio of a G-test between two proportions. Chance reaches a
-//! value of `x` with a probability below `e^-x`, so testing `n` series at once raises each limit by
-//! `ln n`.
+//! Testing `n` series at once multiplies the chance of a false alarm by `n`, so it raises each limit
+//! on the evidence by `ln n`.
 
 use super::finding::Severity;
+use crate::rate::Rate;
 use crate::stage::Reference;
 
 /// The evidence that fails a stage. It is high because the test is repeated at every step.
@@ -13,70 +13,11 @@ const CLEAR: f64 = 8.0;
 const SUPPORTING: f64 = 5.0;
 /// The evidence that keeps a stage from passing.
 const DOUBTFUL: f64 = 2.5;
-/// The evidence that a node's recent traffic differs from its earlier traffic.
-const DIFFERENT: f64 = 3.0;
 /// Fewer bad requests than this never fail a stage, and fewer than `DOUBT_MIN` only delay it.
 const FAILURE_MIN: f64 = 3.0;
 const DOUBT_MIN: f64 = 5.0;
 /// With this many requests, the unchanged nodes alone are a sufficient reference.
 pub(super) const SUFFICIENT: f64 = 20.0;
-
-/// A number of bad requests among a total.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Rate {
-    pub(super) bad: f64,
-    pub(super) total: f64,
-}
-
-impl Rate {
-    pub(super) fn new(bad: u64, total: u64) -> Self {
-        Self {
-            bad: bad.min(total) as f64,
-            total: total as f64,
-        }
-    }
-
-    pub(super) fn share(self) -> f64 {
-        self.bad / self.total.max(1.0)
-    }
-
-    /// The larger sample, unless the recent one contradicts it.
-    pub(super) fn representative(recent: Self, lifetime: Self) -> Self {
-        let is_different = recent.difference(lifetime) >= DIFFERENT;
-        match is_different || lifetime.total < recent.total {
-            true => recent,
-            false => lifetime,
-        }
-    }
-
-    /// The evidence that this share exceeds that of `reference` by more than `margin`.
-    fn excess(self, reference: Self, margin: f64) -> f64 {
-        let allowed = Self {
-            bad: (reference.share() + margin).min(1.0) * reference.total,
-            total: reference.total,
-        };
-        match self.share() > allowed.share() {
-            true => self.difference(allowed),
-            false => 0.0,
-        }
-    }
-
-    fn difference(self, other: Self) -> f64 {
-        let pooled = Self {
-            bad: self.bad + other.bad,
-            total: self.total + other.total,
-        };
-        self.log_likelihood() + other.log_likelihood() - pooled.log_likelihood()
-    }
-
-    fn log_likelihood(self) -> f64 {
-        let term = |count: f64| match count > 0.0 {
-            true => count * (count / self.total).ln(),
-            false => 0.0,
-        };
-        term(self.bad) + term(self.total - self.bad)
-    }
-}
 
 /// One share on the staged nodes, with what it can be compared to.
 #[derive(Debug, Clone, Copy)]
@@ -117,9 +58,11 @@ impl Test {
         let penalty = (self.tests.max(1) as f64).ln();
         let concurrent = changed.excess(unchanged, margin) - penalty;
         let past = changed.excess(self.assumed.unwrap_or(self.before), margin) - penalty;
-        let evidence = match unchanged.total >= SUFFICIENT {
-            true => concurrent,
-            false => concurrent.max(past),
+        let was_worse = self.assumed.is_none() && self.before.share() > unchanged.share();
+        let evidence = match (unchanged.total >= SUFFICIENT, was_worse) {
+            (true, true) => concurrent.min(past),
+            (true, false) => concurrent,
+            (false, _) => concurrent.max(past),
         };
         let is_supported = unchanged.total == 0.0 || concurrent >= SUPPORTING;
         let severity = if evidence >= CLEAR && is_supported && changed.bad >= FAILURE_MIN {
@@ -177,7 +120,7 @@ mod tests {
     #[test]
     fn either_reference_excuses_errors() {
         assert_eq!(severity([50, 50], [1, 1], [0, 9000]), None);
-        assert_eq!(severity([200, 1000], [0, 9000], [19, 100]), None);
+        assert_eq!(severity([250, 1000], [0, 9000], [19, 100]), None);
     }
 
     #[test]
