@@ -24,6 +24,7 @@
 //! | `backup` | Scheduled snapshots |
 //! | `agent` | The feed from servers to agents, at both ends |
 //! | `status` | Gossiped metadata, mesh status and metrics |
+//! | `views` | Reports merged with status, config and history, for the dashboard and the CLI |
 //! | `api` | The client, peer and admin ports |
 //! | `runtime` | Startup, wiring, restarts and shutdown |
 
@@ -51,6 +52,7 @@ mod secrets;
 mod staging;
 mod state;
 mod status;
+mod views;
 
 pub use identity::founding::{FoundingError, FoundingOptions, found_mesh};
 pub use identity::local::IdentityError;

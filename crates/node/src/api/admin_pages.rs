@@ -5,8 +5,9 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use admin::{AdminSource, Readiness};
+use admin::{AdminSource, Readiness, ViewFuture};
 use control_api::v1;
+use dashboard::routes::ViewQuery;
 use prometheus_client::encoding::text::encode;
 use proxy_server::ListenerOutcome;
 use serde_json::{Value, json};
@@ -19,12 +20,14 @@ use crate::state::phase::{Phase, PhaseHandle};
 use crate::state::store::StoreHandle;
 use crate::status::board::failure_tolerance;
 use crate::status::handle::StatusHandle;
+use crate::views::Views;
 
 pub(crate) struct AdminPages {
     pub(crate) status: StatusHandle,
     pub(crate) store: StoreHandle,
     pub(crate) phase: PhaseHandle,
     pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
+    pub(crate) views: Views,
     /// Mutable because the store registers its metrics only once it is open.
     pub(crate) registry: Mutex<Registry>,
 }
@@ -96,6 +99,10 @@ impl AdminSource for AdminPages {
             "quota_bytes": status.quota_bytes,
             "nodes": nodes,
         })
+    }
+
+    fn view(&self, query: ViewQuery) -> ViewFuture<'_> {
+        Box::pin(async move { self.views.query(&query.view, query.parameters).await })
     }
 }
 

@@ -13,6 +13,7 @@ use control_api::MESSAGE_BYTES_MAX;
 use control_api::backup::keys_server::KeysServer;
 use control_api::certificate::certificates_server::CertificatesServer;
 use control_api::identity::adoption_server::AdoptionServer;
+use control_api::report::views_server::ViewsServer;
 use control_api::v1::config_server::ConfigServer;
 use control_api::v1::mesh_server::MeshServer;
 use futures_util::future::join_all;
@@ -42,6 +43,7 @@ use crate::reports::Reporters;
 use crate::secrets::data_keys::DataKeys;
 use crate::state::info::NodeInfo;
 use crate::state::store::StoreHandle;
+use crate::views::Views;
 
 use gate::Gate;
 pub(crate) use guards::Guards;
@@ -98,15 +100,19 @@ impl Api {
             let wait = self.info.options.limits.leader_wait;
             Gate::for_clients(self.store.clone(), storeless, wait)
         };
-        let storeless = gate(Services::default().with(self.mesh_server()));
+        let storeless = Services::default().with(self.mesh_server());
         let (client, direct, handler): (_, _, Arc<dyn rpc::Handler>) = match &self.guards {
             // A token can be verified only by the store, so its holder gets no storeless service.
             Some(guards) => {
                 let client = gate(Services::default());
+                let storeless = gate(storeless.with(self.views_server()));
                 let guard = guards.client(self.store.clone(), client.clone(), storeless.clone());
                 (client, Some(storeless), guard)
             }
-            None => (storeless.clone(), None, Arc::new(storeless)),
+            None => {
+                let storeless = gate(storeless);
+                (storeless.clone(), None, Arc::new(storeless))
+            }
         };
         let port = rpc::Port {
             // The first bytes of a connection distinguish gRPC from the JSON gateway's HTTP/1.1.
@@ -190,6 +196,10 @@ impl Api {
         }
     }
 
+    fn views_server(&self) -> ViewsServer<Views> {
+        ViewsServer::new(self.admin_pages.views.clone()).with_limits(CONTROL_MESSAGES)
+    }
+
     fn mesh_server(&self) -> MeshServer<MeshService> {
         MeshServer::new(self.mesh_service.clone()).with_limits(CONTROL_MESSAGES)
     }
@@ -235,6 +245,7 @@ impl Ports {
             .with(CertificatesServer::new(certificates).with_limits(CONTROL_MESSAGES))
             .with(keys)
             .with(AdoptionServer::new(adoption))
+            .with(self.api.views_server())
             .with(self.api.mesh_server());
         self.client.open(server.client_services(metrics, control));
     }
@@ -242,6 +253,7 @@ impl Ports {
     /// Starts serving `services` on the client port, to the identities that the guard admits.
     pub(crate) fn open_to_identities(&self, services: Services) {
         if let Some(direct) = &self.direct {
+            let services = services.with(self.api.views_server());
             direct.open(Arc::new(services.with(self.api.mesh_server())));
         }
     }

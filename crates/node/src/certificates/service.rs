@@ -7,6 +7,7 @@ use control_api::certificate::{self as api, State};
 use proxy_acme::InternalRoot;
 use proxy_config::compiled::{CertificateId, ManagedCertificate};
 use store_api::verdict::Proposed;
+use store_mvcc::Image;
 use tonic::{Request, Response, Status};
 
 use crate::blocking;
@@ -29,16 +30,8 @@ impl Certificates for CertificateService {
         &self,
         _: Request<api::ListRequest>,
     ) -> Result<Response<api::ListResponse>, Status> {
-        let (set, needed) = self.read().await?;
-        let certificates = blocking::run(move || {
-            let stored = ISSUED.iter(&set).map(|(id, _)| id);
-            let ids: BTreeSet<_> = stored.chain(needed.keys().cloned()).collect();
-            let describe = |id| describe(&set, id, needed.get(id), now());
-            let mut certificates: Vec<_> = ids.iter().map(describe).collect();
-            certificates.sort_by(|a, b| a.host.cmp(&b.host));
-            certificates
-        });
-        let certificates = certificates.await;
+        let (image, config) = (self.records.image().await?, self.config.clone());
+        let certificates = blocking::run(move || list(&image, &config)).await;
         Ok(Response::new(api::ListResponse { certificates }))
     }
 
@@ -111,6 +104,17 @@ impl CertificateService {
         };
         Ok(blocking::run(read).await)
     }
+}
+
+/// Every certificate that the config of `image` needs or that is still stored, by host.
+pub(crate) fn list(image: &Image, config: &ConfigCache) -> Vec<api::Certificate> {
+    let (set, needed) = (records::list(image, PREFIX), manager::needed(config, image));
+    let stored = ISSUED.iter(&set).map(|(id, _)| id);
+    let ids: BTreeSet<_> = stored.chain(needed.keys().cloned()).collect();
+    let describe = |id| describe(&set, id, needed.get(id), now());
+    let mut certificates: Vec<_> = ids.iter().map(describe).collect();
+    certificates.sort_by(|a, b| a.host.cmp(&b.host));
+    certificates
 }
 
 fn describe(

@@ -157,7 +157,7 @@ impl LocalIdentity {
         certificate_warning(&certificate, cause, unix_now()).or_else(|| problems.save.clone())
     }
 
-    pub(super) fn certificate(&self) -> Certificate {
+    pub(crate) fn certificate(&self) -> Certificate {
         self.0.credentials.borrow().certificate.clone()
     }
 

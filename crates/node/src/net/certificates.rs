@@ -17,7 +17,7 @@ use tls::{
 use crate::options::NodeOptions;
 
 /// How long before its expiry a certificate causes a warning.
-const EXPIRY_WARNING: Duration = Duration::from_secs(7 * 24 * 3600);
+pub(crate) const EXPIRY_WARNING: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The certificates of each port; `None` means plaintext. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -117,7 +117,7 @@ impl Certificates {
     }
 
     /// The ports that have certificate files.
-    fn ports(&self) -> impl Iterator<Item = (&'static str, &Arc<Credentials>)> {
+    pub(crate) fn ports(&self) -> impl Iterator<Item = (&'static str, &Arc<Credentials>)> {
         let ports = [
             ("client", &self.client),
             ("peer", &self.peer),

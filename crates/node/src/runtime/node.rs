@@ -39,6 +39,7 @@ use crate::state::store::{StoreHandle, StoreState};
 use crate::status::handle::{StatusHandle, StatusSources};
 use crate::status::load::Load;
 use crate::status::{metadata, metrics};
+use crate::views::{CertificatesPart, ViewSources, Views};
 
 /// One run of the control plane, with the data plane that it drives.
 pub(super) struct Node {
@@ -248,6 +249,17 @@ impl Node {
         }
         outputs.checker.register(&mut registry);
         metrics::register(&mut registry, status.clone(), Arc::clone(&outputs.backups));
+        let mesh_service = MeshService {
+            info: Arc::clone(&self.info),
+            status: status.clone(),
+            proxy: Arc::clone(&data_plane.proxy),
+            registrations: Arc::clone(&data_plane.registrations),
+            dns: Arc::clone(&data_plane.dns),
+            active: data_plane.active.subscribe(),
+            peers: self.gossip.peers(),
+            health: outputs.health.subscribe(),
+            local_reports: outputs.checker.reports(),
+        };
         Api {
             info: Arc::clone(&self.info),
             store: self.store_handle(),
@@ -262,21 +274,29 @@ impl Node {
                 store: self.store_handle(),
                 phase: PhaseHandle::new(&self.phase),
                 active: data_plane.active.subscribe(),
+                views: self.views(status, mesh_service.clone()),
                 registry: Mutex::new(registry),
             }),
             reporters: self.reporters.clone(),
-            mesh_service: MeshService {
-                info: Arc::clone(&self.info),
-                status: status.clone(),
-                proxy: Arc::clone(&data_plane.proxy),
-                registrations: Arc::clone(&data_plane.registrations),
-                dns: Arc::clone(&data_plane.dns),
-                active: data_plane.active.subscribe(),
-                peers: self.gossip.peers(),
-                health: outputs.health.subscribe(),
-                local_reports: outputs.checker.reports(),
-            },
+            mesh_service,
         }
+    }
+
+    fn views(&self, status: &StatusHandle, mesh: MeshService) -> Views {
+        self.reporters.local().add_part(Arc::new(CertificatesPart {
+            proxy: Arc::clone(&self.data_plane.proxy),
+            ports: self.certificates.clone(),
+            identity: self.identity.as_ref().map(|it| it.local.clone()),
+        }));
+        let sources = ViewSources {
+            info: Arc::clone(&self.info),
+            status: status.clone(),
+            store: self.store_handle(),
+            config: self.config_cache.clone(),
+            active: self.data_plane.active.subscribe(),
+            reporters: self.reporters.clone(),
+        };
+        Views::new(sources, Box::new(move |request| mesh.explanation(request)))
     }
 }
 

@@ -10,8 +10,8 @@ use mesh_gossip::{Liveness, Peer, Peers};
 use mesh_health::{HealthView, PeerReports, Report, Reports, Verdict};
 use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, Labels};
 use proxy_config::{
-    EndpointHealth, ExplainRequest, ExplainedEjection, HashInput, HashedEndpoint, LiveState, Time,
-    explain_live,
+    EndpointHealth, ExplainRequest, ExplainedEjection, Explanation, HashInput, HashedEndpoint,
+    LiveState, Time, explain_live,
 };
 use proxy_dns::DnsDiscovery;
 use proxy_server::ProxyServer;
@@ -77,16 +77,7 @@ impl Mesh for MeshService {
         &self,
         request: Request<v1::ExplainRequest>,
     ) -> Result<Response<v1::ExplainResponse>, Status> {
-        let query = explain_query(request.into_inner())?;
-        let health = self.health.borrow().clone();
-        let active = self.active.borrow().clone();
-        let peers = self.peers.borrow().clone();
-        let live = NodeLiveState {
-            service: self,
-            health: &health,
-            peers: &peers,
-        };
-        let explanation = explain_live(&active.compiled.config, &query, &live);
+        let explanation = self.explanation(request.into_inner())?;
         let json = serde_json::to_vec(&explanation)
             .map_err(|error| Status::internal(format!("skein: {error}")))?;
         let answered_by = self.info.options.name.to_string();
@@ -183,6 +174,20 @@ impl LiveState for NodeLiveState<'_> {
 }
 
 impl MeshService {
+    /// How this node would route the request.
+    pub(crate) fn explanation(&self, request: v1::ExplainRequest) -> Result<Explanation, Status> {
+        let query = explain_query(request)?;
+        let health = self.health.borrow().clone();
+        let active = self.active.borrow().clone();
+        let peers = self.peers.borrow().clone();
+        let live = NodeLiveState {
+            service: self,
+            health: &health,
+            peers: &peers,
+        };
+        Ok(explain_live(&active.compiled.config, &query, &live))
+    }
+
     /// The cluster with its discovered endpoints.
     fn resolved_cluster(&self, cluster: &Arc<Cluster>) -> Arc<Cluster> {
         let resolved = self.proxy.cluster(&cluster.key);

@@ -9,11 +9,12 @@ const IDENTITY: &str = "skein.identity.v1.Identity";
 const AGENT_PACKAGE: &str = "skein.agent.v1.";
 const REPORTING: &str = "skein.report.v1.Reporting";
 const MESH: &str = "skein.v1.Mesh";
+const VIEWS: &str = "skein.report.v1.Views";
 const AUTH: &str = "etcdserverpb.Auth";
 
 /// The methods that a viewer may call. `Txn` and `Alarm` can also write, which the store denies to
 /// the viewers' user. `RemoveIdentity` lets a viewer remove only itself.
-const VIEWER_METHODS: [(&str, &[&str]); 9] = [
+const VIEWER_METHODS: [(&str, &[&str]); 10] = [
     ("etcdserverpb.KV", &["Range", "RangeStream", "Txn"]),
     ("etcdserverpb.Watch", &["Watch"]),
     ("etcdserverpb.Lease", &["LeaseTimeToLive", "LeaseLeases"]),
@@ -21,6 +22,7 @@ const VIEWER_METHODS: [(&str, &[&str]); 9] = [
     ("etcdserverpb.Maintenance", &["Status", "Alarm"]),
     ("v3electionpb.Election", &["Leader", "Observe"]),
     (MESH, &["Status", "Peers", "Explain", "Graph"]),
+    (VIEWS, &["Query"]),
     (IDENTITY, &["ListIdentities", "CaStatus", "RemoveIdentity"]),
     (
         "skein.certificate.v1.Certificates",
@@ -106,7 +108,7 @@ pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Ro
         _ if needs_identity => return Err(Denial::NeedsIdentity),
         Principal::Token | Principal::FileCertificate => return Ok(Route::Store),
     };
-    let route = match needs_identity || service == MESH {
+    let route = match needs_identity || service == MESH || service == VIEWS {
         true => Route::Direct,
         false => Route::Store,
     };
@@ -158,6 +160,7 @@ mod tests {
             ("/v3beta/auth/disable", ""),
             ("/skein.v1.Mesh/Status", "tfsavg"),
             ("/skein.v1.Mesh/Explain", "tfsav"),
+            ("/skein.report.v1.Views/Query", "tfsav"),
             ("/skein.identity.v1.Identity/Watch", "sg"),
             ("/skein.identity.v1.Identity/CreateToken", "sa"),
             ("/skein.identity.v1.Identity/ListIdentities", "sav"),

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use proxy_balance::{Balancer, Eligible, PickContext, slow_start_share};
 use proxy_config::HashInput;
 use proxy_config::compiled::{Cluster, Endpoint, Labels};
+use tls::Expiry;
 
 use super::ProxyServer;
 use crate::cluster::ClusterShared;
@@ -99,6 +100,22 @@ impl ProxyServer {
             let index = endpoints.position(|endpoint| endpoint.address == address);
             index.is_some_and(|index| endpoint_set.groups.is_held(subset, index))
         })
+    }
+
+    /// The supplied certificates that this node presents, each with its user, such as
+    /// `listener https`.
+    pub fn certificate_expiries(&self) -> Vec<(String, Expiry)> {
+        let mut expiries = Vec::new();
+        for (kind, statuses) in [
+            ("listener", self.certificates.listener_statuses()),
+            ("cluster", self.certificates.cluster_statuses()),
+        ] {
+            for status in statuses {
+                let user = format!("{kind} {}", status.name);
+                expiries.extend(status.expiries.into_iter().map(|it| (user.clone(), it)));
+            }
+        }
+        expiries
     }
 
     fn shared(&self, cluster: &str) -> Option<Arc<ClusterShared>> {

@@ -1,0 +1,34 @@
+//! Views: the nodes' reports merged with status, config and history, as JSON.
+//!
+//! [`Views::query`] serves both the dashboard and `skein.report.v1.Views`. No view needs a quorum.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `query`, `service` | Dispatch, limits, and the gRPC service |
+//! | `parameters`, `context` | A query's parameters, and the local state at its moment |
+//! | `cache`, `topology`, `snapshot` | What is fetched once and shared between viewers |
+//! | `document` | Resources as YAML, and their diffs |
+//! | `certificates_part` | What this node reports about its certificates |
+//! | the others | The views |
+
+mod cache;
+mod certificates;
+mod certificates_part;
+mod config;
+mod context;
+mod document;
+mod errors;
+mod explain;
+mod history;
+mod overview;
+mod parameters;
+mod query;
+mod rollouts;
+mod service;
+mod snapshot;
+mod topology;
+mod traffic;
+
+pub(crate) use certificates_part::CertificatesPart;
+pub(crate) use context::ViewSources;
+pub(crate) use query::Views;

@@ -1,0 +1,195 @@
+//! Dispatches a query to its view, and shares what views fetch from the nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mesh_report::report::ReportRequest;
+use mesh_report::view::{ViewError, ViewName};
+use serde::Serialize;
+use tokio::sync::Semaphore;
+
+use crate::blocking;
+use crate::reports::Fetched;
+use crate::views::cache::Cached;
+use crate::views::context::{Context, ViewSources};
+use crate::views::explain::Explainer;
+use crate::views::parameters::Parameters;
+use crate::views::snapshot::{self, Snapshot};
+use crate::views::topology::MeshTopology;
+use crate::views::{certificates, config, errors, explain, history, overview, rollouts, traffic};
+
+/// The most views that are built at once. Further queries wait.
+const BUILDS_MAX: usize = 2;
+/// The most queries in flight. Further ones are refused.
+const QUERIES_MAX: usize = 256;
+/// How long viewers share the reports of one request.
+const REPORTS_LIFETIME: Duration = Duration::from_secs(1);
+/// How long a topology is kept if the config and the nodes stay the same.
+const TOPOLOGY_LIFETIME: Duration = Duration::from_secs(300);
+
+/// Serves every view. Cheap to clone, and idle while there are no queries.
+#[derive(Clone)]
+pub(crate) struct Views(Arc<Shared>);
+
+/// A request for reports, with its result.
+type Reports = (ReportRequest, Arc<Fetched>);
+
+struct Shared {
+    sources: ViewSources,
+    explainer: Explainer,
+    queries: Semaphore,
+    builds: Arc<Semaphore>,
+    topology: Cached<MeshTopology>,
+    snapshot: Cached<Snapshot>,
+    errors: Cached<Reports>,
+    certificates: Cached<Reports>,
+}
+
+/// One query in flight.
+struct Query {
+    shared: Arc<Shared>,
+    context: Arc<Context>,
+    parameters: Parameters,
+}
+
+impl Views {
+    pub(crate) fn new(sources: ViewSources, explainer: Explainer) -> Self {
+        Self(Arc::new(Shared {
+            sources,
+            explainer,
+            queries: Semaphore::new(QUERIES_MAX),
+            builds: Arc::new(Semaphore::new(BUILDS_MAX)),
+            topology: Cached::default(),
+            snapshot: Cached::default(),
+            errors: Cached::default(),
+            certificates: Cached::default(),
+        }))
+    }
+
+    /// The view as JSON. All work that grows with the mesh runs on the blocking pool.
+    pub(crate) async fn query(
+        &self,
+        view: &str,
+        parameters: Vec<(String, String)>,
+    ) -> Result<Bytes, ViewError> {
+        let (shared, view) = (Arc::clone(&self.0), view.parse()?);
+        let parameters = Parameters::new(view, parameters)?;
+        if shared.sources.info.is_agent() && view != ViewName::Explain {
+            return Err(ViewError::Unavailable(
+                "an agent sees only itself; open a server's dashboard, or run `skein ui`".into(),
+            ));
+        }
+        let _permit = self.0.queries.try_acquire().map_err(|_| {
+            ViewError::Unavailable("too many queries are in flight; try again".into())
+        })?;
+        let context = blocking::run(move || Context::new(&shared.sources)).await;
+        if let Some(node) = parameters.text("node").filter(|_| view != ViewName::Events) {
+            context.check_node(node)?;
+        }
+        let query = Query {
+            shared: Arc::clone(&self.0),
+            context: Arc::new(context),
+            parameters,
+        };
+        Box::pin(query.dispatch(view)).await
+    }
+}
+
+impl Query {
+    async fn dispatch(self, view: ViewName) -> Result<Bytes, ViewError> {
+        let shared = Arc::clone(&self.shared);
+        match view {
+            ViewName::Overview => {
+                let snapshot = self.snapshot().await;
+                (self.build(move |context, _| Ok(overview::build(context, &snapshot)))).await
+            }
+            ViewName::Graph => self.select(traffic::graph).await,
+            ViewName::Top => self.select(traffic::top).await,
+            ViewName::Endpoints => self.select(traffic::endpoints).await,
+            ViewName::Errors => {
+                let request = errors::request(&self.parameters)?;
+                let fetched = match self.parameters.text("request_id") {
+                    // The request may have failed only a moment ago.
+                    Some(_) => Arc::new(shared.sources.reporters.all(&request).await),
+                    None => self.reports(&shared.errors, request).await,
+                };
+                (self.build(move |context, it| errors::build(context, &fetched, it))).await
+            }
+            ViewName::Certificates => {
+                let request = certificates::request();
+                let fetched = self.reports(&shared.certificates, request).await;
+                (self.build(move |context, _| Ok(certificates::build(context, &fetched)))).await
+            }
+            ViewName::Events | ViewName::Doctor => Err(ViewError::NotFound(format!(
+                "this node does not serve the view `{view}`; upgrade it"
+            ))),
+            ViewName::Config => self.build(config::build).await,
+            ViewName::History => self.build(history::list).await,
+            ViewName::Version => self.build(history::version).await,
+            ViewName::Diff => self.build(history::diff).await,
+            ViewName::Rollouts => self.build(|context, _| Ok(rollouts::build(context))).await,
+            ViewName::Explain => {
+                (self.build(move |context, it| explain::build(context, &shared.explainer, it)))
+                    .await
+            }
+        }
+    }
+
+    /// Builds a view and serializes it.
+    async fn build<T: Serialize>(
+        self,
+        view: impl FnOnce(&Context, &Parameters) -> Result<T, ViewError> + Send + 'static,
+    ) -> Result<Bytes, ViewError> {
+        // The work holds the permit, because it continues if the viewer disconnects.
+        let permit = Arc::clone(&self.shared.builds).acquire_owned().await;
+        blocking::run(move || {
+            let _permit = permit;
+            let view = view(&self.context, &self.parameters)?;
+            Ok(serde_json::to_vec(&view)
+                .expect("a view is plain data")
+                .into())
+        })
+        .await
+    }
+
+    /// Builds a view that needs only the snapshot.
+    async fn select<T: Serialize + 'static>(
+        self,
+        view: fn(&Snapshot, &Parameters) -> Result<T, ViewError>,
+    ) -> Result<Bytes, ViewError> {
+        let snapshot = self.snapshot().await;
+        (self.build(move |_, parameters| view(&snapshot, parameters))).await
+    }
+
+    async fn snapshot(&self) -> Arc<Snapshot> {
+        let load = async {
+            let (topology, context) = (self.topology().await, Arc::clone(&self.context));
+            let fetched = snapshot::fetch(&self.shared.sources.reporters, &topology).await;
+            let merge = move || Snapshot::new(&context, &topology.topology, fetched);
+            let snapshot = blocking::run(merge).await;
+            let lifetime = snapshot.lifetime();
+            (snapshot, lifetime)
+        };
+        self.shared.snapshot.get(|_| true, Box::pin(load)).await
+    }
+
+    async fn topology(&self) -> Arc<MeshTopology> {
+        let context = Arc::clone(&self.context);
+        let load = async {
+            let topology = blocking::run(move || MeshTopology::new(&context)).await;
+            (topology, TOPOLOGY_LIFETIME)
+        };
+        let is_current = |topology: &MeshTopology| topology.is_current(&self.context);
+        self.shared.topology.get(is_current, load).await
+    }
+
+    async fn reports(&self, cache: &Cached<Reports>, request: ReportRequest) -> Arc<Fetched> {
+        let load = async {
+            let fetched = self.shared.sources.reporters.all(&request).await;
+            ((request.clone(), Arc::new(fetched)), REPORTS_LIFETIME)
+        };
+        let reports = cache.get(|(cached, _)| *cached == request, load).await;
+        Arc::clone(&reports.1)
+    }
+}
