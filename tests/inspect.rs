@@ -1,1 +1,3 @@
 //! Reports of nodes, and the views and commands that show them.
+
+mod views;
