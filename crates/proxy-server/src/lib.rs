@@ -44,6 +44,7 @@ pub use filters::FilterError;
 pub use net::bind::BindError;
 pub use net::clock::timestamp;
 pub use runtime::listener_plan::ListenerOutcome;
+pub use runtime::liveness::{WorkerLiveness, WorkerState};
 pub use runtime::metrics::ProxyMetrics;
 pub use runtime::options::{ProxyOptions, StartError};
 pub use runtime::server::ProxyServer;

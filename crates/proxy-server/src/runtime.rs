@@ -6,7 +6,10 @@
 mod command;
 pub(crate) mod listener_plan;
 mod listeners;
+pub(crate) mod liveness;
 pub(crate) mod metrics;
 pub(crate) mod options;
 pub(crate) mod server;
+#[cfg(debug_assertions)]
+mod test_faults;
 mod worker;

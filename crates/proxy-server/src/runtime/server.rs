@@ -25,6 +25,7 @@ use crate::filters::{FilterChanges, FilterError, NodeFilters};
 use crate::net::bind::{BindAddress, retain_stored, wait_for_release};
 use crate::runtime::command::{Apply, COMMANDS_MAX, Command};
 use crate::runtime::listener_plan::{BoundListener, ListenerOutcome, ListenerPlan, NewSockets};
+use crate::runtime::liveness::WorkerLiveness;
 use crate::runtime::metrics::ProxyMetrics;
 use crate::runtime::options::{CONNECTIONS_MAX, ProxyOptions, StartError};
 use crate::runtime::worker::WorkerThread;
@@ -34,6 +35,7 @@ use crate::stats::NodeStats;
 #[derive(Debug)]
 pub struct ProxyServer {
     workers: Vec<mpsc::Sender<Command>>,
+    liveness: WorkerLiveness,
     cluster_manager: ClusterManager,
     certificates: Arc<Certificates>,
     managed_certificates: ManagedCertificates,
@@ -59,6 +61,7 @@ impl ProxyServer {
         let (updates_sender, updates_receiver) = watch::channel(UpdateLog::default());
         let cluster_updates = ClusterUpdates::new(updates_receiver);
         let managed_certificates = ManagedCertificates::default();
+        let liveness = WorkerLiveness::new(count);
         let mut workers = Vec::with_capacity(count);
         let mut runtime_metrics = Vec::with_capacity(count);
         for index in 0..count {
@@ -71,6 +74,7 @@ impl ProxyServer {
                 managed_certificates: managed_certificates.clone(),
                 commands: inbox,
                 cluster_updates: cluster_updates.clone(),
+                heartbeat: liveness.heartbeat(index),
             };
             runtime_metrics.push(thread.spawn()?);
             workers.push(commands);
@@ -87,6 +91,7 @@ impl ProxyServer {
         let filters = Arc::new(NodeFilters::new(node, plugins));
         Ok(Self {
             workers,
+            liveness,
             cluster_manager: ClusterManager::start(updates_sender)?,
             cluster_updates,
             metrics: ProxyMetrics::new(
@@ -187,6 +192,11 @@ impl ProxyServer {
     /// a CPU.
     pub fn busy_time(&self) -> Vec<Duration> {
         self.metrics.busy_time().collect()
+    }
+
+    /// Whether the workers are running.
+    pub fn liveness(&self) -> WorkerLiveness {
+        self.liveness.clone()
     }
 
     /// The outcome for each listener of the active config.

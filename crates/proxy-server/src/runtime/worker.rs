@@ -5,6 +5,7 @@
 
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::context::Worker;
 use crate::context::pacing::ADMIT_INTERVAL;
 use crate::runtime::command::Command;
 use crate::runtime::listeners::Listeners;
+use crate::runtime::liveness::Heartbeat;
 use crate::stats::NodeStats;
 
 /// How often a worker closes expired idle connections and flushes its access log and spans.
@@ -37,6 +39,7 @@ pub(crate) struct WorkerThread {
     pub(crate) commands: mpsc::Receiver<Command>,
     /// Announces new endpoint sets.
     pub(crate) cluster_updates: ClusterUpdates,
+    pub(crate) heartbeat: Arc<Heartbeat>,
 }
 
 impl WorkerThread {
@@ -46,6 +49,8 @@ impl WorkerThread {
         let (started_sender, started) = std::sync::mpsc::channel();
         let thread = thread::Builder::new().name(format!("worker-{}", self.index));
         thread.spawn(move || {
+            let heartbeat = Arc::clone(&self.heartbeat);
+            heartbeat.count_panics();
             let mut builder = Builder::new_current_thread();
             match builder.enable_all().build_local(LocalOptions::default()) {
                 Ok(runtime) => {
@@ -54,7 +59,9 @@ impl WorkerThread {
                     // caught.
                     let running = runtime.spawn_local(self.run());
                     // A panic has already been reported by the panic hook.
-                    let _ = runtime.block_on(running);
+                    if runtime.block_on(running).is_err() {
+                        heartbeat.set_crashed();
+                    }
                 }
                 Err(error) => drop(started_sender.send(Err(error))),
             }
@@ -71,6 +78,7 @@ impl WorkerThread {
             managed_certificates,
             mut commands,
             mut cluster_updates,
+            heartbeat,
         } = self;
         let worker = Worker::new(index, connections_max, stats, spans, managed_certificates);
         let worker = Rc::new(worker);
@@ -83,8 +91,13 @@ impl WorkerThread {
             tokio::select! {
                 // A closed channel disables its branch, and the worker keeps serving.
                 Some(command) = commands.recv() => match command {
-                    Command::Apply(apply) => listeners.apply(apply).await,
+                    Command::Apply(apply) => {
+                        #[cfg(debug_assertions)]
+                        super::test_faults::inject(&apply.snapshot);
+                        listeners.apply(apply).await;
+                    }
                     Command::Drain { drain_timeout, done } => {
+                        heartbeat.set_draining();
                         listeners.drain(drain_timeout).await;
                         worker.spans.flush();
                         worker.log.close().await;
@@ -96,6 +109,7 @@ impl WorkerThread {
                     worker.routing().refresh(cluster_updates.take().as_deref());
                 }
                 _ = tick.tick() => {
+                    heartbeat.beat();
                     let now = Instant::now();
                     worker.routing().sweep(now);
                     worker.filters.sweep();
