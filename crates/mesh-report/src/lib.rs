@@ -4,5 +4,6 @@
 //! has a default and unknown fields are ignored.
 
 pub mod merge;
+pub mod event;
 pub mod report;
 pub mod view;
