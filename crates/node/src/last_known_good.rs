@@ -1,22 +1,27 @@
 //! The last-known-good config on the node's own disk. The proxy serves from it at boot, before Raft
 //! and gossip are up, or if they never come up.
 //!
-//! It consists of a base file and a journal of changes since the base was written.
+//! It consists of a base file and a journal of changes since the base was written. The configs
+//! before it are in `previous`.
 
 pub(crate) mod file;
 pub(crate) mod journal;
+pub(crate) mod previous;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use model::{ConfigRevision, MeshId};
-use proxy_config::ConfigSet;
+use proxy_config::{ConfigSet, Resource};
 use serde::{Deserialize, Serialize};
 
 use file::{LoadError, read, write};
 use journal::{Journal, JournalEntry};
+use previous::{Undo, UndoWriter};
 
 /// The file's name in the data directory.
 pub(crate) const FILE: &str = "last-known-good.json";
@@ -50,10 +55,14 @@ pub(crate) struct ConfigWriter {
     data_dir: PathBuf,
     /// What this process has written. If `None`, the next save rewrites the base.
     written: Mutex<Option<Written>>,
+    /// `None` until it is first needed.
+    undo: Mutex<Option<UndoWriter>>,
 }
 
 #[derive(Debug)]
 struct Written {
+    mesh_id: Option<MeshId>,
+    revision: ConfigRevision,
     resources: ConfigSet,
     /// The size of the base file.
     bytes: usize,
@@ -65,6 +74,7 @@ impl ConfigWriter {
         Self {
             data_dir,
             written: Mutex::default(),
+            undo: Mutex::default(),
         }
     }
 
@@ -75,26 +85,72 @@ impl ConfigWriter {
         mesh_id: Option<MeshId>,
         config_revision: ConfigRevision,
     ) -> std::io::Result<()> {
-        let text = |resource: &proxy_config::Resource| {
-            String::from_utf8_lossy(&resource.canonical_json()).into_owned()
+        let undo = self.undo_of(resources, mesh_id, config_revision);
+        let undo_file = undo.map(|undo| self.with_undo_writer(|writer| writer.push(&undo)));
+        self.replace(resources, mesh_id, config_revision)?;
+        // Synced last, so that it does not delay the config that matters more.
+        let synced = undo_file.map(|file| file.and_then(|file| file.sync_data()));
+        if let Some(Err(error)) = synced {
+            tracing::warn!(fault = %error, "failed to keep the previous config on disk");
+        }
+        Ok(())
+    }
+
+    /// The Plugins of the previous configs, whose modules must stay on disk.
+    pub(crate) fn previous_plugins(&self) -> Vec<ConfigSet> {
+        self.with_undo_writer(|writer| writer.plugins())
+    }
+
+    fn with_undo_writer<T>(&self, work: impl FnOnce(&mut UndoWriter) -> T) -> T {
+        work(lock(&self.undo).get_or_insert_with(|| UndoWriter::open(&self.data_dir)))
+    }
+
+    /// What leads back from `resources` to the saved config, if that is another version of the same
+    /// mesh.
+    fn undo_of(
+        &self,
+        resources: &ConfigSet,
+        mesh_id: Option<MeshId>,
+        revision: ConfigRevision,
+    ) -> Option<Undo> {
+        let (saved_mesh_id, to, previous) = match &*lock(&self.written) {
+            Some(written) => {
+                let previous = changes(resources, &written.resources);
+                (written.mesh_id, written.revision, previous)
+            }
+            None => {
+                let saved = LastKnownGood::load(&self.data_dir).ok()??;
+                let previous = changes_to_saved(resources, saved.resources);
+                (saved.mesh_id, saved.config_revision, previous)
+            }
         };
-        let mut guard = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        (saved_mesh_id == mesh_id && to != revision && to.0 > 0).then(|| Undo {
+            mesh_id,
+            from: revision,
+            to,
+            replaced_unix: now.unwrap_or_default().as_secs(),
+            previous,
+        })
+    }
+
+    fn replace(
+        &self,
+        resources: &ConfigSet,
+        mesh_id: Option<MeshId>,
+        config_revision: ConfigRevision,
+    ) -> std::io::Result<()> {
+        let mut guard = lock(&self.written);
         if let Some(mut written) = guard.take() {
-            let changed = resources.changed_since(&written.resources);
-            let changed = changed.map(|id| {
-                (
-                    id.key(),
-                    resources.resource(&id).map(|resource| text(resource)),
-                )
-            });
             let entry = JournalEntry {
                 mesh_id,
                 config_revision,
-                changed: changed.collect(),
+                changed: changes(&written.resources, resources),
             };
             let line = entry.line()?;
             if written.journal.bytes + line.len() <= written.bytes.max(JOURNAL_BYTES_MIN) {
                 written.journal.append(&line)?;
+                (written.mesh_id, written.revision) = (mesh_id, config_revision);
                 written.resources = resources.clone();
                 *guard = Some(written);
                 return Ok(());
@@ -113,6 +169,8 @@ impl ConfigWriter {
         };
         let (checksum, bytes) = write(&self.data_dir.join(FILE), HEADER, &base)?;
         *guard = Some(Written {
+            mesh_id,
+            revision: config_revision,
             resources: resources.clone(),
             bytes,
             journal: Journal::create(&self.data_dir, checksum)?,
@@ -122,7 +180,7 @@ impl ConfigWriter {
 
     /// Merges the journal into the base file, which is the only one that older versions read.
     pub(crate) fn compact(&self) -> std::io::Result<()> {
-        let mut guard = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = lock(&self.written);
         let path = self.data_dir.join(FILE);
         // An unreadable file was already reported at startup.
         let Ok(Some((base, checksum))) = read::<LastKnownGood>(path.clone(), HEADER) else {
@@ -135,4 +193,33 @@ impl ConfigWriter {
         }
         Ok(())
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn text(resource: &Resource) -> String {
+    String::from_utf8_lossy(&resource.canonical_json()).into_owned()
+}
+
+/// The keys that differ, with their values in `to`.
+fn changes(from: &ConfigSet, to: &ConfigSet) -> Vec<(String, Option<String>)> {
+    let changed = to.changed_since(from);
+    let changed = changed.map(|id| (id.key(), to.resource(&id).map(|it| text(it))));
+    changed.collect()
+}
+
+/// Like [`changes`], towards the resources in a file.
+fn changes_to_saved(from: &ConfigSet, to: Vec<(String, String)>) -> Vec<(String, Option<String>)> {
+    let mut to: BTreeMap<String, String> = to.into_iter().collect();
+    let mut changed = Vec::new();
+    for resource in from.resources() {
+        let value = to.remove(&resource.key());
+        if value.as_ref() != Some(&text(resource)) {
+            changed.push((resource.key(), value));
+        }
+    }
+    changed.extend(to.into_iter().map(|(key, value)| (key, Some(value))));
+    changed
 }

@@ -18,6 +18,7 @@
 //! | `rate_limits` | Exchanging the shares of mesh-wide rate limits |
 //! | `reports` | This node's report of its traffic, and fetching those of the others |
 //! | `plugins` | Admitting, caching and deleting the modules of plugins |
+//! | `safety` | Quarantining a config that crashes this node, and pinning one |
 //! | `config` | Admission, config sources and the reconciler |
 //! | `certificates` | Obtaining, renewing and serving managed certificates |
 //! | `membership` | Bootstrapping, joining and rejoining the store cluster |
@@ -48,6 +49,7 @@ mod rate_limits;
 mod records;
 mod reports;
 mod runtime;
+mod safety;
 mod secrets;
 mod staging;
 mod state;
@@ -64,6 +66,9 @@ pub use options::addresses::{AddressFlags, Addresses, PortAddresses, PortFlags};
 pub use options::{NodeOptions, OptionsError, SnapshotSchedule, TlsFiles};
 pub use runtime::error::RunError;
 pub use runtime::run;
+pub use safety::local::{
+    LocalChange, LocalConfigError, LocalConfigs, LocalVersion, Unpinned, unpin,
+};
 pub use secrets::data_keys::{DataKeyError, DataKeyFile};
 pub use secrets::missing::Undecryptable;
 pub use secrets::seal::{secret_warning, validate_secret};

@@ -4,7 +4,9 @@
 //! else holds a receiver, so a task's signature shows what it reads and what it writes.
 
 pub(crate) mod active_config;
+pub(crate) mod event_log;
 pub(crate) mod feed;
+pub(crate) mod hold;
 pub(crate) mod images;
 pub(crate) mod info;
 pub(crate) mod phase;

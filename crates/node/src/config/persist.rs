@@ -1,31 +1,111 @@
-//! Saves the active config as the last-known-good config, and restores it at startup.
+//! Saves the active config as the last-known-good config, and restores configs from disk.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proxy_config::{ConfigSet, compile};
+use model::MeshId;
+use proxy_config::compiled::TargetNode;
+use proxy_config::resource::Spec;
+use proxy_config::{ConfigSet, Kind, Resource, compile};
+use proxy_server::PrivateKeys;
 use tokio::sync::watch;
 
+use crate::config::source::LoadedConfig;
+use crate::last_known_good::previous::{self, KeptConfig};
 use crate::last_known_good::{ConfigWriter, LastKnownGood};
-use crate::options::NodeOptions;
 use crate::plugins::cache::ModuleCache;
+use crate::safety::restrictions::Restrictions;
+use crate::safety::supervisor::ConfigSupervisor;
 use crate::state::active_config::ActiveConfig;
 use crate::state::info::NodeInfo;
 
 /// The delay before retrying a failed save.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Compiles the last-known-good config. The result is empty if there is none, or it is unusable.
-pub(crate) fn restore(options: &NodeOptions) -> ActiveConfig {
-    let saved = LastKnownGood::load(&options.data_dir).unwrap_or_else(|error| {
+/// Compiles the config to start with: the last-known-good one, unless it is quarantined or another
+/// is pinned. The result is empty if there is no usable config.
+pub(crate) fn restore(
+    target: &TargetNode,
+    supervisor: &ConfigSupervisor,
+    keys: &dyn PrivateKeys,
+) -> ActiveConfig {
+    let restrictions = supervisor.restrictions().borrow().clone();
+    let saved = LastKnownGood::load(supervisor.data_dir()).unwrap_or_else(|error| {
         tracing::error!(fault = %error, "failed to load the last-known-good config");
         None
     });
-    let saved = saved.unwrap_or_default();
-    let pairs = saved.resources.iter();
-    let set = ConfigSet::from_pairs(pairs.map(|(key, json)| (key.as_bytes(), json.as_bytes(), 0)));
-    let compiled = compile(&set, &options.target(), None, saved.config_revision);
-    ActiveConfig::from_disk(compiled, saved.mesh_id)
+    let saved = KeptConfig::from(saved.unwrap_or_default());
+    let resources = parse(&saved, &ConfigSet::default());
+    let displaced = DisplacedConfig {
+        mesh_id: saved.mesh_id,
+        resources: &resources,
+    };
+    let substitute = (restrictions.displaces(saved.mesh_id, saved.revision))
+        .then(|| substitute(supervisor.data_dir(), &restrictions, &displaced, keys));
+    let config = substitute.flatten().unwrap_or(LoadedConfig {
+        revision: saved.revision,
+        resources,
+        linked: None,
+    });
+    supervisor.resume(saved.mesh_id, config.revision);
+    let compiled = compile(&config.resources, target, None, config.revision);
+    ActiveConfig {
+        hold: restrictions.hold(saved.mesh_id, config.revision),
+        ..ActiveConfig::from_disk(compiled, saved.mesh_id)
+    }
+}
+
+/// A config that the node may not run.
+pub(super) struct DisplacedConfig<'a> {
+    pub(super) mesh_id: Option<MeshId>,
+    pub(super) resources: &'a ConfigSet,
+}
+
+/// Loads the config that takes the place of `displaced`. It is empty if all configs on disk are
+/// quarantined, and `None` if the pinned one is missing. Blocks.
+pub(super) fn substitute(
+    data_dir: &Path,
+    restrictions: &Restrictions,
+    displaced: &DisplacedConfig<'_>,
+    keys: &dyn PrivateKeys,
+) -> Option<LoadedConfig> {
+    let mut kept = previous::load(data_dir).unwrap_or_default();
+    kept.retain(|it| it.mesh_id == displaced.mesh_id);
+    let empty = KeptConfig::default();
+    let chosen = match (restrictions.choose(&kept), restrictions.pin) {
+        (Some(chosen), _) => chosen,
+        (None, None) => &empty,
+        (None, Some(revision)) => {
+            tracing::error!(%revision, "the pinned config is not on disk; keeping the current one");
+            return None;
+        }
+    };
+    let mut resources = parse(chosen, displaced.resources);
+    // After a rotation, an old Secret may be sealed under a data key that no longer exists.
+    for current in displaced.resources.of_kind(Kind::Secret) {
+        if (resources.resource(&current.id())).is_some_and(|old| is_undecryptable(old, keys)) {
+            resources.insert(Resource::clone(current));
+        }
+    }
+    Some(LoadedConfig {
+        revision: chosen.revision,
+        resources,
+        linked: None,
+    })
+}
+
+/// Parses `config`, sharing equal resources with `known`.
+fn parse(config: &KeptConfig, known: &ConfigSet) -> ConfigSet {
+    let pairs = config.resources.iter();
+    known.replaced(pairs.map(|(key, json)| (key.as_bytes(), json.as_bytes(), 0)))
+}
+
+fn is_undecryptable(secret: &Resource, keys: &dyn PrivateKeys) -> bool {
+    let Spec::Secret(spec) = &secret.spec else {
+        return false;
+    };
+    (spec.private_key.as_ref()).is_some_and(|key| keys.open(&secret.name(), key).is_err())
 }
 
 /// Saves each config after it became active, so that a slow disk delays no config. Never returns.
@@ -35,7 +115,9 @@ pub(crate) async fn run(
     modules: Arc<ModuleCache>,
     mut active: watch::Receiver<Arc<ActiveConfig>>,
 ) {
-    let mut saved: Option<Arc<ActiveConfig>> = None;
+    // Without a hold, a config from disk at the start is the last-known-good one.
+    let first = active.borrow().clone();
+    let mut saved = Some(first).filter(|it| it.is_from_disk && it.hold.is_none());
     loop {
         let newest = active.borrow_and_update().clone();
         // Compare pointers, not revisions: a repair replaces a config with one of the same
@@ -45,7 +127,7 @@ pub(crate) async fn run(
                 && Arc::ptr_eq(&saved.compiled.config, &newest.compiled.config)
         });
         let mut failed = false;
-        if !newest.is_from_disk && !is_saved {
+        if !is_saved {
             let (writer, config) = (Arc::clone(&writer), Arc::clone(&newest));
             let modules = Arc::clone(&modules);
             let saving = info.with_data_dir(move |_| {
@@ -53,7 +135,9 @@ pub(crate) async fn run(
                 let resources = config.compiled.applied();
                 modules.save(resources);
                 let saved = writer.save(resources, config.mesh_id, config.revision());
-                saved.inspect(|()| modules.prune(resources))
+                saved.inspect(|()| {
+                    modules.prune(writer.previous_plugins().iter().chain([resources]));
+                })
             });
             match saving.await {
                 Ok(()) => saved = Some(newest),

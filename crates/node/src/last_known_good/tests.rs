@@ -160,3 +160,40 @@ fn compaction_leaves_the_newest_config_in_the_base() {
     // Saving still works after compaction.
     saved(dir.path(), &writer, 3, &[82]);
 }
+
+fn kept_revisions(data_dir: &Path) -> Vec<u64> {
+    let kept = previous::load(data_dir).unwrap();
+    kept.iter().map(|it| it.revision.0).collect()
+}
+
+#[test]
+fn the_previous_configs_are_kept_across_restarts_up_to_a_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = ConfigWriter::new(dir.path().to_owned());
+    let mut expected = Vec::new();
+    for revision in 1..=14_u16 {
+        if revision % 4 == 0 {
+            writer = ConfigWriter::new(dir.path().to_owned());
+        }
+        let ports = [80, 100 + revision, 82];
+        let ports = &ports[..=usize::from(revision % 3)];
+        let config = saved(dir.path(), &writer, revision.into(), ports);
+        expected.insert(0, previous::KeptConfig::from(config).resources);
+    }
+    let kept = previous::load(dir.path()).unwrap();
+    let resources: Vec<_> = kept.into_iter().map(|it| it.resources).collect();
+    assert_eq!(resources, expected[..=previous::STEPS_MAX]);
+}
+
+#[test]
+fn going_back_keeps_the_later_configs_and_a_lost_file_ends_the_history() {
+    let dir = tempfile::tempdir().unwrap();
+    let writer = ConfigWriter::new(dir.path().to_owned());
+    for revision in [1, 2, 3, 3, 4, 3] {
+        saved(dir.path(), &writer, revision.into(), &[80 + revision]);
+    }
+    assert_eq!(kept_revisions(dir.path()), [3, 4, 2, 1]);
+    let undo_of_3 = dir.path().join(previous::DIRECTORY).join("2.json");
+    std::fs::write(undo_of_3, "torn").unwrap();
+    assert_eq!(kept_revisions(dir.path()), [3, 4]);
+}

@@ -1,8 +1,8 @@
 //! Supplies the proxy with modules, from the data directory, or else from the local store or an
 //! agent's feed.
 //!
-//! The directory holds the modules of the last-known-good config, so that a node that restarts runs
-//! its plugins before the store is open, and even if it never opens.
+//! The directory holds the modules of the configs on disk, so that a node that restarts runs its
+//! plugins before the store is open, and even if it never opens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -68,9 +68,10 @@ impl ModuleCache {
         }
     }
 
-    /// Deletes all other files. Call it after `config` became the last-known-good one.
-    pub(crate) fn prune(&self, config: &ConfigSet) {
-        let needed: BTreeSet<_> = digests(config).map(|digest| self.path(&digest)).collect();
+    /// Deletes the modules that none of `configs` uses. Call it after they were saved.
+    pub(crate) fn prune<'a>(&self, configs: impl IntoIterator<Item = &'a ConfigSet>) {
+        let needed = configs.into_iter().flat_map(digests);
+        let needed: BTreeSet<_> = needed.map(|digest| self.path(&digest)).collect();
         let files = fs::read_dir(&self.directory).into_iter().flatten();
         for path in files.flatten().map(|file| file.path()) {
             if !needed.contains(&path)
@@ -174,7 +175,7 @@ mod tests {
         cache.save(&config(b"old"));
         cache.save(&config(b"new"));
         assert_eq!(load(&restarted, b"old").unwrap(), b"old");
-        cache.prune(&config(b"new"));
+        cache.prune([&config(b"new")]);
         assert_eq!(load(&restarted, b"old"), None);
         assert_eq!(load(&restarted, b"new").unwrap(), b"new");
     }

@@ -23,8 +23,11 @@ use crate::plugins::cache::ModuleCache;
 use crate::reports::{LocalReports, TrafficLog};
 use crate::runtime::error::RunError;
 use crate::runtime::file_limit;
+use crate::safety::supervisor::ConfigSupervisor;
+use crate::safety::watchdog;
 use crate::secrets::data_keys::DataKeys;
 use crate::state::active_config::ActiveConfig;
+use crate::state::event_log::EventLog;
 
 /// Clones share the same proxy.
 #[derive(Clone)]
@@ -39,6 +42,8 @@ pub(super) struct DataPlane {
     pub(super) active: watch::Sender<Arc<ActiveConfig>>,
     pub(super) registrations: Arc<Registrations>,
     pub(super) dns: Arc<DnsDiscovery>,
+    pub(super) supervisor: Arc<ConfigSupervisor>,
+    pub(super) events: EventLog,
 }
 
 impl DataPlane {
@@ -67,7 +72,11 @@ impl DataPlane {
         })?);
         reopen_logs_on_signal(&proxy)?;
         let certificates = LocalCertificates::restore(&options.data_dir, &proxy, data_keys.clone());
-        let mut active = persist::restore(options);
+        let events = EventLog::default();
+        let (data_dir, name) = (&options.data_dir, options.name.clone());
+        let supervisor = Arc::new(ConfigSupervisor::open(data_dir, name, events.clone()));
+        watchdog::start(&supervisor, proxy.liveness())?;
+        let mut active = persist::restore(&options.target(), &supervisor, &data_keys);
         let registrations = Registrations::from_disk(&options.data_dir).unwrap_or_else(|error| {
             tracing::error!(fault = %error, "failed to load the cached registered endpoints");
             Registrations::empty()
@@ -92,6 +101,8 @@ impl DataPlane {
             active: watch::Sender::new(Arc::new(active)),
             registrations: Arc::new(registrations),
             dns: Arc::new(dns),
+            supervisor,
+            events,
         })
     }
 

@@ -32,6 +32,7 @@ use crate::runtime::data_dir::{self, RejoinCause};
 use crate::runtime::data_plane::DataPlane;
 use crate::runtime::error::RunError;
 use crate::runtime::identity::NodeIdentity;
+use crate::safety;
 use crate::secrets::data_keys::Transit;
 use crate::state::info::NodeInfo;
 use crate::state::phase::{Phase, PhaseHandle};
@@ -248,6 +249,8 @@ impl Node {
             identity.local.register(&mut registry);
         }
         outputs.checker.register(&mut registry);
+        let workers = data_plane.proxy.liveness();
+        safety::metrics::register(&mut registry, data_plane.active.subscribe(), workers);
         metrics::register(&mut registry, status.clone(), Arc::clone(&outputs.backups));
         let mesh_service = MeshService {
             info: Arc::clone(&self.info),

@@ -24,6 +24,8 @@ pub(super) async fn signal_and_drain_delay(
 ) -> std::io::Result<&'static str> {
     let signal = signal.await?;
     supervisor::stopping();
+    let configs = node.data_plane.supervisor.clone();
+    tokio::task::spawn_blocking(move || configs.stop());
     let delay = node.info.options.drain_delay;
     if !delay.is_zero() {
         node.phase.send_replace(Phase::LameDuck);

@@ -32,6 +32,7 @@ use crate::rate_limits;
 use crate::records::Records;
 use crate::runtime::identity::NodeIdentity;
 use crate::runtime::node::{Node, TaskOutputs};
+use crate::safety;
 use crate::secrets::data_keys::{self, Rotation};
 use crate::state::phase::PhaseHandle;
 use crate::status::handle::StatusHandle;
@@ -51,6 +52,9 @@ pub(super) fn start_common(node: &Node, status: StatusHandle, outputs: TaskOutpu
         start_persistence_tasks(node);
         start_status_tasks(node, status, outputs.load);
         start_rate_limit_tasks(node);
+        let (supervisor, active) = (node.data_plane.supervisor.clone(), &node.data_plane.active);
+        let retries = safety::retry::run(supervisor, active.subscribe(), node.gossip.peers());
+        node.tasks.spawn("quarantine retries", retries);
         node.certificates.spawn_reloaders(&node.tasks);
         let (dns, gossip) = (node.data_plane.dns.clone(), node.gossip.clone());
         node.tasks
@@ -163,6 +167,8 @@ pub(super) fn reconciler(node: &Node) -> Reconciler {
         dns: data_plane.dns.clone(),
         phase: PhaseHandle::new(&node.phase),
         data_key_changes: data_plane.data_keys.changes(),
+        keys: Arc::new(data_plane.data_keys.clone()),
+        supervisor: data_plane.supervisor.clone(),
         active: data_plane.active.clone(),
     }
 }

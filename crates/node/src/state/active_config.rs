@@ -7,6 +7,8 @@ use proxy_config::Compiled;
 use proxy_config::compiled::ResourceName;
 use proxy_server::ListenerOutcome;
 
+use crate::state::hold::Hold;
+
 /// The config that the proxy is running.
 #[derive(Clone)]
 pub(crate) struct ActiveConfig {
@@ -14,8 +16,10 @@ pub(crate) struct ActiveConfig {
     pub(crate) compiled: Compiled,
     /// The mesh that the config belongs to.
     pub(crate) mesh_id: Option<MeshId>,
-    /// It is the last-known-good config, which does not record which resources were rejected.
+    /// It is from the node's disk, which does not record which resources were rejected.
     pub(crate) is_from_disk: bool,
+    /// Why the node does not run a newer config.
+    pub(crate) hold: Option<Hold>,
     /// The result of opening each listener.
     pub(crate) listeners: Vec<ListenerOutcome>,
     /// The listeners that have never been open in this process.
@@ -29,6 +33,7 @@ impl ActiveConfig {
             compiled,
             mesh_id,
             is_from_disk: true,
+            hold: None,
             listeners: Vec::new(),
             never_opened: BTreeSet::new(),
         }

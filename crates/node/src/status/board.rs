@@ -14,6 +14,7 @@ use store_mvcc::Image;
 use store_raft::{RaftStatus, Role};
 
 use crate::staging::waiting::WaitingNodes;
+use crate::state::hold;
 use crate::state::info::client_address;
 use crate::status::agents;
 use crate::status::revision_clock::{RevisionClock, STALE_AFTER};
@@ -139,6 +140,9 @@ fn config_state(
     now: Instant,
 ) -> v1::ConfigState {
     let state = &metadata.state;
+    if hold::gossiped(state).is_some() {
+        return v1::ConfigState::Refused;
+    }
     let is_behind = revisions.is_stale(state.config_revision, now)
         && !waiting.contains(&metadata.identity.name, state.config_revision)
         && !waiting.were_released(state.config_revision, STALE_AFTER, now);

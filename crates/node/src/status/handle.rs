@@ -147,8 +147,8 @@ impl StatusHandle {
             })
     }
 
-    /// The resources that failed to compile, the clusters whose TLS files are unusable, and the
-    /// filters that failed to start.
+    /// A pin or a quarantine, the resources that failed to compile, the clusters whose TLS files
+    /// are unusable, and the filters that failed to start.
     pub(super) fn refused(&self, active: &ActiveConfig) -> Vec<RefusedResource> {
         let errors = self.sources.cluster_errors.borrow();
         let clusters = errors.iter().map(|it| RefusedResource {
@@ -161,7 +161,9 @@ impl StatusHandle {
             resource: it.filter.resource.to_string(),
             fault: it.message.clone(),
         });
-        rejected.chain(clusters).chain(filters).collect()
+        let hold = active.hold.map(|it| it.refusal(active.revision()));
+        let refused = hold.into_iter().chain(rejected);
+        refused.chain(clusters).chain(filters).collect()
     }
 
     /// Invalid registrations, and names that fail to resolve.

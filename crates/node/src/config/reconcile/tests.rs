@@ -4,11 +4,12 @@ use std::net::TcpListener;
 
 use model::MeshId;
 use proxy_config::{ConfigSet, parse_documents};
-use proxy_server::ProxyOptions;
+use proxy_server::{PlaintextKeys, ProxyOptions};
 use tokio::sync::{mpsc, oneshot};
 
 use super::*;
 use crate::options::NodeOptions;
+use crate::state::event_log::EventLog;
 
 const MESH: Option<MeshId> = Some(MeshId(7));
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,6 +43,7 @@ struct Fixture {
     active: watch::Receiver<Arc<ActiveConfig>>,
     phase: watch::Sender<Phase>,
     proxy: Arc<ProxyServer>,
+    _data_dir: tempfile::TempDir,
 }
 
 impl Fixture {
@@ -58,12 +60,16 @@ impl Fixture {
         let dns = dns::start(&options, &proxy, &compiled.config, Vec::new());
         let (sender, active) = watch::channel(Arc::new(ActiveConfig::from_disk(compiled, MESH)));
         let phase = watch::Sender::new(Phase::Running);
+        let data_dir = tempfile::tempdir().unwrap();
+        let supervisor = ConfigSupervisor::open(data_dir.path(), options.name, EventLog::default());
         let reconciler = Reconciler {
             target,
             proxy: Arc::clone(&proxy),
             dns: Arc::new(dns),
             phase: PhaseHandle::new(&phase),
             data_key_changes: watch::channel(0).1,
+            keys: Arc::new(PlaintextKeys),
+            supervisor: Arc::new(supervisor),
             active: sender,
         };
         let (updates, receiver) = mpsc::channel(1);
@@ -80,6 +86,7 @@ impl Fixture {
             active,
             phase,
             proxy,
+            _data_dir: data_dir,
         }
     }
 

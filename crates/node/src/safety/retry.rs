@@ -1,0 +1,106 @@
+//! Lifts a quarantine while the other nodes run that version well.
+//!
+//! A node cannot distinguish a crash from `kill -9`, so a quarantine may have hit a good version.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use mesh_gossip::{NodeState, Peers};
+use model::ConfigRevision;
+use tokio::sync::watch;
+
+use crate::blocking;
+use crate::safety::supervisor::ConfigSupervisor;
+use crate::state::active_config::ActiveConfig;
+use crate::state::hold::{self, Failure, Hold, Quarantine};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the other nodes must run a version before its first retry, if the process died.
+const DELAY_AFTER_DEATH: Duration = Duration::from_secs(20);
+/// The same if a worker failed, which points at the config more clearly.
+const DELAY_AFTER_WORKER_FAILURE: Duration = Duration::from_secs(600);
+const DELAY_MAX: Duration = Duration::from_secs(6 * 3600);
+
+/// Never returns.
+pub(crate) async fn run(
+    supervisor: Arc<ConfigSupervisor>,
+    mut active: watch::Receiver<Arc<ActiveConfig>>,
+    peers: watch::Receiver<Arc<Peers>>,
+) {
+    let mut evidence: Option<(Quarantine, Instant)> = None;
+    loop {
+        let hold = active.borrow_and_update().hold;
+        let Some(Hold::Quarantined(quarantine)) = hold else {
+            evidence = None;
+            if active.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+            continue;
+        };
+        let current = peers.borrow().clone();
+        let states: Vec<_> = current.alive().map(|it| &it.metadata.state).collect();
+        evidence = runs_well(&states, quarantine.revision).then(|| {
+            let earlier = evidence.filter(|(of, _)| *of == quarantine);
+            earlier.unwrap_or_else(|| (quarantine, Instant::now()))
+        });
+        let is_due = |(_, since): &mut (Quarantine, Instant)| since.elapsed() >= delay(quarantine);
+        if evidence.take_if(is_due).is_some() {
+            let supervisor = Arc::clone(&supervisor);
+            blocking::run(move || supervisor.lift(quarantine.revision)).await;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Whether most of the other live nodes have applied `revision`, and kept it.
+fn runs_well(peers: &[&NodeState], revision: ConfigRevision) -> bool {
+    let running = peers
+        .iter()
+        .filter(|state| state.config_revision >= revision && hold::gossiped(state).is_none());
+    2 * running.count() > peers.len()
+}
+
+/// Each failed retry quadruples the delay.
+fn delay(quarantine: Quarantine) -> Duration {
+    let first = match quarantine.failure {
+        Failure::ProcessDied => DELAY_AFTER_DEATH,
+        Failure::WorkerPanicked | Failure::WorkerHung => DELAY_AFTER_WORKER_FAILURE,
+    };
+    let factor = 4_u32.saturating_pow(quarantine.retries);
+    first.saturating_mul(factor).min(DELAY_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retry_needs_a_majority_of_the_other_nodes() {
+        let at = |revision| NodeState {
+            config_revision: ConfigRevision(revision),
+            ..NodeState::default()
+        };
+        let five = ConfigRevision(5);
+        let pinned = NodeState {
+            refused: vec![Hold::Pinned(five).refusal(five)],
+            ..at(5)
+        };
+        assert!(runs_well(&[&at(5), &at(6), &at(4)], five));
+        assert!(!runs_well(&[&at(5), &at(4)], five));
+        assert!(!runs_well(&[&pinned], five));
+        assert!(!runs_well(&[], five));
+    }
+
+    #[test]
+    fn the_delay_grows_up_to_its_limit() {
+        let delays = [0, 1, 2, u32::MAX].map(|retries| {
+            let quarantine = Quarantine {
+                revision: ConfigRevision(1),
+                failure: Failure::ProcessDied,
+                retries,
+            };
+            delay(quarantine).as_secs()
+        });
+        assert_eq!(delays, [20, 80, 320, DELAY_MAX.as_secs()]);
+    }
+}
