@@ -68,6 +68,8 @@ pub struct Event {
     pub message: String,
     /// The config version that it concerns.
     pub version: Option<u64>,
+    /// It happens only once, however late a node learns of it.
+    pub is_unique: bool,
 }
 
 impl Event {
@@ -92,6 +94,13 @@ impl Event {
     pub fn with_version(self, version: u64) -> Self {
         let version = Some(version);
         Self { version, ..self }
+    }
+
+    /// Sets [`Event::is_unique`].
+    #[must_use]
+    pub fn unique(mut self) -> Self {
+        self.is_unique = true;
+        self
     }
 
     /// Sets the time.
@@ -141,8 +150,8 @@ pub fn timeline(mut observations: Vec<Observation<'_>>) -> Vec<EventRow> {
         let first = rows.len();
         for Observation { node, event } in equal {
             let is_same = |row: &&mut EventRow| {
-                event.time_ms - row.time_ms <= MERGE_WINDOW_MS
-                    && node.is_some_and(|node| row.nodes.iter().all(|it| it != node))
+                let is_other = node.is_some_and(|node| row.nodes.iter().all(|it| it != node));
+                event.is_unique || (is_other && event.time_ms - row.time_ms <= MERGE_WINDOW_MS)
             };
             let node = node.map(str::to_owned);
             match rows[first..].last_mut().filter(is_same) {
@@ -154,7 +163,10 @@ pub fn timeline(mut observations: Vec<Observation<'_>>) -> Vec<EventRow> {
             }
         }
     }
-    rows.iter_mut().for_each(|row| row.nodes.sort_unstable());
+    for row in &mut rows {
+        row.nodes.sort_unstable();
+        row.nodes.dedup();
+    }
     rows.sort_by(|a, b| (b.time_ms, b.version, &b.id).cmp(&(a.time_ms, a.version, &a.id)));
     rows
 }

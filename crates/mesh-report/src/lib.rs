@@ -4,6 +4,7 @@
 //! has a default and unknown fields are ignored.
 
 pub mod merge;
+pub mod doctor;
 pub mod event;
 pub mod report;
 pub mod view;

@@ -10,6 +10,7 @@ mod failure;
 mod tests;
 mod timeline;
 mod traffic;
+mod vitals;
 
 use std::collections::BTreeMap;
 
@@ -22,6 +23,9 @@ pub use endpoints::{Availability, Ejection, EndpointState, Health};
 pub use failure::{Failure, FailureQuery};
 pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};
 pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Traffic};
+pub use vitals::{StoreVitals, Vitals};
+
+use crate::event::Event;
 
 /// The parts of a report that the caller wants. The default is the header alone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +37,10 @@ pub struct ReportRequest {
     pub recent_secs: Option<u64>,
     /// Selects [`Report::timeline`].
     pub timeline: bool,
+    /// Selects [`Report::events`].
+    pub events: bool,
+    /// Selects [`Report::vitals`].
+    pub vitals: bool,
     /// Selects [`Report::availability`].
     pub availability: bool,
     /// Selects [`Report::endpoints`].
@@ -66,6 +74,10 @@ pub struct Report {
     pub recent: Counters,
     /// The total traffic of the last 15 minutes, oldest first.
     pub timeline: Vec<Point>,
+    /// The events that the node has observed recently.
+    pub events: Vec<Event>,
+    /// The state of its process, workers and disk.
+    pub vitals: Option<Vitals>,
     /// How many endpoints each cluster (`namespace/name`) has and can use.
     pub availability: BTreeMap<String, Availability>,
     /// The endpoints of each cluster (`namespace/name`).

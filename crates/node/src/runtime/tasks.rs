@@ -241,10 +241,14 @@ fn start_status_tasks(node: &Node, status: StatusHandle, load: watch::Sender<Loa
     tasks.spawn("traffic sampler", node.data_plane.traffic.clone().sample());
     tasks.spawn("status publisher", publish::gossip_metadata(status.clone()));
     tasks.spawn("revision tracker", publish::track_revisions(status));
-    tasks.spawn("peer log", events::log_peers(node.gossip.peers()));
+    let log = node.data_plane.events.clone();
+    tasks.spawn(
+        "peer log",
+        events::log_peers(node.gossip.peers(), log.clone()),
+    );
     tasks.spawn("election log", async move {
         let statuses = store.opened().await.status_watch();
-        events::log_raft(statuses).await;
+        events::log_raft(statuses, log).await;
     });
 }
 

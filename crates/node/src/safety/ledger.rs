@@ -29,6 +29,8 @@ pub(super) struct Ledger {
     pub(super) mesh_id: Option<MeshId>,
     /// The kernel's boot id when this was written. A reboot is no config's fault.
     pub(super) boot_id: String,
+    /// Set from the start of a process until it is asked to stop.
+    pub(super) is_running: bool,
     /// The version that a live process has on probation. At a start, that process has died.
     pub(super) on_probation: Option<ConfigRevision>,
     /// Oldest first.

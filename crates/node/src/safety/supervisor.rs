@@ -20,12 +20,13 @@ use crate::state::hold::Failure;
 /// For how long after a version is applied a failure counts against it.
 const PROBATION: Duration = Duration::from_secs(60);
 
-/// Supervises the configs of one process. All methods but `restrictions` may block on the disk.
+/// Supervises the configs of one process. Methods that change its state block on the disk.
 #[derive(Debug)]
 pub(crate) struct ConfigSupervisor {
     data_dir: PathBuf,
     name: NodeName,
     events: EventLog,
+    is_clean_start: bool,
     state: Mutex<State>,
     restrictions: watch::Sender<Restrictions>,
 }
@@ -57,6 +58,7 @@ impl ConfigSupervisor {
             data_dir: data_dir.to_owned(),
             name,
             events,
+            is_clean_start: !ledger.is_running,
             restrictions: watch::Sender::new(Restrictions {
                 pin: None,
                 mesh_id: ledger.mesh_id,
@@ -78,14 +80,21 @@ impl ConfigSupervisor {
                 false => DEATHS_WITHOUT_FALLBACK_MAX,
             };
             supervisor.count_failure(Failure::ProcessDied, failures_max);
-            supervisor.suspend();
         }
+        supervisor.update(&mut supervisor.lock(), |ledger| {
+            (ledger.is_running, ledger.on_probation) = (true, None);
+        });
         supervisor.read_instructions();
         supervisor
     }
 
     pub(crate) fn data_dir(&self) -> &Path {
         &self.data_dir
+    }
+
+    /// Whether the previous process shut down cleanly, or there was none.
+    pub(crate) fn is_clean_start(&self) -> bool {
+        self.is_clean_start
     }
 
     pub(crate) fn restrictions(&self) -> watch::Receiver<Restrictions> {
@@ -109,6 +118,12 @@ impl ConfigSupervisor {
 
     /// Call it when the node was asked to stop. However the process ends then, it is no crash.
     pub(crate) fn stop(&self) {
+        self.prepare_exit();
+        self.update(&mut self.lock(), |ledger| ledger.is_running = false);
+    }
+
+    /// Keeps the end of this process from counting as a further failure.
+    pub(super) fn prepare_exit(&self) {
         self.lock().is_stopping = true;
         self.suspend();
     }
@@ -129,7 +144,7 @@ impl ConfigSupervisor {
     }
 
     /// Stops counting failures until the next config is applied.
-    pub(super) fn suspend(&self) {
+    fn suspend(&self) {
         self.update(&mut self.lock(), |ledger| ledger.on_probation = None);
     }
 

@@ -53,7 +53,7 @@ fn watch(supervisor: &Weak<ConfigSupervisor>, workers: &WorkerLiveness) {
                 }
             }
             Finding::WorkerLost(failure) if supervisor.fail(failure) => {
-                supervisor.stop();
+                supervisor.prepare_exit();
                 restart(failure);
             }
             Finding::WorkerLost(failure) => {

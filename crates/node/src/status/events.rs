@@ -1,20 +1,29 @@
-//! Logs changes of peers, leader, quorum and membership, and updates the service manager's status
-//! line.
+//! Logs changes of peers, leader, quorum and membership, records them as events, and updates the
+//! service manager's status line.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use lifecycle::supervisor;
 use mesh_gossip::{Liveness, Peers};
-use model::NodeId;
+use mesh_report::event::{self, EventKind};
+use mesh_report::view::Severity;
+use model::{NodeId, NodeName};
 use store_raft::RaftStatus;
 use tokio::sync::watch;
 
+use crate::state::event_log::EventLog;
+
 /// The Raft status changes with every write, and is read at most this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A peer that this node sees for the first time within this long of its own start is not new.
+const DISCOVERY_TIME: Duration = Duration::from_secs(10);
+/// The message of the event that both a node and its peers record when it starts.
+pub(crate) const STARTED: &str = "started";
 
 /// Logs each peer that comes up, goes down or leaves.
-pub(crate) async fn log_peers(mut peers: watch::Receiver<std::sync::Arc<Peers>>) {
+pub(crate) async fn log_peers(mut peers: watch::Receiver<std::sync::Arc<Peers>>, events: EventLog) {
+    let started = Instant::now();
     let mut known: BTreeMap<NodeId, (Liveness, u64)> = BTreeMap::new();
     loop {
         let current = peers.borrow_and_update().clone();
@@ -22,8 +31,15 @@ pub(crate) async fn log_peers(mut peers: watch::Receiver<std::sync::Arc<Peers>>)
         for peer in current.iter().filter(|peer| !peer.foreign) {
             let (name, id) = (&peer.metadata.identity.name, peer.metadata.identity.node_id);
             let state = (peer.liveness, peer.generation);
-            match (known.insert(id, state), peer.liveness) {
-                (Some(before), _) if before == state => {}
+            let before = known.insert(id, state);
+            if before == Some(state) {
+                continue;
+            }
+            if before.is_some() || started.elapsed() > DISCOVERY_TIME {
+                let is_same_process = before.is_some_and(|it| it.1 == peer.generation);
+                events.record(peer_event(name, peer.liveness, is_same_process));
+            }
+            match (before, peer.liveness) {
                 (Some((Liveness::Alive, _)), Liveness::Alive) => {
                     tracing::info!(peer = %name, %id, "peer restarted");
                 }
@@ -38,13 +54,27 @@ pub(crate) async fn log_peers(mut peers: watch::Receiver<std::sync::Arc<Peers>>)
     }
 }
 
+fn peer_event(name: &NodeName, liveness: Liveness, is_same_process: bool) -> event::Event {
+    let (message, severity) = match liveness {
+        Liveness::Alive if is_same_process => ("is reachable again", Severity::Info),
+        Liveness::Alive => (STARTED, Severity::Info),
+        Liveness::Down => ("is down", Severity::Warning),
+        Liveness::Left => ("stopped", Severity::Info),
+    };
+    event::Event::new(EventKind::Node, name, message).with_severity(severity)
+}
+
 /// Logs elections, the loss and recovery of the quorum, and membership changes.
-pub(crate) async fn log_raft(mut statuses: watch::Receiver<RaftStatus>) {
+pub(crate) async fn log_raft(mut statuses: watch::Receiver<RaftStatus>, events: EventLog) {
     let mut history = History::default();
     loop {
         let status = statuses.borrow_and_update().clone();
+        let knew_members = history.members != Default::default();
         for event in history.advance(&status) {
             event.log();
+            if knew_members || !matches!(event, Event::Members { .. }) {
+                events.record(event.for_timeline());
+            }
         }
         if statuses.changed().await.is_err() {
             return std::future::pending().await;
@@ -62,6 +92,31 @@ enum Event {
 }
 
 impl Event {
+    fn for_timeline(&self) -> event::Event {
+        let of_store = |kind, message: String| event::Event::new(kind, "store", message);
+        match self {
+            Self::Members { voters, learners } => {
+                let message = match learners.as_str() {
+                    "" => format!("has the voters {voters}"),
+                    _ => format!("has the voters {voters} and the learners {learners}"),
+                };
+                of_store(EventKind::Node, message)
+            }
+            Self::Elected { leader, term } => {
+                let message = format!("was elected leader for term {term}");
+                event::Event::new(EventKind::Election, leader, message).unique()
+            }
+            Self::QuorumLost { last_leader } => {
+                let message = format!("lost its quorum; the last leader was {last_leader}");
+                of_store(EventKind::Election, message).with_severity(Severity::Warning)
+            }
+            Self::QuorumRegained { leader } => {
+                let message = format!("regained its quorum; the leader is {leader}");
+                of_store(EventKind::Election, message)
+            }
+        }
+    }
+
     fn log(&self) {
         match self {
             Self::Members { voters, learners } => {

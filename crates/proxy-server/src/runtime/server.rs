@@ -7,6 +7,7 @@
 mod inspect;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -192,6 +193,15 @@ impl ProxyServer {
     /// a CPU.
     pub fn busy_time(&self) -> Vec<Duration> {
         self.metrics.busy_time().collect()
+    }
+
+    /// The endpoints of a cluster (`namespace/name`) that outlier detection has ejected, with the
+    /// cause. Returns `None` if there is no such cluster.
+    pub fn ejected_endpoints(&self, cluster: &str) -> Option<BTreeMap<SocketAddr, &'static str>> {
+        let shared = self.metrics.sources().clusters.get(cluster).cloned()?;
+        let active = shared.ejections.read().active.into_iter();
+        let causes = active.map(|(address, ejection)| (address, ejection.kind.as_str()));
+        Some(causes.collect())
     }
 
     /// Whether the workers are running.

@@ -1,0 +1,472 @@
+//! The checks of `skein doctor`. Each yields one finding per problem, or one that it passed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::report::{StoreVitals, Vitals};
+use crate::view::{CertificateRow, Finding, Health, Outcome};
+
+/// A clock offset that makes logs and events misleading.
+const CLOCK_WARNING_MS: u64 = 1_000;
+/// A clock offset at which new certificates and tokens may not be valid yet.
+const CLOCK_FAILURE_MS: u64 = 30_000;
+/// The highest acceptable bucket for the 99th percentile of syncs. etcd recommends 10 ms.
+const FSYNC_WARNING_MS: u64 = 16;
+/// With fewer syncs, the percentile is the slowest one, which gets a higher limit.
+const FSYNC_SAMPLES_MIN: u64 = 100;
+const SINGLE_FSYNC_WARNING_MS: u64 = 128;
+/// The most problems that one check lists.
+const PROBLEMS_MAX: usize = 20;
+
+/// What the checks examine.
+#[derive(Debug, Clone, Default)]
+pub struct Facts {
+    /// The node that took the measurements.
+    pub measured_from: String,
+    /// Whether the store accepts writes.
+    pub has_quorum: bool,
+    /// The number of voters.
+    pub voters: usize,
+    /// How many more of them may fail.
+    pub failure_tolerance: usize,
+    /// The share of the store's quota that is used.
+    pub quota_percent: u64,
+    /// Every node.
+    pub nodes: Vec<NodeFacts>,
+    /// Every certificate.
+    pub certificates: Vec<CertificateRow>,
+}
+
+/// What is known about one node.
+#[derive(Debug, Clone, Default)]
+pub struct NodeFacts {
+    /// Its name.
+    pub name: String,
+    /// The version of its binary.
+    pub version: String,
+    /// Whether gossip has lost it.
+    pub is_down: bool,
+    /// Whether it lags behind the config.
+    pub is_stale: bool,
+    /// What it could not apply, with the errors.
+    pub refusals: Vec<String>,
+    /// The error of its control plane.
+    pub error: Option<String>,
+    /// Why it sent no report.
+    pub missing: Option<String>,
+    /// Its fastest response.
+    pub probe: Option<Probe>,
+}
+
+/// One timed request for a node's vitals.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Probe {
+    /// The time until the response.
+    pub round_trip: Duration,
+    /// The requesting node's wall clock when it sent the request.
+    pub sent_ms: u64,
+    /// The responding node's wall clock.
+    pub clock_ms: u64,
+    /// The response.
+    pub vitals: Vitals,
+}
+
+impl Probe {
+    /// How far the node's clock is ahead, at least: it was read at some time during the round trip.
+    fn clock_offset_ms(&self) -> i128 {
+        let (sent, clock) = (i128::from(self.sent_ms), i128::from(self.clock_ms));
+        clock - clock.clamp(sent, sent + self.round_trip.as_millis().cast_signed())
+    }
+}
+
+/// Runs all checks.
+pub fn examine(facts: &Facts) -> Vec<Finding> {
+    let checks = [
+        quorum,
+        nodes,
+        config,
+        versions,
+        clocks,
+        fsync,
+        links,
+        certificates,
+    ];
+    let findings = checks.iter().flat_map(|check| check(facts));
+    findings.collect()
+}
+
+/// The problems that one check has found.
+struct Check {
+    name: &'static str,
+    problems: Vec<Finding>,
+}
+
+impl Check {
+    fn new(name: &'static str) -> Self {
+        let problems = Vec::new();
+        Self { name, problems }
+    }
+
+    fn add(&mut self, outcome: Outcome, node: Option<&NodeFacts>, message: String, remedy: &str) {
+        self.problems.push(Finding {
+            check: self.name.to_owned(),
+            outcome,
+            node: node.map(|it| it.name.clone()),
+            message,
+            remedy: Some(remedy.to_owned()),
+        });
+    }
+
+    /// The worst problems, or else a finding with the message `passed`.
+    fn finish(mut self, passed: impl Into<String>) -> Vec<Finding> {
+        let problems = &mut self.problems;
+        problems.sort_by_key(|it| std::cmp::Reverse(it.outcome));
+        let omitted = problems.split_off(problems.len().min(PROBLEMS_MAX));
+        let summary = |outcome, message| Finding {
+            check: self.name.to_owned(),
+            outcome,
+            message,
+            ..Finding::default()
+        };
+        if let Some(worst) = omitted.first() {
+            let message = format!("and {} more", omitted.len());
+            problems.push(summary(worst.outcome, message));
+        } else if problems.is_empty() {
+            problems.push(summary(Outcome::Ok, passed.into()));
+        }
+        self.problems
+    }
+}
+
+impl Facts {
+    fn probes(&self) -> impl Iterator<Item = (&NodeFacts, &Probe)> {
+        (self.nodes.iter()).filter_map(|node| Some((node, node.probe.as_ref()?)))
+    }
+
+    fn servers(&self) -> impl Iterator<Item = (&NodeFacts, &Probe, StoreVitals)> {
+        (self.probes()).filter_map(|(node, probe)| Some((node, probe, probe.vitals.store?)))
+    }
+
+    fn live_nodes(&self) -> impl Iterator<Item = &NodeFacts> {
+        self.nodes.iter().filter(|node| !node.is_down)
+    }
+}
+
+fn quorum(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("quorum");
+    let (voters, tolerance) = (facts.voters, facts.failure_tolerance);
+    if !facts.has_quorum {
+        let message = "the store has no quorum and accepts no writes".to_owned();
+        let remedy =
+            "start the servers that are down; if they are lost, see `skein recover --help`";
+        check.add(Outcome::Failure, None, message, remedy);
+    } else if tolerance == 0 {
+        let message = format!("no failures left: losing one more of {voters} voters stops writes");
+        let (outcome, remedy) = match voters {
+            0..3 => (Outcome::Warning, "run three or five servers in production"),
+            _ => (
+                Outcome::Failure,
+                "start or replace the servers that are down",
+            ),
+        };
+        check.add(outcome, None, message, remedy);
+    }
+    if facts.quota_percent >= 80 {
+        let outcome = failure_if(facts.quota_percent >= 100);
+        let message = format!("the store uses {} % of its quota", facts.quota_percent);
+        check.add(outcome, None, message, "delete keys, or raise the quota");
+    }
+    check.finish(format!("{tolerance} of {voters} voters may fail"))
+}
+
+fn nodes(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("nodes");
+    for node in &facts.nodes {
+        let mut add = |outcome, message, remedy| check.add(outcome, Some(node), message, remedy);
+        if node.is_down {
+            let remedy = "start it, or remove it from the mesh if it is gone for good";
+            add(Outcome::Warning, "is down".to_owned(), remedy);
+            continue;
+        }
+        if let Some(error) = &node.error {
+            add(Outcome::Warning, error.clone(), "see its log for details");
+        }
+        if let Some(reason) = &node.missing {
+            let remedy = "check its version, and that servers can reach its peer port";
+            let message = format!("could not be examined: it {reason}");
+            add(Outcome::Warning, message, remedy);
+        }
+        let vitals = node.probe.map(|it| it.vitals).unwrap_or_default();
+        if vitals.stalled_workers > 0 {
+            let message = format!("workers that do not serve: {}", vitals.stalled_workers);
+            add(Outcome::Failure, message, "restart it, and report its log");
+        } else if vitals.worker_panics > 0 {
+            let message = format!("worker panics since its start: {}", vitals.worker_panics);
+            add(Outcome::Warning, message, "report the panic in its log");
+        }
+    }
+    check.finish(format!("{0} of {0} are up", facts.nodes.len()))
+}
+
+fn config(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("config");
+    for node in facts.live_nodes() {
+        if node.is_stale {
+            let message = "lags behind the config".to_owned();
+            let remedy = "check its log, and its connection to the servers";
+            check.add(Outcome::Failure, Some(node), message, remedy);
+        }
+        // A pin is deliberate.
+        let is_pinned = node.probe.is_some_and(|it| it.vitals.pinned.is_some());
+        for refusal in &node.refusals {
+            let remedy = "`skein status` shows the version that each node runs";
+            check.add(failure_if(!is_pinned), Some(node), refusal.clone(), remedy);
+        }
+    }
+    check.finish("every live node runs the config that it should")
+}
+
+fn versions(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("versions");
+    let versions: BTreeSet<&str> = facts.live_nodes().map(|it| &*it.version).collect();
+    let list = Vec::from_iter(versions.iter().copied()).join(", ");
+    if versions.len() > 1 {
+        let remedy = "finish the upgrade; `skein peers` shows each node's version";
+        let message = format!("the nodes run different versions: {list}");
+        check.add(Outcome::Warning, None, message, remedy);
+    }
+    check.finish(format!("every live node runs {list}"))
+}
+
+fn clocks(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("clocks");
+    // The median is the reference, because the measuring node's own clock may be the wrong one.
+    let mut offsets: Vec<i128> = facts.probes().map(|it| it.1.clock_offset_ms()).collect();
+    offsets.sort_unstable();
+    let median = offsets.get(offsets.len() / 2).copied().unwrap_or(0);
+    let mut largest = 0;
+    for (node, probe) in facts.probes() {
+        let offset = probe.clock_offset_ms() - median;
+        let amount = u64::try_from(offset.unsigned_abs()).unwrap_or(u64::MAX);
+        largest = amount.max(largest);
+        if amount >= CLOCK_WARNING_MS {
+            let direction = if offset > 0 { "ahead of" } else { "behind" };
+            let seconds = amount as f64 / 1000.0;
+            let message = format!("its clock is {seconds:.1} s {direction} the others");
+            let outcome = failure_if(amount >= CLOCK_FAILURE_MS);
+            check.add(outcome, Some(node), message, "synchronize it with NTP");
+        }
+    }
+    check.finish(format!("the largest measured offset is {largest} ms"))
+}
+
+fn fsync(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("fsync");
+    for (node, _, store) in facts.servers() {
+        let (p99, is_significant) = (store.fsync_p99_ms, store.fsyncs >= FSYNC_SAMPLES_MIN);
+        let limit = match is_significant {
+            true => FSYNC_WARNING_MS,
+            false => SINGLE_FSYNC_WARNING_MS,
+        };
+        if p99 > limit {
+            let outcome = failure_if(is_significant && p99 / 2 >= store.election_timeout_ms);
+            let message = format!("the 99th percentile of log syncs is over {} ms", p99 / 2);
+            let remedy = "put its data directory on an SSD that nothing else keeps busy";
+            check.add(outcome, Some(node), message, remedy);
+        }
+    }
+    check.finish(match facts.servers().map(|it| it.2.fsync_p99_ms).max() {
+        None | Some(0) => "no server has synced its log recently".to_owned(),
+        Some(p99) => format!("the 99th percentile of log syncs is at most {p99} ms"),
+    })
+}
+
+fn links(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("links");
+    let from = &facts.measured_from;
+    let others = || facts.servers().filter(|it| it.0.name != *from);
+    let milliseconds = |probe: &Probe| probe.round_trip.as_secs_f64() * 1000.0;
+    for (node, probe, store) in others() {
+        let (round_trip, timeout) = (milliseconds(probe), store.election_timeout_ms);
+        if round_trip * 5.0 > timeout as f64 {
+            let message = format!(
+                "a round trip from {from} takes {round_trip:.0} ms, and the election timeout is \
+                 {timeout} ms"
+            );
+            let remedy = "fix the link, or raise --election-timeout to ten round trips";
+            let outcome = failure_if(round_trip >= timeout as f64);
+            check.add(outcome, Some(node), message, remedy);
+        }
+    }
+    let timeouts = facts.servers().map(|it| it.2.election_timeout_ms);
+    if timeouts.collect::<BTreeSet<_>>().len() > 1 {
+        let message = "the servers have different election timeouts".to_owned();
+        let remedy = "give all servers the same --election-timeout";
+        check.add(Outcome::Warning, None, message, remedy);
+    }
+    let slowest = others().map(|it| milliseconds(it.1)).reduce(f64::max);
+    check.finish(match slowest {
+        Some(time) => format!("the slowest round trip from {from} to a server takes {time:.1} ms"),
+        None => "there is no other server to measure".to_owned(),
+    })
+}
+
+fn certificates(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("certificates");
+    let rows = &facts.certificates;
+    for row in rows.iter().filter(|row| row.health >= Health::Degraded) {
+        let mut message = format!("{} {} is {}", row.kind, row.name, row.state);
+        message.extend(row.last_error.iter().flat_map(|error| [": ", error]));
+        let remedy = match row.kind.as_str() {
+            "managed" => "see `skein cert list`, fix the cause, and run `skein cert renew`",
+            "node" => "check that the node can reach a server, which renews it",
+            "ca" => "run `skein ca rotate`",
+            _ => "replace it; nodes load the new one without a restart",
+        };
+        let outcome = failure_if(row.health == Health::Failing);
+        check.add(outcome, None, message, remedy);
+    }
+    check.finish(match rows.len() {
+        0 => "the mesh uses no certificates".to_owned(),
+        count => format!("none of {count} needs attention"),
+    })
+}
+
+fn failure_if(is_failure: bool) -> Outcome {
+    match is_failure {
+        true => Outcome::Failure,
+        false => Outcome::Warning,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::ConfigRevision;
+
+    use super::*;
+
+    fn healthy() -> Facts {
+        let store = StoreVitals {
+            election_timeout_ms: 500,
+            fsyncs: 1_000,
+            fsync_p99_ms: 4,
+        };
+        let probe = Probe {
+            round_trip: Duration::from_millis(2),
+            sent_ms: 100_000,
+            clock_ms: 100_001,
+            vitals: Vitals {
+                store: Some(store),
+                ..Vitals::default()
+            },
+        };
+        let node = |name: &str| NodeFacts {
+            name: name.to_owned(),
+            version: "0.2.0".to_owned(),
+            probe: Some(probe),
+            ..NodeFacts::default()
+        };
+        Facts {
+            measured_from: "n1".to_owned(),
+            has_quorum: true,
+            voters: 3,
+            failure_tolerance: 1,
+            nodes: ["n1", "n2", "n3"].map(node).into(),
+            ..Facts::default()
+        }
+    }
+
+    /// The problems of a healthy mesh after `change`, as `check outcome node`.
+    fn problems(change: impl FnOnce(&mut Facts)) -> Vec<String> {
+        let mut facts = healthy();
+        change(&mut facts);
+        let problems = examine(&facts).into_iter();
+        let problems = problems.filter(|it| it.outcome != Outcome::Ok);
+        let line = |it: Finding| {
+            let node = it.node.as_deref().unwrap_or("-");
+            format!("{} {:?} {node}", it.check, it.outcome)
+        };
+        problems.map(line).collect()
+    }
+
+    fn problems_of_n2(change: impl FnOnce(&mut Probe)) -> Vec<String> {
+        problems(|facts| change(facts.nodes[1].probe.as_mut().unwrap()))
+    }
+
+    #[test]
+    fn a_healthy_mesh_passes_every_check() {
+        let outcomes = examine(&healthy()).into_iter().map(|it| it.outcome);
+        assert_eq!(outcomes.collect::<Vec<_>>(), [Outcome::Ok; 8]);
+    }
+
+    #[test]
+    fn having_no_failures_left_fails_unless_the_mesh_is_that_small() {
+        let degraded = problems(|it| (it.failure_tolerance, it.nodes[2].is_down) = (0, true));
+        assert_eq!(degraded, ["quorum Failure -", "nodes Warning n3"]);
+        let single = problems(|it| (it.failure_tolerance, it.voters) = (0, 1));
+        assert_eq!(single, ["quorum Warning -"]);
+    }
+
+    #[test]
+    fn the_clock_that_differs_from_the_majority_is_blamed() {
+        let own = problems(|facts| {
+            for node in &mut facts.nodes[1..] {
+                node.probe.as_mut().unwrap().clock_ms -= 5_000;
+            }
+        });
+        assert_eq!(own, ["clocks Warning n1"]);
+        let wild = problems_of_n2(|it| it.clock_ms = u64::MAX);
+        assert_eq!(wild, ["clocks Failure n2"]);
+    }
+
+    #[test]
+    fn a_slow_link_is_no_clock_offset() {
+        let slow = problems_of_n2(|it| {
+            (it.round_trip, it.clock_ms) = (Duration::from_millis(1_900), 101_800);
+        });
+        assert_eq!(slow, ["links Failure n2"]);
+    }
+
+    #[test]
+    fn one_slow_sync_is_no_slow_disk() {
+        let disk = |fsyncs, p99| {
+            problems_of_n2(|it| {
+                let store = it.vitals.store.as_mut().unwrap();
+                (store.fsyncs, store.fsync_p99_ms) = (fsyncs, p99);
+            })
+        };
+        assert_eq!(disk(10, 64), [""; 0]);
+        assert_eq!(disk(1_000, 64), ["fsync Warning n2"]);
+        assert_eq!(disk(1_000, 1_024), ["fsync Failure n2"]);
+    }
+
+    #[test]
+    fn a_pin_is_a_warning_and_other_refusals_are_failures() {
+        let found = problems(|facts| {
+            facts.nodes[0].probe.as_mut().unwrap().vitals.pinned = Some(ConfigRevision(1));
+            facts.nodes[0].refusals.push("pinned".to_owned());
+            facts.nodes[1].refusals.push("quarantined".to_owned());
+            facts.nodes[2].version = "0.1.0".to_owned();
+        });
+        let expected = [
+            "config Failure n2",
+            "config Warning n1",
+            "versions Warning -",
+        ];
+        assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn a_long_list_keeps_its_worst_problems() {
+        let row = |health| CertificateRow {
+            health,
+            ..CertificateRow::default()
+        };
+        let found = problems(|facts| {
+            facts.certificates = vec![row(Health::Degraded); 50];
+            facts.certificates.push(row(Health::Failing));
+        });
+        assert_eq!(found.len(), PROBLEMS_MAX + 1);
+        assert_eq!(found[0], "certificates Failure -");
+    }
+}

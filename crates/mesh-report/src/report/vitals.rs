@@ -1,0 +1,34 @@
+//! The state of a node's process, workers and disk.
+
+use model::ConfigRevision;
+use serde::{Deserialize, Serialize};
+
+/// The signs of a node's own health.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Vitals {
+    /// Whether the previous process shut down cleanly, or there was none.
+    pub is_clean_start: bool,
+    /// The workers that have crashed, or made no progress for three seconds.
+    pub stalled_workers: usize,
+    /// The panics on worker threads since the process started.
+    pub worker_panics: u64,
+    /// The version that the node is pinned to.
+    pub pinned: Option<ConfigRevision>,
+    /// The version that the node does not run because it failed with it.
+    pub quarantined: Option<ConfigRevision>,
+    /// `None` on an agent, and while the store is not open.
+    pub store: Option<StoreVitals>,
+}
+
+/// The timing of a store member.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreVitals {
+    /// Its election timeout.
+    pub election_timeout_ms: u64,
+    /// The number of recent syncs of the write-ahead log.
+    pub fsyncs: u64,
+    /// The upper bound of the histogram bucket that holds their 99th percentile.
+    pub fsync_p99_ms: u64,
+}
