@@ -3,8 +3,8 @@
 //! This crate does no I/O. Nodes of different versions exchange these types as JSON, so every field
 //! has a default and unknown fields are ignored.
 
-pub mod merge;
 pub mod doctor;
 pub mod event;
+pub mod merge;
 pub mod report;
 pub mod view;

@@ -15,10 +15,12 @@
 //! | `propagation` | Waiting until every node has a challenge |
 //! | `acme`, `internal` | The two issuers |
 //! | `manager` | The leader's task |
+//! | `events` | The outcomes of orders, for `skein events` |
 //! | `service` | The gRPC service behind `skein cert` |
 
 mod acme;
 mod attempt;
+pub(crate) mod events;
 mod internal;
 pub(crate) mod local;
 pub(crate) mod manager;

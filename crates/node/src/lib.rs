@@ -26,6 +26,7 @@
 //! | `agent` | The feed from servers to agents, at both ends |
 //! | `status` | Gossiped metadata, mesh status and metrics |
 //! | `views` | Reports merged with status, config and history, for the dashboard and the CLI |
+//! | `events`, `vitals` | What a node reports for `skein events` and `skein doctor` |
 //! | `api` | The client, peer and admin ports |
 //! | `runtime` | Startup, wiring, restarts and shutdown |
 
@@ -36,6 +37,7 @@ mod blocking;
 mod certificates;
 mod config;
 mod discovery;
+mod events;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod history;
@@ -55,6 +57,7 @@ mod staging;
 mod state;
 mod status;
 mod views;
+mod vitals;
 
 pub use identity::founding::{FoundingError, FoundingOptions, found_mesh};
 pub use identity::local::IdentityError;

@@ -9,6 +9,7 @@ mod control_plane;
 mod data_dir;
 mod data_plane;
 pub(crate) mod error;
+mod events;
 mod file_limit;
 mod identity;
 mod node;

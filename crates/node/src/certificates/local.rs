@@ -94,7 +94,7 @@ impl LocalCertificates {
         }
     }
 
-    pub(super) fn records(&self) -> Arc<RecordSet> {
+    pub(crate) fn records(&self) -> Arc<RecordSet> {
         self.0.records.borrow().clone()
     }
 

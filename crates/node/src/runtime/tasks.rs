@@ -52,6 +52,7 @@ pub(super) fn start_common(node: &Node, status: StatusHandle, outputs: TaskOutpu
         start_persistence_tasks(node);
         start_status_tasks(node, status, outputs.load);
         start_rate_limit_tasks(node);
+        super::events::start(node, outputs.health.subscribe());
         let (supervisor, active) = (node.data_plane.supervisor.clone(), &node.data_plane.active);
         let retries = safety::retry::run(supervisor, active.subscribe(), node.gossip.peers());
         node.tasks.spawn("quarantine retries", retries);

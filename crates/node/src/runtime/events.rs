@@ -1,0 +1,40 @@
+//! Connects the sources of events and vitals to the node's report.
+
+use std::sync::Arc;
+
+use mesh_health::HealthView;
+use mesh_report::event::{Event, EventKind};
+use tokio::sync::watch;
+
+use crate::events::{config, endpoints};
+use crate::runtime::node::Node;
+use crate::status::events::STARTED;
+use crate::vitals::{self, VitalsPart};
+
+/// Starts the tasks that record events, and adds the report parts.
+pub(super) fn start(node: &Node, health: watch::Receiver<Arc<HealthView>>) {
+    let (options, data_plane, tasks) = (&node.info.options, &node.data_plane, &node.tasks);
+    let log = || data_plane.events.clone();
+    log().record(Event::new(EventKind::Node, &options.name, STARTED));
+    let failures = config::record(data_plane.active.subscribe(), log());
+    tasks.spawn("config events", failures);
+    tasks.spawn("health events", endpoints::record_health(health, log()));
+    let ejections = endpoints::record_ejections(data_plane.proxy.clone(), log());
+    tasks.spawn("ejection events", ejections);
+
+    let (aged, old_fsyncs) = watch::channel(Vec::new());
+    tasks.spawn(
+        "fsync sampler",
+        vitals::age_fsyncs(node.store_handle(), aged),
+    );
+    let reports = node.reporters.local();
+    reports.add_part(Arc::new(log()));
+    reports.add_part(Arc::new(VitalsPart {
+        workers: data_plane.proxy.liveness(),
+        active: data_plane.active.subscribe(),
+        store: node.store_handle(),
+        election_timeout: options.timings.election_min,
+        is_clean_start: data_plane.supervisor.is_clean_start(),
+        old_fsyncs,
+    }));
+}
