@@ -68,7 +68,7 @@ pub struct Metadata {
     /// Default: `default`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub namespace: Name,
-    /// The name, unique per kind and namespace. Optional for `Defaults`.
+    /// The name, unique per kind and namespace. Optional for `Defaults` and `RolloutPolicy`.
     pub name: Name,
     /// Labels by which users and tools select resources.
     ///
@@ -87,7 +87,8 @@ pub struct Metadata {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.2"))]
     pub owner: Option<Name>,
-    /// The nodes on which the resource applies. Not allowed for `Defaults`, `Secret` and `Plugin`.
+    /// The nodes on which the resource applies. Not allowed for `Defaults`, `Secret`, `Plugin` and
+    /// `RolloutPolicy`.
     ///
     /// Default: all nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]

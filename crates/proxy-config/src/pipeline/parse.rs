@@ -262,7 +262,7 @@ impl Reader {
         };
         let name = match text("name") {
             Some(name) => name,
-            None if kind == Kind::Defaults => "default",
+            None if kind.is_singleton() => "default",
             None => "?",
         };
         let label = match text("namespace") {
@@ -306,8 +306,7 @@ fn split_metadata(tree: Node, kind: Kind) -> (Node, Node) {
             }
         }
     }
-    // Defaults is a singleton, so its name is optional.
-    if kind == Kind::Defaults && !metadata.iter().any(|entry| *entry.key == *"name") {
+    if kind.is_singleton() && !metadata.iter().any(|entry| *entry.key == *"name") {
         let node = Node::new(
             Value::Scalar(DEFAULT_NAMESPACE.into(), Style::Quoted),
             position,

@@ -285,6 +285,7 @@ mod tests {
                 "Listener.tls.acme",
                 "Listener.tls.issuer",
                 "Plugin.",
+                "RolloutPolicy.",
                 "VirtualHost.filters",
                 "VirtualHost.routes.filters",
                 "VirtualHost.routes.name",

@@ -107,7 +107,7 @@ impl Reference {
         if let Some(constant) = schema.get("const") {
             return Some(format!("`{constant}`"));
         }
-        if (type_name, field) == ("Defaults", "name") {
+        if matches!((type_name, field), ("Defaults" | "RolloutPolicy", "name")) {
             return Some("`default`".to_owned());
         }
         let description = one_line(&schema["description"]);
