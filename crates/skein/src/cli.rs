@@ -25,10 +25,13 @@ use crate::cmd::identity::gossip::GossipCommand;
 use crate::cmd::identity::login::{Login, Logout};
 use crate::cmd::identity::registry::IdentityCommand;
 use crate::cmd::identity::token::TokenCommand;
+use crate::cmd::inspect::endpoints::EndpointsCommand;
+use crate::cmd::inspect::errors::ErrorsCommand;
 use crate::cmd::inspect::explain::Explain;
 use crate::cmd::inspect::graph::GraphCommand;
 use crate::cmd::inspect::peers::Peers;
 use crate::cmd::inspect::status::Status;
+use crate::cmd::inspect::top::TopCommand;
 use crate::cmd::keygen::Keygen;
 use crate::cmd::kv::keys::{Del, Get, Put};
 use crate::cmd::kv::watch::Watch;
@@ -125,6 +128,9 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Plugin(PluginCommand),
     Peers(Remote<Peers>),
+    Top(Remote<TopCommand>),
+    Endpoints(Remote<EndpointsCommand>),
+    Errors(Remote<ErrorsCommand>),
     Graph(Remote<GraphCommand>),
     Explain(Remote<Explain>),
     Register(Remote<Register>),
@@ -174,6 +180,9 @@ impl Command {
             Self::Cert(command) => command.run(),
             Self::Plugin(command) => command.run(),
             Self::Peers(command) => command.run(),
+            Self::Top(command) => command.run(),
+            Self::Endpoints(command) => command.run(),
+            Self::Errors(command) => command.run(),
             Self::Graph(command) => command.run(),
             Self::Explain(command) => command.run(),
             Self::Register(command) => command.run(),

@@ -1,6 +1,11 @@
 //! Commands that show the state of the mesh.
 
+pub(crate) mod endpoints;
+pub(crate) mod errors;
 pub(crate) mod explain;
+mod figures;
 pub(crate) mod graph;
 pub(crate) mod peers;
 pub(crate) mod status;
+pub(crate) mod top;
+mod views;

@@ -1,0 +1,99 @@
+//! Queries a view of the mesh, as the dashboard does.
+
+use clap::builder::RangedI64ValueParser;
+use control_api::MESSAGE_BYTES_MAX;
+use control_api::report::views_client::ViewsClient;
+use control_api::report::{Parameter, QueryRequest};
+use mesh_report::view::{Origin, ViewName};
+use serde::de::DeserializeOwned;
+use store_client::{CallChannel, ClientError};
+use tonic::Code;
+
+use crate::client::session::Session;
+use crate::error::CommandError;
+use crate::output::Output;
+
+/// A view with its parameters.
+#[derive(Debug, Clone)]
+pub(crate) struct ViewQuery(QueryRequest);
+
+impl ViewQuery {
+    pub(crate) fn new(view: ViewName) -> Self {
+        Self(QueryRequest {
+            view: view.to_string(),
+            parameters: Vec::new(),
+        })
+    }
+
+    /// Adds the parameter, if it has a value.
+    pub(crate) fn with(mut self, name: &str, value: Option<impl ToString>) -> Self {
+        self.0.parameters.extend(value.map(|value| Parameter {
+            name: name.to_owned(),
+            value: value.to_string(),
+        }));
+        self
+    }
+
+    /// Fetches the view from the first server that responds.
+    pub(crate) async fn send<T: DeserializeOwned>(
+        &self,
+        session: &Session,
+    ) -> Result<T, CommandError> {
+        let call = |channel: CallChannel| {
+            let request = self.0.clone();
+            async move {
+                let client = ViewsClient::new(channel);
+                let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
+                Ok(client.query(request).await?.into_inner().json)
+            }
+        };
+        let json = session.store().read(call).await.map_err(query_error)?;
+        serde_json::from_slice(&json).map_err(|error| {
+            CommandError::failed(format!(
+                "failed to decode the response: {error}; check that the node runs the same release"
+            ))
+        })
+    }
+}
+
+/// One line for each node whose report a view lacks.
+pub(crate) fn missing_nodes(origin: &Origin) -> impl Iterator<Item = String> {
+    let missing = origin.missing.iter();
+    missing.map(|it| format!("not included: {} {}", it.node, it.reason))
+}
+
+/// Writes [`missing_nodes`] to standard error.
+pub(crate) fn note_missing_nodes(origin: &Origin, output: &mut Output<'_>) {
+    missing_nodes(origin).for_each(|line| output.note(&line));
+}
+
+/// The parser of `--limit`.
+pub(crate) fn parse_limit() -> RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(1..)
+}
+
+/// Puts a resource name without a namespace into that of `--namespace`.
+pub(crate) fn qualified(name: String, session: &Session) -> String {
+    match session.namespace() {
+        Some(namespace) if !name.contains('/') => format!("{namespace}/{name}"),
+        _ => name,
+    }
+}
+
+/// A resource name without the default namespace.
+pub(crate) fn short_name(name: &str) -> &str {
+    name.strip_prefix("default/").unwrap_or(name)
+}
+
+fn query_error(error: ClientError) -> CommandError {
+    let bare = |message: &str| message.trim_start_matches("skein: ").to_owned();
+    match error {
+        ClientError::NotFound { message } => CommandError::not_found(bare(&message)),
+        // etcd's errors about a missing user have this code too, and another prefix.
+        ClientError::Answered {
+            code: Code::InvalidArgument,
+            message,
+        } if !message.starts_with("etcdserver:") => CommandError::usage(bare(&message)),
+        other => other.into(),
+    }
+}
