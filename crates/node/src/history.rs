@@ -22,7 +22,7 @@ pub(crate) use difference::{
     Action, Difference, NotKept, changed_keys, changed_since, changes, config_at, diff, preceding,
     previous_values, redacted,
 };
-pub(crate) use request::{ChangeRequest, Delivery, MESSAGE_BYTES_MAX};
+pub(crate) use request::{ChangeRequest, Delivery, MESSAGE_BYTES_MAX, needs_upgrade};
 pub(crate) use retention::Retention;
 pub(crate) use undo::{UNDO_BYTES_MAX, Undo, abort, operations, revert};
 pub(crate) use version::{Origin, Version, count, version, versions};

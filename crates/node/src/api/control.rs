@@ -1,5 +1,8 @@
 //! The `skein.v1` control services on the client port, which the CLI calls.
 
+pub(crate) mod changes;
 pub(crate) mod config;
 pub(crate) mod keys;
 pub(crate) mod mesh;
+mod plan;
+mod writer;

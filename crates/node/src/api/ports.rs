@@ -12,6 +12,7 @@ use admin::{AdminServer, AdminSource};
 use control_api::MESSAGE_BYTES_MAX;
 use control_api::backup::keys_server::KeysServer;
 use control_api::certificate::certificates_server::CertificatesServer;
+use control_api::change::changes_server::ChangesServer;
 use control_api::identity::adoption_server::AdoptionServer;
 use control_api::report::views_server::ViewsServer;
 use control_api::v1::config_server::ConfigServer;
@@ -29,6 +30,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::api::admin_pages::AdminPages;
+use crate::api::control::changes::ChangeService;
 use crate::api::control::config::ConfigService;
 use crate::api::control::keys::KeysService;
 use crate::api::control::mesh::MeshService;
@@ -228,6 +230,11 @@ impl Ports {
             keys: self.api.data_keys.clone(),
         };
         let config = ConfigServer::new(config).with_limits(CONTROL_MESSAGES);
+        let changes = ChangeService {
+            server: server.clone(),
+            admission: Arc::clone(&self.api.admission),
+            keys: self.api.data_keys.clone(),
+        };
         let keys = KeysServer::new(KeysService {
             server: server.clone(),
             keys: self.api.data_keys.clone(),
@@ -242,6 +249,7 @@ impl Ports {
         let metrics: MetricsText = Arc::new(move || pages.metrics());
         let control = Services::default()
             .with(config)
+            .with(ChangesServer::new(changes).with_limits(CONTROL_MESSAGES))
             .with(CertificatesServer::new(certificates).with_limits(CONTROL_MESSAGES))
             .with(keys)
             .with(AdoptionServer::new(adoption))

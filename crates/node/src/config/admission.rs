@@ -2,9 +2,11 @@
 //!
 //! Admission applies the command to a copy of the committed config, then links and compiles the
 //! result, at a cost proportional to the change. It also validates endpoint registrations and
-//! plugins, and seals the private keys of Secrets. It never writes to the store.
+//! plugins, and seals the private keys of Secrets. It decides how the change is recorded in the
+//! history, but never writes to the store.
 
 mod canonical;
+mod recording;
 
 use std::time::SystemTime;
 
@@ -14,12 +16,16 @@ use proxy_config::{
     Change, ConfigSet, Diagnostic, ResourceId, Validated, check_registration, newer_than,
 };
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp};
-use store_server::{Admission, AdmissionError};
+use store_server::{Admission, AdmissionError, Admitted, ChangeContext};
+use tonic::Extensions;
 
+use crate::config::admission::recording::Recording;
 use crate::config::cache::ConfigCache;
+use crate::history::{Author, ChangeRequest, Delivery, Retention};
 use crate::plugins;
 use crate::secrets::data_keys::DataKeys;
 use crate::secrets::seal::{self, Purpose};
+use crate::staging::gate;
 use crate::state::records;
 
 /// The most errors listed in one rejection; the rest are only counted.
@@ -37,19 +43,89 @@ impl ConfigAdmission {
         Self { cache, keys }
     }
 
-    /// Validates a change without preparing it for storage.
-    pub(crate) fn dry_run(&self, image: &Image, command: Command) -> Result<(), AdmissionError> {
+    /// Validates a change without preparing it for storage. Returns whether it would be staged.
+    pub(crate) fn dry_run(
+        &self,
+        image: &Image,
+        command: Command,
+        request: &ChangeRequest,
+    ) -> Result<bool, AdmissionError> {
+        let recording = Recording {
+            image,
+            request,
+            retention: Retention::new(u64::MAX),
+        };
         let command = seal::seal_secrets(&self.keys, image, command, Purpose::DryRun)?;
-        self.validate(image, &command)
+        let branches = self.validate(image, &command, request.delivery)?;
+        let history = recording.history(&command, &branches)?;
+        let is_version = history.is_some_and(|history| history.success.is_some());
+        Ok(is_version && branches.first().is_some_and(|it| recording.is_staged(it)))
     }
 }
 
 impl Admission for ConfigAdmission {
     fn admit(&self, image: &Image, command: Command) -> Result<Command, AdmissionError> {
-        let admit = |command| {
+        Ok(self.prepare(image, command, Delivery::default())?.command)
+    }
+
+    fn admit_change(
+        &self,
+        image: &Image,
+        command: Command,
+        context: Option<&ChangeContext>,
+        quota_bytes: u64,
+    ) -> Result<Admitted, AdmissionError> {
+        let request = context.map(ChangeRequest::from_context).transpose()?;
+        let request = request.unwrap_or_default();
+        let recording = Recording {
+            image,
+            request: &request,
+            retention: Retention::new(quota_bytes),
+        };
+        recording.check_request()?;
+        let Prepared { command, branches } = self.prepare(image, command, request.delivery)?;
+        let history = recording.history(&command, &branches)?;
+        Ok(Admitted { command, history })
+    }
+
+    fn context_of(&self, call: &Extensions) -> Option<ChangeContext> {
+        let request = ChangeRequest {
+            author: Author::of(call, ""),
+            ..ChangeRequest::default()
+        };
+        Some(request.to_context())
+    }
+
+    fn seal_for_forwarding(&self, command: Command) -> Command {
+        seal::seal_for_forwarding(&self.keys, command)
+    }
+}
+
+/// A valid command in the form in which it is stored.
+struct Prepared {
+    command: Command,
+    branches: Vec<Branch>,
+}
+
+/// The operations of a put, a delete or one branch of a transaction, and their effect.
+struct Branch {
+    ops: Vec<Op>,
+    before: ConfigSet,
+    after: ConfigSet,
+}
+
+impl ConfigAdmission {
+    fn prepare(
+        &self,
+        image: &Image,
+        command: Command,
+        delivery: Delivery,
+    ) -> Result<Prepared, AdmissionError> {
+        let admit = |command| -> Result<Prepared, AdmissionError> {
             let command = seal::seal_secrets(&self.keys, image, command, Purpose::Store)?;
             let command = canonical::start_faults(image, command, SystemTime::now());
-            self.validate(image, &command).map(|()| command)
+            let branches = self.validate(image, &command, delivery)?;
+            Ok(Prepared { command, branches })
         };
         // Values nearly always arrive in canonical form, so rewrite them only after a rejection.
         admit(command.clone()).or_else(|refusal| match canonical::rewrite(&self.keys, command) {
@@ -59,34 +135,38 @@ impl Admission for ConfigAdmission {
         })
     }
 
-    fn seal_for_forwarding(&self, command: Command) -> Command {
-        seal::seal_for_forwarding(&self.keys, command)
-    }
-}
-
-impl ConfigAdmission {
-    fn validate(&self, image: &Image, command: &Command) -> Result<(), AdmissionError> {
+    /// Returns the success branch and, for a transaction, the failure branch.
+    fn validate(
+        &self,
+        image: &Image,
+        command: &Command,
+        delivery: Delivery,
+    ) -> Result<Vec<Branch>, AdmissionError> {
         check_versions(image, command)?;
         check_downgrade(image, command)?;
         check_registrations(command)?;
-        match command {
-            Command::Put(put) => self.validate_branch(image, &[Op::Put(put.clone())]),
-            Command::Delete(delete) => self.validate_branch(image, &[Op::Delete(delete.clone())]),
-            Command::Txn(txn) => {
-                self.validate_branch(image, &txn.success)?;
-                self.validate_branch(image, &txn.failure)
-            }
-            _ => Ok(()),
-        }
+        let branches = match command {
+            Command::Put(put) => vec![vec![Op::Put(put.clone())]],
+            Command::Delete(delete) => vec![vec![Op::Delete(delete.clone())]],
+            Command::Txn(txn) => vec![txn.success.clone(), txn.failure.clone()],
+            _ => Vec::new(),
+        };
+        let validate = |ops| self.validate_branch(image, ops, delivery);
+        branches.into_iter().map(validate).collect()
     }
 
     /// Validates the state that `ops` would produce from the committed one.
-    fn validate_branch(&self, image: &Image, ops: &[Op]) -> Result<(), AdmissionError> {
+    fn validate_branch(
+        &self,
+        image: &Image,
+        ops: Vec<Op>,
+        delivery: Delivery,
+    ) -> Result<Branch, AdmissionError> {
         let mut newest = self.cache.at_least(image);
         // In a conflict, the changed resource must get the error. So compare with the committed
         // config, not with the last one admitted here (of which a new leader has none).
         let (committed, before) = (newest.set.clone(), newest.checked.clone());
-        let after = apply_ops(&committed, image, ops)?.map(|set| before.next(&set));
+        let after = apply_ops(&committed, image, &ops, delivery)?.map(|set| before.next(&set));
         let after = after.transpose().map_err(|errors| refusal_for(&errors))?;
         if after.is_some() {
             newest.expected.clone_from(&after);
@@ -94,11 +174,15 @@ impl ConfigAdmission {
         // Loading a module takes long, and the reconciler needs the cache.
         drop(newest);
         let config = after.as_ref().map_or(&committed, Validated::resources);
-        reject_any(&plugins::admission::check_chunk_writes(image, ops, config))?;
-        match &after {
-            Some(after) => reject_any(&plugins::admission::check_config(image, &before, after)),
-            None => Ok(()),
+        reject_any(&plugins::admission::check_chunk_writes(image, &ops, config))?;
+        if let Some(after) = &after {
+            reject_any(&plugins::admission::check_config(image, &before, after))?;
         }
+        Ok(Branch {
+            ops,
+            after: config.clone(),
+            before: committed,
+        })
     }
 }
 
@@ -131,7 +215,8 @@ fn check_versions(image: &Image, command: &Command) -> Result<(), AdmissionError
     reject_any(&errors)
 }
 
-/// Rejects a downgrade to a version without the built-in CA, whose nodes could not authenticate.
+/// Rejects a downgrade to a version without the built-in CA, whose nodes could not authenticate,
+/// or without roll-outs while one is active.
 fn check_downgrade(image: &Image, command: &Command) -> Result<(), AdmissionError> {
     let is_to_first =
         matches!(command, Command::SetClusterVersion(op) if op.version == Version::FIRST);
@@ -139,6 +224,9 @@ fn check_downgrade(image: &Image, command: &Command) -> Result<(), AdmissionErro
         return Err(refusal(
             "this mesh uses the built-in CA, which version 0.1 does not have",
         ));
+    }
+    if is_to_first {
+        gate::check_downgrade(image)?;
     }
     Ok(())
 }
@@ -176,13 +264,14 @@ fn apply_ops(
     base: &ConfigSet,
     image: &Image,
     ops: &[Op],
+    delivery: Delivery,
 ) -> Result<Option<ConfigSet>, AdmissionError> {
     let mut set = base.clone();
     let mut touched = false;
     for op in ops {
         match op {
             Op::Put(put) if is_config(&put.key) => {
-                set = put_into(set, put)?;
+                set = put_into(set, put, delivery)?;
                 touched = true;
             }
             Op::Delete(delete) if delete.range.intersects_prefix(CONFIG_PREFIX.as_bytes()) => {
@@ -201,7 +290,11 @@ fn apply_ops(
     Ok(touched.then_some(set))
 }
 
-fn put_into(mut set: ConfigSet, put: &PutOp) -> Result<ConfigSet, AdmissionError> {
+fn put_into(
+    mut set: ConfigSet,
+    put: &PutOp,
+    delivery: Delivery,
+) -> Result<ConfigSet, AdmissionError> {
     if is_config(&put.key) && put.lease != 0 {
         let key = String::from_utf8_lossy(&put.key);
         return Err(refusal(&format!(
@@ -218,9 +311,10 @@ fn put_into(mut set: ConfigSet, put: &PutOp) -> Result<ConfigSet, AdmissionError
             mod_revision: 0,
         }]);
         // Skein 0.1 accepted fields that have no effect, so reject them only in a changed resource.
+        // A rollback restores what was accepted before.
         let changed = resource(&set).filter(|after| before.as_ref() != Some(after));
         let ignored = changed.map(|it| it.ignored_fields()).unwrap_or_default();
-        if !ignored.is_empty() {
+        if !ignored.is_empty() && !delivery.is_rollback() {
             return Err(refusal_for(&ignored));
         }
     }
@@ -233,8 +327,8 @@ fn delete_from(mut set: ConfigSet, image: &Image, delete: &DeleteOp) -> ConfigSe
         return set;
     }
     let deleted: Vec<Bytes> = image
-        .live(&config)
-        .filter(|kv| delete.range.contains(&kv.key))
+        .live(&delete.range)
+        .filter(|kv| is_config(&kv.key))
         .map(|kv| kv.key.clone())
         .collect();
     set.apply(deleted.iter().map(|key| Change {

@@ -4,12 +4,23 @@ use std::time::Duration;
 
 use model::ConfigRevision;
 use serde::{Deserialize, Serialize};
+use store_mvcc::{HistoryOp, Image};
 use store_server::{AdmissionError, ChangeContext};
 
 use crate::history::author::Author;
 
 /// The longest message of a version, in bytes. A longer reason for a revert is truncated.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4096;
+
+/// The error for what cannot be done at the cluster version of `image`.
+pub(crate) fn needs_upgrade(image: &Image) -> String {
+    format!(
+        "the config history and roll-outs need every server at version {} or newer, and the \
+         cluster version is {}; finish the upgrade first",
+        HistoryOp::SINCE,
+        image.cluster_version()
+    )
+}
 
 /// How a change reaches the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

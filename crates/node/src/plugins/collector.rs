@@ -1,20 +1,23 @@
-//! Deletes the modules that no Plugin names: previous versions, and abandoned uploads.
+//! Deletes the modules that no Plugin names, neither in the config nor in its history.
 //!
-//! They are kept for a while, so that an upload can finish and an update can be rolled back. Every
+//! They are kept for a while, so that an upload can finish and its Plugin can be applied. Every
 //! member measures that time on its own clock, and only the leader deletes. A restart starts the
 //! time again, so it can delay a deletion but never hasten one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use proxy_config::{ConfigSet, Kind, ModuleId};
+use model::ConfigRevision;
+use proxy_config::{ConfigSet, Kind, ModuleId, ResourceId, parse_value};
 use store_mvcc::{
     Caller, Command, Compare, CompareResult, CompareTarget, DeleteOp, Image, KeyRange, Op, TxnOp,
+    config_history,
 };
 use store_raft::{Role, Store};
 use store_server::{LeaderDeadline, Limits, Writer};
 
 use crate::blocking;
+use crate::history;
 use crate::plugins::chunks::{self, Stored};
 
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -22,6 +25,9 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// The limit for all unused modules together. Beyond it, the oldest are deleted early.
 const UNUSED_BYTES_MAX: usize = 256 << 20;
+/// The limit for the modules that only the config history names. Beyond it, those of the oldest
+/// versions count as unused.
+const HISTORY_BYTES_MAX: usize = 256 << 20;
 /// A module that was written or used more recently is never deleted, as its upload may be running.
 const RETENTION_MIN: Duration = Duration::from_secs(10 * 60);
 
@@ -71,8 +77,44 @@ fn find_unused(image: &Image, config: impl Fn(&Image) -> ConfigSet) -> BTreeMap<
         let plugins = config.of_kind(Kind::Plugin);
         let used: BTreeSet<_> = plugins.filter_map(|plugin| plugin.module()).collect();
         modules.retain(|module, _| !used.contains(module));
+        keep_for_history(image, &mut modules, HISTORY_BYTES_MAX);
     }
     modules
+}
+
+/// Removes from `unused` the modules that a rollback would need, newest first, up to `bytes_max`.
+/// Those of the last change are always kept, because a roll-out may be reverted.
+fn keep_for_history(image: &Image, unused: &mut BTreeMap<ModuleId, Stored>, bytes_max: usize) {
+    let oldest = image.oldest_config_revision();
+    let last = history::versions(image).next_back();
+    let before_last = last.map_or(oldest, |last| history::preceding(last.number).max(oldest));
+    let mut bytes = 0;
+    for module in replaced_modules(image, before_last, image.config_revision()) {
+        bytes += unused.remove(&module).map_or(0, |stored| stored.bytes);
+    }
+    for module in replaced_modules(image, oldest, before_last).iter().rev() {
+        bytes += unused.get(module).map_or(0, |stored| stored.bytes);
+        if bytes > bytes_max {
+            return;
+        }
+        unused.remove(module);
+    }
+}
+
+/// The modules of the Plugins that the versions in a range replaced or deleted, oldest first.
+fn replaced_modules(
+    image: &Image,
+    after: ConfigRevision,
+    through: ConfigRevision,
+) -> Vec<ModuleId> {
+    let range = config_history::previous_values(after, through);
+    let modules = image.live(&range).filter_map(|kv| {
+        let key = config_history::config_key(&kv.key)?;
+        let key = String::from_utf8_lossy(&key);
+        ResourceId::from_key(&key).filter(|id| id.kind == Kind::Plugin)?;
+        parse_value(&key, &kv.value).ok()?.module()
+    });
+    modules.collect()
 }
 
 /// Deletes a module, unless an upload has written to it again.
@@ -128,6 +170,7 @@ impl UnusedModules {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::testing::Recorder;
     use crate::plugins::testing::{TestStore, id_of, plugin};
 
     fn expired(unused: &UnusedModules, now: Instant) -> Vec<ModuleId> {
@@ -165,6 +208,28 @@ mod tests {
         assert!(expired(&unused, start + INTERVAL).is_empty());
         let oldest = [id_of(&[1]), id_of(&[2])];
         assert_eq!(expired(&unused, start + RETENTION_MIN), oldest);
+    }
+
+    #[test]
+    fn the_history_keeps_the_modules_of_its_newest_versions() {
+        let modules = [b"first", b"other", b"third", b"final"];
+        let mut recorder = Recorder::default();
+        for module in modules {
+            let plugin = plugin("a", module);
+            recorder.set(&[(plugin.key().into(), plugin.canonical_json().into())].into());
+        }
+        let unused_within = |bytes_max| {
+            let stored = Stored {
+                bytes: 5,
+                mod_revision: 1,
+            };
+            let mut unused = modules[..3].iter().map(|it| (id_of(*it), stored)).collect();
+            keep_for_history(&recorder.machine.image(), &mut unused, bytes_max);
+            unused.into_keys().collect::<BTreeSet<_>>()
+        };
+        assert_eq!(unused_within(15), BTreeSet::new());
+        assert_eq!(unused_within(10), [id_of(b"first")].into());
+        assert_eq!(unused_within(0), [id_of(b"first"), id_of(b"other")].into());
     }
 
     #[test]

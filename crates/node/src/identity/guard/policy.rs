@@ -23,6 +23,7 @@ const VIEWER_METHODS: [(&str, &[&str]); 10] = [
     ("v3electionpb.Election", &["Leader", "Observe"]),
     (MESH, &["Status", "Peers", "Explain", "Graph"]),
     (VIEWS, &["Query"]),
+    ("skein.change.v1.Changes", &["History", "Show", "Diff"]),
     (IDENTITY, &["ListIdentities", "CaStatus", "RemoveIdentity"]),
     (
         "skein.certificate.v1.Certificates",
@@ -161,6 +162,8 @@ mod tests {
             ("/skein.v1.Mesh/Status", "tfsavg"),
             ("/skein.v1.Mesh/Explain", "tfsav"),
             ("/skein.report.v1.Views/Query", "tfsav"),
+            ("/skein.change.v1.Changes/Diff", "tfsav"),
+            ("/skein.change.v1.Changes/Rollback", "tfsa"),
             ("/skein.identity.v1.Identity/Watch", "sg"),
             ("/skein.identity.v1.Identity/CreateToken", "sa"),
             ("/skein.identity.v1.Identity/ListIdentities", "sav"),

@@ -1,5 +1,5 @@
-//! Data key rotation: the leader reseals all Secrets and records, then every node purges the
-//! retired key.
+//! Data key rotation: the leader reseals all Secrets, those in the config history too, and all
+//! records. Then every node purges the retired key.
 //!
 //! A node purges a key once nothing that it holds is sealed under it. There is no coordinator: the
 //! current leader does whatever remains, so a rotation survives the failure of any node.
@@ -8,12 +8,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use model::CONFIG_PREFIX;
 use proxy_config::resource::Spec;
 use proxy_config::{Kind, PrivateKey, ResourceId, parse_value};
 use proxy_server::PrivateKeys;
 use store_mvcc::{
-    Caller, Command, Compare, CompareResult, CompareTarget, Image, KeyRange, Op, PutOp, TxnOp,
+    Caller, Command, Compare, CompareResult, CompareTarget, HistoryOp, Image, KeyRange, KeyValue,
+    Op, PutOp, TxnOp, config_history,
 };
 use store_server::{LeaderDeadline, StoreServer};
 
@@ -98,25 +100,44 @@ impl DataKeys {
         all.into_iter().filter_map(reseal).collect()
     }
 
+    /// One command for each Secret in the config history that needs resealing. Without a sealing
+    /// key, the command is empty, as for a record.
+    fn reseal_history(&self, image: &Image) -> Vec<Command> {
+        // After a downgrade, the history cannot be written.
+        if image.cluster_version() < HistoryOp::SINCE {
+            return Vec::new();
+        }
+        let sealing = self.state().sealing.clone();
+        let reseal = |kv: &KeyValue| {
+            let key = config_history::config_key(&kv.key)?;
+            let key = String::from_utf8_lossy(&key);
+            ResourceId::from_key(&key).filter(|id| id.kind == Kind::Secret)?;
+            let mut secret = parse_value(&key, &kv.value).ok()?;
+            let name = secret.name();
+            let Spec::Secret(spec) = &mut secret.spec else {
+                return None;
+            };
+            let plaintext = self.plaintext_to_seal(&name, spec.private_key.as_ref()?)?;
+            let Some(sealing) = &sealing else {
+                return Some(Command::Txn(TxnOp::default()));
+            };
+            spec.private_key = Some(sealing.seal(&name, &plaintext));
+            Some(replace(kv, secret.canonical_json().into()))
+        };
+        let (oldest, newest) = (image.oldest_config_revision(), image.config_revision());
+        let range = config_history::previous_values(oldest, newest);
+        image.live(&range).filter_map(|kv| reseal(kv)).collect()
+    }
+
     /// One command for each Secret and record in `image` that needs resealing.
     fn reseal_commands(&self, image: &Image) -> Vec<Command> {
         let config = KeyRange::prefix(CONFIG_PREFIX);
         let kvs = image.live(&config);
         let stale =
             kvs.filter(|kv| self.needs_resealing(&String::from_utf8_lossy(&kv.key), &kv.value));
-        let commands = stale.map(|kv| {
-            // Put the same value again: admission reseals it under the current key.
-            let unchanged = Compare {
-                range: KeyRange::key(kv.key.clone()),
-                result: CompareResult::Equal,
-                target: CompareTarget::Mod(kv.mod_revision),
-            };
-            Command::Txn(TxnOp {
-                compares: vec![unchanged],
-                success: vec![Op::Put(PutOp::new(kv.key.clone(), kv.value.clone()))],
-                failure: Vec::new(),
-            })
-        });
+        // Put the same value again: admission reseals it under the current key.
+        let commands = stale.map(|kv| replace(kv, kv.value.clone()));
+        let commands = commands.chain(self.reseal_history(image));
         commands.chain(self.reseal_records(image)).collect()
     }
 
@@ -138,6 +159,20 @@ impl DataKeys {
             Err(_) => true,
         }
     }
+}
+
+/// Puts `value`, unless the key has changed since `kv`.
+fn replace(kv: &KeyValue, value: Bytes) -> Command {
+    let unchanged = Compare {
+        range: KeyRange::key(kv.key.clone()),
+        result: CompareResult::Equal,
+        target: CompareTarget::Mod(kv.mod_revision),
+    };
+    Command::Txn(TxnOp {
+        compares: vec![unchanged],
+        success: vec![Op::Put(PutOp::new(kv.key.clone(), value))],
+        failure: Vec::new(),
+    })
 }
 
 /// The task that performs this node's part of every rotation.

@@ -1,0 +1,201 @@
+//! `skein.change.v1.Changes`: config changes with options, rollbacks, and the history.
+
+mod apply;
+mod messages;
+mod rollback;
+
+use std::sync::Arc;
+
+use control_api::change as pb;
+use control_api::change::changes_server::Changes;
+use model::ConfigRevision;
+use store_api::verdict::Proposed;
+use store_mvcc::{HistoryOp, Image};
+use store_server::{StoreServer, caller_of};
+use tonic::{Request, Response, Status};
+
+use crate::api::control::changes::apply::Apply;
+use crate::api::control::plan::{Plan, describe, refused};
+use crate::api::control::writer::{ConfigWrite, ConfigWriter};
+use crate::blocking;
+use crate::config::admission::ConfigAdmission;
+use crate::history::{self, Delivery, MESSAGE_BYTES_MAX, Version};
+use crate::secrets::data_keys::DataKeys;
+
+/// Changes config, and reads its history, through one node's store.
+#[derive(Clone)]
+pub(crate) struct ChangeService {
+    pub(crate) server: StoreServer,
+    /// Validates dry runs, which are never proposed.
+    pub(crate) admission: Arc<ConfigAdmission>,
+    pub(crate) keys: DataKeys,
+}
+
+impl Changes for ChangeService {
+    async fn apply(
+        &self,
+        request: Request<pb::ApplyRequest>,
+    ) -> Result<Response<pb::ChangeResponse>, Status> {
+        let delivery = apply::delivery(request.get_ref())?;
+        let write = self.write_of(&request, request.get_ref().options.as_ref(), delivery)?;
+        let apply = Apply::read(request.get_ref(), write.caller.clone())?;
+        let needs_history = delivery != Delivery::default() || !write.request.message.is_empty();
+        let keys = self.keys.clone();
+        self.write(write, move |image| {
+            if needs_history {
+                check_cluster_version(image)?;
+            }
+            apply.plan(image, &keys)
+        })
+        .await
+    }
+
+    async fn rollback(
+        &self,
+        request: Request<pb::RollbackRequest>,
+    ) -> Result<Response<pb::ChangeResponse>, Status> {
+        let pb::RollbackRequest { version, options } = request.get_ref();
+        let write = self.write_of(&request, options.as_ref(), Delivery::Rollback)?;
+        let (caller, target) = (write.caller.clone(), version.map(ConfigRevision));
+        self.write(write, move |image| {
+            history::check_write(image, &caller)?;
+            check_cluster_version(image)?;
+            rollback::plan(image, target)
+        })
+        .await
+    }
+
+    async fn history(
+        &self,
+        request: Request<pb::HistoryRequest>,
+    ) -> Result<Response<pb::HistoryResponse>, Status> {
+        let limit = match request.get_ref().limit {
+            0 => usize::MAX,
+            limit => limit as usize,
+        };
+        self.read(request, move |image| {
+            let newest = history::versions(image).rev().take(limit);
+            Ok(pb::HistoryResponse {
+                versions: newest.map(messages::version).collect(),
+                total: messages::count(history::count(image)),
+                config_revision: image.config_revision().0,
+            })
+        })
+        .await
+    }
+
+    async fn show(
+        &self,
+        request: Request<pb::ShowRequest>,
+    ) -> Result<Response<pb::ShowResponse>, Status> {
+        let pb::ShowRequest { version, full } = *request.get_ref();
+        self.read(request, move |image| {
+            let version = find_version(image, version.map(ConfigRevision))?;
+            let changes = history::changes(image, version.number)?;
+            let config = full.then(|| history::config_at(image, version.number));
+            let config = config.transpose()?.into_iter().flatten();
+            let resources = config.map(|(key, value)| history::redacted(&key, &value));
+            Ok(pb::ShowResponse {
+                version: Some(messages::version(version)),
+                changes: changes.iter().map(describe).collect(),
+                resources: resources.collect(),
+            })
+        })
+        .await
+    }
+
+    async fn diff(
+        &self,
+        request: Request<pb::DiffRequest>,
+    ) -> Result<Response<pb::DiffResponse>, Status> {
+        let pb::DiffRequest { from, to } = *request.get_ref();
+        self.read(request, move |image| {
+            let to = to.map_or_else(|| image.config_revision(), ConfigRevision);
+            let differences = history::diff(image, ConfigRevision(from), to)?;
+            Ok(pb::DiffResponse {
+                changes: differences.iter().map(describe).collect(),
+                to: to.0,
+            })
+        })
+        .await
+    }
+}
+
+impl ChangeService {
+    fn write_of<T>(
+        &self,
+        call: &Request<T>,
+        options: Option<&pb::ChangeOptions>,
+        delivery: Delivery,
+    ) -> Result<ConfigWrite, Status> {
+        let options = options.cloned().unwrap_or_default();
+        if options.message.len() > MESSAGE_BYTES_MAX {
+            return Err(refused(&format!(
+                "the message has {} bytes; shorten it to {MESSAGE_BYTES_MAX}",
+                options.message.len()
+            )));
+        }
+        let mut write = ConfigWrite::of(&self.server, call, &options.claimed_author);
+        write.request.message = options.message;
+        write.request.delivery = delivery;
+        write.dry_run = options.dry_run;
+        write.expected = options.expected_config_revision.map(ConfigRevision);
+        Ok(write)
+    }
+
+    async fn write(
+        &self,
+        write: ConfigWrite,
+        planner: impl Fn(&Image) -> Result<Plan, Status> + Send + Sync + 'static,
+    ) -> Result<Response<pb::ChangeResponse>, Status> {
+        let (server, admission) = (&self.server, &self.admission);
+        let written = ConfigWriter { server, admission };
+        let written = written.write(write, planner).await?;
+        Ok(Response::new(pb::ChangeResponse {
+            result: Some(written.response),
+            staged: written.is_staged,
+            ended_rollout: written.ended_rollout.unwrap_or_default().0,
+            restored_version: written.restored.unwrap_or_default().0,
+        }))
+    }
+
+    /// Runs `read` on an image with every acknowledged change. It may block.
+    async fn read<T: Send, R: Send + 'static>(
+        &self,
+        call: Request<T>,
+        read: impl FnOnce(&Image) -> Result<R, Status> + Send + 'static,
+    ) -> Result<Response<R>, Status> {
+        let deadline = self.server.leader_deadline(call.metadata());
+        let image = self.server.linearizable_image(deadline).await?;
+        history::check_read(&image, &caller_of(&call))?;
+        // What was recorded before a downgrade stays readable.
+        if history::count(&image) == 0 {
+            check_cluster_version(&image)?;
+        }
+        blocking::run(move || read(&image)).await.map(Response::new)
+    }
+}
+
+fn check_cluster_version(image: &Image) -> Result<(), Status> {
+    if image.cluster_version() >= HistoryOp::SINCE {
+        return Ok(());
+    }
+    let text = format!("skein: {}", history::needs_upgrade(image));
+    Err(Proposed::No.mark(Status::failed_precondition(text)))
+}
+
+/// The version with this number, or the newest.
+fn find_version(image: &Image, number: Option<ConfigRevision>) -> Result<Version, Status> {
+    let Some(number) = number else {
+        let newest = history::versions(image).next_back();
+        return newest.ok_or_else(|| Status::not_found("skein: the config has no versions yet"));
+    };
+    if let Some(version) = history::version(image, number) {
+        return Ok(version);
+    }
+    history::changes(image, number)?;
+    Err(Status::not_found(format!(
+        "skein: revision {number} is not a version, because it did not change the config; \
+         `skein config history` lists the versions"
+    )))
+}
