@@ -1,1 +1,3 @@
 //! Config history, rollback and staged roll-outs.
+
+mod history;

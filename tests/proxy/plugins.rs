@@ -141,16 +141,18 @@ fn the_leader_rejects_bad_modules_and_configs_and_protects_those_in_use() {
     assert_refused(mesh.skein(&["plugin", "remove", "tour"]), in_use);
     assert!(replies_with(&mesh.nodes[0], TEAPOT));
 
-    // The module stays until the last Plugin that names it is removed.
+    // The module stays after the last Plugin that names it is removed, for a rollback.
     add(&mesh, SHOWCASE, &["twin"]).ok();
     mesh.apply(&upstream.config());
     let get_chunk = || mesh.skein(&["get", &chunk_key(SHOWCASE, 0), "--keys-only"]);
     mesh.skein(&["plugin", "remove", "tour"]).ok();
     get_chunk().ok();
     mesh.skein(&["plugin", "remove", "twin"]).ok();
-    get_chunk().exits(4);
+    mesh.skein(&["config", "rollback"]).ok();
+    mesh.skein(&["plugin", "remove", "twin"]).ok();
     mesh.skein(&["plugin", "remove", "twin"]).exits(4);
     delete_modules().ok();
+    get_chunk().exits(4);
 }
 
 #[test]
