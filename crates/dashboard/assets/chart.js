@@ -58,7 +58,7 @@ export function chart({ title, series, unit }, { nowMs, current, samples, marks 
       { role: "img", "aria-label": `Peak of the last 15 minutes: ${unit(peak)}`, title: recent.join(", ") || null },
       h("div.y-axis", {}, [top, top / 2, 0].map((value) => h("span", {}, unit(value)))),
       drawing,
-      h("div.x-axis", {}, ["15 min ago", "10", "5", "now"].map((text) => h("span", {}, text))),
+      h("div.x-axis", {}, ["−15 min", "−10", "−5", "now"].map((text) => h("span", {}, text))),
     ),
   );
 }

@@ -75,6 +75,11 @@ export function shortName(id) {
   return id.replace(/^([A-Z]\w*\/)?default\//, "$1");
 }
 
+/** @param {string} name Empty if the mesh does not know the client. */
+export function author(name) {
+  return name || "an anonymous client";
+}
+
 /** @param {string} text */
 export function capitalized(text) {
   return text.charAt(0).toUpperCase() + text.slice(1);

@@ -83,6 +83,6 @@ function alerts({ data, error, isDisconnected }) {
   if (error) return notice("bad", message(error));
   const missing = data?.origin.missing ?? [];
   if (missing.length === 0) return null;
-  const nodes = format.some(missing.map(({ node, reason }) => `${node} (${reason})`), 3);
+  const nodes = format.some(missing.map(({ node, reason }) => `${node} ${reason}`), 3);
   return notice("warn", h("strong", {}, `No report from ${format.plural(missing.length, "node")}: `), nodes);
 }

@@ -52,7 +52,8 @@ export interface Errors extends View { requests: ErrorRow[]; omitted: number }
 export interface ErrorRow {
   node: string; time_ms: number; request_id: string; client: string; method: string; host: string; path: string;
   status: number; reason: string; duration_ms: number; listener: string; virtual_host: string; route: string;
-  cluster: string; endpoint: string;
+  cluster: string; endpoint: string; protocol: string; grpc_status: number | null; is_client_error: boolean;
+  flags: string[]; attempts: number; trace_id: string | null;
 }
 export interface Events extends View {
   omitted: number;
@@ -98,10 +99,10 @@ export interface Rollouts extends View { current: Rollout | null; finished: Roll
 export interface Rollout {
   version: number; previous_version: number; author: string; message: string; state: string; reason: string;
   started_ms: number; ended_ms: number | null; confirm_by_ms: number | null; reverted_by: number | null;
-  stages: Stage[];
+  stages: Stage[]; actions: { time_ms: number; author: string; command: string }[];
 }
 export interface Stage {
   name: string; state: string; nodes: string[]; progress_percent: number;
-  changed: StageFigures | null; baseline: StageFigures | null;
+  changed: StageFigures | null; baseline: StageFigures | null; compared_with: string; note: string;
 }
 export interface StageFigures { requests: number; errors: number; client_errors: number; latency_ms: number | null }

@@ -14,7 +14,7 @@ export const errors = {
   parameters: ["search", "status", "node", "cluster", "request_id"],
   controls: () => [
     search("Search paths, reasons and request ids"),
-    choice("status", "Status", [["", "All"], ["5xx", "5xx"], ["4xx", "4xx"]]),
+    choice("status", "Status", [["", "All"], ["errors", "Errors"], ["4xx", "4xx"]]),
     activeFilter("node", "Node"),
     activeFilter("cluster", "Cluster"),
     activeFilter("request_id", "Request id"),
@@ -26,8 +26,8 @@ export const errors = {
       { title: "Time", class: "short", cell: ended },
       { title: "Status", class: "narrow", cell: status },
       { title: "Request", cell: request },
-      { title: "Reason", cell: (row) => [row.reason, detail(routing(row))] },
-      { title: "Upstream", cell: (row) => [filterLink("cluster", row.cluster), detail(row.endpoint)] },
+      { title: "Reason", cell: (row) => [row.reason || "sent by the upstream", detail(routing(row))] },
+      { title: "Upstream", cell: upstream },
       { title: "Node", cell: (row) => [filterLink("node", row.node), detail(row.client && `from ${row.client}`)] },
     ]);
     return h("section.card", {}, rows, omitted(rest));
@@ -40,19 +40,26 @@ function ended({ time_ms, duration_ms }) {
 }
 
 /** @param {ErrorRow} row */
-function status({ status }) {
-  return badge(String(status || "none"), status >= 400 && status < 500 ? "warn" : "bad");
+function status({ status, grpc_status, protocol, is_client_error, flags }) {
+  const text = grpc_status ? `gRPC ${grpc_status}` : String(status || protocol);
+  return [badge(text, is_client_error ? "warn" : "bad"), detail(flags.join(" "))];
 }
 
 /** @param {ErrorRow} row */
-function request({ method, host, path, request_id }) {
+function upstream({ cluster, endpoint, attempts }) {
+  return [filterLink("cluster", cluster), detail(endpoint, attempts > 1 && `, ${attempts} attempts`)];
+}
+
+/** @param {ErrorRow} row */
+function request({ method, host, path, request_id, trace_id }) {
   const target = method ? `${method} ${host}${path}` : host || "connection";
-  return [h("span.mono", {}, target), request_id && detail(filterLink("request_id", request_id))];
+  const ids = [request_id && detail(filterLink("request_id", request_id)), trace_id && detail(`trace ${trace_id}`)];
+  return [h("span.mono", {}, target), ...ids];
 }
 
 /** @param {ErrorRow} row */
 function routing({ listener, virtual_host, route }) {
-  return [listener, virtual_host, route].filter(Boolean).map(format.shortName).join(" › ");
+  return [listener, virtual_host, route && `route ${route}`].filter(Boolean).map(format.shortName).join(" › ");
 }
 
 /** @param {string} name @param {string} value */

@@ -84,7 +84,7 @@ export const diff = {
 
 /** @param {VersionSummary} summary */
 function author({ author, is_author_verified }) {
-  return [author, !is_author_verified && detail("unverified")];
+  return [format.author(author), author && !is_author_verified && detail("unverified")];
 }
 
 /** @param {VersionSummary} summary */

@@ -105,7 +105,7 @@ function endpointsTile({ endpoints, clusters }) {
   return tile(
     { title: "Endpoints", tone, href: "endpoints" },
     `${format.whole(total - out)} of ${format.whole(total)} available`,
-    `${format.plural(clusters, "cluster")}: ${describeEndpoints(endpoints)}`,
+    total > 0 ? describeEndpoints(endpoints) : format.plural(clusters, "cluster"),
   );
 }
 
@@ -113,7 +113,7 @@ function endpointsTile({ endpoints, clusters }) {
 function configTile({ config_revision: version, last_change: change, origin }) {
   const head = { title: "Config", tone: /** @type {Tone} */ ("info"), href: "history" };
   if (version === 0) return tile(head, "None yet", message("Add some with `skein apply -f FILE`"));
-  const note = change && `${format.relative(change.time_ms, origin.time_ms)} by ${change.author}`;
+  const note = change && `${format.relative(change.time_ms, origin.time_ms)} by ${format.author(change.author)}`;
   return tile(head, `Version ${version}`, note);
 }
 

@@ -21,7 +21,7 @@ export function rolloutCard(rollout, nowMs) {
     h("h2", {}, `Roll-out of version ${version}`),
     badge(state),
     detail(
-      ["Started ", time(rollout.started_ms, nowMs), ` by ${rollout.author}`],
+      ["Started ", time(rollout.started_ms, nowMs), ` by ${format.author(rollout.author)}`],
       ended_ms !== null && `, ended after ${format.duration(ended_ms - rollout.started_ms)}`,
     ),
     link("version", { version }, "Show the change"),
@@ -42,15 +42,19 @@ export function rolloutCard(rollout, nowMs) {
       rollout.message && h("p", {}, h("q", {}, rollout.message)),
       (reason || state !== "completed") && notice(toneOf(state), outcome),
       rollout.stages.length > 0 && h("ol.stages", {}, rollout.stages.map(stage)),
+      rollout.actions.map(({ time_ms, author, command }) =>
+        detail(h("code", {}, command), ` by ${format.author(author)}, `, time(time_ms, nowMs)),
+      ),
     ),
   );
 }
 
 /** @param {Stage} stage @param {number} index */
-function stage({ name, state, nodes, progress_percent, changed, baseline }, index) {
+function stage({ name, state, nodes, progress_percent, changed, baseline, compared_with, note }, index) {
   const progress = state === "running" ? progress_percent : toneOf(state) === "idle" ? 0 : 100;
-  const titles = ["Requests", "Errors", "4xx", "Latency"].map((title) => h("th.number", { scope: "col" }, title));
-  const rows = h("tbody", {}, figures("Changed", changed), figures("Baseline", baseline));
+  const titles = ["Requests", "Errors", "4xx", "p90"].map((title) => h("th.number", { scope: "col" }, title));
+  const baselineTitle = compared_with === "before" ? "Before" : "Unchanged";
+  const rows = h("tbody", {}, figures("Changed", changed), figures(baselineTitle, baseline));
   return h(
     "li",
     {},
@@ -58,6 +62,7 @@ function stage({ name, state, nodes, progress_percent, changed, baseline }, inde
     h("header", {}, h("h3", {}, `${index + 1}. ${format.capitalized(name)}`), badge(state)),
     detail(format.some(nodes)),
     changed && h("table", {}, h("thead", {}, h("tr", {}, h("td"), titles)), rows),
+    detail(message(note)),
   );
 }
 

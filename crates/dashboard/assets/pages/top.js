@@ -8,7 +8,7 @@ import { TRAFFIC_COLUMNS, bar, detail, empty, link, omitted, stateIcon, table } 
 /** @type {import("../page.js").Page<import("../views.js").Top>} */
 export const top = {
   title: "Top",
-  summary: "Where the traffic of all nodes goes",
+  summary: "Where the traffic goes",
   parameters: ["by", "sort", "search", "node"],
   controls: () => [
     search("Search names"),
