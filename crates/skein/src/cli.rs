@@ -32,6 +32,7 @@ use crate::cmd::inspect::graph::GraphCommand;
 use crate::cmd::inspect::peers::Peers;
 use crate::cmd::inspect::status::Status;
 use crate::cmd::inspect::top::TopCommand;
+use crate::cmd::inspect::ui::Ui;
 use crate::cmd::keygen::Keygen;
 use crate::cmd::kv::keys::{Del, Get, Put};
 use crate::cmd::kv::watch::Watch;
@@ -127,6 +128,7 @@ pub(crate) enum Command {
     Cert(CertCommand),
     #[command(subcommand)]
     Plugin(PluginCommand),
+    Ui(Remote<Ui>),
     Peers(Remote<Peers>),
     Top(Remote<TopCommand>),
     Endpoints(Remote<EndpointsCommand>),
@@ -179,6 +181,7 @@ impl Command {
             Self::Secret(command) => command.run(),
             Self::Cert(command) => command.run(),
             Self::Plugin(command) => command.run(),
+            Self::Ui(command) => command.run(),
             Self::Peers(command) => command.run(),
             Self::Top(command) => command.run(),
             Self::Endpoints(command) => command.run(),

@@ -8,4 +8,5 @@ pub(crate) mod graph;
 pub(crate) mod peers;
 pub(crate) mod status;
 pub(crate) mod top;
+pub(crate) mod ui;
 mod views;

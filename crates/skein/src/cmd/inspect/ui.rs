@@ -1,0 +1,118 @@
+//! `skein ui`: serves the dashboard on loopback, and queries the mesh with the user's credentials.
+
+mod browser;
+mod server;
+
+use std::io::{self, Write};
+use std::net::Ipv4Addr;
+
+use bytes::Bytes;
+use control_api::MESSAGE_BYTES_MAX;
+use control_api::report::views_client::ViewsClient;
+use control_api::report::{Parameter, QueryRequest};
+use dashboard::routes::{ViewError, ViewQuery};
+use serde::Serialize;
+use store_client::{CallChannel, ClientError};
+use tokio::net::TcpListener;
+use tonic::Code;
+
+use crate::client::session::{MeshCommand, Session};
+use crate::error::CommandError;
+use crate::output::{Output, Report};
+
+/// Open the dashboard in a browser, with your login
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein ui
+  skein ui --no-open --port 8900")]
+pub(crate) struct Ui {
+    /// Loopback port to serve the dashboard on [default: any free port]
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+    /// Only print the URL
+    #[arg(long)]
+    no_open: bool,
+}
+
+impl MeshCommand for Ui {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        // A missing login or an unreachable mesh is reported here, not in the browser.
+        let overview = ViewQuery {
+            view: "overview".to_owned(),
+            parameters: Vec::new(),
+        };
+        query(session, overview).await?;
+
+        let port = self.port.unwrap_or(0);
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+            .await
+            .map_err(|error| {
+                CommandError::failed(format!(
+                    "failed to listen on 127.0.0.1:{port}: {error}; choose another --port"
+                ))
+            })?;
+        let token = format!("{:032x}", rand::random::<u128>());
+        let url = format!("http://{}/{token}/ui/", listener.local_addr()?);
+
+        let serving = async {
+            output.stream(&Address { url: &url })?;
+            output.note("anyone on this machine with this URL can read the mesh; Ctrl-C stops it");
+            let opened = (!self.no_open).then(|| browser::open(&url));
+            if let Some(Err(error)) = &opened {
+                output.note(&format!("failed to start a browser: {error}; open the URL"));
+            }
+            let view = async |request| query(session, request).await.map_err(view_error);
+            server::serve(listener, &token, view).await;
+            Ok(())
+        };
+        tokio::select! {
+            // The signal handlers must be in place before the URL is printed.
+            biased;
+            signal = lifecycle::terminate_signal() => Ok(signal.map(drop)?),
+            result = serving => result,
+        }
+    }
+}
+
+/// Fetches a view's JSON from the first server that responds.
+async fn query(session: &Session, query: ViewQuery) -> Result<Bytes, ClientError> {
+    let request = QueryRequest {
+        view: query.view,
+        parameters: (query.parameters.into_iter())
+            .map(|(name, value)| Parameter { name, value })
+            .collect(),
+    };
+    let call = |channel: CallChannel| {
+        let request = request.clone();
+        async move {
+            let mut client = ViewsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            Ok(client.query(request).await?.into_inner().json)
+        }
+    };
+    session.store().read(call).await
+}
+
+fn view_error(error: ClientError) -> ViewError {
+    match error {
+        ClientError::NotFound { message } => ViewError::NotFound(message),
+        ClientError::Refused { message }
+        | ClientError::Answered {
+            code: Code::InvalidArgument,
+            message,
+        } => ViewError::Invalid(message),
+        other => ViewError::Unavailable(CommandError::from(other).message),
+    }
+}
+
+/// The result of `ui`.
+#[derive(Serialize)]
+struct Address<'a> {
+    url: &'a str,
+}
+
+impl Report for Address<'_> {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "{}", self.url)
+    }
+}
