@@ -1,0 +1,15 @@
+//! Roll-outs on a simulated mesh. `SKEIN_SEEDS=N` runs each random scenario with N seeds.
+
+// Clippy exempts only `#[test]` functions, not their helpers.
+#![allow(clippy::unwrap_used)]
+
+mod commands;
+mod detection;
+mod false_reverts;
+mod mesh;
+mod planning;
+mod properties;
+
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("SKEIN_SEEDS").map_or(15, |count| count.parse().unwrap())
+}

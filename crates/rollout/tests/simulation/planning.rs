@@ -1,0 +1,97 @@
+//! Which nodes each stage gets.
+
+use rollout::{Change, Policy, Selector, StageRule, StageSize, State};
+
+use crate::mesh::{Mesh, healthy};
+
+fn mesh(zones: &str) -> Mesh {
+    Mesh::new(zones, healthy(20.0), 1)
+}
+
+fn plan(mut mesh: Mesh) -> String {
+    mesh.run_to_stage(0);
+    let stages = mesh.rollout().stages.iter().map(|stage| {
+        let nodes = Vec::from_iter(stage.nodes.iter().map(|name| name.as_str()));
+        format!("{}: {}", stage.name, nodes.join(" "))
+    });
+    Vec::from_iter(stages).join("; ")
+}
+
+fn named(name: &str) -> Selector {
+    Selector::Names([name.parse().unwrap()].into())
+}
+
+fn plan_with(zones: &str, sizes: Vec<StageSize>) -> String {
+    let rule = |size| StageRule {
+        size,
+        bake_ms: None,
+    };
+    let policy = Policy {
+        stages: sizes.into_iter().map(rule).collect(),
+        ..Policy::default()
+    };
+    plan(mesh(zones).start_with(Change::default(), policy))
+}
+
+#[test]
+fn the_default_is_a_follower_then_its_zone_then_all() {
+    assert_eq!(
+        plan(mesh("abab").start()),
+        "one node: n2; zone b: n4; all nodes: n1 n3"
+    );
+    assert_eq!(plan(mesh("abc").start()), "one node: n2; all nodes: n1 n3");
+    assert_eq!(plan(mesh("aaa").start()), "one node: n2; all nodes: n1 n3");
+    assert_eq!(plan(mesh("a").start()), "all nodes: n1");
+}
+
+#[test]
+fn the_first_node_is_affected_busy_healthy_and_not_pinned() {
+    let change = Change {
+        selectors: vec![named("n1")],
+        ..Change::default()
+    };
+    assert!(plan(mesh("abc").start_with(change, Policy::default())).starts_with("one node: n1;"));
+
+    let mut mesh = mesh("abcde");
+    mesh.machines[3].errors = 1.0;
+    mesh.machines[1].load = 0.05;
+    mesh.machines[2].node.is_excused = true;
+    assert_eq!(plan(mesh.start()), "one node: n5; all nodes: n1 n2 n4");
+}
+
+#[test]
+fn nodes_that_do_not_respond_are_not_given_an_unjudged_change() {
+    let mut mesh = mesh("aaa").start();
+    mesh.machines[1].is_down = true;
+    mesh.machines[2].is_down = true;
+    mesh.run_to_stage(0);
+    assert_eq!(mesh.audience(), ["n1"]);
+    mesh.expect(State::Completed, "");
+}
+
+#[test]
+fn without_a_usable_node_the_roll_out_pauses() {
+    let mut mesh = mesh("a").start();
+    mesh.machines[0].node.is_excused = true;
+    mesh.expect(State::Paused, "no node can take the change");
+    assert!(mesh.audience().is_empty());
+}
+
+#[test]
+fn sizes_include_the_earlier_stages() {
+    let sizes = vec![
+        StageSize::Nodes(named("n6")),
+        StageSize::Count(2),
+        StageSize::Share(510_000),
+    ];
+    assert_eq!(
+        plan_with("abcdef", sizes),
+        "selected nodes: n6; 2 nodes: n2; 4 nodes: n3 n4; all nodes: n1 n5"
+    );
+}
+
+#[test]
+fn a_first_stage_that_selects_nothing_gets_one_node() {
+    let sizes = vec![StageSize::Nodes(named("gone"))];
+    assert_eq!(plan_with("abc", sizes), "one node: n2; all nodes: n1 n3");
+}
