@@ -14,7 +14,7 @@ const AUTH: &str = "etcdserverpb.Auth";
 
 /// The methods that a viewer may call. `Txn` and `Alarm` can also write, which the store denies to
 /// the viewers' user. `RemoveIdentity` lets a viewer remove only itself.
-const VIEWER_METHODS: [(&str, &[&str]); 10] = [
+const VIEWER_METHODS: &[(&str, &[&str])] = &[
     ("etcdserverpb.KV", &["Range", "RangeStream", "Txn"]),
     ("etcdserverpb.Watch", &["Watch"]),
     ("etcdserverpb.Lease", &["LeaseTimeToLive", "LeaseLeases"]),
