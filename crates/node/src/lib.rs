@@ -27,6 +27,7 @@
 //! | `status` | Gossiped metadata, mesh status and metrics |
 //! | `views` | Reports merged with status, config and history, for the dashboard and the CLI |
 //! | `events`, `vitals` | What a node reports for `skein events` and `skein doctor` |
+//! | `rollouts` | Advancing, steering and reverting roll-outs |
 //! | `api` | The client, peer and admin ports |
 //! | `runtime` | Startup, wiring, restarts and shutdown |
 
@@ -50,6 +51,7 @@ mod plugins;
 mod rate_limits;
 mod records;
 mod reports;
+mod rollouts;
 mod runtime;
 mod safety;
 mod secrets;

@@ -13,6 +13,7 @@ use control_api::MESSAGE_BYTES_MAX;
 use control_api::backup::keys_server::KeysServer;
 use control_api::certificate::certificates_server::CertificatesServer;
 use control_api::change::changes_server::ChangesServer;
+use control_api::change::rollouts_server::RolloutsServer;
 use control_api::identity::adoption_server::AdoptionServer;
 use control_api::report::views_server::ViewsServer;
 use control_api::v1::config_server::ConfigServer;
@@ -42,9 +43,11 @@ use crate::net::certificates::Certificates;
 use crate::net::sockets::Sockets;
 use crate::records::Records;
 use crate::reports::Reporters;
+use crate::rollouts::service::RolloutService;
 use crate::secrets::data_keys::DataKeys;
 use crate::state::info::NodeInfo;
 use crate::state::store::StoreHandle;
+use crate::status::handle::StatusHandle;
 use crate::views::Views;
 
 use gate::Gate;
@@ -222,6 +225,11 @@ impl Ports {
         self.api.admin_pages.registry()
     }
 
+    /// The status that the ports report.
+    pub(crate) fn status(&self) -> StatusHandle {
+        self.api.mesh_service.status.clone()
+    }
+
     /// Starts serving the store on the client port.
     pub(crate) fn open_to_clients(&self, server: &StoreServer, adoption: Adoption) {
         let config = ConfigService {
@@ -244,6 +252,11 @@ impl Ports {
             records: Records::new(server.clone(), self.api.data_keys.clone(), limits),
             config: self.api.config_cache.clone(),
         };
+        let rollouts = RolloutService {
+            server: server.clone(),
+            records: certificates.records.clone(),
+            status: self.status(),
+        };
         let pages = Arc::clone(&self.api.admin_pages);
         server.register(&mut pages.registry());
         let metrics: MetricsText = Arc::new(move || pages.metrics());
@@ -251,6 +264,7 @@ impl Ports {
             .with(config)
             .with(ChangesServer::new(changes).with_limits(CONTROL_MESSAGES))
             .with(CertificatesServer::new(certificates).with_limits(CONTROL_MESSAGES))
+            .with(RolloutsServer::new(rollouts).with_limits(CONTROL_MESSAGES))
             .with(keys)
             .with(AdoptionServer::new(adoption))
             .with(self.api.views_server())

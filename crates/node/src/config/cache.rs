@@ -37,7 +37,7 @@ pub(crate) struct CachedConfig {
     /// The active roll-out.
     pub(crate) rollout: Option<Current>,
     /// The config that waiting nodes run; set while the roll-out has not reached all nodes.
-    pub(crate) previous: Option<Arc<CachedConfig>>,
+    pub(crate) previous: Option<Arc<Self>>,
 }
 
 impl ConfigCache {

@@ -81,7 +81,7 @@ impl ConfigSource for StoreSource {
         let awaited = awaited.filter(|it| it.is_waiting(&node));
         ConfigUpdate {
             mesh_id: self.info.mesh_id(),
-            revision: awaited.map_or(image.config_revision(), Current::previous_revision),
+            revision: awaited.map_or_else(|| image.config_revision(), Current::previous_revision),
             is_correction: repaired,
             load: Box::new(move || load(&cache, &image, &node)),
         }

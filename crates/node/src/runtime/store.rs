@@ -93,6 +93,7 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
         shutdown.clone(),
     );
     tasks::start_store_server(node, store, &server);
+    tasks::start_rollouts(node, &server, ports.status());
     (node.tasks).spawn("member liveness", liveness.run(store.clone()));
     let secure = node.identity.as_ref().map(|identity| {
         let keys = &node.data_plane.data_keys;

@@ -30,6 +30,7 @@ use crate::membership::{Membership, MembershipStatus, known_peers};
 use crate::plugins::collector::Collector;
 use crate::rate_limits;
 use crate::records::Records;
+use crate::rollouts::driver::{Driver, Sources};
 use crate::runtime::identity::NodeIdentity;
 use crate::runtime::node::{Node, TaskOutputs};
 use crate::safety;
@@ -101,6 +102,24 @@ pub(super) fn start_store_server(node: &Node, store: &Store, server: &StoreServe
         "store monitor",
         async move { store.task_failed().await },
     );
+}
+
+/// Starts the task that advances roll-outs while this server leads.
+pub(super) fn start_rollouts(node: &Node, server: &StoreServer, status: StatusHandle) {
+    let (keys, limits) = (&node.data_plane.data_keys, &node.info.options.limits);
+    let driver = Driver {
+        server: server.clone(),
+        records: Records::new(server.clone(), keys.clone(), limits.clone()),
+        limits: limits.clone(),
+        sources: Sources {
+            info: node.info.clone(),
+            status,
+            peers: node.gossip.peers(),
+            reporters: node.reporters.clone(),
+            config: node.config_cache.clone(),
+        },
+    };
+    node.tasks.spawn("roll-outs", driver.run());
 }
 
 /// Starts the feed for agents, and returns its service.

@@ -157,8 +157,9 @@ fn selectors(change: &Proposed<'_>) -> Option<Vec<Selector>> {
 /// The virtual hosts that the change modifies; `None` if it does anything else.
 fn hosts(change: &Proposed<'_>) -> Option<BTreeSet<String>> {
     let modified_host = |id: ResourceId| {
-        let is_in_both = change.before.resource(&id).and(change.after.resource(&id));
-        (id.kind == Kind::VirtualHost && is_in_both.is_some()).then(|| id.name.to_string())
+        let is_in_both =
+            change.before.resource(&id).is_some() && change.after.resource(&id).is_some();
+        (id.kind == Kind::VirtualHost && is_in_both).then(|| id.name.to_string())
     };
     let hosts: Option<BTreeSet<String>> = changed(change).map(modified_host).collect();
     hosts.filter(|hosts| hosts.len() <= SCOPE_MAX)

@@ -59,7 +59,7 @@ pub(crate) fn find(image: &Image, version: u64) -> Option<Rollout> {
 /// The newest config revision that every node should run.
 pub(crate) fn common_revision(image: &Image) -> ConfigRevision {
     let staged = current(image).filter(Current::is_staged);
-    staged.map_or(image.config_revision(), |it| it.previous_revision())
+    staged.map_or_else(|| image.config_revision(), |it| it.previous_revision())
 }
 
 /// Whether nothing is left to do: the roll-out has ended, and a version that failed is undone.

@@ -30,7 +30,7 @@ pub(super) struct Catalog {
     /// The active roll-out, while it has not reached all nodes.
     pub(super) staged: Option<Current>,
     /// The catalog of the agents that wait for `staged`. It has the same sequence number.
-    previous: Option<Arc<Catalog>>,
+    previous: Option<Arc<Self>>,
 }
 
 /// Whether endpoints or certificates may differ between the images.

@@ -24,6 +24,7 @@ const VIEWER_METHODS: &[(&str, &[&str])] = &[
     (MESH, &["Status", "Peers", "Explain", "Graph"]),
     (VIEWS, &["Query"]),
     ("skein.change.v1.Changes", &["History", "Show", "Diff"]),
+    ("skein.change.v1.Rollouts", &["Status"]),
     (IDENTITY, &["ListIdentities", "CaStatus", "RemoveIdentity"]),
     (
         "skein.certificate.v1.Certificates",
@@ -167,6 +168,8 @@ mod tests {
             ("/skein.identity.v1.Identity/Watch", "sg"),
             ("/skein.identity.v1.Identity/CreateToken", "sa"),
             ("/skein.identity.v1.Identity/ListIdentities", "sav"),
+            ("/skein.change.v1.Rollouts/Status", "tfsav"),
+            ("/skein.change.v1.Rollouts/Steer", "tfsa"),
             ("/skein.agent.v1.Feed/Subscribe", "g"),
             ("/skein.report.v1.Reporting/Attach", "g"),
             ("/some.new.Service/Method", "tfsa"),

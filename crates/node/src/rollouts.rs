@@ -1,0 +1,9 @@
+//! Running roll-outs. The decisions are made in the `rollout` crate, and stored by `staging`.
+//!
+//! On the leader, the `driver` passes what the `observer` sees to the state machine and stores each
+//! step. On every server, the `service` reports roll-outs and takes the commands of operators.
+
+pub(crate) mod driver;
+mod observer;
+pub(crate) mod service;
+mod traffic;

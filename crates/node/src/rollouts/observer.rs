@@ -1,0 +1,304 @@
+//! What the leader sees of each node during a roll-out.
+//!
+//! Every node is known from gossip. Traffic, endpoints and workers come from reports, which a large
+//! mesh provides only for a sample of its nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use control_api::v1;
+use mesh_gossip::{Liveness, Peers};
+use mesh_report::report::{Report, ReportRequest};
+use model::{ConfigRevision, NodeId, NodeName};
+use proxy_config::ConfigSet;
+use rollout::{Endpoints, Node, Rollout};
+use tokio::sync::watch;
+
+use crate::config::cache::{CachedConfig, ConfigCache};
+use crate::reports::Reporters;
+use crate::rollouts::traffic::Totals;
+use crate::state::hold;
+use crate::state::info::NodeInfo;
+use crate::status::handle::StatusHandle;
+
+/// The most nodes with the new version, and without it, whose reports one step fetches.
+const STAGED_SAMPLE_MAX: usize = 32;
+const WAITING_SAMPLE_MAX: usize = 32;
+
+/// Where observations come from.
+pub(crate) struct Sources {
+    pub(crate) info: Arc<NodeInfo>,
+    pub(crate) status: StatusHandle,
+    pub(crate) peers: watch::Receiver<Arc<Peers>>,
+    pub(crate) reporters: Reporters,
+    pub(crate) config: ConfigCache,
+}
+
+/// What earlier samples of one roll-out have shown.
+#[derive(Default)]
+pub(super) struct Observer {
+    nodes: BTreeMap<NodeName, Track>,
+    /// The config before the roll-out, unless that had reached all nodes when this was created.
+    previous: Option<ConfigSet>,
+}
+
+#[derive(Default)]
+struct Track {
+    /// The gossip generation at the last report, or else when the node was first seen.
+    generation: u64,
+    is_clean_start: bool,
+    /// The worker panics that this process had before it applied the version.
+    earlier_panics: Option<u64>,
+    traffic: Totals,
+    /// The last report; `None` while the node is not in the sample.
+    last: Option<Report>,
+    has_reported: bool,
+}
+
+/// The mesh at one moment.
+pub(super) struct Sample {
+    nodes: Vec<Gossiped>,
+    /// The nodes whose reports were requested.
+    requested: BTreeSet<NodeName>,
+    reports: BTreeMap<NodeName, Report>,
+}
+
+/// A node according to gossip.
+struct Gossiped {
+    /// Without a report.
+    node: Node,
+    generation: u64,
+    status: v1::NodeStatus,
+}
+
+impl Observer {
+    /// Reads gossip, then fetches reports. In this order, a report is never of an older process
+    /// than the generation that it is paired with.
+    pub(super) async fn sample(&self, sources: &Sources, rollout: &Rollout) -> Sample {
+        let nodes = gossiped(sources, rollout.change.version);
+        let requested = self.choose(&nodes, rollout);
+        let request = ReportRequest {
+            counters: true,
+            availability: true,
+            vitals: true,
+            ..ReportRequest::default()
+        };
+        let names = Vec::from_iter(requested.iter().cloned());
+        let reports = sources.reporters.named(&names, &request).await.reports;
+        Sample {
+            nodes,
+            requested,
+            reports,
+        }
+    }
+
+    /// The live nodes to fetch reports from. Restarted ones come first, because only a report shows
+    /// whether they crashed, and then those that the change affects.
+    fn choose(&self, nodes: &[Gossiped], rollout: &Rollout) -> BTreeSet<NodeName> {
+        let audience = rollout.audience();
+        let stage = rollout.stages.get(rollout.stage);
+        let in_stage = BTreeSet::from_iter(stage.into_iter().flat_map(|it| &it.nodes));
+        let mut live = Vec::from_iter(nodes.iter().filter(|it| it.is_live()));
+        live.sort_by_cached_key(|it| {
+            let (name, selectors) = (&it.node.name, &rollout.change.selectors);
+            let track = self.nodes.get(name);
+            let has_restarted = track.is_some_and(|track| track.generation != it.generation);
+            let is_affected = selectors.iter().any(|selector| selector.selects(&it.node));
+            let was_sampled = track.is_some_and(|track| track.last.is_some());
+            let is_wanted = [
+                has_restarted,
+                is_affected,
+                in_stage.contains(name),
+                was_sampled,
+            ];
+            std::cmp::Reverse(is_wanted)
+        });
+        let names = live.into_iter().map(|it| &it.node.name);
+        let (staged, waiting): (Vec<_>, Vec<_>) = names.partition(|it| audience.contains(it));
+        let staged = staged.into_iter().take(STAGED_SAMPLE_MAX);
+        let waiting = waiting.into_iter().take(WAITING_SAMPLE_MAX);
+        staged.chain(waiting).cloned().collect()
+    }
+
+    /// The nodes as the state machine takes them. `config` is the committed config.
+    pub(super) fn observe(
+        &mut self,
+        mut sample: Sample,
+        rollout: &Rollout,
+        config: CachedConfig,
+    ) -> Vec<Node> {
+        if let Some(previous) = &config.previous {
+            self.previous = Some(previous.set.clone());
+        }
+        let versions = Versions {
+            staged: ConfigRevision(rollout.change.version),
+            before: self.previous.as_ref(),
+            after: &config.set,
+        };
+        let mut known = std::mem::take(&mut self.nodes);
+        let mut nodes = Vec::new();
+        for gossiped in sample.nodes {
+            let name = gossiped.node.name.clone();
+            let mut track = known.remove(&name).unwrap_or_else(|| Track {
+                generation: gossiped.generation,
+                ..Track::default()
+            });
+            let report = match sample.reports.remove(&name) {
+                Some(report) => Some(track.advance(&gossiped, report, &versions)),
+                None if !gossiped.is_live() || sample.requested.contains(&name) => None,
+                None => {
+                    // The next report must not add what the node counts until then.
+                    track.last = None;
+                    Some(track.summary(&gossiped, versions.staged))
+                }
+            };
+            nodes.push(Node {
+                report,
+                ..gossiped.node
+            });
+            self.nodes.insert(name, track);
+        }
+        nodes
+    }
+}
+
+/// The two configs of a roll-out.
+struct Versions<'a> {
+    staged: ConfigRevision,
+    before: Option<&'a ConfigSet>,
+    after: &'a ConfigSet,
+}
+
+impl Track {
+    fn advance(
+        &mut self,
+        node: &Gossiped,
+        report: Report,
+        versions: &Versions<'_>,
+    ) -> rollout::Report {
+        let is_staged = |report: &Report| report.config_revision >= versions.staged;
+        let has_applied = is_staged(&report);
+        match self.last.take() {
+            Some(last) => match report.traffic_since(&last) {
+                Some(counted) if has_applied != is_staged(&last) => {
+                    self.traffic.add(&counted, None)
+                }
+                Some(counted) if has_applied => self.traffic.add(&counted, Some(versions.after)),
+                Some(counted) => self.traffic.add(&counted, versions.before),
+                None => self.earlier_panics = Some(0),
+            },
+            // The past is a baseline for a node that is idle now.
+            None if !self.has_reported => self.traffic.add(&report.counters, None),
+            None => {}
+        }
+        let vitals = report.vitals.unwrap_or_default();
+        (self.generation, self.is_clean_start) = (node.generation, vitals.is_clean_start);
+        if !has_applied || self.earlier_panics.is_none() {
+            self.earlier_panics = Some(vitals.worker_panics);
+        }
+        let failure = match has_applied {
+            true if Some(vitals.worker_panics) > self.earlier_panics => Some("a worker panicked"),
+            true if vitals.stalled_workers > 0 => Some("a worker has stalled"),
+            _ => None,
+        };
+        let clusters = report.availability.iter().map(|(cluster, it)| {
+            let (healthy, total) = (it.healthy, it.endpoints);
+            (cluster.clone(), Endpoints { healthy, total })
+        });
+        let summary = self.summary(node, versions.staged);
+        let observed = rollout::Report {
+            has_applied,
+            failure: summary.failure.or_else(|| failure.map(str::to_owned)),
+            clusters: clusters.collect(),
+            ..summary
+        };
+        (self.last, self.has_reported) = (Some(report), true);
+        observed
+    }
+
+    /// What gossip and the earlier reports show.
+    fn summary(&self, node: &Gossiped, version: ConfigRevision) -> rollout::Report {
+        let status = &node.status;
+        let resources = status
+            .refused
+            .iter()
+            .filter(|it| it.resource != hold::RESOURCE);
+        let resources = resources.map(|it| (it.resource.clone(), it.fault.clone()));
+        let listeners = status.listeners.iter().filter(|it| !it.fault.is_empty());
+        let listeners = listeners.map(|it| (format!("Listener/{}", it.name), it.fault.clone()));
+        let failure = held(status).filter(|reason| is_caused_by(reason, version.0));
+        rollout::Report {
+            incarnation: self.generation,
+            is_clean_start: self.is_clean_start,
+            has_applied: status.config_revision >= version.0,
+            failure: failure.map(str::to_owned),
+            refused: resources.chain(listeners).collect(),
+            traffic: self.traffic.traffic(),
+            clusters: BTreeMap::new(),
+        }
+    }
+}
+
+impl Gossiped {
+    fn is_live(&self) -> bool {
+        self.status.state() != v1::ConfigState::Down
+    }
+}
+
+/// One entry for each node name. Of a replaced node and its successor, that is the live one.
+fn gossiped(sources: &Sources, version: u64) -> Vec<Gossiped> {
+    let peers = sources.peers.borrow().clone();
+    let mut nodes = BTreeMap::<NodeName, Gossiped>::new();
+    for status in sources.status.mesh_status().nodes {
+        let Ok(name) = status.name.parse::<NodeName>() else {
+            continue;
+        };
+        let peer = peers.peer(NodeId(status.id));
+        let mut labels = BTreeMap::from_iter(status.labels.clone());
+        if !status.zone.is_empty() {
+            labels.insert("zone".to_owned(), status.zone.clone());
+        }
+        let node = Node {
+            name: name.clone(),
+            labels,
+            is_leader: status.role() == v1::Role::Leader,
+            is_excused: peer.is_some_and(|peer| peer.liveness == Liveness::Left)
+                || held(&status).is_some_and(|reason| !is_caused_by(reason, version)),
+            report: None,
+        };
+        let generation = match status.id == sources.info.id.0 {
+            true => sources.info.generation,
+            false => peer.map_or(0, |peer| peer.generation),
+        };
+        if !nodes.get(&name).is_some_and(Gossiped::is_live) {
+            let gossiped = Gossiped {
+                node,
+                generation,
+                status,
+            };
+            nodes.insert(name, gossiped);
+        }
+    }
+    nodes.into_values().collect()
+}
+
+/// Why the node refuses the mesh's config as a whole, if it does.
+fn held(status: &v1::NodeStatus) -> Option<&str> {
+    let refusal = status
+        .refused
+        .iter()
+        .find(|it| it.resource == hold::RESOURCE)?;
+    Some(&refusal.fault)
+}
+
+/// Whether a node is held because `version` failed there, and not by a pin or an earlier version.
+/// Gossip carries only the text, which names the revision.
+fn is_caused_by(reason: &str, version: u64) -> bool {
+    let mut numbers = reason
+        .split([' ', ';'])
+        .filter_map(|word| word.parse::<u64>().ok());
+    !reason.starts_with("pinned") && numbers.next().is_some_and(|failed| failed >= version)
+}
+
+#[cfg(test)]
+mod tests;
