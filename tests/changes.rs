@@ -1,3 +1,4 @@
 //! Config history, rollback and staged roll-outs.
 
 mod history;
+mod rollouts;
