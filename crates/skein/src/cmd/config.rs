@@ -6,6 +6,7 @@ mod documents;
 mod edit;
 mod editor;
 mod history;
+mod local;
 mod manifest;
 mod report;
 pub(crate) mod resources;
@@ -34,6 +35,8 @@ pub(crate) enum ConfigCommand {
     Show(Remote<history::Show>),
     Rollback(Remote<rollback::Rollback>),
     Confirm(Remote<Confirm>),
+    Pin(local::Pin),
+    Unpin(local::Unpin),
     Validate(validate::Validate),
     Schema(validate::Schema),
 }
@@ -51,6 +54,8 @@ impl ConfigCommand {
             Self::Show(command) => command.run(),
             Self::Rollback(command) => command.run(),
             Self::Confirm(command) => command.run(),
+            Self::Pin(command) => run_local(command.options.output, |output| command.run(output)),
+            Self::Unpin(command) => run_local(command.options.output, |output| command.run(output)),
             Self::Validate(command) => run_local(command.output, |output| command.run(output)),
             Self::Schema(_) => run_local(Format::Text, validate::write_schema),
         }
