@@ -6,7 +6,7 @@ use mesh_health::HealthView;
 use mesh_report::event::{Event, EventKind};
 use tokio::sync::watch;
 
-use crate::events::{config, endpoints};
+use crate::events::{certificates, config, endpoints};
 use crate::runtime::node::Node;
 use crate::status::events::STARTED;
 use crate::vitals::{self, VitalsPart};
@@ -21,6 +21,9 @@ pub(super) fn start(node: &Node, health: watch::Receiver<Arc<HealthView>>) {
     tasks.spawn("health events", endpoints::record_health(health, log()));
     let ejections = endpoints::record_ejections(data_plane.proxy.clone(), log());
     tasks.spawn("ejection events", ejections);
+    let managed = data_plane.certificates.clone();
+    let renewals = certificates::record(node.certificates_part(), managed, log());
+    tasks.spawn("certificate events", renewals);
 
     let (aged, old_fsyncs) = watch::channel(Vec::new());
     tasks.spawn(

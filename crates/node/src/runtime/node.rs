@@ -285,12 +285,16 @@ impl Node {
         }
     }
 
-    fn views(&self, status: &StatusHandle, mesh: MeshService) -> Views {
-        self.reporters.local().add_part(Arc::new(CertificatesPart {
+    pub(super) fn certificates_part(&self) -> Arc<CertificatesPart> {
+        Arc::new(CertificatesPart {
             proxy: Arc::clone(&self.data_plane.proxy),
             ports: self.certificates.clone(),
             identity: self.identity.as_ref().map(|it| it.local.clone()),
-        }));
+        })
+    }
+
+    fn views(&self, status: &StatusHandle, mesh: MeshService) -> Views {
+        self.reporters.local().add_part(self.certificates_part());
         let sources = ViewSources {
             info: Arc::clone(&self.info),
             status: status.clone(),
