@@ -25,8 +25,10 @@ use crate::cmd::identity::gossip::GossipCommand;
 use crate::cmd::identity::login::{Login, Logout};
 use crate::cmd::identity::registry::IdentityCommand;
 use crate::cmd::identity::token::TokenCommand;
+use crate::cmd::inspect::doctor::DoctorCommand;
 use crate::cmd::inspect::endpoints::EndpointsCommand;
 use crate::cmd::inspect::errors::ErrorsCommand;
+use crate::cmd::inspect::events::EventsCommand;
 use crate::cmd::inspect::explain::Explain;
 use crate::cmd::inspect::graph::GraphCommand;
 use crate::cmd::inspect::peers::Peers;
@@ -133,6 +135,8 @@ pub(crate) enum Command {
     Top(Remote<TopCommand>),
     Endpoints(Remote<EndpointsCommand>),
     Errors(Remote<ErrorsCommand>),
+    Events(Remote<EventsCommand>),
+    Doctor(Remote<DoctorCommand>),
     Graph(Remote<GraphCommand>),
     Explain(Remote<Explain>),
     Register(Remote<Register>),
@@ -186,6 +190,8 @@ impl Command {
             Self::Top(command) => command.run(),
             Self::Endpoints(command) => command.run(),
             Self::Errors(command) => command.run(),
+            Self::Events(command) => command.run(),
+            Self::Doctor(command) => command.run(),
             Self::Graph(command) => command.run(),
             Self::Explain(command) => command.run(),
             Self::Register(command) => command.run(),

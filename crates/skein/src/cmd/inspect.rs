@@ -1,7 +1,9 @@
 //! Commands that show the state of the mesh.
 
+pub(crate) mod doctor;
 pub(crate) mod endpoints;
 pub(crate) mod errors;
+pub(crate) mod events;
 pub(crate) mod explain;
 mod figures;
 pub(crate) mod graph;

@@ -1,0 +1,103 @@
+//! `skein doctor`: checks the health of the mesh, and names a remedy for each problem.
+
+use std::io::{self, Write};
+
+use mesh_report::view::{Doctor, Outcome, ViewName};
+
+use super::views::ViewQuery;
+use crate::client::session::{MeshCommand, Session};
+use crate::error::CommandError;
+use crate::output::{Output, Report};
+
+/// Check the quorum, nodes, clocks, disks, links, versions and certificates
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+It exits with 1 if a check fails, and with 0 if there are only warnings. It needs no quorum. Links
+are measured from the server that responds; choose it with --endpoints.
+
+Examples:
+  skein doctor
+  skein doctor --strict -o json")]
+pub(crate) struct DoctorCommand {
+    /// Exit with 1 on warnings too
+    #[arg(long)]
+    strict: bool,
+}
+
+impl MeshCommand for DoctorCommand {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let doctor: Doctor = ViewQuery::new(ViewName::Doctor).send(session).await?;
+        output.show(&doctor)?;
+        let threshold = match self.strict {
+            true => Outcome::Warning,
+            false => Outcome::Failure,
+        };
+        let failed = doctor.findings.iter().filter(|it| it.outcome >= threshold);
+        let mut checks: Vec<&str> = failed.map(|it| it.check.as_str()).collect();
+        checks.dedup();
+        if checks.is_empty() {
+            return Ok(());
+        }
+        let checks = checks.join(", ");
+        Err(CommandError::failed(format!("failed checks: {checks}")))
+    }
+}
+
+impl Report for Doctor {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let widths = self.findings.iter().map(|it| it.check.len());
+        let width = widths.max().unwrap_or(0);
+        for finding in &self.findings {
+            let outcome = match finding.outcome {
+                Outcome::Ok => "ok",
+                Outcome::Warning => "WARN",
+                Outcome::Failure => "FAIL",
+            };
+            let node = finding.node.as_ref().map(|node| format!("{node}: "));
+            let (check, node) = (&finding.check, node.unwrap_or_default());
+            writeln!(
+                out,
+                "{outcome:4}  {check:width$}  {node}{}",
+                finding.message
+            )?;
+            if let Some(remedy) = &finding.remedy {
+                writeln!(out, "{:4}  {:width$}  remedy: {remedy}", "", "")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mesh_report::view::Finding;
+
+    use super::*;
+    use crate::output::rendered;
+
+    #[test]
+    fn a_problem_is_followed_by_its_remedy() {
+        let passed = Finding {
+            check: "quorum".into(),
+            message: "1 of 3 voters may fail".into(),
+            ..Finding::default()
+        };
+        let warning = Finding {
+            check: "nodes".into(),
+            outcome: Outcome::Warning,
+            node: Some("n4".into()),
+            message: "is down".into(),
+            remedy: Some("start it".into()),
+        };
+        let (text, _) = rendered(&Doctor {
+            findings: vec![passed, warning],
+            ..Doctor::default()
+        });
+        let expected = "\
+ok    quorum  1 of 3 voters may fail
+WARN  nodes   n4: is down
+              remedy: start it
+";
+        assert_eq!(text, expected);
+    }
+}
