@@ -1,5 +1,5 @@
 //! Reports of nodes, and the views and commands that show them.
 
-mod views;
-
+mod events;
 mod reports;
+mod views;

@@ -1,0 +1,143 @@
+//! One node's safety: quarantining a version that makes the node fail, and pinning one.
+
+use serde_json::Value;
+
+use crate::harness::{CommandOutput, Mesh, Node, Upstream, get, skein, until, until_some};
+
+/// Runs `skein config ...` on the node's data directory alone.
+fn local(node: &Node, arguments: &[&str]) -> CommandOutput {
+    let data_dir = ["--data-dir", node.data.to_str().unwrap(), "-o", "json"];
+    skein(&[&["config"], arguments, &data_dir].concat())
+}
+
+/// Applies a config that routes to a new upstream, and waits until it is on every node's disk.
+fn route_to(mesh: &Mesh, name: &str) -> Upstream {
+    let upstream = Upstream::start(name, (mesh.subnet.ip(100), 0));
+    mesh.apply(&upstream.config());
+    for node in mesh.running() {
+        let active = node.metric("skein_config_revision ");
+        until("the config is saved", || {
+            let history = local(node, &["history", "--local"]);
+            history.code == 0 && history.json()["versions"][0]["version"].as_f64() == Some(active)
+        });
+    }
+    upstream
+}
+
+fn wait_until_serving(node: &Node, upstream: &Upstream) {
+    until(
+        &format!("{} serves {}", node.name, upstream.address),
+        || {
+            let before = upstream.requests();
+            get(node.address(8080), "any", "/").is_ok() && upstream.requests() > before
+        },
+    );
+}
+
+/// Waits until the node reports that it refuses the config for this reason, and returns its status.
+fn wait_until_refusing(node: &Node, reason: &str) -> Value {
+    until_some(&format!("{} reports: {reason}", node.name), || {
+        let status = node.overview()?;
+        let mut nodes = status["nodes"].as_array()?.iter();
+        let own = nodes.find(|it| it["name"] == *node.name)?;
+        (own["state"] == "REFUSED" && own["refused"].to_string().contains(reason))
+            .then(|| own.clone())
+    })
+}
+
+#[test]
+fn a_node_that_dies_twice_after_a_version_starts_from_the_one_before() {
+    let mut mesh = Mesh::start(1);
+    let (old, new) = (route_to(&mesh, "old"), route_to(&mesh, "new"));
+    let node = &mut mesh.nodes[0];
+    for is_clean in [true, true, false] {
+        match is_clean {
+            true => assert!(node.stop().success()),
+            false => node.kill(),
+        }
+        node.start();
+        wait_until_serving(node, &new);
+    }
+    node.kill();
+    node.start();
+    wait_until_serving(node, &old);
+    let status = wait_until_refusing(node, "version 2 is quarantined");
+    assert_eq!(status["config_revision"], 1);
+    assert_eq!(node.metric("skein_config_quarantined "), 1.0);
+    mesh.wait_formed();
+    let events = mesh.skein(&["events", "--kind", "config"]).ok().stdout;
+    assert!(events.contains("n1: quarantined version 2"), "{events}");
+
+    local(&mesh.nodes[0], &["unpin"]).ok();
+    wait_until_serving(&mesh.nodes[0], &new);
+    mesh.wait_synced();
+}
+
+/// Only debug builds can inject these failures.
+#[cfg(debug_assertions)]
+#[test]
+fn a_version_that_breaks_the_workers_is_quarantined_until_the_next() {
+    let mut mesh = Mesh::start(1);
+    let upstream = route_to(&mesh, "web");
+    for (fault, cause) in [
+        ("crash-worker", "a worker panicked"),
+        ("panic-task", "a worker panicked"),
+        ("hang-worker", "a worker hung"),
+    ] {
+        let name = format!("skein-test-{fault}");
+        let cluster = format!("{{kind: Cluster, name: {name}, endpoints: ['127.0.0.1:1']}}");
+        // The node may restart before it responds.
+        mesh.try_apply(&cluster, &[]);
+        let node = &mut mesh.nodes[0];
+        if fault == "hang-worker" {
+            // The first failure, which saves waiting for two hangs.
+            until("the workers stall", || {
+                node.metric("skein_workers_stalled ") > 0.0
+            });
+            node.kill();
+            node.start();
+        }
+        wait_until_refusing(node, cause);
+        wait_until_serving(node, &upstream);
+        mesh.wait_formed();
+        mesh.skein(&["config", "delete", "Cluster", &name]).ok();
+        mesh.wait_synced();
+    }
+}
+
+#[test]
+fn the_local_administrator_rolls_back_and_pins_without_a_quorum() {
+    let mut mesh = Mesh::start(2);
+    let (old, new) = (route_to(&mesh, "old"), route_to(&mesh, "new"));
+    mesh.nodes[1].kill();
+    let node = &mut mesh.nodes[0];
+    local(node, &["pin", "7"]).exits(4);
+    let pinned = local(node, &["rollback", "--local"]).ok().json();
+    assert_eq!(pinned["version"], 1);
+    assert_eq!(pinned["node_running"], true);
+    assert_eq!(pinned["changes"][0]["resource"], "Cluster/all");
+    wait_until_serving(node, &old);
+    local(node, &["rollback", "--local"]).exits(4);
+    local(node, &["unpin"]).ok();
+    wait_until_serving(node, &new);
+
+    node.kill();
+    assert_eq!(
+        local(node, &["pin", "1"]).ok().json()["node_running"],
+        false
+    );
+    mesh.nodes.iter_mut().for_each(Node::start);
+    mesh.wait_formed();
+    let newest = Upstream::start("newest", (mesh.subnet.ip(100), 0));
+    mesh.try_apply(&newest.config(), &[]).ok();
+    wait_until_serving(&mesh.nodes[1], &newest);
+    let node = &mesh.nodes[0];
+    until("the pinned node has the change in its store", || {
+        node.metric("skein_config_revision_committed ") == 3.0
+    });
+    wait_until_refusing(node, "pinned to version 1");
+    wait_until_serving(node, &old);
+    local(node, &["unpin"]).ok();
+    wait_until_serving(node, &newest);
+    mesh.wait_synced();
+}

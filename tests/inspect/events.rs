@@ -1,0 +1,81 @@
+//! `skein events` and `skein doctor`, through the failures that they should reveal.
+
+use serde_json::Value;
+
+use crate::harness::{Mesh, Upstream, get, until, until_some};
+
+/// The events whose subject and message contain these texts.
+fn events(mesh: &Mesh, subject: &str, message: &str) -> Vec<Value> {
+    let result = mesh.skein(&["events", "-o", "json"]);
+    let view = (result.code == 0).then(|| result.json());
+    let rows = view.and_then(|view| view["events"].as_array().cloned());
+    let has = |row: &Value, field: &str, text| row[field].as_str().unwrap().contains(text);
+    let rows = rows.into_iter().flatten();
+    rows.filter(|row| has(row, "subject", subject) && has(row, "message", message))
+        .collect()
+}
+
+fn wait_for_event(mesh: &Mesh, subject: &str, message: &str, observers: usize) -> Value {
+    until_some(&format!("{observers} nodes report: {message}"), || {
+        let mut rows = events(mesh, subject, message).into_iter();
+        rows.find(|row| row["nodes"].as_array().unwrap().len() == observers)
+    })
+}
+
+fn finding<'a>(doctor: &'a Value, check: &str) -> &'a Value {
+    let mut findings = doctor["findings"].as_array().unwrap().iter();
+    findings.find(|it| it["check"] == check).unwrap()
+}
+
+#[test]
+fn events_and_doctor_follow_a_change_a_dead_endpoint_and_a_dead_leader() {
+    let mut mesh = Mesh::start(3);
+    let mut checked = Upstream::start("checked", (mesh.subnet.ip(100), 0));
+    let (alive, dead) = (checked.address, format!("{}:1", mesh.subnet.ip(101)));
+    let config = format!(
+        "{{kind: Listener, name: web, bind: ':8080', protocol: http}}\n---\n\
+         {{kind: VirtualHost, name: all, domains: ['*'], routes: [{{to: mixed}}]}}\n---\n\
+         {{kind: Cluster, name: mixed, endpoints: ['{alive}', '{dead}'], \
+          outlier: {{consecutive_5xx: 1, max_ejection_percent: 50}}}}\n---\n\
+         {{kind: Cluster, name: checked, endpoints: ['{alive}'], \
+          probe: {{http: /healthz, every: 300ms, timeout: 5s, unhealthy_after: 2}}}}"
+    );
+    mesh.try_apply(&config, &["--wait", "-m", "first"]).ok();
+    assert_eq!(wait_for_event(&mesh, "version 1", "first", 0)["version"], 1);
+
+    let doctor = mesh.skein(&["doctor", "-o", "json"]).json();
+    for check in ["quorum", "nodes", "config", "versions", "clocks"] {
+        assert_eq!(finding(&doctor, check)["outcome"], "ok", "{doctor}");
+    }
+    for check in ["fsync", "links"] {
+        let message = finding(&doctor, check)["message"].as_str().unwrap();
+        assert!(message.contains(" ms"), "{message}");
+    }
+
+    until("n1 ejects the dead endpoint", || {
+        get(mesh.nodes[0].address(8080), "any", "/").unwrap();
+        !events(&mesh, &dead, "ejected").is_empty()
+    });
+    checked.die();
+    wait_for_event(&mesh, "checked", "fails its health checks", 3);
+
+    let (leader, elections) = (mesh.leader(), events(&mesh, "", "elected").len());
+    let name = mesh.nodes[leader].name.clone();
+    mesh.nodes[leader].kill();
+    wait_for_event(&mesh, &name, "is down", 2);
+    until("the election is on the timeline", || {
+        events(&mesh, "", "elected").len() > elections
+    });
+    let doctor = mesh.skein(&["doctor", "-o", "json"]).exits(1).json();
+    assert_eq!(finding(&doctor, "quorum")["outcome"], "failure");
+    assert_eq!(finding(&doctor, "nodes")["node"], *name);
+
+    mesh.nodes[leader].start();
+    mesh.wait_formed();
+    wait_for_event(&mesh, &name, "started", 3);
+    let mut elected = events(&mesh, "", "elected");
+    let count = elected.len();
+    elected.sort_by_key(|row| row["message"].to_string());
+    elected.dedup_by_key(|row| row["message"].clone());
+    assert_eq!(elected.len(), count, "each term appears once");
+}
