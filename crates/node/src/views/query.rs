@@ -17,7 +17,9 @@ use crate::views::explain::Explainer;
 use crate::views::parameters::Parameters;
 use crate::views::snapshot::{self, Snapshot};
 use crate::views::topology::MeshTopology;
-use crate::views::{certificates, config, errors, explain, history, overview, rollouts, traffic};
+use crate::views::{
+    certificates, config, doctor, errors, events, explain, history, overview, rollouts, traffic,
+};
 
 /// The most views that are built at once. Further queries wait.
 const BUILDS_MAX: usize = 2;
@@ -44,6 +46,8 @@ struct Shared {
     snapshot: Cached<Snapshot>,
     errors: Cached<Reports>,
     certificates: Cached<Reports>,
+    events: Cached<Reports>,
+    doctor: Cached<doctor::Measurements>,
 }
 
 /// One query in flight.
@@ -64,6 +68,8 @@ impl Views {
             snapshot: Cached::default(),
             errors: Cached::default(),
             certificates: Cached::default(),
+            events: Cached::default(),
+            doctor: Cached::default(),
         }))
     }
 
@@ -121,9 +127,16 @@ impl Query {
                 let fetched = self.reports(&shared.certificates, request).await;
                 (self.build(move |context, _| Ok(certificates::build(context, &fetched)))).await
             }
-            ViewName::Events | ViewName::Doctor => Err(ViewError::NotFound(format!(
-                "this node does not serve the view `{view}`; upgrade it"
-            ))),
+            ViewName::Events => {
+                let fetched = self.reports(&shared.events, events::request()).await;
+                (self.build(move |context, it| events::build(context, &fetched, it))).await
+            }
+            ViewName::Doctor => {
+                let reporters = &shared.sources.reporters;
+                let load = async { (doctor::measure(reporters).await, REPORTS_LIFETIME) };
+                let measured = shared.doctor.get(|_| true, Box::pin(load)).await;
+                (self.build(move |context, _| Ok(doctor::build(context, &measured)))).await
+            }
             ViewName::Config => self.build(config::build).await,
             ViewName::History => self.build(history::list).await,
             ViewName::Version => self.build(history::version).await,
