@@ -13,7 +13,7 @@ use crate::output::{Format, Output};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Remote<C: clap::Args> {
     #[command(flatten)]
-    command: C,
+    pub(crate) command: C,
     #[command(flatten)]
     pub(crate) options: Options,
 }

@@ -1,6 +1,7 @@
 //! `skein config history`, `show`, and `diff` of two versions.
 
 use std::io::{self, Write};
+use std::process::ExitCode;
 
 use control_api::change::{self, Origin};
 use control_api::v1;
@@ -8,9 +9,10 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use crate::client::changes;
+use crate::client::runner::{Remote, run_local};
 use crate::client::session::{MeshCommand, Session};
 use crate::cmd::config::changes::{Action, Change, Summary};
-use crate::cmd::config::manifest;
+use crate::cmd::config::{local, manifest};
 use crate::error::CommandError;
 use crate::output::table::Table;
 use crate::output::{Output, Report, age};
@@ -21,12 +23,16 @@ use crate::output::{Output, Report, age};
 Examples:
   skein config history
   skein config history -n 10 -o json
+  skein config history --local --data-dir /var/lib/skein
 
 A version's number is the config revision that `skein status` shows.")]
 pub(crate) struct History {
     /// List only the newest N versions
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
+    /// List the versions in a node's data directory instead; needs no quorum and no running node
+    #[arg(long, conflicts_with_all = ["limit", "context"])]
+    local: bool,
 }
 
 /// Show who made a version, and what it changed
@@ -42,6 +48,19 @@ pub(crate) struct Show {
     /// Print the whole config as of that version, without private keys
     #[arg(long)]
     full: bool,
+}
+
+impl Remote<History> {
+    /// Runs the command against the mesh, or with `--local` on a data directory.
+    pub(super) fn dispatch(self) -> ExitCode {
+        if !self.command.local {
+            return self.run();
+        }
+        let data_dir = self.options.data_dir.as_deref();
+        run_local(self.options.output, |output| {
+            local::history(data_dir, output)
+        })
+    }
 }
 
 impl MeshCommand for History {

@@ -1,12 +1,15 @@
 //! `skein config rollback`: restores an earlier config as a new version.
 
+use std::process::ExitCode;
+
 use control_api::change;
 
 use crate::client::changes;
+use crate::client::runner::{Remote, run_local};
 use crate::client::session::{MeshCommand, Session};
 use crate::cmd::config::report::{ApplyReport, Mode};
-use crate::cmd::config::submit;
 use crate::cmd::config::wait::WaitFlag;
+use crate::cmd::config::{local, submit};
 use crate::error::CommandError;
 use crate::output::Output;
 use crate::prompt;
@@ -18,6 +21,7 @@ Examples:
   skein config rollback              # undo the last change
   skein config rollback 7 -m 'Checkout fails since version 8'
   skein config rollback 7 --dry-run
+  skein config rollback --local --data-dir /var/lib/skein
 
 A rollback is a new version, so a second `skein config rollback` undoes the first. It goes to all
 nodes at once, and aborts an active roll-out. On a terminal, it shows its plan and asks.")]
@@ -36,6 +40,23 @@ pub(crate) struct Rollback {
     yes: bool,
     #[command(flatten)]
     wait: WaitFlag,
+    /// Pin only the node with this data directory, until `skein config unpin`; needs no quorum
+    #[arg(long, conflicts_with_all = ["message", "dry_run", "wait", "context", "namespace"])]
+    local: bool,
+}
+
+impl Remote<Rollback> {
+    /// Runs the command against the mesh, or with `--local` on a data directory.
+    pub(super) fn dispatch(self) -> ExitCode {
+        if !self.command.local {
+            return self.run();
+        }
+        let Rollback { version, yes, .. } = self.command;
+        let data_dir = self.options.data_dir.as_deref();
+        run_local(self.options.output, |output| {
+            local::rollback(data_dir, version, yes, output)
+        })
+    }
 }
 
 impl MeshCommand for Rollback {
