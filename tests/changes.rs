@@ -1,5 +1,6 @@
 //! Config history, rollback and staged roll-outs.
 
+mod commands;
 mod history;
 mod rollouts;
 mod safety;
