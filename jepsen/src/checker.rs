@@ -8,6 +8,7 @@ pub(crate) mod lease;
 pub(crate) mod linearizable;
 pub(crate) mod local_reads;
 pub(crate) mod revisions;
+pub(crate) mod rollout;
 pub(crate) mod set;
 pub(crate) mod watch;
 

@@ -47,7 +47,7 @@ pub(crate) struct Arguments {
     pub(crate) latency: Option<Duration>,
 
     /// Workloads to run: `all`, or a list of register, append, set, watch, lease, lock, config,
-    /// serializable
+    /// serializable, rollout
     #[arg(long, default_value = ALL, value_name = "WORKLOAD,…", value_parser = list::<Workload>)]
     pub(crate) workloads: List<Workload>,
 

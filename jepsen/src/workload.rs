@@ -9,6 +9,7 @@ mod config;
 mod lease;
 mod lock;
 mod register;
+mod rollout;
 mod serializable;
 mod set;
 mod watch;
@@ -60,6 +61,8 @@ pub(crate) enum Workload {
     Config,
     /// Serializable reads from each node's local state
     Serializable,
+    /// Staged and confirmed config changes, of which the bad ones must revert
+    Rollout,
 }
 
 /// What clients know about a node.
@@ -123,6 +126,7 @@ impl Workload {
             Self::Lock => lock::run(context).await,
             Self::Config => config::run(context).await,
             Self::Serializable => serializable::run(context).await,
+            Self::Rollout => rollout::run(context).await,
         }
     }
 }

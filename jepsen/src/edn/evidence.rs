@@ -1,5 +1,5 @@
 //! Writes the observations that checkers use besides calls: watch events, proxy responses, local
-//! reads, leases and lock holds.
+//! reads, leases, lock holds and roll-outs.
 //!
 //! Each line is one EDN map, so that a run can be checked again from its directory. Times are in
 //! nanoseconds, as in histories.
@@ -18,6 +18,7 @@ use crate::checker::config::{ActiveConfig, ProxyResponse};
 use crate::checker::lease::{LeaseRecord, LockHold};
 use crate::checker::local_reads::{KeyValues, LocalRead};
 use crate::checker::revisions::ObservedRevision;
+use crate::checker::rollout::{Observed, Outcome};
 use crate::checker::watch::{AcknowledgedWrite, Event, Watcher};
 
 /// Observations that a checker uses.
@@ -196,6 +197,32 @@ impl Evidence for ActiveConfig {
         iter::once(json!({
             "node": node(self.node), "in-force": self.revision, "content": self.content,
         }))
+    }
+}
+
+impl Evidence for Observed {
+    fn lines(&self) -> impl Iterator<Item = Value> {
+        let rollouts = self.rollouts.iter().map(|it| {
+            let outcome = match it.outcome {
+                Outcome::Active => json!("active"),
+                Outcome::Completed => json!("completed"),
+                Outcome::Undone(version) => json!({ "undone-by": version }),
+            };
+            json!({
+                "rollout": it.version, "generation": it.generation, "outcome": outcome,
+                "audience": it.audience,
+            })
+        });
+        let pages = self.pages.iter().map(|it| {
+            json!({
+                "history": [it.covers.start(), it.covers.end()],
+                "changes": Vec::from_iter(&it.changes), "reverts": it.reverts,
+            })
+        });
+        let served = self.served.iter().map(|it| {
+            json!({ "node": node(it.node), "time": nanos(it.at), "generation": it.generation })
+        });
+        rollouts.chain(pages).chain(served)
     }
 }
 
