@@ -8,6 +8,8 @@ fn the_smoke_test_passes() {
     for step in [
         "a mesh-wide rate limit of 5 admits",
         "writes resume after the leader is killed",
+        "a route to a dead cluster harms one node, and is reverted",
+        "the dashboard shows the roll-out",
         "smoke test passed",
     ] {
         assert!(result.stderr.contains(step), "{}", result.stderr);

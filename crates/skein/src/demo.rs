@@ -12,10 +12,12 @@ use tempfile::TempDir;
 
 use crate::error::CommandError;
 use crate::output::Output;
+use bad_change::BadChange;
 use deployment::Deployment;
 use layout::Layout;
 use ports::Ports;
 
+mod bad_change;
 mod deployment;
 mod layout;
 mod ports;
@@ -24,6 +26,7 @@ mod screen;
 mod smoke;
 mod traffic;
 pub(crate) mod upstream;
+mod visitors;
 mod writer;
 
 /// Timeout for forming the mesh and applying its first config.
@@ -108,8 +111,9 @@ async fn run_scenario(
     deployment: &mut Deployment,
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
+    let bad_change = BadChange::create(&deployment.layout().dir)?;
     if smoke {
-        smoke::run(deployment, output).await?;
+        smoke::run(deployment, &bad_change, output).await?;
         output.note("smoke test passed");
         return Ok(());
     }
@@ -119,9 +123,10 @@ async fn run_scenario(
     wait_until(deployment, started, async |stage| stage.is_formed().await).await?;
     deployment.apply_quickstart().await?;
     wait_until(deployment, started, async |stage| stage.is_synced(3).await).await?;
-    output.raw(
-        screen::welcome(deployment.layout(), &deployment.pids(), started.elapsed()).as_bytes(),
-    )?;
+    let (layout, pids) = (deployment.layout(), deployment.pids());
+    let _visitors = visitors::start(layout);
+    let welcome = screen::welcome(layout, &pids, bad_change.file(), started.elapsed());
+    output.raw(welcome.as_bytes())?;
     // The user takes over from here. Nodes that they kill are not restarted.
     std::future::pending().await
 }

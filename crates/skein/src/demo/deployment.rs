@@ -354,6 +354,21 @@ impl Deployment {
         .await
     }
 
+    /// Runs `skein apply --rollout` as the user would, and returns when the roll-out has ended.
+    pub(crate) async fn roll_out(&self, file: &Path) -> Result<std::process::Output, CommandError> {
+        let mut command = self.command();
+        command.args(["apply", "--rollout", "-f"]).arg(file);
+        Ok(command.kill_on_drop(true).output().await?)
+    }
+
+    /// A client command for this mesh, whatever the user's environment names.
+    fn command(&self) -> tokio::process::Command {
+        let endpoints = format!("http://{}", self.layout.endpoints().join(",http://"));
+        let mut command = tokio::process::Command::new(&self.exe);
+        command.env_clear().env("SKEIN_ENDPOINTS", endpoints);
+        command
+    }
+
     async fn apply(&self, text: &str) -> Result<(), CommandError> {
         let resources = proxy_config::parse_documents("demo", text).map_err(|diagnostics| {
             CommandError::refused(diagnostics.iter().map(DiagnosticLine::from).collect())

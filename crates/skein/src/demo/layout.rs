@@ -201,7 +201,7 @@ impl Layout {
     }
 
     /// The TCP listener's address on `node`.
-    fn raw(&self, node: usize) -> SocketAddr {
+    pub(crate) fn raw(&self, node: usize) -> SocketAddr {
         SocketAddr::new(self.nodes[node].proxy_ip, self.raw_port)
     }
 

@@ -1,12 +1,18 @@
 //! The screen shown when the demo is ready. Every command on it can be pasted into a shell.
 
 use std::fmt::Write;
+use std::path::Path;
 use std::time::Duration;
 
 use super::layout::Layout;
 
 /// The welcome screen.
-pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], elapsed: Duration) -> String {
+pub(crate) fn welcome(
+    layout: &Layout,
+    pids: &[Option<u32>],
+    bad_change: &Path,
+    elapsed: Duration,
+) -> String {
     let skein = std::env::current_exe()
         .map_or_else(|_| "skein".to_owned(), |path| path.display().to_string());
     // With the scheme, commands do not use the credentials of the user's current login.
@@ -14,7 +20,8 @@ pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], elapsed: Duration) 
     let dir = layout.dir.display();
     let web = layout.web(0);
     let mut text = format!(
-        "\nA three-node mesh is ready ({:.1} s).\n\n",
+        "\nDashboard: http://{}/ui\n\nA three-node mesh is ready ({:.1} s), and has some traffic.\n\n",
+        layout.nodes[0].admin,
         elapsed.as_secs_f64()
     );
     let mut line = |args: std::fmt::Arguments<'_>| {
@@ -40,7 +47,9 @@ pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], elapsed: Duration) 
         "  curl {web}                 # prints the upstream's name"
     ));
     line(format_args!("  skein status"));
+    line(format_args!("  skein top"));
     line(format_args!("  skein explain http://{web}/"));
+    line(format_args!("\n{}", rollout_hint(bad_change)));
     line(format_args!("\n{}", rate_limit_hint(layout)));
     line(format_args!(
         "\n  # shift most traffic to green on all three nodes, without a restart"
@@ -52,11 +61,12 @@ pub(crate) fn welcome(layout: &Layout, pids: &[Option<u32>], elapsed: Duration) 
     line(format_args!(
         "\n  # kill a node, check that the others keep serving, then restart it"
     ));
-    let pid = pids.first().copied().flatten().unwrap_or_default();
+    // The first node serves the dashboard.
+    let pid = pids.last().copied().flatten().unwrap_or_default();
     line(format_args!("  kill -9 {pid}; sleep 5; skein status"));
     line(format_args!(
         "  skein node --config {}",
-        layout.nodes[0].bootstrap.display()
+        layout.nodes[layout.nodes.len() - 1].bootstrap.display()
     ));
     line(format_args!(
         "\nPress Ctrl-C to stop everything except nodes that you started yourself.\nAddresses \
@@ -71,5 +81,13 @@ fn rate_limit_hint(layout: &Layout) -> String {
         "  # exceed a rate limit of 5 requests a minute, which the three nodes share\n  \
          for i in 1 2 3; do for node in {}; do curl $node/limited; done; done",
         nodes.collect::<Vec<_>>().join(" ")
+    )
+}
+
+fn rollout_hint(bad_change: &Path) -> String {
+    format!(
+        "  # send all traffic to a dead cluster: the change stops at one node, and reverts\n  \
+         skein apply -f {} --rollout -m 'Move the shop to checkout'\n  skein config history",
+        bad_change.display()
     )
 }

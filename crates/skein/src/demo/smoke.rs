@@ -5,9 +5,11 @@
 use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
+use mesh_report::view::Rollouts;
 
+use super::bad_change::BadChange;
 use super::deployment::Deployment;
-use super::traffic::{Traffic, status_of};
+use super::traffic::{Traffic, body_of, status_of};
 use super::writer::Writer;
 use crate::error::CommandError;
 use crate::output::Output;
@@ -24,6 +26,7 @@ const RATE_LIMIT_PAUSE: Duration = Duration::from_millis(150);
 /// Starts the deployment and runs the scenario.
 pub(crate) async fn run(
     deployment: &mut Deployment,
+    bad_change: &BadChange,
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
     let mut steps = Steps {
@@ -58,7 +61,8 @@ pub(crate) async fn run(
     change_split(deployment, &traffic, &mut steps).await?;
     lose_upstream(deployment, &traffic, &mut steps).await?;
     lose_leader(deployment, &traffic, &writes, &mut steps).await?;
-    check_totals(deployment, &traffic, writes, &mut steps).await
+    check_totals(deployment, &traffic, writes, &mut steps).await?;
+    revert_bad_change(deployment, bad_change, &traffic, &mut steps).await
 }
 
 /// Sends requests to the nodes in turn until each rejects them, and checks that the nodes counted
@@ -256,6 +260,49 @@ async fn check_totals(
             "all nodes are SYNCED at the same config revision",
             async || deployment.is_synced(3).await,
         )
+        .await
+}
+
+/// Rolls out a route to a dead cluster. Checks that it harms one node, that it is reverted, and that
+/// the dashboard has the reason.
+async fn revert_bad_change(
+    deployment: &Deployment,
+    bad_change: &BadChange,
+    traffic: &Traffic,
+    steps: &mut Steps<'_, '_>,
+) -> Result<(), CommandError> {
+    let command = tokio::time::timeout(STEP_TIMEOUT, deployment.roll_out(bad_change.file())).await;
+    let command = command.map_err(|_| CommandError::failed("the roll-out did not end"))??;
+    let harmed = (0..3).filter(|node| traffic.tally(*node).failed > 0);
+    let harmed = harmed.count();
+    if command.status.success() || harmed != 1 {
+        return Err(CommandError::failed(format!(
+            "a route to a dead cluster harmed {harmed} nodes, and its roll-out ended with {}: {}",
+            command.status,
+            String::from_utf8_lossy(&command.stderr)
+        )));
+    }
+    steps.done("a route to a dead cluster harms one node, and is reverted");
+    let admin = deployment.layout().nodes[0].admin;
+    let mut reason = None;
+    steps
+        .until("the dashboard shows the roll-out", async || {
+            let body = body_of(admin, "/ui/api/rollouts").await.unwrap_or_default();
+            let view: Rollouts = serde_json::from_slice(&body).unwrap_or_default();
+            let newest = view.finished.into_iter().next();
+            reason = newest
+                .filter(|it| it.state == "reverted")
+                .map(|it| it.reason);
+            reason.is_some()
+        })
+        .await?;
+    steps.note(&reason.unwrap_or_default());
+    traffic.reset_upstream_counts();
+    steps
+        .until("all nodes serve the previous config", async || {
+            deployment.is_synced(3).await
+                && (0..3).all(|node| !traffic.tally(node).by_upstream.is_empty())
+        })
         .await
 }
 

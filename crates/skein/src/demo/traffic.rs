@@ -16,6 +16,8 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
+/// The Host header of requests to the proxy.
+const HOST: &str = "demo.local";
 /// Connections per node.
 const CONNECTIONS: usize = 2;
 /// Pause after each request; short enough to notice an outage of a few milliseconds.
@@ -138,11 +140,23 @@ async fn send_forever(address: SocketAddr, tally: Arc<Mutex<Tally>>) {
 
 /// Sends one GET for `path` on a new connection, and returns the status of the response.
 pub(crate) async fn status_of(address: SocketAddr, path: &str) -> Result<StatusCode, String> {
-    let exchange = async { send(&mut connect(address).await?, path).await };
+    let exchange = async { send(&mut connect(address).await?, HOST, path).await };
     match tokio::time::timeout(TIMEOUT, exchange).await {
         Ok(response) => Ok(response?.status()),
         Err(_) => Err(format!("no response within {TIMEOUT:?}")),
     }
+}
+
+/// Sends one GET for `path` to an admin port, and returns the body of the response.
+pub(crate) async fn body_of(address: SocketAddr, path: &str) -> Result<Bytes, String> {
+    let exchange = async {
+        let mut sender = connect(address).await?;
+        let response = send(&mut sender, &address.to_string(), path).await?;
+        let body = response.into_body().collect().await;
+        Ok(body.map_err(|error| format!("{error:?}"))?.to_bytes())
+    };
+    let result = tokio::time::timeout(TIMEOUT, exchange).await;
+    result.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")))
 }
 
 type Sender = SendRequest<Empty<Bytes>>;
@@ -153,7 +167,7 @@ async fn request(address: SocketAddr, pooled: &mut Option<Sender>) -> Result<Str
         Some(sender) => sender,
         None => connect(address).await?,
     };
-    let response = send(&mut sender, "/").await?;
+    let response = send(&mut sender, HOST, "/").await?;
     let status = response.status();
     let closes = response
         .headers()
@@ -174,9 +188,9 @@ async fn request(address: SocketAddr, pooled: &mut Option<Sender>) -> Result<Str
     Ok(text.rsplit(' ').next().unwrap_or_default().to_owned())
 }
 
-async fn send(sender: &mut Sender, path: &str) -> Result<Response<Incoming>, String> {
+async fn send(sender: &mut Sender, host: &str, path: &str) -> Result<Response<Incoming>, String> {
     let request = Request::get(path)
-        .header("host", "demo.local")
+        .header("host", host)
         .body(Empty::new())
         .map_err(|error| error.to_string())?;
     let response = sender.send_request(request).await;
