@@ -10,7 +10,7 @@ use crate::policy::{Thresholds, fraction};
 use crate::rate::Rate;
 use crate::stage::Reference;
 use crate::text::{duration, percent};
-use crate::traffic::{Counts, Series};
+use crate::traffic::{Counts, Series, Traffic};
 
 /// A series with fewer requests than this under the previous version has no reference of its own.
 const REFERENCE_MIN: f64 = 5.0;
@@ -80,10 +80,13 @@ impl Comparison<'_> {
     pub(super) fn latency(&self) -> Option<Finding> {
         Finding::worst(self.series().filter_map(|series| {
             let baseline = self.baseline;
-            let references = [&self.window.unchanged, &baseline.recent, &baseline.usual];
-            let references = references.map(|it| it.get(series));
             let is_timed = |it: &Counts| it.latency.count() >= TIMED_MIN;
-            let p90_ms = references.into_iter().find(is_timed)?.latency.p90_ms()?;
+            let p90_of = |it: &Traffic| Some(it.get(series)).filter(is_timed)?.latency.p90_ms();
+            // A few stragglers or a slow spell can inflate either sample of the past.
+            let past = [&baseline.recent, &baseline.usual]
+                .into_iter()
+                .filter_map(p90_of);
+            let p90_ms = p90_of(&self.window.unchanged).or_else(|| past.min())?;
             let limit_ms = (p90_ms * SLOW_FACTOR).max(self.thresholds.latency_floor_ms);
             let rate = |it: Counts| Rate::new(it.latency.slower_than(limit_ms), it.latency.count());
             let mut test = self.test(series, rate, fraction(self.thresholds.slow_requests));

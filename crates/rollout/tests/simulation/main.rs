@@ -1,7 +1,7 @@
 //! Roll-outs on a simulated mesh. `SKEIN_SEEDS=N` runs each random scenario with N seeds.
 
 // Clippy exempts only `#[test]` functions, not their helpers.
-#![allow(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod commands;
 mod detection;
