@@ -13,14 +13,18 @@ import { redraw } from "./router.js";
  * @typedef {{ timeMs: number, label: string }} Mark
  */
 
-const WINDOW_MS = 15 * 60 * 1000;
+/** The time axis is the shortest of these that holds all samples, so that a new mesh's charts are readable. */
+const WINDOWS_MS = [90_000, 180_000, 360_000, 540_000];
+const WINDOW_MAX_MS = 900_000;
 
 /** Where the pointer is, in percent of a chart's width. @type {number | null} */
 let pointer = null;
 
 /** @param {Chart} spec @param {Timeline} timeline */
 export function chart({ title, series, unit }, { nowMs, current, samples, marks }) {
-  const xOf = (/** @type {number} */ timeMs) => 100 - (100 * (nowMs - timeMs)) / WINDOW_MS;
+  const windowMs = WINDOWS_MS.find((length) => samples[0]?.time_ms >= nowMs - length) ?? WINDOW_MAX_MS;
+  const ticks = [3, 2, 1].map((thirds) => `−${format.duration((windowMs * thirds) / 3)}`);
+  const xOf = (/** @type {number} */ timeMs) => 100 - (100 * (nowMs - timeMs)) / windowMs;
   const visible = samples.filter((sample) => xOf(sample.time_ms) >= 0);
   const peak = Math.max(0, ...series.flatMap(({ value }) => visible.map(({ traffic }) => value(traffic) ?? 0)));
   const top = roundUp(peak);
@@ -58,7 +62,7 @@ export function chart({ title, series, unit }, { nowMs, current, samples, marks 
       { role: "img", "aria-label": `Peak of the last 15 minutes: ${unit(peak)}`, title: recent.join(", ") || null },
       h("div.y-axis", {}, [top, top / 2, 0].map((value) => h("span", {}, unit(value)))),
       drawing,
-      h("div.x-axis", {}, ["−15 min", "−10", "−5", "now"].map((text) => h("span", {}, text))),
+      h("div.x-axis", {}, [...ticks, "now"].map((text) => h("span", {}, text))),
     ),
   );
 }

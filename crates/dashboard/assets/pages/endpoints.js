@@ -30,7 +30,8 @@ export const endpoints = {
         { title: "Cluster", cell: (row) => link("graph", clusterFocus(row), format.shortName(row.cluster)) },
         { title: "Address", cell: (row) => [h("span.mono", {}, row.address), detail(row.zone)] },
         { title: "Verdict of each prober", cell: verdicts },
-        ...TRAFFIC_COLUMNS,
+        // Latency is not measured per endpoint.
+        ...TRAFFIC_COLUMNS.slice(0, 3),
       ]),
       omitted(rest),
     );

@@ -20,14 +20,16 @@ export const events = {
   ],
   render(data) {
     if (data.events.length === 0) return h("section.card", {}, empty("No events match"));
-    const items = data.events.map(({ id, time_ms, severity, kind, message: text, nodes, version }) => {
+    const items = data.events.map(({ id, time_ms, severity, kind, subject, message: text, nodes, version }) => {
       const source = nodes.length > 0 && ` · reported by ${format.some(nodes, 3)}`;
+      const name = version !== null && subject === `version ${version}` ? versionLink(version) : subject;
+      const related = version !== null && name === subject && [" · ", versionLink(version)];
       return h(
         "li",
         { key: id },
         h("div.when", {}, format.clock(time_ms), detail(time(time_ms, data.origin.time_ms))),
         stateIcon(severity),
-        h("div", {}, message(text), detail(kind, source, version !== null && [" · ", versionLink(version)])),
+        h("div", {}, h("strong", {}, name), " ", message(text), detail(kind, source, related)),
       );
     });
     return h("section.card", {}, h("ol.timeline", {}, items), omitted(data.omitted));

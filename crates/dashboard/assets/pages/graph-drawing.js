@@ -125,6 +125,9 @@ function labels(edges) {
 function box(node, { isSelected, isDimmed, isTabStop }) {
   const { id, kind, label, x, y, width, height, health, traffic } = node;
   const textWidth = width - TEXT_LEFT - 6;
+  // The path is what tells routes apart, so the kind of match moves to the second line.
+  const [, matcher, path] = (kind === "route" && /^(path\w*) (.+)$/.exec(label)) || [];
+  const [first, second] = path ? [path, `${matcher}, ${note(node)}`] : [label, note(node)];
   const classes = [toneOf(health), isSelected && "selected", isDimmed && "dimmed", node.is_match && "match"];
   return h(
     "a.box",
@@ -144,8 +147,8 @@ function box(node, { isSelected, isDimmed, isTabStop }) {
     h(
       "svg",
       { x: x + TEXT_LEFT, y, width: textWidth, height },
-      h("text.name", { y: height / 2 - 3 }, shorten(label, textWidth / 6.8)),
-      h("text.note", { y: height / 2 + 12 }, shorten(note(node), textWidth / 5.7)),
+      h("text.name", { y: height / 2 - 3 }, shorten(first, textWidth / 6.8)),
+      h("text.note", { y: height / 2 + 12 }, shorten(second, textWidth / 5.5)),
     ),
   );
 }
@@ -154,7 +157,9 @@ function box(node, { isSelected, isDimmed, isTabStop }) {
 function note({ detail, endpoints, traffic }) {
   if (endpoints) {
     const total = endpointTotal(endpoints);
-    return total === 0 ? "no endpoints" : `${endpoints.healthy + endpoints.unknown} of ${total} available`;
+    if (total === 0) return "no endpoints";
+    if (total === endpoints.unknown) return `${format.plural(total, "endpoint")}, unchecked`;
+    return `${endpoints.healthy + endpoints.unknown} of ${total} available`;
   }
   if (detail) return detail;
   if (traffic.p99_ms !== null) return `p99 ${format.latency(traffic.p99_ms)}`;

@@ -6,7 +6,7 @@ import { activeFilter } from "../controls.js";
 import { h } from "../dom.js";
 import * as format from "../format.js";
 import { navigate, url } from "../router.js";
-import { badge, card, detail, empty, facts, link, omitted, table, time } from "../widgets.js";
+import { badge, card, detail, empty, facts, link, message, omitted, table, time } from "../widgets.js";
 import { rolloutCard } from "./rollout-card.js";
 import { changeCard } from "./source.js";
 
@@ -24,8 +24,8 @@ export const history = {
     ];
     const rows = table(versions, (row) => row.version, [
       { title: "Version", class: "short", cell: number },
-      { title: "Change", cell: (row) => [row.message || row.note || format.NONE, row.message && detail(row.note)] },
-      { title: "Resources", cell: changedResources },
+      { title: "Change", cell: description },
+      { title: "Resources", class: "wide", cell: changedResources },
       { title: "Author", cell: author },
       { title: "Time", class: "short", cell: (row) => time(row.time_ms, origin.time_ms) },
     ]);
@@ -48,12 +48,13 @@ export const version = {
       link("config", { version: summary.version }, "Config at this version"),
       link("diff", { from: summary.version }, "Changes since"),
     );
+    const wasUndone = rollout?.version === summary.version && rollout.reverted_by !== null;
     const about = facts([
       ["Message", summary.message],
-      ["Made as", summary.note],
+      ["Origin", summary.note && message(summary.note)],
       ["Author", author(summary)],
       ["Time", format.date(summary.time_ms)],
-      ["To restore it", h("code", {}, `skein config rollback ${summary.version}`)],
+      ["To restore it", !wasUndone && h("code", {}, `skein config rollback ${summary.version}`)],
     ]);
     return [
       card({ title: `Version ${summary.version}`, aside: links }, about),
@@ -81,6 +82,11 @@ export const diff = {
     ];
   },
 };
+
+/** @param {VersionSummary} summary */
+function description({ message: text, note }) {
+  return text ? [text, detail(message(note))] : message(note || format.NONE);
+}
 
 /** @param {VersionSummary} summary */
 function author({ author, is_author_verified }) {
