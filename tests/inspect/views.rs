@@ -1,5 +1,7 @@
 //! The views, as the dashboard reads them from the admin port, and who may query them.
 
+use std::time::{Duration, SystemTime};
+
 use mesh_report::view::{
     Certificates, Config, Diff, EndpointState, Endpoints, Errors, Explain, Health, History,
     Overview, Rollouts, Top, TrafficGraph, Version,
@@ -133,7 +135,9 @@ fn bad_queries_are_refused(node: &Node) {
 fn config_views_show_changes_and_certificates_but_no_private_key() {
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
-    let pair = Authority::new(mesh.dir.path(), "ca").issue("shop", &[node.ip]);
+    let pair = Authority::new(mesh.dir.path(), "ca").issue_with("shop", &[node.ip], |it| {
+        it.not_after = (SystemTime::now() + Duration::from_secs(3600)).into();
+    });
     let cluster = |port| {
         format!(
             "{{kind: Cluster, name: a, endpoints: ['{}:{port}']}}",
@@ -172,11 +176,7 @@ fn config_views_show_changes_and_certificates_but_no_private_key() {
         let text = view::<serde_json::Value>(node, &query).to_string();
         assert!(text.contains("private_key: (not shown)") && !text.contains("sealed:"));
     }
-    view_when(node, "certificates", |it: &Certificates| {
-        let valid = it.certificates.iter().filter(|it| it.state == "valid");
-        let valid: Vec<_> = valid.map(|it| format!("{} {}", it.kind, it.name)).collect();
-        valid == ["managed a.test", "secret shop"]
-    });
+    an_expiring_certificate_is_a_problem(node);
 
     let waiting = view::<Rollouts>(node, "rollouts").current.expect("active");
     assert!(waiting.state == "confirming" && waiting.confirm_by_ms.is_some());
@@ -187,6 +187,16 @@ fn config_views_show_changes_and_certificates_but_no_private_key() {
     let undo = overview.last_change.map(|it| it.version);
     assert_eq!(overview.rollout.and_then(|it| it.reverted_by), undo);
     only_readers_of_the_whole_config_may_query(&mesh);
+}
+
+fn an_expiring_certificate_is_a_problem(node: &Node) {
+    view_when(node, "certificates", |it: &Certificates| {
+        let rows = it.certificates.iter();
+        let rows = rows.map(|it| format!("{} {} {}", it.kind, it.name, it.state));
+        rows.eq(["secret shop expiring", "managed a.test valid"])
+    });
+    let problems = view::<Overview>(node, "overview").problems;
+    assert_eq!(problems[0].message, "certificate shop expires soon");
 }
 
 fn only_readers_of_the_whole_config_may_query(mesh: &Mesh) {

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use control_api::v1;
 use dashboard::graph::LiveVertex;
 use mesh_report::view::{
-    EndpointCounts, Health, Layer, NodeRow, Origin, Overview, Problem, Severity,
+    CertificateRow, EndpointCounts, Health, Layer, NodeRow, Origin, Overview, Problem, Severity,
 };
 
 use crate::staging::record::{self, Current};
@@ -14,7 +14,7 @@ use crate::views::parameters::truncate;
 use crate::views::snapshot::Snapshot;
 use crate::views::{history, rollouts};
 
-/// The most problems that are listed for nodes, and again for traffic. The rest are counted.
+/// The most problems that are listed for nodes, traffic and certificates each. The rest are counted.
 const PROBLEMS_MAX: usize = 8;
 /// How long a finished roll-out stays on the overview: as long as its effect on the charts.
 const ROLLOUT_SHOWN_MS: u64 = 15 * 60 * 1000;
@@ -27,6 +27,11 @@ pub(super) fn build(context: &Context, snapshot: &Snapshot) -> Overview {
     let mut problems = Vec::from_iter(quorum_problem(context));
     problems.extend(worst(nodes.iter().filter_map(node_problem), "nodes"));
     problems.extend(worst(traffic_problems(snapshot), "routes and clusters"));
+    let certificates = snapshot.certificates.iter();
+    problems.extend(worst(
+        certificates.filter_map(certificate_problem),
+        "certificates",
+    ));
     problems.sort_by_key(|problem| Reverse(problem.severity));
     let oldest_end = context.origin.time_ms.saturating_sub(ROLLOUT_SHOWN_MS);
     Overview {
@@ -139,13 +144,29 @@ fn traffic_problems(snapshot: &Snapshot) -> Vec<Problem> {
 fn vertex_problem(live: &LiveVertex, noun: &str) -> Option<Problem> {
     let reason = live.reason.as_ref()?;
     Some(Problem {
-        severity: match live.health {
-            Health::Failing => Severity::Error,
-            _ => Severity::Warning,
-        },
+        severity: severity(live.health)?,
         message: format!("{noun} {}: {reason}", live.vertex.name),
         graph_node: Some(live.vertex.id.clone()),
     })
+}
+
+fn certificate_problem(certificate: &CertificateRow) -> Option<Problem> {
+    let state = match certificate.state.as_str() {
+        "expired" => "has expired",
+        "expiring" => "expires soon",
+        "failing" => "cannot be obtained",
+        _ => return None,
+    };
+    let message = format!("certificate {} {state}", certificate.name);
+    Some(problem(severity(certificate.health)?, message))
+}
+
+fn severity(health: Health) -> Option<Severity> {
+    match health {
+        Health::Idle | Health::Healthy => None,
+        Health::Degraded => Some(Severity::Warning),
+        Health::Failing => Some(Severity::Error),
+    }
 }
 
 /// The most severe problems, and one that counts the rest.
