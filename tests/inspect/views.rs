@@ -8,11 +8,23 @@ use mesh_report::view::{
 };
 use serde::de::DeserializeOwned;
 
-use crate::harness::{Authority, Mesh, Node, SecureMesh, Upstream, get, until, until_some};
+use crate::harness::{
+    Authority, Mesh, Node, Response, SecureMesh, Upstream, get, until, until_some,
+};
+
+/// Without credentials, the dashboard is served only for a host that DNS cannot rebind.
+fn fetch(node: &Node, query: &str) -> Response {
+    let path = format!("/ui/api/{query}");
+    let response = match node.credentials().join("identity.json").exists() {
+        true => node.admin(&path),
+        false => get(node.address(9901), "localhost", &path).ok(),
+    };
+    response.expect("a response")
+}
 
 #[track_caller]
 fn view<T: DeserializeOwned>(node: &Node, query: &str) -> T {
-    let response = node.admin(&format!("/ui/api/{query}")).expect("a response");
+    let response = fetch(node, query);
     assert_eq!(response.status, 200, "{query}: {}", response.body);
     serde_json::from_str(&response.body).expect("a view")
 }
@@ -24,7 +36,7 @@ fn view_when<T: DeserializeOwned>(node: &Node, query: &str, condition: impl Fn(&
 
 #[track_caller]
 fn assert_refused(node: &Node, query: &str, status: u16, message: &str) {
-    let response = node.admin(&format!("/ui/api/{query}")).expect("a response");
+    let response = fetch(node, query);
     assert_eq!(response.status, status, "{query}: {}", response.body);
     assert!(response.body.contains(message), "{}", response.body);
 }
@@ -240,6 +252,6 @@ fn a_viewer_sees_an_agent_that_itself_sees_nothing() {
     assert!(listed.contains(&upstream.address.to_string()), "{listed}");
     assert_refused(agent, "overview", 503, "run `skein ui`");
     agent.skein(&["endpoints"]).exits(1);
-    let anonymous = get(server.address(9901), "admin", "/ui/api/overview");
+    let anonymous = get(server.address(9901), "localhost", "/ui/api/overview");
     assert_eq!(anonymous.expect("a response").status, 403);
 }
