@@ -158,7 +158,8 @@ fn config_views_show_changes_and_certificates_but_no_private_key() {
     };
     mesh.apply(&format!(
         "{}\n---\n{}\n---\n\
-         {{kind: Listener, name: own, bind: ':8443', protocol: http, tls: {{certificates: [shop]}}}}\n---\n\
+         {{kind: Listener, name: own, bind: ':8443', protocol: http, \
+           tls: {{certificates: [shop]}}}}\n---\n\
          {{kind: Listener, name: auto, bind: ':9443', protocol: http, tls: internal}}\n---\n\
          {{kind: VirtualHost, name: a, domains: [a.test], routes: [{{to: a}}]}}",
         pair.secret("shop"),

@@ -116,6 +116,7 @@ fn ranked(graph: &LiveGraph, eligible: &[bool], is_match: &[bool]) -> Vec<usize>
         Reverse((
             is_match[index],
             live.health.max(Health::Healthy),
+            !live.traffic.is_idle(),
             // One large cluster must not leave the others without any endpoint.
             live.vertex.layer != Layer::Endpoint,
             magnitude,

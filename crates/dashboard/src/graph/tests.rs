@@ -236,6 +236,21 @@ fn a_query_keeps_whole_paths() {
 }
 
 #[test]
+fn an_endpoint_with_traffic_is_preferred_to_idle_paths() {
+    let mut traffic = traffic(&["http shop items api 4 0"]);
+    traffic.endpoints.push(EndpointTraffic {
+        cluster: "default/api".into(),
+        address: "10.0.0.1:80".into(),
+        requests: 4,
+        errors: 0,
+    });
+    let view = draw(&shop(&traffic), |it| it.limit = 2);
+    let endpoints = view.nodes.iter().filter(|it| it.kind == Layer::Endpoint);
+    let labels: Vec<_> = endpoints.map(|it| &it.label).collect();
+    assert_eq!(labels, ["10.0.0.1:80", "10.0.0.2:80"]);
+}
+
+#[test]
 fn changing_traffic_moves_nothing() {
     let positions = |flow| {
         let view = draw(&shop(&traffic(&[flow])), |_| {});

@@ -14,7 +14,7 @@ use crate::views::parameters::truncate;
 use crate::views::snapshot::Snapshot;
 use crate::views::{history, rollouts};
 
-/// The most problems that are listed for nodes, traffic and certificates each. The rest are counted.
+/// The most problems listed for each of nodes, traffic and certificates. The rest are counted.
 const PROBLEMS_MAX: usize = 8;
 /// How long a finished roll-out stays on the overview: as long as its effect on the charts.
 const ROLLOUT_SHOWN_MS: u64 = 15 * 60 * 1000;

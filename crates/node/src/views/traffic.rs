@@ -129,7 +129,7 @@ pub(super) fn endpoints(
     if let Some(cluster) = cluster.filter(|_| rows.is_empty()) {
         let (id, vertices) = (format!("cluster:{cluster}"), snapshot.graph.vertices());
         if !vertices.iter().any(|it| it.vertex.id == id) {
-            let message = "no running node has this cluster; see `skein get cluster`";
+            let message = "no running node has this cluster; see `skein config list`";
             return Err(ViewError::NotFound(message.to_owned()));
         }
     }
