@@ -36,8 +36,7 @@ pub(crate) async fn apply(
         true => session.store().read(call).await,
         false => session.store().write(call).await,
     };
-    if let Err(ClientError::Answered { code, .. }) = &response
-        && *code == Code::Unimplemented
+    if response.as_ref().is_err_and(may_lack_the_method)
         && let Some(plain) = without_options(request)
     {
         return Ok(change::ChangeResponse {
@@ -135,6 +134,15 @@ pub(crate) async fn steer(
     session.store().write(call).await.map_err(command_error)
 }
 
+/// A 0.1 node applies its default limit of 4 MiB to a request before it looks the method up.
+fn may_lack_the_method(error: &ClientError) -> bool {
+    let ClientError::Answered { code, message } = error else {
+        return false;
+    };
+    *code == Code::Unimplemented
+        || (*code == Code::ResourceExhausted && message.contains("message larger than max"))
+}
+
 fn is_dry_run(options: Option<&change::ChangeOptions>) -> bool {
     options.is_some_and(|options| options.dry_run)
 }
@@ -182,4 +190,21 @@ fn changes(channel: CallChannel) -> ChangesClient<CallChannel> {
 
 fn rollouts_of(channel: CallChannel) -> RolloutsClient<CallChannel> {
     RolloutsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_request_falls_back_to_0_1_and_a_full_store_does_not() {
+        let exhausted = |message: &str| ClientError::Answered {
+            code: Code::ResourceExhausted,
+            message: message.to_owned(),
+        };
+        let too_large = exhausted("grpc: received message larger than max (5000000 vs. 4194304)");
+        assert!(may_lack_the_method(&too_large));
+        let full = exhausted("etcdserver: mvcc: database space exceeded");
+        assert!(!may_lack_the_method(&full));
+    }
 }
