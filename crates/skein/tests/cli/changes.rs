@@ -186,7 +186,7 @@ skein: version 5 was reverted in version 6: all fail
     assert_eq!(result.error()["reason"], "reverted");
     assert_eq!(result.json()["rollout"]["stages"][0]["state"], "failed");
     assert_result(&run_against(&node, "rollout status --watch"), 1, "all fail");
-    assert_result(&run_against(&node, "config confirm"), 4, "was reverted");
+    assert_result(&run_against(&node, "config confirm"), 4, "no roll-out");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use super::report::Rollout;
 use super::status::StatusReport;
 use crate::client::changes;
 use crate::client::session::{MeshCommand, Session};
-use crate::error::{CommandError, ErrorKind};
+use crate::error::CommandError;
 use crate::output::Output;
 
 /// End the current stage without a verdict, and start the next
@@ -85,27 +85,15 @@ impl Target {
         session: &Session,
         output: &mut Output<'_>,
     ) -> Result<(), CommandError> {
-        let version = self.version.unwrap_or(0);
         let request = change::SteerRequest {
             action: action.into(),
-            version,
+            version: self.version.unwrap_or(0),
             claimed_author: changes::claimed_author(),
         };
-        match changes::steer(session, &request).await {
-            Ok(response) => output.show(&StatusReport {
-                rollout: response.rollout.map(Rollout::from),
-            }),
-            Err(mut error) if error.kind == ErrorKind::NotFound => {
-                // An operator who is too late needs to know how it ended.
-                let request = change::StatusRequest { version, limit: 1 };
-                let last = changes::rollouts(session, request).await;
-                if let Some(last) = last.ok().and_then(|mut it| it.rollouts.pop()) {
-                    error.message += &format!(" ({})", Rollout::from(last).summary());
-                }
-                Err(error)
-            }
-            Err(error) => Err(error),
-        }
+        let response = changes::steer(session, &request).await?;
+        output.show(&StatusReport {
+            rollout: response.rollout.map(Rollout::from),
+        })
     }
 }
 
