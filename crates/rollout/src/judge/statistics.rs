@@ -1,7 +1,7 @@
 //! Tells a real rise in a share of requests from chance.
 //!
-//! Testing `n` series at once multiplies the chance of a false alarm by `n`, so it raises each limit
-//! on the evidence by `ln n`.
+//! Testing `n` series at once multiplies the chance of a false alarm by `n`, so it raises each
+//! limit on the evidence by `ln n`.
 
 use super::finding::Severity;
 use crate::rate::Rate;
@@ -50,7 +50,7 @@ impl Test {
             margin,
             ..
         } = self;
-        // The unchanged nodes excuse a shared outage, and the past excuses a node with other clients.
+        // The unchanged nodes excuse a shared outage, and the past a node with other clients.
         let excuses = |it: Rate| it.total > 0.0 && changed.share() <= it.share() + margin;
         if changed.bad < 2.0 || excuses(unchanged) || excuses(self.before) {
             return None;
