@@ -7,7 +7,7 @@ pub(super) fn rate(per_second: f64) -> String {
     match per_second {
         ..=0.0 => "0".to_owned(),
         ..0.1 => "<0.1".to_owned(),
-        ..100.0 => format!("{per_second:.1}"),
+        ..99.95 => format!("{per_second:.1}"),
         _ => format!("{per_second:.0}"),
     }
 }
@@ -40,7 +40,7 @@ mod tests {
             requests_per_second: 2000.0,
             ..Traffic::default()
         };
-        let shares = [0.0, 0.1, 50.0, 2000.0].map(|errors| share(errors, &traffic));
+        let shares = [0.0, 0.1, 50.0, 1999.999].map(|errors| share(errors, &traffic));
         assert_eq!(shares, ["0%", "<0.1%", "2.5%", "100%"]);
         assert_eq!(share(1.0, &Traffic::default()), "100%");
         assert_eq!([0.3, 42.4, 2500.0].map(latency), ["0.3ms", "42ms", "2.5s"]);

@@ -164,7 +164,11 @@ impl Report for TopReport {
             table.row([
                 rate(traffic.requests_per_second),
                 share(traffic.errors_per_second, traffic),
-                share(traffic.client_errors_per_second, traffic),
+                match &*self.0.by {
+                    // Client errors are not counted per endpoint.
+                    "endpoint" => String::new(),
+                    _ => share(traffic.client_errors_per_second, traffic),
+                },
                 traffic.p50_ms.map(latency).unwrap_or_default(),
                 traffic.p99_ms.map(latency).unwrap_or_default(),
                 format!("{}  {}", row.name, row.detail),
