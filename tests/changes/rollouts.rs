@@ -274,9 +274,14 @@ fn agents_wait_for_their_stage_and_an_idle_stage_waits_for_an_operator() {
     let mut mesh = SecureMesh::start(1);
     let [staged, waiting] = [(); 2].map(|()| mesh.add_agent(&[]));
     let policy = "{kind: RolloutPolicy, bake: 500ms, traffic_timeout: 1s, stages: [{nodes: [n2]}]}";
-    mesh.apply(&documents(&[LISTENER, &responding("blue"), policy]));
+    let private = |node: &str| {
+        format!("{{kind: Cluster, name: private, nodes: [{node}], endpoints: ['127.0.0.1:1']}}")
+    };
+    let blue = responding("blue");
+    mesh.apply(&documents(&[LISTENER, &blue, &private("n4"), policy]));
     let pause_at = |mesh: &Mesh, body: &str| {
-        let applied = mesh.try_apply(&responding(body), &["--rollout"]);
+        let change = documents(&[&responding(body), &private("n2")]);
+        let applied = mesh.try_apply(&change, &["--rollout"]);
         assert_ne!(applied.code, 0);
         assert!(
             applied.stderr.contains("skein rollout promote"),
@@ -293,6 +298,10 @@ fn agents_wait_for_their_stage_and_an_idle_stage_waits_for_an_operator() {
     assert_eq!(paused["waiting_nodes"], json!(["n1", "n3"]));
     mesh.nodes[waiting].kill();
     mesh.nodes[waiting].start();
+    // A new node gets the previous version, so a name that only that selects is still reserved.
+    let token = mesh.token("agent", &[]);
+    let refused = mesh.prepare_join(&token).run_to_exit().stderr;
+    assert!(refused.contains("selects a node named `n4`"), "{refused}");
     let joined = mesh.add_agent(&[]);
     for node in [0, waiting, joined].map(|index| &mesh.nodes[index]) {
         until("the node knows that it waits", || {

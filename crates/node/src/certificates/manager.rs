@@ -224,7 +224,7 @@ impl Attempts {
 /// serve while they wait for a roll-out. Blocks.
 pub(super) fn needed(config: &ConfigCache, image: &Image) -> Needed {
     let config = config.at_least(image).clone();
-    let configs = config.previous.as_deref().into_iter().chain([&config]);
+    let configs = config.served();
     configs
         .flat_map(|it| managed_certificates(it.checked.resources()))
         .collect()

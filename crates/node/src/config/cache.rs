@@ -83,6 +83,11 @@ impl CachedConfig {
         previous.unwrap_or(self)
     }
 
+    /// The configs that some node should run, oldest first.
+    pub(crate) fn served(&self) -> impl Iterator<Item = &Self> {
+        self.previous.as_deref().into_iter().chain([self])
+    }
+
     fn advance(&mut self, image: &Image) {
         if image.revision() < self.revision {
             return;

@@ -11,14 +11,13 @@ use control_api::identity as api;
 use control_api::identity::enrollment_server::Enrollment;
 use mesh_identity::{IdentityId, IdentityRecord, Proof, Role, TokenRecord, unix_now};
 use model::{HostPort, NodeName};
-use proxy_config::SelectorTerms;
+use proxy_config::{ConfigSet, SelectorTerms};
 use store_mvcc::Image;
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tonic::{Code, Request, Response, Status};
 
 use self::applicant::{Applicant, check_name};
-use crate::config::cache::ConfigCache;
 use crate::identity::authority::Authority;
 use crate::identity::{ca_state, errors, stored, tokens};
 use crate::records::Change;
@@ -31,22 +30,25 @@ const STALE_RENEWAL_DELAY: Duration = Duration::from_millis(700);
 /// The number of servers, agents and logins in a mesh.
 const IDENTITIES_MAX: usize = 10_000;
 
+/// Reads the configs that nodes run as of an image: two during a staged roll-out. It blocks.
+pub(crate) type ServedConfigs = Arc<dyn Fn(&Image) -> Vec<ConfigSet> + Send + Sync>;
+
 #[derive(Clone)]
 pub(crate) struct EnrollmentService {
     authority: Authority,
     own_id: IdentityId,
-    config: ConfigCache,
+    configs: ServedConfigs,
     selectors: Arc<std::sync::Mutex<SelectorTerms>>,
     /// Joins conflict with each other, so each server makes one at a time.
     join_permit: Arc<Mutex<()>>,
 }
 
 impl EnrollmentService {
-    pub(crate) fn new(authority: Authority, own_id: IdentityId, config: ConfigCache) -> Self {
+    pub(crate) fn new(authority: Authority, own_id: IdentityId, configs: ServedConfigs) -> Self {
         Self {
             authority,
             own_id,
-            config,
+            configs,
             selectors: Arc::default(),
             join_permit: Arc::default(),
         }
@@ -60,11 +62,13 @@ impl EnrollmentService {
     ) -> Result<(), Status> {
         let is_selected = || {
             lifecycle::block_in_place(|| {
-                let config = self.config.at_least(image).set.clone();
+                let configs = (self.configs)(image);
                 let selectors = self.selectors.lock();
                 let mut selectors = selectors.unwrap_or_else(std::sync::PoisonError::into_inner);
-                selectors.advance(&config);
-                selectors.mentions(name)
+                configs.iter().any(|config| {
+                    selectors.advance(config);
+                    selectors.mentions(name)
+                })
             })
         };
         check_name(name, token, &stored::identities(image), is_selected)

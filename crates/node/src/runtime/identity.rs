@@ -14,7 +14,7 @@ use crate::api::ports::Guards;
 use crate::config::cache::ConfigCache;
 use crate::identity::adoption::Transition;
 use crate::identity::authority::Authority;
-use crate::identity::enrollment::EnrollmentService;
+use crate::identity::enrollment::{EnrollmentService, ServedConfigs};
 use crate::identity::founding::Founding;
 use crate::identity::key_rotation::KeyRotation;
 use crate::identity::local::LocalIdentity;
@@ -145,7 +145,11 @@ impl NodeIdentity {
         config: ConfigCache,
         shutdown: &Shutdown,
     ) -> Services {
-        let enrollment = EnrollmentService::new(authority.clone(), self.id(), config);
+        let configs: ServedConfigs = Arc::new(move |image| {
+            let cached = config.at_least(image);
+            cached.served().map(|it| it.set.clone()).collect()
+        });
+        let enrollment = EnrollmentService::new(authority.clone(), self.id(), configs);
         Services::default()
             .with(EnrollmentServer::new(enrollment).with_limits(ENROLLMENT_MESSAGES))
             .with(IdentityServer::new(IdentityService {
