@@ -99,8 +99,13 @@ fn a_plugin_is_distributed_updated_under_load_and_served_without_the_store() {
     assert_eq!(again["summary"]["unchanged"], 1);
     assert_eq!(again["revision"], listed["revision"], "nothing is written");
 
-    until("the node has saved only the new module", || {
-        saved_modules(&mesh.nodes[0]) == [format!("{}.wasm", digest(&module))]
+    // The previous module stays with the previous configs, which the node can fall back to.
+    let mut saved = [SHOWCASE, &module].map(|module| format!("{}.wasm", digest(module)));
+    saved.sort();
+    until("the node has saved both modules", || {
+        let mut found = saved_modules(&mesh.nodes[0]);
+        found.sort();
+        found == saved
     });
     mesh.nodes.iter_mut().for_each(Node::kill);
     // Without its copy of the store, and alone, the node can only have the saved module.
