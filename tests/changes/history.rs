@@ -79,6 +79,22 @@ fn every_client_makes_versions_that_outlive_deletes_compaction_and_a_restore() {
     let response = post(follower, "txn", &txn);
     assert_eq!(response["responses"].as_array().map(Vec::len), Some(1));
 
+    // Reads, compares and watches of all keys do not see the history.
+    let all = json!({"key": "AA==", "range_end": "AA=="});
+    assert_eq!(post(follower, "range", &all)["count"], "2");
+    let all_differ = json!([{
+        "key": "AA==", "range_end": "AA==", "target": "VALUE", "result": "NOT_EQUAL", "value": "",
+    }]);
+    let write = json!([{"request_put": {"key": STANDARD.encode("z")}}]);
+    let txn = json!({"compare": all_differ, "success": write});
+    assert_eq!(post(follower, "txn", &txn)["succeeded"], true);
+    let watch = ["watch", "", "--prefix", "--rev", "1", "--limit", "5"];
+    let events = follower.skein(&watch).ok().stdout;
+    assert!(
+        events.contains(&key("b")) && !events.contains("/internal/"),
+        "{events}"
+    );
+
     let before_delete = stored_config(&mesh);
     let deleted = follower.skein(&["del", "--prefix", "/skein/", "-o", "json"]);
     let deleted = deleted.ok().json();

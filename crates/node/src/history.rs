@@ -19,7 +19,7 @@ pub(crate) use access::{check_read, check_write};
 pub(crate) use author::Author;
 pub(crate) use commit::commit;
 pub(crate) use difference::{
-    Action, Difference, NotKept, changed_keys, changed_since, changes, config_at, diff, preceding,
+    Action, Difference, NotKept, changed_since, changes, config_at, diff, preceding,
     previous_values, redacted,
 };
 pub(crate) use request::{ChangeRequest, Delivery, MESSAGE_BYTES_MAX, needs_upgrade};

@@ -7,11 +7,14 @@
 //! | `span` | The config revisions that the versions account for |
 //!
 //! The config at an earlier revision is the current one with the later versions undone.
+//!
+//! Clients see these keys only in a range within `/skein/internal/`, so a program that counts,
+//! watches or mirrors all keys finds only what it can write.
 
 use bytes::Bytes;
-use model::{CONFIG_PREFIX, ConfigRevision};
+use model::{CONFIG_PREFIX, ConfigRevision, INTERNAL_PREFIX};
 
-use crate::key_range::KeyRange;
+use crate::key_range::{KeyRange, RangeEnd};
 
 /// The records that change atomically with the config. They describe roll-outs.
 pub const RECORD_PREFIX: &str = "/skein/internal/rollout/";
@@ -21,12 +24,26 @@ const NOTES: &str = "/skein/internal/history/versions/";
 const PREVIOUS: &str = "/skein/internal/history/previous/";
 pub(crate) const SPAN_KEY: &str = "/skein/internal/history/span";
 
+/// The first key after those below [`INTERNAL_PREFIX`].
+const INTERNAL_END: &[u8] = b"/skein/internal0";
+
 /// Numbers are padded to the width of `u64::MAX`, so that keys sort by version.
 const DIGITS: usize = 20;
 
 /// Whether a client's delete skips `key`, so that deleting the config can be undone.
 pub fn is_protected(key: &[u8]) -> bool {
     key.starts_with(PREFIX.as_bytes()) || key.starts_with(RECORD_PREFIX.as_bytes())
+}
+
+/// Whether reads, compares and watches of `range` skip the [protected](is_protected) keys in it.
+pub fn hides_keys(range: &KeyRange) -> bool {
+    let is_internal = |key: &[u8]| key.starts_with(INTERNAL_PREFIX.as_bytes());
+    let is_within = match range.end() {
+        RangeEnd::Only => return false,
+        RangeEnd::Before(end) => is_internal(range.start()) && &end[..] <= INTERNAL_END,
+        RangeEnd::Unbounded => false,
+    };
+    !is_within && range.intersects_prefix(INTERNAL_PREFIX.as_bytes())
 }
 
 /// The key of a version's note.

@@ -14,6 +14,7 @@ use crate::command::response::{Outcome, Response, TxnResult};
 use crate::command::{
     Command, Compare, CompareResult, CompareTarget, Op, Proposal, PutOp, TxnOp, touches_config,
 };
+use crate::config_history;
 use crate::error::CommandError;
 use crate::image::Image;
 use crate::image::edit::Edit;
@@ -77,7 +78,7 @@ impl Machine {
         };
         let versions = proposal.history.iter().flat_map(|it| it.versions());
         let mut expectations = versions.flat_map(|version| &version.records.compares);
-        if matches && expectations.all(|compare| self.image.evaluate(compare)) {
+        if matches && expectations.all(|compare| self.image.evaluate(compare, false)) {
             Ok(())
         } else {
             Err(CommandError::ConfigGuardMismatch { now })
@@ -92,7 +93,8 @@ impl Image {
     /// # Errors
     /// The same as when it is applied, except for the config guard.
     pub fn read_txn(&self, txn: &TxnOp) -> Result<TxnResult, CommandError> {
-        self.clone().execute_txn(txn, None)
+        // A local read need not agree with a 0.1 member, so its compares always skip the history.
+        self.clone().execute_txn(txn, Some(&HistoryOp::default()))
     }
 
     fn execute(&mut self, proposal: &Proposal) -> Result<Response, CommandError> {
@@ -145,7 +147,7 @@ impl Image {
         // identical on all members.
         txn.validate(usize::MAX)?;
         let mut path = Vec::new();
-        self.plan(txn, &mut path)?;
+        self.plan(txn, history.is_some(), &mut path)?;
         let mut edit = Edit::with_history(self, history);
         let result = edit.txn(txn, &mut path.iter());
         edit.record(result.succeeded);
@@ -156,8 +158,14 @@ impl Image {
     /// Selects the branches of `txn` and its nested transactions, and checks the selected
     /// operations, all against the state before the transaction. Pushes one entry per transaction
     /// to `path`, in execution order.
-    fn plan(&self, txn: &TxnOp, path: &mut Vec<bool>) -> Result<(), CommandError> {
-        let succeeded = txn.compares.iter().all(|compare| self.evaluate(compare));
+    fn plan(
+        &self,
+        txn: &TxnOp,
+        skips_history: bool,
+        path: &mut Vec<bool>,
+    ) -> Result<(), CommandError> {
+        let holds = |compare| self.evaluate(compare, skips_history);
+        let succeeded = txn.compares.iter().all(holds);
         path.push(succeeded);
         for op in if succeeded {
             &txn.success
@@ -171,7 +179,7 @@ impl Image {
                     self.check_exists(put)?;
                     self.check_lease(put)?;
                 }
-                Op::Txn(inner) => self.plan(inner, path)?,
+                Op::Txn(inner) => self.plan(inner, skips_history, path)?,
             }
         }
         Ok(())
@@ -198,8 +206,12 @@ impl Image {
         Ok(())
     }
 
-    fn evaluate(&self, compare: &Compare) -> bool {
-        let mut kvs = self.live(&compare.range).peekable();
+    fn evaluate(&self, compare: &Compare, skips_history: bool) -> bool {
+        let hides = skips_history && config_history::hides_keys(&compare.range);
+        let kvs = self.live(&compare.range);
+        let mut kvs = kvs
+            .filter(|kv| !hides || !config_history::is_protected(&kv.key))
+            .peekable();
         if kvs.peek().is_none() {
             // A missing value is not an empty value, so every value compare is false.
             let value = matches!(compare.target, CompareTarget::Value(_));

@@ -329,6 +329,7 @@ impl Writer {
                     quota.check(&command).map_err(WriteError::Final)?;
                     let proposal = Proposal {
                         caller,
+                        history: internal::hide_history(store, &command).map(Box::new),
                         ..Proposal::new(command)
                     };
                     store.propose(&proposal).await?

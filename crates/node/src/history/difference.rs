@@ -154,11 +154,6 @@ pub(crate) fn previous_values(
     Some(Vec::from_iter(undone(image, preceding(number), number)))
 }
 
-/// The config keys that version `number` changed.
-pub(crate) fn changed_keys(image: &Image, number: ConfigRevision) -> Vec<Bytes> {
-    Vec::from_iter(undone(image, preceding(number), number).into_keys())
-}
-
 /// Whether a previous value of version `number` was written, that is resealed, after a store
 /// revision. The cost depends on the writes since then, unless those are compacted.
 pub(crate) fn changed_since(image: &Image, number: ConfigRevision, store_revision: i64) -> bool {

@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use model::{ConfigRevision, Version};
 
-use crate::command::TxnOp;
+use crate::command::{Op, TxnOp};
+use crate::config_history;
 
 /// Records a command in the [config history](crate::config_history). It needs no permission, does
-/// not show in the response, and makes the command's deletes skip the history.
+/// not show in the response, and makes the command's deletes and compares skip the history.
+/// Version 0.1 skips nothing, so only a proposal that it cannot apply may do so.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HistoryOp {
     /// The version that a put, a delete or the `success` branch makes. `None` if the change has no
@@ -27,6 +29,17 @@ pub struct VersionOp {
     /// Its compares count as part of the config guard. Its `success` branch puts or deletes single
     /// keys below [`RECORD_PREFIX`](crate::config_history::RECORD_PREFIX).
     pub records: TxnOp,
+}
+
+impl TxnOp {
+    /// Whether a compare covers keys that clients do not see, so that it needs a [`HistoryOp`].
+    pub fn compares_hidden_keys(&self) -> bool {
+        let mut ranges = self.compares.iter().map(|compare| &compare.range);
+        ranges.any(config_history::hides_keys)
+            || self
+                .ops()
+                .any(|op| matches!(op, Op::Txn(nested) if nested.compares_hidden_keys()))
+    }
 }
 
 impl HistoryOp {

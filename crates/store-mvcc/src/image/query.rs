@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::command::response::RangeResult;
 use crate::command::{RangeOp, SortOrder, SortTarget};
+use crate::config_history;
 use crate::key_value::{KeyValue, SharedKeyValue};
 
 /// Evaluates `op` over the visible key-values of its range, which must be ordered by key.
@@ -15,6 +16,17 @@ pub(crate) fn run<'a>(
     op: &RangeOp,
     visible: impl Iterator<Item = &'a SharedKeyValue>,
 ) -> RangeResult {
+    if config_history::hides_keys(&op.range) {
+        collect(
+            op,
+            visible.filter(|kv| !config_history::is_protected(&kv.key)),
+        )
+    } else {
+        collect(op, visible)
+    }
+}
+
+fn collect<'a>(op: &RangeOp, visible: impl Iterator<Item = &'a SharedKeyValue>) -> RangeResult {
     if op.count_only {
         return RangeResult {
             count: visible.count(),

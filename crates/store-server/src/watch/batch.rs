@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use prost::encoding::{encode_key, encode_varint, encoded_len_varint, key_len};
 use prost::{Message, encoding::WireType};
 use store_api::mvccpb::{Event, event::EventType};
-use store_mvcc::{KeyEvent, KeyRange};
+use store_mvcc::{KeyEvent, KeyRange, config_history};
 
 /// The number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
@@ -32,7 +32,10 @@ impl WatchFilter {
         } else {
             self.puts
         };
-        kind && self.range.contains(&changed.kv.key)
+        let key = &changed.kv.key;
+        let is_hidden =
+            || config_history::is_protected(key) && config_history::hides_keys(&self.range);
+        kind && self.range.contains(key) && !is_hidden()
     }
 }
 

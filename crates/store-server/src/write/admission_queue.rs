@@ -20,6 +20,7 @@ use crate::limits::{ADMISSION_ATTEMPTS_MAX, ADMISSION_QUEUE_MAX};
 use crate::request::context::ChangeContext;
 use crate::request::error::WriteError;
 use crate::write::admission::{Admission, Admitted};
+use crate::write::internal;
 use crate::write::quota::Quota;
 
 /// How long a change waits for a new cluster to agree on its version.
@@ -107,6 +108,7 @@ impl AdmissionQueue {
                 // Check the command as it will be stored. The forwarded form may be larger.
                 quota.check(&command).map_err(WriteError::Final)?;
             }
+            let history = history.or_else(|| internal::hide_history(store, &command));
             let proposal = Proposal {
                 command,
                 caller: caller.clone(),

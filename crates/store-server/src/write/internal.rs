@@ -5,7 +5,10 @@
 
 use model::{INTERNAL_PREFIX, Version};
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, DeleteOp, Image, KeyRange, Op, RangeEnd, TxnOp, config_history};
+use store_mvcc::{
+    Caller, Command, DeleteOp, HistoryOp, Image, KeyRange, Op, RangeEnd, TxnOp, config_history,
+};
+use store_raft::Store;
 use tonic::Status;
 
 use crate::write::admission::AdmissionError;
@@ -41,6 +44,13 @@ pub(crate) fn check_version(image: &Image) -> Result<(), Status> {
         ))));
     }
     Ok(())
+}
+
+/// What makes the compares of `command` skip the config history, if they cover it and every member
+/// can do that.
+pub(crate) fn hide_history(store: &Store, command: &Command) -> Option<HistoryOp> {
+    let is_needed = matches!(command, Command::Txn(txn) if txn.compares_hidden_keys());
+    (is_needed && store.image().cluster_version() >= HistoryOp::SINCE).then(HistoryOp::default)
 }
 
 /// Rejects a client's command if it could delete an internal key that exists. Deletes skip the

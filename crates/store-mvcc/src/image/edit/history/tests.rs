@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     Command, CommandError, Compare, CompareResult, CompareTarget, DeleteOp, HistoryOp, KeyRange,
-    Machine, Outcome, Proposal, Response, TxnOp,
+    Machine, Outcome, Proposal, RangeOp, Response, TxnOp,
 };
 
 const RECORD: &str = "/skein/internal/rollout/current";
@@ -143,4 +143,43 @@ fn trimming_and_unrecorded_changes_shorten_the_span() {
     assert_eq!(oldest(&machine), 4);
     set(&mut machine, "six", trimming(6));
     assert_eq!(internal(&machine), ["span=6-6"]);
+}
+
+#[test]
+fn only_a_range_of_internal_keys_shows_the_history() {
+    let mut machine = Machine::new();
+    set(&mut machine, "one", on_success(version("first")));
+    set(&mut machine, "two", on_success(version("second")));
+    let count = |range, revision| {
+        let op = RangeOp {
+            revision,
+            limit: 1,
+            ..RangeOp::new(range)
+        };
+        let result = machine.image().range(&op).unwrap();
+        (result.count, result.more)
+    };
+    for revision in [0, 2] {
+        assert_eq!(count(KeyRange::all(), revision), (1, false));
+    }
+    let next_page = KeyRange::from_etcd("/skein/internal/a".into(), "\0".into());
+    assert_eq!(count(next_page, 0), (0, false));
+    assert_eq!(count(KeyRange::prefix("/skein/internal/"), 0), (5, true));
+
+    let all_are_two = TxnOp {
+        compares: vec![Compare {
+            range: KeyRange::all(),
+            result: CompareResult::Equal,
+            target: CompareTarget::Value("two".into()),
+        }],
+        ..TxnOp::default()
+    };
+    assert!(all_are_two.compares_hidden_keys());
+    assert!(machine.image().read_txn(&all_are_two).unwrap().succeeded);
+    // Without a `HistoryOp`, the outcome must be that of version 0.1.
+    for history in [None, Some(HistoryOp::default())] {
+        let skips = history.is_some();
+        let result = apply(&mut machine, Command::Txn(all_are_two.clone()), history).result;
+        assert!(matches!(result, Ok(Response::Txn(txn)) if txn.succeeded == skips));
+    }
 }
