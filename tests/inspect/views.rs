@@ -9,7 +9,7 @@ use mesh_report::view::{
 use serde::de::DeserializeOwned;
 
 use crate::harness::{
-    Authority, Mesh, Node, Response, SecureMesh, Upstream, get, until, until_some,
+    Authority, Connection, Mesh, Node, Response, SecureMesh, Upstream, get, until, until_some,
 };
 
 /// Without credentials, the dashboard is served only for a host that DNS cannot rebind.
@@ -81,7 +81,8 @@ fn one_node_shows_the_whole_mesh_even_without_a_quorum() {
 
     let graph = view_when(n1, "graph?show=active", |graph: &TrafficGraph| {
         assert_eq!([status_of(n2, "/"), status_of(n2, "/cart?a=b")], [200, 503]);
-        get(n3.address(9000), "any", "/").expect("a response");
+        let mut tcp = Connection::open(n3.address(9000)).expect("a connection");
+        tcp.get("any", "/").expect("a response");
         let has = |id| graph.nodes.iter().any(|node| node.id == id);
         let ids = [
             "cluster:default/api",
