@@ -94,13 +94,14 @@ async fn query(session: &Session, query: ViewQuery) -> Result<Bytes, ClientError
 }
 
 fn view_error(error: ClientError) -> ViewError {
+    let unprefixed = |message: &str| message.trim_start_matches("skein: ").to_owned();
     match error {
-        ClientError::NotFound { message } => ViewError::NotFound(message),
+        ClientError::NotFound { message } => ViewError::NotFound(unprefixed(&message)),
         ClientError::Refused { message }
         | ClientError::Answered {
             code: Code::InvalidArgument,
             message,
-        } => ViewError::Invalid(message),
+        } => ViewError::Invalid(unprefixed(&message)),
         other => ViewError::Unavailable(CommandError::from(other).message),
     }
 }
