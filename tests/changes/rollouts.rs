@@ -251,6 +251,8 @@ fn an_unconfirmed_change_is_reverted_by_the_next_leader() {
         "{}",
         refused.stderr
     );
+    let repeated = mesh.try_apply(&responding("green"), &[]).ok().stderr;
+    assert!(repeated.contains("skein config confirm"), "{repeated}");
     let follower = &mesh.nodes[(mesh.leader() + 1) % 3];
     follower.skein(&["config", "confirm"]).ok();
 

@@ -77,4 +77,5 @@ pub use safety::local::{
 pub use secrets::data_keys::{DataKeyError, DataKeyFile};
 pub use secrets::missing::Undecryptable;
 pub use secrets::seal::{secret_warning, validate_secret};
+pub use staging::record::rollout_after_restore;
 pub use store_server::{HistoryLimits, Limits, PasswordError, hash_password};

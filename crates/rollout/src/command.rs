@@ -50,6 +50,9 @@ pub enum CommandError {
     /// The roll-out is over. Holds its summary.
     #[error("the roll-out has already ended: {0}")]
     Ended(String),
+    /// The change cannot be undone, and can only be kept. Holds the roll-out's summary.
+    #[error("{0}")]
+    RevertFails(String),
     /// No stage is left to promote, pause or resume.
     #[error(
         "version {0} already runs on all nodes; keep it with `skein config confirm`, or undo it \
@@ -85,6 +88,7 @@ impl Rollout {
         let by = |action: &str| format!("{action} by {author}");
         let mut next = self.clone();
         match command {
+            _ if self.revert_error.is_some() => next.keep(by("kept after a failed revert")),
             Command::Pause if is_paused => return Ok(next),
             Command::Resume if !is_paused => return Ok(next),
             Command::Pause => next.enter(State::Paused, by("paused")),
@@ -111,6 +115,8 @@ impl Rollout {
         let version = self.change.version;
         let is_awaiting = self.state == State::AwaitingConfirmation;
         match command {
+            Command::Confirm | Command::PromoteAll if self.revert_error.is_some() => Ok(()),
+            _ if self.revert_error.is_some() => Err(CommandError::RevertFails(self.summary())),
             _ if !self.is_active() => Err(CommandError::Ended(self.summary())),
             Command::Abort | Command::Rollback | Command::Supersede => Ok(()),
             Command::Confirm if is_awaiting => Ok(()),
@@ -121,6 +127,13 @@ impl Rollout {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Gives up a revert that fails, which would otherwise block all config changes.
+    fn keep(&mut self, reason: String) {
+        self.revert_error = None;
+        self.progress.is_everywhere = true;
+        self.enter(State::Completed, reason);
     }
 
     fn resume(&mut self) {

@@ -10,7 +10,7 @@ use crate::baseline::Baseline;
 use crate::clock::Checkpoint;
 use crate::policy::{Policy, Selector};
 use crate::stage::{Stage, StageState};
-use crate::text::{duration, names};
+use crate::text::{Plain, duration, names};
 
 /// How often the progress of a stage is stored.
 const PROGRESS_INTERVAL_MS: u64 = 1000;
@@ -48,6 +48,10 @@ pub struct Rollout {
     /// The version that undid the change. Set by the caller that commits it.
     #[serde(default)]
     pub reverted_in: Option<u64>,
+    /// Why the version that would undo the change is refused. Set by the caller that tries to
+    /// commit it. An operator may then keep the change.
+    #[serde(default)]
+    pub revert_error: Option<String>,
     #[serde(default)]
     pub(crate) progress: Progress,
 }
@@ -166,6 +170,7 @@ impl Rollout {
             updated_at_ms: unix_ms,
             actions: Vec::new(),
             reverted_in: None,
+            revert_error: None,
             progress: Progress {
                 checkpoint: Checkpoint {
                     elapsed_ms: 0,
@@ -228,6 +233,9 @@ impl Rollout {
 
     /// One line about its state, such as `version 7 is baking in stage 1 of 3 (one node: n2)`.
     pub fn summary(&self) -> String {
+        if let Some(problem) = self.revert_problem() {
+            return format!("version {} must be undone: {problem}", self.change.version);
+        }
         let stage = match self.stages.get(self.stage) {
             Some(stage) => {
                 let (number, count) = (self.stage + 1, self.stages.len());
@@ -252,6 +260,16 @@ impl Rollout {
         let separator = if self.reason.is_empty() { "" } else { ": " };
         let (version, reason) = (self.change.version, &self.reason);
         format!("version {version} {state}{separator}{reason}")
+    }
+
+    /// While the revert is refused: why it is due, why it is refused, and the ways out.
+    pub fn revert_problem(&self) -> Option<String> {
+        let error = Plain(self.revert_error.as_ref()?);
+        Some(format!(
+            "{}, but the revert fails ({error}); remove the cause, or keep the version on all \
+             nodes with `skein rollout promote --all-now`",
+            self.reason
+        ))
     }
 
     fn is_judged_bad(&self) -> bool {

@@ -10,7 +10,7 @@ use store_mvcc::Image;
 use store_raft::Role;
 use store_server::{LeaderDeadline, Limits, StoreServer};
 use tokio::time::sleep;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::blocking;
 use crate::history::{self, Author, Undo};
@@ -152,7 +152,17 @@ impl Driver {
             expect: current.unchanged(),
         };
         let deadline = LeaderDeadline::internal(&self.limits);
-        let reverted_in = history::revert(&self.server, image, undo, deadline).await?;
+        let result = history::revert(&self.server, image, undo, deadline).await;
+        if let Err(status) = &result
+            && status.code() != Code::Unavailable
+            && current.rollout.revert_error.as_deref() != Some(status.message())
+        {
+            // It may never succeed, so operators must see the error and be able to give up.
+            let mut failing = Rollout::clone(&current.rollout);
+            failing.revert_error = Some(status.message().to_owned());
+            self.store(image, current, &failing).await?;
+        }
+        let reverted_in = result?;
         if let Some(revision) = reverted_in {
             tracing::warn!(%version, %revision, reason, "reverted a config version");
         }

@@ -120,7 +120,7 @@ impl RolloutService {
                 0
             },
             stages: rollout.stages.iter().map(stage).collect(),
-            reason: rollout.reason.clone(),
+            reason: (rollout.revert_problem()).unwrap_or_else(|| rollout.reason.clone()),
             waiting_nodes,
             confirm_remaining_ms: u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX),
             undone_by: rollout.reverted_in.unwrap_or(0),
@@ -176,6 +176,8 @@ fn apply(current: &Current, command: Command, author: &Author) -> Result<Rollout
 
 fn state(rollout: &Rollout) -> RolloutState {
     match rollout.state {
+        // It needs an operator, so clients must stop waiting.
+        _ if rollout.revert_error.is_some() => RolloutState::Paused,
         State::Preparing | State::Baking => RolloutState::Running,
         State::Paused => RolloutState::Paused,
         State::AwaitingConfirmation => RolloutState::AwaitingConfirmation,

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use model::CONFIG_PREFIX;
+use model::{CONFIG_PREFIX, ConfigRevision};
 use proxy_config::resource::{SecretSpec, Spec};
 use proxy_config::{Kind, PrivateKey, Resource, ResourceId, parse_value};
 use proxy_server::PrivateKeys;
-use store_mvcc::{Command, Image, Op, PutOp, TxnOp};
+use store_mvcc::{Command, Image, Op, PutOp, TxnOp, config_history};
 use store_server::AdmissionError;
 use tls::PemSource;
 
@@ -100,6 +100,14 @@ fn seal_put(
     let Ok(secret) = parse_value(&key, &put.value) else {
         return Ok(());
     };
+    if let Spec::Secret(spec) = &secret.spec
+        && let Some(key) = &spec.private_key
+        && key.pem().is_none()
+        && !keys.can_open(key)
+        && is_restored_by_revert(image, &put.key, &put.value)
+    {
+        return Ok(());
+    }
     let mut secret = prepare_secret(keys, secret, image.get(&put.key).map(|kv| &kv.value))?;
     let name = secret.name();
     if let Spec::Secret(spec) = &mut secret.spec
@@ -120,6 +128,18 @@ fn seal_put(
     // Store only the canonical form: the original may contain text that the parser ignored.
     put.value = Bytes::from(secret.canonical_json());
     Ok(())
+}
+
+/// Whether `key` had exactly this value before, and a roll-out is active, so that only a write that
+/// undoes it is admitted. That must be possible even if the value's data key is lost.
+fn is_restored_by_revert(image: &Image, key: &Bytes, value: &Bytes) -> bool {
+    let record = format!("{}current", config_history::RECORD_PREFIX);
+    let range = config_history::previous_values(ConfigRevision(0), image.config_revision());
+    let mut previous = image.live(&range);
+    image.get(record.as_bytes()).is_some()
+        && previous.any(|kv| {
+            kv.value == *value && config_history::config_key(&kv.key).as_ref() == Some(key)
+        })
 }
 
 /// Validates a Secret. If the stored version `before` has the same certificate, its sealed key is

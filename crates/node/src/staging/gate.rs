@@ -45,6 +45,7 @@ pub(crate) fn admit(image: &Image, change: &Proposed<'_>) -> Result<Change, Admi
     };
     let mut ended = end(&current, change)?;
     ended.reverted_in = Some(version);
+    ended.revert_error = None;
     Ok(record::store(current.unchanged(), image, &ended))
 }
 
@@ -108,6 +109,7 @@ fn refusal(rollout: &Rollout) -> AdmissionError {
     let version = rollout.change.version;
     let replace = format!("or use --all-now to replace version {version} on all nodes at once");
     let message = match rollout.state {
+        _ if rollout.revert_error.is_some() => rollout.summary(),
         _ if rollout.is_undone() => {
             format!("the roll-out of version {version} is being reverted; try again in a moment")
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use model::{ConfigRevision, INTERNAL_PREFIX, NodeName};
-use rollout::Rollout;
+use rollout::{Rollout, State};
 use store_mvcc::Image;
 
 use crate::state::records::{self, Change};
@@ -77,6 +77,27 @@ pub(crate) fn store(change: Change, image: &Image, rollout: &Rollout) -> Change 
     let oldest = others.filter(|other| *other != key).skip(FINISHED_MAX - 1);
     let change = oldest.fold(change, |change, old| change.delete(&old));
     change.delete(CURRENT).put(&key, rollout, None)
+}
+
+/// What becomes of the active roll-out in a mesh that is restored from `image`, if it has one.
+pub fn rollout_after_restore(image: &Image) -> Option<String> {
+    let rollout = current(image)?.rollout;
+    let version = rollout.change.version;
+    Some(match rollout.state {
+        _ if rollout.is_undone() => {
+            format!("version {version} had failed, and is reverted when the node starts")
+        }
+        State::AwaitingConfirmation => format!(
+            "version {version} awaits confirmation, and is reverted soon after the node starts; \
+             keep it with `skein config confirm`, or bring it back later with `skein config \
+             rollback {version}`"
+        ),
+        _ => format!(
+            "the roll-out of version {version} continues when the node starts, and is reverted if \
+             the nodes of its stage are missing; keep the version with `skein rollout promote \
+             --all-now`, or bring it back later with `skein config rollback {version}`"
+        ),
+    })
 }
 
 /// `time` as roll-outs record it.

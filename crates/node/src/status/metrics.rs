@@ -173,7 +173,7 @@ fn encode_rollouts(out: &mut Gauges<'_>, store: &Store) -> fmt::Result {
     let help = "The version that is being rolled out or awaits confirmation; 0 if there is none";
     let version = active.as_ref().map_or(0, |it| it.change.version);
     out.put("skein_rollout_version", help, version)?;
-    let is_paused = active.is_some_and(|it| it.state == State::Paused);
+    let is_paused = active.is_some_and(|it| it.state == State::Paused || it.revert_error.is_some());
     out.put(
         "skein_rollout_paused",
         "1 while a roll-out is paused",

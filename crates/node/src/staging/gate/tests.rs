@@ -1,9 +1,12 @@
 //! Which changes start, end or must wait for a roll-out.
 
 use proxy_config::parse_documents;
-use store_mvcc::{Machine, Proposal};
+use store_mvcc::{Machine, Proposal, PutOp};
 
 use super::*;
+use crate::history::testing::Recorder;
+use crate::secrets::data_keys::DataKeys;
+use crate::secrets::seal::{Purpose, seal_secrets};
 use crate::staging::testing::{in_first_stage, name, preparing};
 
 const PLAIN: Delivery = Delivery::Default {
@@ -159,4 +162,57 @@ fn only_the_newest_finished_rollouts_are_kept() {
     }
     let kept = record::all(&machine.image()).map(|it| it.change.version);
     assert!(kept.eq((86..=105).rev()));
+}
+
+#[test]
+fn a_version_whose_revert_fails_can_be_kept() {
+    let mut failing = in_first_stage(preparing(7))
+        .command(Command::Abort, "bob", 0)
+        .unwrap();
+    assert!(failing.command(Command::PromoteAll, "ann", 0).is_err());
+    failing.revert_error = Some("no data key".to_owned());
+    let refused = submit(&mut with_active(&failing), PLAIN, &[CLUSTER], &[]).unwrap_err();
+    assert!(
+        refused.contains("no data key") && refused.contains("promote --all-now"),
+        "{refused}"
+    );
+    assert!(failing.command(Command::Promote, "ann", 0).is_err());
+    for command in [Command::Confirm, Command::PromoteAll] {
+        let mut machine = with_active(&failing.command(command, "ann", 0).unwrap());
+        assert_eq!(
+            record::find(&machine.image(), 7).unwrap().state,
+            State::Completed
+        );
+        submit(&mut machine, PLAIN, &[CLUSTER], &[]).unwrap();
+    }
+}
+
+#[test]
+fn a_revert_may_restore_a_secret_whose_data_key_is_lost() {
+    const KEY: &str = "/skein/config/default/Secret/shop";
+    let secret = ResourceId::from_key(KEY).unwrap().name;
+    let value = serde_json::json!({
+        "schema": 1, "kind": "Secret", "namespace": "default", "name": "shop",
+        "certificate_chain": "-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----",
+        "private_key": DataKeys::for_test().seal(&secret, "pem").unwrap(),
+    });
+    let value = bytes::Bytes::from(value.to_string());
+    let mut store = Recorder::default();
+    store.set(&[(bytes::Bytes::from(KEY), value.clone())].into());
+    store.set(&Default::default());
+    let is_accepted = |image: &Image| {
+        let put = store_mvcc::Command::Put(PutOp::new(KEY, value.clone()));
+        seal_secrets(&DataKeys::for_test(), image, put, Purpose::Store).is_ok()
+    };
+    assert!(!is_accepted(&store.machine.image()));
+    let change = record::store(Change::new(), &store.machine.image(), &preparing(2));
+    commit(&mut store.machine, change);
+    assert!(is_accepted(&store.machine.image()));
+}
+
+#[test]
+fn a_restore_names_the_active_rollout() {
+    assert_eq!(record::rollout_after_restore(&Machine::new().image()), None);
+    let notice = record::rollout_after_restore(&with_active(&preparing(7)).image()).unwrap();
+    assert!(notice.contains("skein config rollback 7"), "{notice}");
 }

@@ -67,14 +67,18 @@ impl ChangeFlags {
     ) -> Result<(), CommandError> {
         let version = report.config_revision;
         let follows = (self.rollout && !self.detach) || self.wait.timeout.is_some();
-        if follows && !report.has_effect() {
-            // A repeated command must not report success for a change that is still being judged.
-            report.staged = is_rolling_out(session, version).await;
-        }
-        if follows && report.staged {
-            return self.follow(report, session, output).await;
+        // A repeated command must not report plain success for a change that may still be reverted.
+        let active = match report.has_effect() {
+            true => None,
+            false => active_rollout(session).await,
+        };
+        if follows && (report.staged || active.is_some()) {
+            report.staged = true;
+            let version = active.map_or(version, |it| it.version);
+            return self.follow(report, version, session, output).await;
         }
         let reminder = match self.confirm_within {
+            _ if active.is_some() => active.as_ref().map(Rollout::summary),
             _ if report.staged => Some(format!(
                 "version {version} is rolling out in stages; follow it with `skein rollout status \
                  --watch`"
@@ -94,6 +98,7 @@ impl ChangeFlags {
     async fn follow(
         &self,
         mut report: ApplyReport,
+        version: u64,
         session: &Session,
         output: &mut Output<'_>,
     ) -> Result<(), CommandError> {
@@ -104,7 +109,6 @@ impl ChangeFlags {
         } else {
             Ok(())
         };
-        let version = report.config_revision;
         output.note(&format!(
             "rolling out version {version}; it continues if you interrupt this command"
         ));
@@ -189,10 +193,17 @@ pub(super) async fn wait_and_show(
     output.show(&report)
 }
 
-async fn is_rolling_out(session: &Session, version: u64) -> bool {
-    let response = changes::rollouts(session, change::StatusRequest { version, limit: 1 }).await;
-    let rollouts = response.unwrap_or_default().rollouts;
-    rollouts.into_iter().any(|it| Rollout::from(it).is_active())
+/// `None` also if the mesh does not report roll-outs, as 0.1 does not.
+async fn active_rollout(session: &Session) -> Option<Rollout> {
+    let newest = change::StatusRequest {
+        version: 0,
+        limit: 1,
+    };
+    let rollouts = changes::rollouts(session, newest).await.ok()?.rollouts;
+    rollouts
+        .into_iter()
+        .map(Rollout::from)
+        .find(Rollout::is_active)
 }
 
 #[derive(Serialize)]

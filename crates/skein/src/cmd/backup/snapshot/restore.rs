@@ -7,7 +7,7 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use model::{Host, MeshId, NodeId, NodeName};
-use node::{DataKeyFile, RestoredServer, Undecryptable, has_builtin_ca};
+use node::{DataKeyFile, RestoredServer, Undecryptable, has_builtin_ca, rollout_after_restore};
 use serde::Serialize;
 use store_mvcc::Image;
 use store_raft::{ArchiveInfo, RestoreError, create_cluster, prepare_restore, read_archive};
@@ -82,6 +82,9 @@ struct RestoreReport {
     secrets_without_key: Vec<String>,
     root_password_reset: bool,
     builtin_ca: bool,
+    /// What becomes of the snapshot's active roll-out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    active_rollout: Option<String>,
 }
 
 impl Restore {
@@ -162,6 +165,7 @@ impl Restore {
             secrets_without_key,
             root_password_reset,
             builtin_ca: server.is_some(),
+            active_rollout: rollout_after_restore(&image),
         })
     }
 }
@@ -180,6 +184,9 @@ impl Report for RestoreReport {
         )?;
         if self.root_password_reset {
             writeln!(out, "{}", root_password::RESET_NOTICE)?;
+        }
+        if let Some(notice) = &self.active_rollout {
+            writeln!(out, "The snapshot was saved during a roll-out: {notice}.")?;
         }
         if !self.secrets_without_key.is_empty() {
             writeln!(
