@@ -100,6 +100,8 @@ fn a_version_that_breaks_the_workers_is_quarantined_until_the_next() {
         wait_until_refusing(node, cause);
         wait_until_serving(node, &upstream);
         mesh.wait_formed();
+        let events = mesh.skein(&["events", "--search", cause]).ok().stdout;
+        assert!(events.contains("n1: quarantined version"), "{events}");
         mesh.skein(&["config", "delete", "Cluster", &name]).ok();
         mesh.wait_synced();
     }

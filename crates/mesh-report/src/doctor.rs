@@ -161,7 +161,7 @@ fn quorum(facts: &Facts) -> Vec<Finding> {
             "start the servers that are down; if they are lost, see `skein recover --help`";
         check.add(Outcome::Failure, None, message, remedy);
     } else if tolerance == 0 {
-        let message = format!("no failures left: losing one more of {voters} voters stops writes");
+        let message = "no failures left: the loss of one more voter stops writes".to_owned();
         let (outcome, remedy) = match voters {
             0..3 => (Outcome::Warning, "run three or five servers in production"),
             _ => (
@@ -219,8 +219,10 @@ fn config(facts: &Facts) -> Vec<Finding> {
         // A pin is deliberate.
         let is_pinned = node.probe.is_some_and(|it| it.vitals.pinned.is_some());
         for refusal in &node.refusals {
-            let remedy = "`skein status` shows the version that each node runs";
-            check.add(failure_if(!is_pinned), Some(node), refusal.clone(), remedy);
+            // Config errors have the form `problem; remedy`.
+            let (problem, remedy) = (refusal.split_once("; "))
+                .unwrap_or((refusal.as_str(), "fix the resource, or roll it back"));
+            check.add(failure_if(!is_pinned), Some(node), problem.into(), remedy);
         }
     }
     check.finish("every live node runs the config that it should")
@@ -328,7 +330,7 @@ fn certificates(facts: &Facts) -> Vec<Finding> {
     }
     check.finish(match rows.len() {
         0 => "the mesh uses no certificates".to_owned(),
-        count => format!("none of {count} needs attention"),
+        count => format!("{count} checked; none needs attention"),
     })
 }
 

@@ -5,6 +5,7 @@
 use std::io;
 use std::path::Path;
 
+use mesh_report::event::Event;
 use model::{ConfigRevision, MeshId};
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,7 @@ pub(super) const FAILURES_MAX: u32 = 2;
 pub(super) const DEATHS_WITHOUT_FALLBACK_MAX: u32 = 5;
 /// More than the configs on disk, so that none of those is forgotten.
 const VERSIONS_MAX: usize = 32;
+const EVENTS_MAX: usize = 8;
 
 /// The versions of one mesh that are unproven or quarantined.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +37,10 @@ pub(super) struct Ledger {
     pub(super) on_probation: Option<ConfigRevision>,
     /// Oldest first.
     versions: Vec<Entry>,
+    /// The last failures, oldest first. The restart that follows one would otherwise erase it from
+    /// the timeline.
+    #[serde(default)]
+    pub(super) events: Vec<Event>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +106,12 @@ impl Ledger {
         entry.quarantined_for = Some(failure);
         self.on_probation = None;
         true
+    }
+
+    pub(super) fn keep_event(&mut self, event: Event) {
+        let excess = (self.events.len() + 1).saturating_sub(EVENTS_MAX);
+        self.events.drain(..excess);
+        self.events.push(event);
     }
 
     /// Lifts a quarantine. The failures still count, so one more renews it.

@@ -197,7 +197,9 @@ pub fn unpin(data_dir: &Path) -> Result<Unpinned, LocalConfigError> {
     let was_pinned = pin::remove(data_dir).map_err(|error| unwritable(data_dir, &error))?;
     let quarantines = read_restrictions(data_dir).quarantines;
     let mut retried: Vec<u64> = quarantines.iter().map(|it| it.revision.0).collect();
-    retried.retain(|_| !was_pinned);
+    // A version that the node has moved past is not held back by its quarantine.
+    let active = LocalConfigs::read(data_dir).map_or(0, |configs| configs.active());
+    retried.retain(|version| !was_pinned && *version >= active);
     if !retried.is_empty() {
         pin::request_retry(data_dir).map_err(|error| unwritable(data_dir, &error))?;
     }

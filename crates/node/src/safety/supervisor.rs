@@ -14,7 +14,7 @@ use crate::last_known_good::previous;
 use crate::safety::ledger::{DEATHS_WITHOUT_FALLBACK_MAX, FAILURES_MAX, Ledger};
 use crate::safety::pin;
 use crate::safety::restrictions::Restrictions;
-use crate::state::event_log::EventLog;
+use crate::state::event_log::{EventLog, now_ms};
 use crate::state::hold::Failure;
 
 /// For how long after a version is applied a failure counts against it.
@@ -52,6 +52,9 @@ impl ConfigSupervisor {
         let boot_id = boot_id.unwrap_or_default().trim().to_owned();
         if ledger.boot_id != boot_id {
             (ledger.boot_id, ledger.on_probation) = (boot_id, None);
+        }
+        for event in &ledger.events {
+            events.record(event.clone());
         }
         let interrupted = ledger.on_probation;
         let supervisor = Self {
@@ -216,7 +219,9 @@ impl ConfigSupervisor {
             format!("failed right after version {revision}: {failure}")
         };
         let event = Event::new(EventKind::Config, &self.name, message).with_version(revision.0);
-        self.events.record(event.with_severity(Severity::Error));
+        let event = event.with_severity(Severity::Error).at(now_ms());
+        self.events.record(event.clone());
+        self.update(&mut state, |ledger| ledger.keep_event(event));
         !state.is_unsaved
     }
 
@@ -326,6 +331,7 @@ mod tests {
     fn a_request_to_retry_lifts_the_quarantine_once() {
         let dir = data_dir(&[1, 2]);
         assert_eq!(deaths_until_quarantine(dir.path(), |_| {}), Some(2));
+        assert_eq!(open(dir.path()).events.recent().len(), 2);
         pin::request_retry(dir.path()).unwrap();
         assert_eq!(deaths_until_quarantine(dir.path(), |_| {}), Some(1));
     }

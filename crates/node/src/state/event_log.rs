@@ -15,10 +15,11 @@ const MESSAGE_BYTES_MAX: usize = 400;
 pub(crate) struct EventLog(Arc<Mutex<[VecDeque<Event>; EventKind::ALL.len()]>>);
 
 impl EventLog {
-    /// Records that `event` is happening now.
+    /// Records `event`. If it has no time, it is happening now.
     pub(crate) fn record(&self, mut event: Event) {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        event.time_ms = u64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        if event.time_ms == 0 {
+            event.time_ms = now_ms();
+        }
         let end = event.message.floor_char_boundary(MESSAGE_BYTES_MAX);
         event.message.truncate(end);
         let mut kinds = self.lock();
@@ -37,6 +38,12 @@ impl EventLog {
     fn lock(&self) -> MutexGuard<'_, [VecDeque<Event>; EventKind::ALL.len()]> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The wall clock, as events have it.
+pub(crate) fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    u64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
