@@ -37,11 +37,8 @@ fn wait_until_serving(node: &Node, upstream: &Upstream) {
 /// Waits until the node reports that it refuses the config for this reason, and returns its status.
 fn wait_until_refusing(node: &Node, reason: &str) -> Value {
     until_some(&format!("{} reports: {reason}", node.name), || {
-        let status = node.overview()?;
-        let mut nodes = status["nodes"].as_array()?.iter();
-        let own = nodes.find(|it| it["name"] == *node.name)?;
-        (own["state"] == "REFUSED" && own["refused"].to_string().contains(reason))
-            .then(|| own.clone())
+        let own = node.status_of(&node.name)?;
+        (own["state"] == "REFUSED" && own["refused"].to_string().contains(reason)).then_some(own)
     })
 }
 

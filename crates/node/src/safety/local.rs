@@ -112,24 +112,27 @@ impl LocalConfigs {
         versions
     }
 
-    /// The newest version before the pinned or active one that differs from it, and is not
-    /// quarantined.
+    /// The newest version before the pinned or active one that is not quarantined. If the current
+    /// config repeats an earlier one, as after a revert, the versions in between are passed over.
     ///
     /// # Errors
     /// There is none.
     pub fn previous(&self) -> Result<u64, LocalConfigError> {
         let pinned = self.restrictions.pin.and_then(|it| self.config(it.0).ok());
         let current = pinned.unwrap_or_else(|| &self.kept[0]);
+        let equal = self
+            .kept
+            .iter()
+            .filter(|it| it.resources == current.resources);
+        let first = equal.map(|it| it.revision.0).min().unwrap_or(0);
         let earlier = self.kept.iter().filter(|it| {
-            (1..current.revision.0).contains(&it.revision.0)
-                && it.resources != current.resources
+            (1..first).contains(&it.revision.0)
                 && (self.restrictions.quarantine(it.mesh_id, it.revision)).is_none()
         });
         earlier.map(|it| it.revision.0).max().ok_or_else(|| {
             LocalConfigError::NotFound(format!(
-                "this node has no config from before version {}; `skein config history --local` \
-                 lists what it has",
-                current.revision
+                "this node has no config from before version {first}; `skein config history \
+                 --local` lists what it has"
             ))
         })
     }
@@ -228,5 +231,32 @@ fn unwritable(data_dir: &Path, error: &io::Error) -> LocalConfigError {
             "{data_dir} does not exist; specify the node's data directory with --data-dir"
         )),
         _ => LocalConfigError::Inaccessible(format!("failed to write to {data_dir}: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::ConfigRevision;
+    use proxy_config::parse_documents;
+
+    use super::*;
+    use crate::last_known_good::ConfigWriter;
+
+    #[test]
+    fn a_rollback_passes_over_a_reverted_version() {
+        let dir = tempfile::tempdir().unwrap();
+        let writer = ConfigWriter::new(dir.path().to_owned());
+        for (revision, name) in (1..).zip(["older", "good", "bad", "good"]) {
+            let yaml = format!("{{kind: Cluster, name: {name}, endpoints: ['10.0.0.1:1']}}");
+            let set = parse_documents("test", &yaml)
+                .unwrap()
+                .into_iter()
+                .collect();
+            writer.save(&set, None, ConfigRevision(revision)).unwrap();
+        }
+        let configs = LocalConfigs::read(dir.path()).unwrap();
+        assert_eq!(configs.previous().unwrap(), 1);
+        assert_eq!(configs.changes_to(3).unwrap().len(), 2);
+        assert!(!configs.is_node_running());
     }
 }
