@@ -4,6 +4,7 @@
 //! it quarantines the version and runs the one before. The local administrator can also pin any
 //! config that is on disk. This module decides what may run, and the reconciler enforces it.
 
+pub(crate) mod digest;
 mod ledger;
 pub(crate) mod local;
 pub(crate) mod metrics;

@@ -20,6 +20,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 use crate::config::persist::{self, DisplacedConfig};
 use crate::config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
 use crate::discovery::dns;
+use crate::safety::digest::ContentDigest;
 use crate::safety::restrictions::Restrictions;
 use crate::safety::supervisor::ConfigSupervisor;
 use crate::state::active_config::ActiveConfig;
@@ -56,6 +57,8 @@ struct Withheld {
     update: Option<ConfigUpdate>,
     /// The newest config that a pin or a quarantine has displaced.
     displaced: Option<Arc<ActiveConfig>>,
+    /// Recognizes a withheld config under a new revision.
+    content: ContentDigest,
 }
 
 impl Reconciler {
@@ -139,9 +142,21 @@ impl Reconciler {
     ) -> Result<(), JoinError> {
         let mesh_id = update.mesh_id;
         // Loading and compiling a large config takes too long for a thread that other tasks share.
-        let config = spawn_blocking(update.load).await?;
+        let (load, mut content) = (update.load, std::mem::take(&mut withheld.content));
+        let loading = spawn_blocking(move || {
+            let config = load();
+            let digest = content.advance(&config.resources);
+            (config, digest, content)
+        });
+        let (config, digest, content) = loading.await?;
+        withheld.content = content;
         // It may be newer than the announced revision.
         let revision = config.revision;
+        let is_other = (mesh_id, revision) != (previous.mesh_id, previous.revision());
+        if is_other && self.restrictions().admits(mesh_id, revision) {
+            self.record_probation(move |it| it.begin(mesh_id, revision, digest))
+                .await;
+        }
         if !self.restrictions().admits(mesh_id, revision) {
             withheld.update = Some(ConfigUpdate {
                 mesh_id,
@@ -150,10 +165,6 @@ impl Reconciler {
                 load: Box::new(move || config),
             });
             return Ok(());
-        }
-        if (mesh_id, revision) != (previous.mesh_id, previous.revision()) {
-            self.record_probation(move |it| it.begin(mesh_id, revision))
-                .await;
         }
         let compiled = self.compile(config, previous).await?;
         (withheld.displaced).take_if(|it| it.mesh_id != mesh_id || it.revision() <= revision);

@@ -46,6 +46,9 @@ pub(super) struct Ledger {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry {
     revision: ConfigRevision,
+    /// Of the config's content.
+    #[serde(default)]
+    digest: u64,
     failures: u32,
     /// The failure that led to the quarantine, while that lasts.
     quarantined_for: Option<Failure>,
@@ -65,20 +68,27 @@ impl Ledger {
         std::fs::rename(temporary, data_dir.join(FILE))
     }
 
-    /// Puts a version on probation that is new to this node.
-    pub(super) fn begin(&mut self, mesh_id: Option<MeshId>, revision: ConfigRevision) {
+    /// Puts a revision on probation that is new to this node. If it only repeats the content of a
+    /// quarantined one before it, it is quarantined too.
+    pub(super) fn begin(&mut self, mesh_id: Option<MeshId>, revision: ConfigRevision, digest: u64) {
         if std::mem::replace(&mut self.mesh_id, mesh_id) != mesh_id {
             self.versions.clear();
         }
         if self.entry(revision).is_none() {
+            let last = self.versions.last();
+            let repeated = last.filter(|it| it.digest == digest && it.quarantined_for.is_some());
+            let entry = Entry {
+                revision,
+                digest,
+                ..repeated.cloned().unwrap_or_default()
+            };
             let excess = (self.versions.len() + 1).saturating_sub(VERSIONS_MAX);
             self.versions.drain(..excess);
-            self.versions.push(Entry {
-                revision,
-                ..Entry::default()
-            });
+            self.versions.push(entry);
         }
-        self.on_probation = Some(revision);
+        if (self.entry(revision)).is_some_and(|it| it.quarantined_for.is_none()) {
+            self.on_probation = Some(revision);
+        }
     }
 
     /// Continues the probation of a version that ran before, unless it has passed.
@@ -89,9 +99,13 @@ impl Ledger {
 
     /// Ends the probation successfully. That also clears the versions that led up to this one.
     pub(super) fn pass(&mut self) {
-        if let Some(passed) = self.on_probation.take() {
-            (self.versions).retain(|it| it.quarantined_for.is_some() || it.revision > passed);
-        }
+        let Some(passed) = self.on_probation.take() else {
+            return;
+        };
+        let digest = self.entry(passed).map(|it| it.digest);
+        self.versions.retain(|it| {
+            it.revision > passed || (it.quarantined_for.is_some() && Some(it.digest) != digest)
+        });
     }
 
     /// Counts a failure of the version on probation, and returns whether that quarantines it.
@@ -153,7 +167,7 @@ mod tests {
     fn begun(revisions: impl IntoIterator<Item = u64>) -> Ledger {
         let mut ledger = Ledger::default();
         for revision in revisions {
-            ledger.begin(MESH, ConfigRevision(revision));
+            ledger.begin(MESH, ConfigRevision(revision), revision);
         }
         ledger
     }
@@ -162,8 +176,8 @@ mod tests {
     fn the_fallback_goes_back_through_unproven_versions_only() {
         let mut ledger = begun([1, 2]);
         ledger.pass();
-        ledger.begin(MESH, ConfigRevision(3));
-        ledger.begin(MESH, ConfigRevision(4));
+        ledger.begin(MESH, ConfigRevision(3), 3);
+        ledger.begin(MESH, ConfigRevision(4), 4);
         let outcomes = [4, 4, 3, 3, 2, 2, 1, 1].map(|revision| fail(&mut ledger, revision));
         let expected = [false, true, false, true, false, false, false, false];
         assert_eq!(outcomes, expected);
@@ -185,11 +199,23 @@ mod tests {
     }
 
     #[test]
+    fn a_new_revision_with_the_same_content_stays_quarantined() {
+        let mut ledger = begun([1]);
+        assert!(!fail(&mut ledger, 1) && fail(&mut ledger, 1));
+        ledger.begin(MESH, ConfigRevision(2), 1);
+        assert_eq!((ledger.quarantines().len(), ledger.on_probation), (2, None));
+        ledger.lift(ConfigRevision(2));
+        ledger.begin(MESH, ConfigRevision(2), 1);
+        ledger.pass();
+        assert_eq!(ledger.quarantines(), []);
+    }
+
+    #[test]
     fn it_is_bounded_and_starts_over_in_another_mesh() {
         let mut ledger = begun(1..=100);
         assert_eq!(ledger.versions.len(), VERSIONS_MAX);
         assert!(!fail(&mut ledger, 100) && fail(&mut ledger, 100));
-        ledger.begin(Some(MeshId(8)), ConfigRevision(100));
+        ledger.begin(Some(MeshId(8)), ConfigRevision(100), 100);
         assert_eq!(ledger.quarantines(), []);
     }
 }

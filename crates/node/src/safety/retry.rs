@@ -1,4 +1,5 @@
-//! Lifts a quarantine while the other nodes run that version well.
+//! Lifts a quarantine while the other nodes run that version well, or after a while if nothing but
+//! the death of the process speaks against it.
 //!
 //! A node cannot distinguish a crash from `kill -9`, so a quarantine may have hit a good version.
 
@@ -19,7 +20,38 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DELAY_AFTER_DEATH: Duration = Duration::from_secs(20);
 /// The same if a worker failed, which points at the config more clearly.
 const DELAY_AFTER_WORKER_FAILURE: Duration = Duration::from_secs(600);
+/// How much longer a node waits after a death if the other nodes do not run the version.
+const UNCONFIRMED_FACTOR: u32 = 3;
 const DELAY_MAX: Duration = Duration::from_secs(6 * 3600);
+
+/// The time that one quarantine has lasted.
+#[derive(Debug, Clone, Copy)]
+struct Waiting {
+    quarantine: Quarantine,
+    since: Instant,
+    /// Since when most other nodes have run the version.
+    confirmed_since: Option<Instant>,
+}
+
+impl Waiting {
+    fn new(quarantine: Quarantine, since: Instant) -> Self {
+        Self {
+            quarantine,
+            since,
+            confirmed_since: None,
+        }
+    }
+
+    /// Notes whether the other nodes run the version, and returns whether to retry it now.
+    fn is_due(&mut self, is_confirmed: bool, now: Instant) -> bool {
+        let earlier = self.confirmed_since.unwrap_or(now);
+        self.confirmed_since = is_confirmed.then_some(earlier);
+        let delay = delay(self.quarantine);
+        let is_death = self.quarantine.failure == Failure::ProcessDied;
+        (is_confirmed && now - earlier >= delay)
+            || (is_death && now - self.since >= delay * UNCONFIRMED_FACTOR)
+    }
+}
 
 /// Never returns.
 pub(crate) async fn run(
@@ -27,11 +59,11 @@ pub(crate) async fn run(
     mut active: watch::Receiver<Arc<ActiveConfig>>,
     peers: watch::Receiver<Arc<Peers>>,
 ) {
-    let mut evidence: Option<(Quarantine, Instant)> = None;
+    let mut waiting: Option<Waiting> = None;
     loop {
         let hold = active.borrow_and_update().hold;
         let Some(Hold::Quarantined(quarantine)) = hold else {
-            evidence = None;
+            waiting = None;
             if active.changed().await.is_err() {
                 return std::future::pending().await;
             }
@@ -39,12 +71,11 @@ pub(crate) async fn run(
         };
         let current = peers.borrow().clone();
         let states: Vec<_> = current.alive().map(|it| &it.metadata.state).collect();
-        evidence = runs_well(&states, quarantine.revision).then(|| {
-            let earlier = evidence.filter(|(of, _)| *of == quarantine);
-            earlier.unwrap_or_else(|| (quarantine, Instant::now()))
-        });
-        let is_due = |(_, since): &mut (Quarantine, Instant)| since.elapsed() >= delay(quarantine);
-        if evidence.take_if(is_due).is_some() {
+        let now = Instant::now();
+        waiting = waiting.filter(|it| it.quarantine == quarantine);
+        let wait = waiting.get_or_insert_with(|| Waiting::new(quarantine, now));
+        if wait.is_due(runs_well(&states, quarantine.revision), now) {
+            waiting = None;
             let supervisor = Arc::clone(&supervisor);
             blocking::run(move || supervisor.lift(quarantine.revision)).await;
         }
@@ -89,6 +120,26 @@ mod tests {
         assert!(!runs_well(&[&at(5), &at(4)], five));
         assert!(!runs_well(&[&pinned], five));
         assert!(!runs_well(&[], five));
+    }
+
+    #[test]
+    fn without_other_nodes_only_a_death_is_retried() {
+        let start = Instant::now();
+        let is_due = |failure, is_confirmed, seconds| {
+            let quarantine = Quarantine {
+                revision: ConfigRevision(1),
+                failure,
+                retries: 0,
+            };
+            let mut waiting = Waiting::new(quarantine, start);
+            assert!(!waiting.is_due(is_confirmed, start));
+            waiting.is_due(is_confirmed, start + Duration::from_secs(seconds))
+        };
+        assert!(is_due(Failure::ProcessDied, true, 20));
+        assert!(!is_due(Failure::ProcessDied, false, 59));
+        assert!(is_due(Failure::ProcessDied, false, 60));
+        assert!(is_due(Failure::WorkerHung, true, 600));
+        assert!(!is_due(Failure::WorkerHung, false, 1_000_000));
     }
 
     #[test]

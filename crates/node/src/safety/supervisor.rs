@@ -104,9 +104,10 @@ impl ConfigSupervisor {
         self.restrictions.subscribe()
     }
 
-    /// Call it before the node compiles a version that it is not running yet.
-    pub(crate) fn begin(&self, mesh_id: Option<MeshId>, revision: ConfigRevision) {
-        self.start_probation(|ledger| ledger.begin(mesh_id, revision));
+    /// Call it before the node compiles a version that it is not running yet. That may
+    /// quarantine the version, if `digest` shows that it repeats a quarantined one.
+    pub(crate) fn begin(&self, mesh_id: Option<MeshId>, revision: ConfigRevision, digest: u64) {
+        self.start_probation(|ledger| ledger.begin(mesh_id, revision, digest));
     }
 
     /// Call it before the node returns to a config that it ran before. A pinned config is never on
@@ -294,7 +295,7 @@ mod tests {
                 return true;
             }
             match run {
-                0 => supervisor.begin(None, TWO),
+                0 => supervisor.begin(None, TWO, 0),
                 _ => supervisor.resume(None, TWO),
             }
             act(&supervisor);
