@@ -2,14 +2,14 @@
 
 use mesh_report::event::{Event, EventKind, Observation, timeline};
 use mesh_report::report::ReportRequest;
-use mesh_report::view::{Events, RolloutView, Severity, VersionSummary, ViewError};
+use mesh_report::view::{Events, Origin, RolloutView, Severity, VersionSummary, ViewError};
 use rollout::StageState;
 
 use crate::reports::Fetched;
 use crate::staging::record;
 use crate::views::context::Context;
 use crate::views::parameters::{Parameters, truncate};
-use crate::views::{history, rollouts};
+use crate::views::{history, rollouts, snapshot};
 
 const DEFAULT_LIMIT: usize = 200;
 /// The most versions on the timeline. The history has the older ones.
@@ -47,8 +47,12 @@ pub(super) fn build(
             && node.is_none_or(|node| row.subject == node || row.nodes.iter().any(|it| it == node))
             && (search.is_empty() || search.matches(&format!("{} {}", row.subject, row.message)))
     });
+    let entries: usize = fetched.reports.values().map(|it| it.events.len()).sum();
     Ok(Events {
-        origin: context.origin_of(fetched),
+        origin: Origin {
+            refresh_ms: snapshot::lifetime(entries).as_millis() as u64,
+            ..context.origin_of(fetched)
+        },
         omitted: truncate(&mut events, parameters.limit(DEFAULT_LIMIT)?),
         events,
     })

@@ -13,7 +13,8 @@ use crate::client::session::{MeshCommand, Session};
 use crate::error::{CommandError, ErrorKind};
 use crate::output::{Output, Report, age};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The server asks for longer intervals as the mesh grows.
+const POLL_INTERVAL_MIN_MS: u64 = 1_000;
 /// How far back `--follow` looks for events that reach the server late.
 const LOOK_BACK_MS: u64 = 60_000;
 /// The most events that one poll fetches.
@@ -78,9 +79,10 @@ impl EventsCommand {
             follower.printed.insert(row.id.clone(), row.clone());
             output.stream(row)?;
         }
-        let mut is_connected = true;
+        let (mut is_connected, mut refresh_ms) = (true, first.origin.refresh_ms);
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let interval = Duration::from_millis(refresh_ms.max(POLL_INTERVAL_MIN_MS));
+            tokio::time::sleep(interval).await;
             let query = self.query(FOLLOW_LIMIT).with("since_ms", Some(since_ms));
             match query.send::<Events>(session).await {
                 Ok(view) => {
@@ -88,7 +90,7 @@ impl EventsCommand {
                         output.stream(&row)?;
                     }
                     since_ms = since_ms.max(view.origin.time_ms.saturating_sub(LOOK_BACK_MS));
-                    is_connected = true;
+                    (is_connected, refresh_ms) = (true, view.origin.refresh_ms);
                 }
                 Err(error) if error.kind == ErrorKind::Unreachable => {
                     if std::mem::take(&mut is_connected) {
