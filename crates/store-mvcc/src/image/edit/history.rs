@@ -6,16 +6,27 @@ mod tests;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use model::{CONFIG_PREFIX, ConfigRevision};
+use model::{CONFIG_PREFIX, ConfigRevision, INTERNAL_PREFIX};
 
 use super::Edit;
 use crate::command::history::VersionOp;
 use crate::command::{Op, PutOp};
 use crate::config_history::{self, RECORD_PREFIX, SPAN_KEY, Span};
 use crate::image::Image;
+use crate::key_range::KeyRange;
 use crate::key_value::KeyValue;
 
 impl Image {
+    /// The number of keys that a read of all keys returns, which leaves out the config history.
+    pub fn visible_len(&self) -> usize {
+        let internal = KeyRange::prefix(INTERNAL_PREFIX);
+        let hidden = self
+            .live(&internal)
+            .filter(|kv| config_history::is_protected(&kv.key))
+            .count();
+        self.len() - hidden
+    }
+
     /// The oldest config revision whose config can be rebuilt from the config history. That is the
     /// current one if the latest change was not recorded.
     pub fn oldest_config_revision(&self) -> ConfigRevision {

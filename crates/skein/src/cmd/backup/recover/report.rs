@@ -83,7 +83,7 @@ impl RecoverReport {
             mesh_id: state.mesh_id,
             revision: image.revision(),
             config_revision: image.config_revision().0,
-            keys: image.len(),
+            keys: image.visible_len(),
             leases: image.lease_count(),
             last_index: state.last.0,
             last_term: state.last.1,

@@ -160,7 +160,7 @@ impl Restore {
             restored_mesh_id: info.mesh_id,
             revision: image.revision(),
             config_revision: image.config_revision().0,
-            keys: image.len(),
+            keys: image.visible_len(),
             leases: image.lease_count(),
             secrets_without_key,
             root_password_reset,

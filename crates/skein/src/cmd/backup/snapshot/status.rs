@@ -81,7 +81,7 @@ impl SnapshotReport {
             revision: image.revision(),
             compact_revision: image.compact_revision(),
             config_revision: image.config_revision().0,
-            keys: image.len(),
+            keys: image.visible_len(),
             leases: image.lease_count(),
             bytes,
             hash: image.hash(image.revision()),

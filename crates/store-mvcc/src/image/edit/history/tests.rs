@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{
-    Command, CommandError, Compare, CompareResult, CompareTarget, DeleteOp, HistoryOp, KeyRange,
-    Machine, Outcome, Proposal, RangeOp, Response, TxnOp,
+    Command, CommandError, Compare, CompareResult, CompareTarget, DeleteOp, HistoryOp, Machine,
+    Outcome, Proposal, RangeOp, Response, TxnOp,
 };
 
 const RECORD: &str = "/skein/internal/rollout/current";
@@ -162,6 +162,7 @@ fn only_a_range_of_internal_keys_shows_the_history() {
     for revision in [0, 2] {
         assert_eq!(count(KeyRange::all(), revision), (1, false));
     }
+    assert_eq!(machine.image().visible_len(), 1);
     let next_page = KeyRange::from_etcd("/skein/internal/a".into(), "\0".into());
     assert_eq!(count(next_page, 0), (0, false));
     assert_eq!(count(KeyRange::prefix("/skein/internal/"), 0), (5, true));
