@@ -198,6 +198,8 @@ fn pruning_follows_owners_and_all_now_undoes_an_unconfirmed_change() {
     assert_fails(mesh.skein(&["config", "rollback", "5"]), "version 5");
     mesh.try_apply(&cluster("e", 1), &["--all-now"]).ok();
     assert!(!stored_config(&mesh).contains("127.0.0.1:2"));
+    let rollback = mesh.skein(&["config", "rollback"]);
+    assert_fails(rollback, "version 5 was already undone in version 6");
     mesh.try_apply(&cluster("d", 3), &unconfirmed).ok();
     mesh.try_apply(&cluster("d", 3), &["--all-now"]).ok();
     mesh.skein(&["config", "rollback"]).ok();
@@ -211,6 +213,10 @@ fn pruning_follows_owners_and_all_now_undoes_an_unconfirmed_change() {
         "9 rollback changed:d",
     ];
     assert_eq!(summary(&mesh)[2..], expected);
+
+    assert!(stored_config(&mesh).contains("\"owner\""));
+    mesh.try_apply(&files, &["--take-over"]).ok();
+    assert!(!stored_config(&mesh).contains("\"owner\""));
 }
 
 #[test]
@@ -234,6 +240,11 @@ fn a_user_needs_no_new_permission_and_a_full_store_can_be_rolled_back() {
     let ann = |arguments: &[&str]| mesh.skein(&[arguments, &as_ann].concat());
     let root = |arguments: &[&str]| mesh.skein(&[arguments, &as_root].concat());
     mesh.try_apply(&cluster("a", 1), &as_ann).ok();
+    for option in ["--rollout", "--all-now", "--confirm-within=1h"] {
+        let arguments = [&[option][..], &as_ann[..]].concat();
+        let output = mesh.try_apply(&cluster("a", 2), &arguments);
+        assert_fails(output, "permission denied");
+    }
     assert_fails(ann(&["config", "history"]), "permission denied");
     assert_fails(ann(&["config", "rollback"]), "permission denied");
 

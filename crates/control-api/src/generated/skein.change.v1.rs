@@ -45,7 +45,7 @@ pub struct ApplyRequest {
     /// owner or without documents.
     #[prost(bool, tag = "7")]
     pub prune: bool,
-    /// Allows replacing a resource that has another owner with one that has a new owner.
+    /// Replaces the stored owner with that of the document, even if that names none.
     #[prost(bool, tag = "8")]
     pub take_over: bool,
     /// Limits `prune` to this namespace; empty for all namespaces.

@@ -40,8 +40,13 @@ impl Changes for ChangeService {
         let write = self.write_of(&request, request.get_ref().options.as_ref(), delivery)?;
         let apply = Apply::read(request.get_ref(), write.caller.clone())?;
         let needs_history = delivery != Delivery::default() || !write.request.message.is_empty();
-        let keys = self.keys.clone();
+        let (keys, caller) = (self.keys.clone(), write.caller.clone());
         self.write(write, move |image| {
+            if delivery != Delivery::default() {
+                // These options block other writers, end their roll-out or override the policy.
+                history::check_read(image, &caller)?;
+                history::check_write(image, &caller)?;
+            }
             if needs_history {
                 check_cluster_version(image)?;
             }

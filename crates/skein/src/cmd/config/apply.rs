@@ -44,7 +44,7 @@ pub(crate) struct Apply {
     /// Also delete the owner's resources that are not in the input; with --namespace, only there
     #[arg(long, requires = "owner")]
     prune: bool,
-    /// Allow replacing resources that have another owner
+    /// Replace the owner of existing resources, or remove it if the input names none
     #[arg(long)]
     take_over: bool,
     /// Prune without showing the plan and asking

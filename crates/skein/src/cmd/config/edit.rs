@@ -148,6 +148,8 @@ impl<'a> Edits<'a> {
         shown: &Stored,
         session: &Session,
     ) -> Result<ApplyReport, CommandError> {
+        // The user has seen each owner, so a changed or missing one is intended.
+        request.take_over = true;
         request.documents = self.written.iter().copied().map(document).collect();
         request.deletes = self.removed.iter().map(reference_to).collect();
         // The revision is read first, so the write fails if anything changes after the comparison.

@@ -86,10 +86,6 @@ impl Apply {
     pub(super) fn plan(&self, image: &Image, keys: &DataKeys) -> Result<Plan, Status> {
         let active = self.is_all_now.then(|| record::current(image)).flatten();
         let replaced = active.map(|current| current.version());
-        if replaced.is_some() {
-            // The change may have no writes, and still send another author's version everywhere.
-            history::check_write(image, &self.caller)?;
-        }
         let base = Base::new(image, replaced)?;
         let mut desired = self.requested.clone();
         for resource in desired.resources_mut() {
@@ -111,7 +107,11 @@ impl Apply {
     }
 
     /// Keeps the stored owner if the resource names none, and protects it from another one.
+    /// With `take_over`, the resource stays as it is written, which can remove the owner.
     fn resolve_owner(&self, resource: &mut Resource, base: &Base<'_>) -> Result<(), Status> {
+        if self.take_over {
+            return Ok(());
+        }
         let key = resource.key();
         // The refusal would reveal the stored owner.
         let auth = base.image.auth();
@@ -122,7 +122,7 @@ impl Apply {
         };
         match &resource.metadata.owner {
             None => resource.metadata.owner = Some(stored),
-            Some(owner) if *owner != stored && !self.take_over => {
+            Some(owner) if *owner != stored => {
                 return Err(refused(&format!(
                     "{}: owner: it belongs to `{stored}`; pass --take-over to give it to `{owner}`",
                     label(&resource.id())
@@ -140,7 +140,7 @@ impl Prune {
         if request.documents.is_empty() {
             return Err(refused(&format!(
                 "the input is empty, so --prune would delete everything that `{owner}` owns; \
-                 check the files, or use `skein delete`"
+                 check the files, or use `skein config delete`"
             )));
         }
         let prefix = match name("namespace", &request.prune_namespace)? {

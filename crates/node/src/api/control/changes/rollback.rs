@@ -36,5 +36,14 @@ pub(super) fn plan(image: &Image, target: Option<ConfigRevision>) -> Result<Plan
 fn last_change(image: &Image) -> Result<ConfigRevision, Status> {
     let last = history::versions(image).rfind(|version| version.resource_count > 0);
     let missing = || Status::not_found("skein: the history has no change to undo");
-    last.map(|version| version.number).ok_or_else(missing)
+    let last = last.ok_or_else(missing)?.number;
+    // Undoing the end of a failed roll-out would send its version to all nodes at once.
+    if let Some(undone) = record::all(image).find(|it| it.reverted_in == Some(last.0)) {
+        let version = undone.change.version;
+        return Err(refused(&format!(
+            "version {version} was already undone in version {last}; to send it to all nodes \
+             anyway, run `skein config rollback {version}`"
+        )));
+    }
+    Ok(last)
 }
