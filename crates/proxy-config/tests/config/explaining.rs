@@ -497,7 +497,8 @@ fn the_schema_knows_every_field_of_every_kind() {
             "Plugin",
             "Cluster",
             "VirtualHost",
-            "Listener"
+            "Listener",
+            "RolloutPolicy"
         ]
     );
     for kind in kinds {
