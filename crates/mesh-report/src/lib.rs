@@ -7,4 +7,5 @@ pub mod doctor;
 pub mod event;
 pub mod merge;
 pub mod report;
+mod search;
 pub mod view;

@@ -4,10 +4,10 @@ mod certificates;
 mod endpoints;
 mod errors;
 mod rates;
-mod search;
 
 pub use certificates::certificates;
 pub use endpoints::{EndpointAttempts, endpoints};
 pub use errors::errors;
 pub use rates::{rates, samples};
-pub use search::Search;
+
+pub use crate::search::Search;

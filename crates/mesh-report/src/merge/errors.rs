@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use model::NodeName;
 
-use super::search::Search;
 use crate::report::{Failure, Report};
 use crate::view::ErrorRow;
 
@@ -47,28 +46,6 @@ fn row(node: &NodeName, failure: &Failure) -> ErrorRow {
     }
 }
 
-impl ErrorRow {
-    /// Whether any of its text matches.
-    pub fn matches(&self, search: &Search) -> bool {
-        let fields = [
-            &self.node,
-            &self.request_id,
-            &self.client,
-            &self.method,
-            &self.host,
-            &self.path,
-            &self.reason,
-            &self.listener,
-            &self.virtual_host,
-            &self.route,
-            &self.cluster,
-            &self.endpoint,
-        ];
-        let mut fields = fields.into_iter().chain(&self.flags).chain(&self.trace_id);
-        fields.any(|text| search.matches(text)) || search.matches(&self.status.to_string())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -78,7 +55,6 @@ mod tests {
         let report = |times: [u64; 2]| Report {
             failures: Vec::from(times.map(|time_ms| Failure {
                 time_ms,
-                path: format!("/at/{time_ms}"),
                 ..Failure::default()
             })),
             ..Report::default()
@@ -87,6 +63,5 @@ mod tests {
         let rows = errors(&reports.map(|(node, it)| (node.parse().unwrap(), it)).into());
         let order = rows.iter().map(|row| (row.node.as_str(), row.time_ms));
         assert!(order.eq([("n2", 40), ("n1", 30), ("n2", 20), ("n1", 10)]));
-        assert!(rows[0].matches(&Search::new("/AT/4")) && !rows[1].matches(&Search::new("/at/4")));
     }
 }

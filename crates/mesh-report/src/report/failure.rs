@@ -1,8 +1,11 @@
 //! A failed request or connection, and the query that selects some.
 
+use std::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
 
 use super::counters::FlowKey;
+use crate::search::Search;
 
 /// A request or connection that counted as an error or a client error. It holds no query string,
 /// credentials or body.
@@ -55,6 +58,10 @@ pub struct FailureQuery {
     pub cluster: Option<String>,
     /// Only those of this virtual host.
     pub host: Option<String>,
+    /// Only those with one of these statuses.
+    pub statuses: Option<RangeInclusive<u16>>,
+    /// Only those with this text in any field.
+    pub search: Search,
     /// Whether to include client errors.
     pub client_errors: bool,
     /// The maximum number; the newest are kept.
@@ -67,6 +74,8 @@ impl Default for FailureQuery {
             request_id: None,
             cluster: None,
             host: None,
+            statuses: None,
+            search: Search::default(),
             client_errors: true,
             limit: 100,
         }
@@ -84,5 +93,53 @@ impl FailureQuery {
             && self.request_id.as_ref().is_none_or(has_id)
             && (self.cluster.is_none() || self.cluster.as_deref() == cluster.as_deref())
             && (self.host.is_none() || self.host.as_deref() == host.as_deref())
+            && (self.statuses.as_ref()).is_none_or(|it| it.contains(&failure.status))
+            && (self.search.is_empty() || failure.contains(&self.search))
+    }
+}
+
+impl Failure {
+    fn contains(&self, search: &Search) -> bool {
+        let (flow, status) = (&self.flow, self.status.to_string());
+        let own = [
+            &self.request_id,
+            &self.client,
+            &self.method,
+            &self.authority,
+            &self.path,
+            &self.details,
+            &status,
+        ];
+        let mut own = (own.into_iter().chain(&self.flags))
+            .chain(&self.endpoint)
+            .chain(&self.trace_id);
+        let mut names = flow.host.iter().chain(&flow.route).chain(&flow.cluster);
+        own.any(|text| search.matches(text))
+            || names.any(|name| search.matches(name))
+            || search.matches(&flow.listener)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_query_filters_by_status_and_text() {
+        let failure = Failure {
+            status: 503,
+            path: "/cart".to_owned(),
+            ..Failure::default()
+        };
+        let matches = |statuses: RangeInclusive<u16>, text: &str| {
+            let query = FailureQuery {
+                statuses: Some(statuses),
+                search: Search::new(text),
+                ..FailureQuery::default()
+            };
+            query.matches(&failure)
+        };
+        assert!(matches(500..=599, "") && matches(503..=503, "CART"));
+        assert!(!matches(404..=404, "") && !matches(500..=599, "shop"));
     }
 }

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use control_api::certificate::{Certificate, State};
 use mesh_report::merge;
 use mesh_report::report::ReportRequest;
-use mesh_report::view::{CertificateRow, Certificates, Health};
+use mesh_report::view::{CertificateRow, Certificates, Health, Origin};
 
 use crate::certificates::service;
 use crate::reports::Fetched;
@@ -18,9 +18,9 @@ pub(super) fn request() -> ReportRequest {
     }
 }
 
-pub(super) fn build(context: &Context, fetched: &Fetched) -> Certificates {
+pub(super) fn build(context: &Context, origin: Origin, fetched: &Fetched) -> Certificates {
     Certificates {
-        origin: context.origin_of(fetched),
+        origin,
         certificates: rows(context, fetched),
     }
 }

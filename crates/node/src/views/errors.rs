@@ -8,28 +8,26 @@ use mesh_report::view::{Errors, Origin, ViewError};
 
 use crate::reports::Fetched;
 use crate::views::context::Context;
-use crate::views::parameters::{Parameters, truncate};
-use crate::views::snapshot::lifetime;
+use crate::views::parameters::{Parameters, ROWS_MAX, truncate};
 
 const ROWS: usize = 100;
-/// A failure costs about as much to fetch as this many entries of a snapshot.
-const ENTRIES_PER_ROW: usize = 4;
 
-/// What to ask the nodes for. They filter by what they can; for the rest they must send everything
-/// that they have kept.
-pub(super) fn request(parameters: &Parameters) -> Result<ReportRequest, ViewError> {
-    let is_filtered_here = statuses(parameters)?.is_some() || !parameters.search().is_empty();
+/// What to ask the nodes for. In a large mesh each sends fewer rows, so that their sum is bounded.
+pub(super) fn request(
+    context: &Context,
+    parameters: &Parameters,
+) -> Result<ReportRequest, ViewError> {
+    let share = ROWS_MAX.div_ceil(context.status.nodes.len().max(1));
     let host = parameters.text("host");
     let query = FailureQuery {
         request_id: parameters.text("request_id").map(str::to_owned),
         cluster: parameters.cluster(),
         host: host.map(|host| host.strip_prefix("default/").unwrap_or(host).to_owned()),
         client_errors: parameters.text("status") != Some("errors"),
-        limit: match is_filtered_here {
-            true => usize::MAX,
-            // One more shows whether any are omitted.
-            false => parameters.limit(ROWS)? + 1,
-        },
+        statuses: statuses(parameters)?,
+        search: parameters.search(),
+        // One more shows whether any are omitted.
+        limit: parameters.limit(ROWS)?.min(share) + 1,
     };
     Ok(ReportRequest {
         failures: Some(query),
@@ -38,22 +36,13 @@ pub(super) fn request(parameters: &Parameters) -> Result<ReportRequest, ViewErro
 }
 
 pub(super) fn build(
-    context: &Context,
+    origin: Origin,
     fetched: &Fetched,
     parameters: &Parameters,
 ) -> Result<Errors, ViewError> {
-    let (statuses, search) = (statuses(parameters)?, parameters.search());
     let node = parameters.text("node");
     let mut requests = merge::errors(&fetched.reports);
-    let origin = Origin {
-        refresh_ms: lifetime(requests.len() * ENTRIES_PER_ROW).as_millis() as u64,
-        ..context.origin_of(fetched)
-    };
-    requests.retain(|row| {
-        node.is_none_or(|node| node == row.node)
-            && statuses.as_ref().is_none_or(|it| it.contains(&row.status))
-            && row.matches(&search)
-    });
+    requests.retain(|row| node.is_none_or(|node| node == row.node));
     let omitted = truncate(&mut requests, parameters.limit(ROWS)?);
     Ok(Errors {
         origin,

@@ -6,7 +6,7 @@ use mesh_report::view::{ViewError, ViewName};
 /// The maximum size of all names and values of one query.
 const PARAMETER_BYTES_MAX: usize = 16 * 1024;
 /// The maximum `limit`; a larger one is reduced to it.
-const ROWS_MAX: usize = 20_000;
+pub(super) const ROWS_MAX: usize = 20_000;
 
 /// Parameters that the view accepts. An empty value counts as absent, as a form sends it.
 #[derive(Debug, Clone, Default)]

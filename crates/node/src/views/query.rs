@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mesh_report::report::ReportRequest;
-use mesh_report::view::{ViewError, ViewName};
+use mesh_report::view::{Origin, ViewError, ViewName};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
@@ -25,8 +25,10 @@ use crate::views::{
 const BUILDS_MAX: usize = 2;
 /// The most queries in flight. Further ones are refused.
 const QUERIES_MAX: usize = 256;
-/// How long viewers share the reports of one request.
-const REPORTS_LIFETIME: Duration = Duration::from_secs(1);
+/// A failed request costs about as much to fetch as this many entries of a snapshot.
+const FAILURE_ENTRIES: usize = 4;
+/// How long viewers share the measurements of `doctor`.
+const DOCTOR_LIFETIME: Duration = Duration::from_secs(1);
 /// How long a topology is kept if the config and the nodes stay the same.
 const TOPOLOGY_LIFETIME: Duration = Duration::from_secs(300);
 
@@ -114,18 +116,16 @@ impl Query {
             ViewName::Top => self.select(traffic::top).await,
             ViewName::Endpoints => self.select(traffic::endpoints).await,
             ViewName::Errors => {
-                let request = errors::request(&self.parameters)?;
-                let fetched = match self.parameters.text("request_id") {
-                    // The request may have failed only a moment ago.
-                    Some(_) => Arc::new(shared.sources.reporters.all(&request).await),
-                    None => self.reports(&shared.errors, request).await,
-                };
-                (self.build(move |context, it| errors::build(context, &fetched, it))).await
+                let request = errors::request(&self.context, &self.parameters)?;
+                let fetched = self.reports(&shared.errors, request).await;
+                let origin = self.origin_of(&fetched);
+                (self.build(move |_, it| errors::build(origin, &fetched, it))).await
             }
             ViewName::Certificates => {
                 let request = certificates::request();
                 let fetched = self.reports(&shared.certificates, request).await;
-                (self.build(move |context, _| Ok(certificates::build(context, &fetched)))).await
+                let origin = self.origin_of(&fetched);
+                (self.build(move |it, _| Ok(certificates::build(it, origin, &fetched)))).await
             }
             ViewName::Events => {
                 let fetched = self.reports(&shared.events, events::request()).await;
@@ -133,7 +133,7 @@ impl Query {
             }
             ViewName::Doctor => {
                 let reporters = &shared.sources.reporters;
-                let load = async { (doctor::measure(reporters).await, REPORTS_LIFETIME) };
+                let load = async { (doctor::measure(reporters).await, DOCTOR_LIFETIME) };
                 let measured = shared.doctor.get(|_| true, Box::pin(load)).await;
                 (self.build(move |context, _| Ok(doctor::build(context, &measured)))).await
             }
@@ -200,9 +200,26 @@ impl Query {
     async fn reports(&self, cache: &Cached<Reports>, request: ReportRequest) -> Arc<Fetched> {
         let load = async {
             let fetched = self.shared.sources.reporters.all(&request).await;
-            ((request.clone(), Arc::new(fetched)), REPORTS_LIFETIME)
+            // Half the interval, so that a viewer's next poll never gets the same data.
+            let lifetime = refresh(&fetched) / 2;
+            ((request.clone(), Arc::new(fetched)), lifetime)
         };
         let reports = cache.get(|(cached, _)| *cached == request, load).await;
         Arc::clone(&reports.1)
     }
+
+    fn origin_of(&self, fetched: &Fetched) -> Origin {
+        Origin {
+            refresh_ms: refresh(fetched).as_millis() as u64,
+            ..self.context.origin_of(fetched)
+        }
+    }
+}
+
+/// How often reports of this size are worth fetching.
+fn refresh(fetched: &Fetched) -> Duration {
+    let entries = fetched.reports.values().map(|report| {
+        report.events.len() + report.certificates.len() + report.failures.len() * FAILURE_ENTRIES
+    });
+    snapshot::lifetime(entries.sum())
 }

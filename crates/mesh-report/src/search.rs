@@ -1,7 +1,9 @@
 //! The `search` parameter of views.
 
+use serde::{Deserialize, Serialize};
+
 /// Text to look for, ignoring ASCII case. The default matches everything.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Search(String);
 
 impl Search {
