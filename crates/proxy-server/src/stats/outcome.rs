@@ -28,6 +28,8 @@ impl OutcomeClass {
     #[inline]
     pub(crate) fn of_request(end: RequestEnd) -> Self {
         match (end.status, end.grpc_status, end.flag) {
+            // A malformed request can get a 501 or 505.
+            (500.., _, Some(ResponseFlag::DownstreamProtocolError)) => Self::ClientError,
             (500.., ..) => Self::Error,
             // Without a status, the client has left.
             (0 | 400.., ..) => Self::ClientError,
@@ -79,7 +81,9 @@ fn breaks_response(flag: ResponseFlag) -> bool {
 #[cfg(test)]
 mod tests {
     use OutcomeClass::{ClientError, Error, Success};
-    use ResponseFlag::{DownstreamTermination, RateLimited, UpstreamReset};
+    use ResponseFlag::{
+        DownstreamProtocolError, DownstreamTermination, RateLimited, UpstreamReset,
+    };
 
     use super::*;
 
@@ -90,6 +94,7 @@ mod tests {
             (304, None, None, false, Success),
             (404, None, None, false, ClientError),
             (503, None, None, false, Error),
+            (505, None, Some(DownstreamProtocolError), false, ClientError),
             (0, None, Some(DownstreamTermination), false, ClientError),
             (200, None, Some(DownstreamTermination), false, Success),
             (200, None, Some(UpstreamReset), false, Error),
