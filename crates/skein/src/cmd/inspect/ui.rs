@@ -7,15 +7,14 @@ use std::io::{self, Write};
 use std::net::Ipv4Addr;
 
 use bytes::Bytes;
-use control_api::MESSAGE_BYTES_MAX;
-use control_api::report::views_client::ViewsClient;
 use control_api::report::{Parameter, QueryRequest};
 use dashboard::routes::{ViewError, ViewQuery};
 use serde::Serialize;
-use store_client::{CallChannel, ClientError};
+use store_client::ClientError;
 use tokio::net::TcpListener;
 use tonic::Code;
 
+use super::views::fetch;
 use crate::client::session::{MeshCommand, Session};
 use crate::error::CommandError;
 use crate::output::{Output, Report};
@@ -83,14 +82,7 @@ async fn query(session: &Session, query: ViewQuery) -> Result<Bytes, ClientError
             .map(|(name, value)| Parameter { name, value })
             .collect(),
     };
-    let call = |channel: CallChannel| {
-        let request = request.clone();
-        async move {
-            let mut client = ViewsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-            Ok(client.query(request).await?.into_inner().json)
-        }
-    };
-    session.store().read(call).await
+    fetch(session, &request).await
 }
 
 fn view_error(error: ClientError) -> ViewError {

@@ -1,5 +1,8 @@
 //! Queries a view of the mesh, as the dashboard does.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
 use clap::builder::RangedI64ValueParser;
 use control_api::MESSAGE_BYTES_MAX;
 use control_api::report::views_client::ViewsClient;
@@ -7,7 +10,7 @@ use control_api::report::{Parameter, QueryRequest};
 use mesh_report::view::{Origin, ViewName};
 use serde::de::DeserializeOwned;
 use store_client::{CallChannel, ClientError};
-use tonic::Code;
+use tonic::{Code, Status};
 
 use crate::client::session::Session;
 use crate::error::CommandError;
@@ -39,21 +42,36 @@ impl ViewQuery {
         &self,
         session: &Session,
     ) -> Result<T, CommandError> {
-        let call = |channel: CallChannel| {
-            let request = self.0.clone();
-            async move {
-                let client = ViewsClient::new(channel);
-                let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
-                Ok(client.query(request).await?.into_inner().json)
-            }
-        };
-        let json = session.store().read(call).await.map_err(query_error)?;
+        let json = fetch(session, &self.0).await.map_err(query_error)?;
         serde_json::from_slice(&json).map_err(|error| {
             CommandError::failed(format!(
                 "failed to decode the response: {error}; check that the node runs the same release"
             ))
         })
     }
+}
+
+/// Fetches a view's JSON. A server that runs 0.1 has no views, so it is skipped like one that is
+/// down, until every endpoint has had its turn.
+pub(crate) async fn fetch(session: &Session, request: &QueryRequest) -> Result<Bytes, ClientError> {
+    let (endpoints, skipped) = (session.endpoints().len(), &AtomicUsize::new(0));
+    let call = |channel: CallChannel| {
+        let request = request.clone();
+        async move {
+            let mut client = ViewsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            match client.query(request).await {
+                Ok(response) => Ok(response.into_inner().json),
+                Err(status)
+                    if status.code() == Code::Unimplemented
+                        && skipped.fetch_add(1, Ordering::Relaxed) + 1 < endpoints =>
+                {
+                    Err(Status::unavailable("it runs a version without views"))
+                }
+                Err(status) => Err(status),
+            }
+        }
+    };
+    session.store().read(call).await
 }
 
 /// One line for each node whose report a view lacks.
