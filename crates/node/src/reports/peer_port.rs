@@ -1,34 +1,38 @@
 //! `Reports.Get` between servers, at both ends.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use control_api::report::reports_client::ReportsClient;
 use control_api::report::{GetRequest, GetResponse, reports_server};
-use model::NodeName;
+use model::{MeshId, NodeName};
 use tls::Dialer;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
 use super::local::LocalReports;
 use super::wire::{FetchError, MESSAGE_BYTES_MAX};
+use crate::state::info::NodeInfo;
 
 /// The limit of cached connections. Beyond it all are dropped: servers are few, so most are stale.
 const CHANNELS_MAX: usize = 64;
+/// The metadata key for the caller's mesh id, as in every call between servers.
+const MESH_KEY: &str = "skein-mesh-id";
 
 /// Serves this node's report.
 pub(crate) struct ReportService {
-    pub(super) name: NodeName,
+    pub(super) info: Arc<NodeInfo>,
     pub(super) local: LocalReports,
 }
 
 impl reports_server::Reports for ReportService {
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
+        check_mesh(&request, self.info.mesh_id())?;
         match self.local.respond(request.into_inner().parts).await {
             Ok(report) => Ok(Response::new(GetResponse {
                 report,
-                node: self.name.to_string(),
+                node: self.info.options.name.to_string(),
             })),
             Err(FetchError::TooLarge) => Err(Status::resource_exhausted(
                 "skein: the report is too large; ask for fewer parts",
@@ -38,6 +42,27 @@ impl reports_server::Reports for ReportService {
             )),
         }
     }
+}
+
+/// Without TLS, the mesh id is all that a peer port checks, so the error does not reveal it.
+fn check_mesh<T>(request: &Request<T>, ours: Option<MeshId>) -> Result<(), Status> {
+    let theirs = request.metadata().get(MESH_KEY);
+    let theirs = theirs.and_then(|value| value.to_str().ok()?.parse::<MeshId>().ok());
+    match theirs.is_some() && theirs == ours {
+        true => Ok(()),
+        false => Err(Status::failed_precondition(
+            "skein: this node does not belong to the caller's mesh",
+        )),
+    }
+}
+
+fn request_of<T>(mesh: Option<MeshId>, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    if let Some(mesh) = mesh {
+        let text = mesh.to_string().parse().expect("hex digits are ASCII");
+        request.metadata_mut().insert(MESH_KEY, text);
+    }
+    request
 }
 
 /// Keeps a connection to each peer port whose last call succeeded. They are not Raft's, so that a
@@ -58,6 +83,7 @@ impl PeerClients {
     /// The report of the server at `address`, which must be `name`.
     pub(super) async fn get(
         &self,
+        mesh: Option<MeshId>,
         name: &NodeName,
         address: &str,
         parts: Bytes,
@@ -67,7 +93,8 @@ impl PeerClients {
         let channel = cached.map_or_else(|| self.connect(address), Ok)?;
         let client = ReportsClient::new(channel.clone());
         let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let response = client.get(GetRequest { parts }).await?.into_inner();
+        let request = request_of(mesh, GetRequest { parts });
+        let response = client.get(request).await?.into_inner();
         if response.node != name.as_str() {
             return Err(FetchError::Call(format!("another node is at {address}")));
         }
@@ -90,5 +117,20 @@ impl PeerClients {
 
     fn channels(&self) -> MutexGuard<'_, HashMap<String, Channel>> {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_caller_of_the_same_mesh_gets_a_report() {
+        let passes = |theirs: Option<MeshId>, ours: Option<MeshId>| {
+            check_mesh(&request_of(theirs, ()), ours).is_ok()
+        };
+        let (one, other) = (Some(MeshId(1)), Some(MeshId(2)));
+        assert!(passes(one, one));
+        assert!(!passes(other, one) && !passes(None, one) && !passes(None, None));
     }
 }

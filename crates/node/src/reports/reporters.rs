@@ -92,7 +92,7 @@ impl Reporters {
     /// The service for a server's peer port.
     pub(crate) fn peer_service(&self) -> ReportsServer<ReportService> {
         let service = ReportService {
-            name: self.info.options.name.clone(),
+            info: Arc::clone(&self.info),
             local: self.local.clone(),
         };
         ReportsServer::new(service).with_limits(MESSAGES)
@@ -208,7 +208,8 @@ impl Reporters {
         let json = match &source {
             Source::Local => return Ok((self.local.report(request).await, round_trip())),
             Source::PeerPort(address) => {
-                timeout(RESPONSE_TIMEOUT, self.servers.get(name, address, parts)).await
+                let call = self.servers.get(self.info.mesh_id(), name, address, parts);
+                timeout(RESPONSE_TIMEOUT, call).await
             }
             Source::Agent => timeout(RESPONSE_TIMEOUT, self.agents.get(name, parts)).await,
         };
