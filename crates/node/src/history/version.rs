@@ -61,18 +61,6 @@ pub(crate) struct ChangedResource {
     pub(crate) action: Action,
 }
 
-impl Origin {
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Write => "write",
-            Self::Staged => "staged",
-            Self::AllNow => "all_now",
-            Self::Rollback => "rollback",
-            Self::Revert => "revert",
-        }
-    }
-}
-
 impl Version {
     /// The version that `request` makes on top of `image`, by changing `differences`.
     pub(crate) fn next(

@@ -5,6 +5,7 @@ mod messages;
 mod rollback;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use control_api::change as pb;
 use control_api::change::changes_server::Changes;
@@ -21,6 +22,9 @@ use crate::blocking;
 use crate::config::admission::ConfigAdmission;
 use crate::history::{self, Delivery, MESSAGE_BYTES_MAX, Version};
 use crate::secrets::data_keys::DataKeys;
+
+/// How long a call waits for a new mesh to agree on its version.
+const FIRST_VERSION_WAIT: Duration = Duration::from_secs(2);
 
 /// Changes config, and reads its history, through one node's store.
 #[derive(Clone)]
@@ -153,6 +157,7 @@ impl ChangeService {
         write: ConfigWrite,
         planner: impl Fn(&Image) -> Result<Plan, Status> + Send + Sync + 'static,
     ) -> Result<Response<pb::ChangeResponse>, Status> {
+        self.wait_for_cluster_version().await;
         let (server, admission) = (&self.server, &self.admission);
         let written = ConfigWriter { server, admission };
         let written = written.write(write, planner).await?;
@@ -171,6 +176,7 @@ impl ChangeService {
         read: impl FnOnce(&Image) -> Result<R, Status> + Send + 'static,
     ) -> Result<Response<R>, Status> {
         let deadline = self.server.leader_deadline(call.metadata());
+        self.wait_for_cluster_version().await;
         let image = self.server.linearizable_image(deadline).await?;
         history::check_read(&image, &caller_of(&call))?;
         // What was recorded before a downgrade stays readable.
@@ -178,6 +184,17 @@ impl ChangeService {
             check_cluster_version(&image)?;
         }
         blocking::run(move || read(&image)).await.map(Response::new)
+    }
+
+    /// A new mesh counts as 0.1, which has no history, until its members have agreed on a version.
+    /// Without a leader they cannot, and the call reports that instead.
+    async fn wait_for_cluster_version(&self) {
+        let store = self.server.store();
+        if store.status().leader.is_some() {
+            let mut images = store.images();
+            let agreed = images.wait_for(|image| image.meta().version.is_some());
+            let _ = tokio::time::timeout(FIRST_VERSION_WAIT, agreed).await;
+        }
     }
 }
 
