@@ -49,7 +49,8 @@ fn any_node_shows_the_traffic_and_failures_of_all_even_without_a_quorum() {
     ask_first(&["errors", "no-such-id"]).exits(4);
     ask_first(&["errors", "--status", "teapot"]).exits(2);
 
-    let unrouted = "GET / HTTP/1.1\r\nhost: other\r\nx-request-id: mine\r\nconnection: close\r\n\r\n";
+    let unrouted =
+        "GET / HTTP/1.1\r\nhost: other\r\nx-request-id: mine\r\nconnection: close\r\n\r\n";
     request(mesh.nodes[0].address(8080), unrouted).unwrap();
     let all = until_some("both failures are listed", || {
         Some(view(&mesh, "errors")).filter(|all| column(&all["requests"], "node") == ["n1", "n2"])
