@@ -96,8 +96,13 @@ impl Credentials {
     }
 
     /// Takes `trust` unless it is older than the current document. Returns whether it did.
+    ///
+    /// A restored server lists no address until it has a leader. Taking that document would leave
+    /// no server to get the next one from.
     pub fn update_trust(&mut self, trust: Trust) -> bool {
-        let is_newer = trust.supersedes(&self.trust);
+        let has_address = |trust: &Trust| trust.client_addresses().next().is_some();
+        let is_dead_end = has_address(&self.trust) && !has_address(&trust);
+        let is_newer = trust.supersedes(&self.trust) && !is_dead_end;
         if is_newer {
             // A mesh that was restored from a snapshot has the gossip keys of that time.
             if let Some(keys) = &mut self.gossip_keys
@@ -175,7 +180,7 @@ impl Credentials {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{NOW, TestCa};
+    use crate::testing::{NOW, TestCa, identity};
 
     #[test]
     fn renewal_follows_a_rotation_and_never_goes_back() {
@@ -203,6 +208,26 @@ mod tests {
         let for_other_key = credentials.accept_renewal(other.certificate, other.trust);
         assert_eq!(for_other_key, Err(RenewalError::WrongIdentity));
         assert_eq!(credentials.trust, ca.trust());
+    }
+
+    #[test]
+    fn a_document_without_any_address_is_not_taken() {
+        let mut credentials = TestCa::new().enroll(1, Role::Agent);
+        let server = identity(2, Role::Server, &KeyPair::generate());
+        let mut server = crate::trust::Server {
+            id: server.id,
+            name: server.name,
+            key: credentials.trust.active_root.fingerprint(),
+            node_id: None,
+            addresses: server.addresses,
+        };
+        let mut restored = credentials.trust.clone();
+        (restored.mesh_id, restored.servers) = (model::MeshId(2), vec![server.clone()]);
+        server.addresses.client = Some("127.0.0.1:2379".parse().unwrap());
+        credentials.trust.servers = vec![server.clone()];
+        assert!(!credentials.update_trust(restored.clone()));
+        restored.servers = vec![server];
+        assert!(credentials.update_trust(restored));
     }
 
     #[test]
