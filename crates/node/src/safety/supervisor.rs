@@ -234,7 +234,9 @@ impl ConfigSupervisor {
             return result;
         }
         let saved = state.ledger.save(&self.data_dir);
-        if let (Err(error), false) = (&saved, state.is_unsaved) {
+        // At a start and a stop, the control plane reports an unwritable data directory.
+        let is_news = !state.is_unsaved && state.ledger.on_probation.is_some();
+        if let (Err(error), true) = (&saved, is_news) {
             tracing::warn!(
                 fault = %error,
                 "failed to save the config probation; a crash would not lead to a fallback"
