@@ -120,7 +120,7 @@ impl ConfigSupervisor {
         }
     }
 
-    /// Call it when the node was asked to stop. However the process ends then, it is no crash.
+    /// Records a requested shutdown. After this, no exit of the process counts as a crash.
     pub(crate) fn stop(&self) {
         self.prepare_exit();
         self.update(&mut self.lock(), |ledger| ledger.is_running = false);
@@ -258,7 +258,7 @@ impl ConfigSupervisor {
 }
 
 impl Drop for ConfigSupervisor {
-    /// An exit with an error, such as a port in use, is no crash either.
+    /// An exit with an error, such as a port in use, does not count as a crash.
     fn drop(&mut self) {
         if !std::thread::panicking() {
             self.stop();
