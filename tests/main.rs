@@ -18,6 +18,7 @@ mod membership;
 mod process;
 mod proxy;
 mod security;
+mod services;
 mod store;
 mod tidy;
 mod tutorial;

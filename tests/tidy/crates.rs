@@ -25,6 +25,7 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("tls", 2, ""),
     ("rpc", 2, ""),
     ("proxy-dns", 2, "proxy"),
+    ("service-local", 2, ""),
     ("socket-store", 2, ""),
     ("store-raft", 3, "store"),
     ("store-server", 3, "store"),

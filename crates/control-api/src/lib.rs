@@ -52,6 +52,10 @@ package! {
     /// Reports of nodes, and the views that merge them: `proto/report.proto`.
     report, "generated/skein.report.v1.rs"
 }
+package! {
+    /// Certificates and instances of services: `proto/service.proto`.
+    service, "generated/skein.service.v1.rs"
+}
 
 /// The prefix of the error message for a rejected config. The resource, path, error and remedy
 /// follow.

@@ -52,6 +52,7 @@ const CRATES: &[ProtoCrate] = &[
             "backup.proto",
             "change.proto",
             "report.proto",
+            "service.proto",
         ],
         ordered_maps: true,
         descriptors: false,

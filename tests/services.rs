@@ -1,0 +1,1 @@
+//! The service mesh: instances, calls between services, identity and authorization.
