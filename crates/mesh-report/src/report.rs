@@ -2,6 +2,7 @@
 //!
 //! A report may come from an agent, so nothing that processes one may panic on its content.
 
+mod calls;
 mod certificate;
 mod counters;
 mod endpoints;
@@ -17,6 +18,7 @@ use std::collections::BTreeMap;
 use model::ConfigRevision;
 use serde::{Deserialize, Serialize};
 
+pub use calls::{CallTraffic, ObservedCall};
 pub use certificate::CertificateUse;
 pub use counters::{Counters, EndpointTraffic, Flow, FlowKey, OVERFLOW};
 pub use endpoints::{Availability, Ejection, EndpointState, Health};
@@ -54,6 +56,8 @@ pub struct ReportRequest {
     pub certificates: bool,
     /// Selects [`Report::failures`].
     pub failures: Option<FailureQuery>,
+    /// Selects [`Report::observed`].
+    pub observed: bool,
 }
 
 /// What a node reports. Parts that were not requested are empty.
@@ -86,6 +90,9 @@ pub struct Report {
     pub certificates: Vec<CertificateUse>,
     /// Recent failed requests and connections, newest first.
     pub failures: Vec<Failure>,
+    /// The kinds of call that the node's service instances have received.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub observed: Vec<ObservedCall>,
 }
 
 impl Report {

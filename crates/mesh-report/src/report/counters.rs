@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::calls::CallTraffic;
 use super::traffic::{Traffic, is_default};
 
 /// The virtual host and route of the flow that counts the traffic beyond a node's limit of flows.
@@ -23,6 +24,9 @@ pub struct Counters {
     pub flows: Vec<Flow>,
     /// The attempts at each endpoint, retries and mirrored requests included.
     pub endpoints: Vec<EndpointTraffic>,
+    /// The calls that the node's service instances received. They are in the flows as well.
+    #[serde(skip_serializing_if = "is_default")]
+    pub calls: Vec<CallTraffic>,
 }
 
 /// A way through the proxy, named as in the labels of metrics.
@@ -96,11 +100,15 @@ impl Counters {
                 ..now.clone()
             })
         });
+        let before: HashMap<_, _> = earlier.calls.iter().map(|it| (it.key(), it)).collect();
+        let calls = self.calls.iter();
+        let calls = calls.filter_map(|now| now.since(before.get(&now.key()).copied()));
         Self {
             span_ms: self.span_ms.saturating_sub(earlier.span_ms),
             total: self.total.since(&earlier.total),
             flows: flows.collect(),
             endpoints: endpoints.collect(),
+            calls: calls.collect(),
         }
     }
 
@@ -110,6 +118,7 @@ impl Counters {
         let mut sum = Self::default();
         let mut flows: BTreeMap<&FlowKey, Traffic> = BTreeMap::new();
         let mut endpoints = BTreeMap::new();
+        let mut calls = BTreeMap::new();
         for counters in all {
             sum.span_ms = sum.span_ms.max(counters.span_ms);
             sum.total.add(&counters.total);
@@ -122,6 +131,12 @@ impl Counters {
                     .and_modify(|sum: &mut EndpointTraffic| sum.add(endpoint))
                     .or_insert_with(|| endpoint.clone());
             }
+            for call in &counters.calls {
+                calls
+                    .entry(call.key())
+                    .and_modify(|sum: &mut CallTraffic| sum.add(call))
+                    .or_insert_with(|| call.clone());
+            }
         }
         let flow = |(key, traffic): (&FlowKey, Traffic)| Flow {
             key: key.clone(),
@@ -130,6 +145,7 @@ impl Counters {
         };
         sum.flows = flows.into_iter().map(flow).collect();
         sum.endpoints = endpoints.into_values().collect();
+        sum.calls = calls.into_values().collect();
         sum
     }
 

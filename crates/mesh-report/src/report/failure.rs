@@ -22,6 +22,9 @@ pub struct Failure {
     pub endpoint: Option<String>,
     /// The client's IP address, after skipping trusted proxies.
     pub client: String,
+    /// The calling service, or `edge`, if this was a call to a service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub caller: Option<String>,
     /// As in access logs, such as `HTTP/1.1` or `TCP`.
     pub protocol: String,
     /// The request's `x-request-id`. Empty for a connection, like the method and the path.
@@ -111,6 +114,7 @@ impl Failure {
             &status,
         ];
         let mut own = (own.into_iter().chain(&self.flags))
+            .chain(&self.caller)
             .chain(&self.endpoint)
             .chain(&self.trace_id);
         let mut names = flow.host.iter().chain(&flow.route).chain(&flow.cluster);

@@ -141,7 +141,7 @@ impl FlowStats {
             span_ms: (now - self.started).as_millis() as u64,
             total: read(&self.total),
             flows: all.into_iter().map(flow).collect(),
-            endpoints: Vec::new(),
+            ..Counters::default()
         }
     }
 
