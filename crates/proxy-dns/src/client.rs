@@ -276,7 +276,7 @@ impl<'a> Pending<'a> {
     }
 }
 
-async fn connect_udp(server: SocketAddr) -> io::Result<UdpSocket> {
+pub(crate) async fn connect_udp(server: SocketAddr) -> io::Result<UdpSocket> {
     let any: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),

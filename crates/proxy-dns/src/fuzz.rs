@@ -1,15 +1,61 @@
-//! Fuzz targets: no response and no `resolv.conf` may cause a panic. Not part of the product.
+//! Fuzz targets: no query, response or `resolv.conf` may cause a panic. Not part of the product.
+
+use std::net::{IpAddr, Ipv4Addr};
 
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::RecordType;
+use proxy_config::compiled::ResourceName;
 
-use crate::message::{Request, Response};
+use crate::message::{EDNS_PAYLOAD_BYTES, Request, Response};
+use crate::server::query::{Action, Transport, handle};
+use crate::server::{InstanceRecord, Zone};
 use crate::settings::{Settings, absolute_name};
 
 type Target = fn(&[u8]);
 
 /// The targets by name.
-pub const TARGETS: &[(&str, Target)] = &[("dns_response", response), ("resolv_conf", resolv_conf)];
+pub const TARGETS: &[(&str, Target)] = &[
+    ("dns_response", response),
+    ("resolv_conf", resolv_conf),
+    ("dns_query", query),
+];
+
+/// The services `api`, with three instances, and `large`, with 100.
+pub(crate) struct SampleZone;
+
+impl Zone for SampleZone {
+    fn address(&self, service: &ResourceName) -> Option<Ipv4Addr> {
+        self.instances(service).map(|_| [127, 77, 0, 9].into())
+    }
+
+    fn instances(&self, service: &ResourceName) -> Option<Vec<InstanceRecord>> {
+        let instance = |ip: IpAddr, port| InstanceRecord {
+            ip,
+            port,
+            weight: 1,
+            priority: 0,
+        };
+        let on_port = |port| instance([10, 0, 0, 1].into(), Some(port));
+        let without_port = instance([0xfd00, 0, 0, 0, 0, 0, 0, 1].into(), None);
+        match (&*service.namespace, &*service.name) {
+            ("default", "api") => Some(vec![on_port(8000), on_port(8001), without_port]),
+            ("default", "large") => Some((8000..8100).map(on_port).collect()),
+            _ => None,
+        }
+    }
+
+    fn has_namespace(&self, namespace: &str) -> bool {
+        namespace == "default"
+    }
+}
+
+fn query(bytes: &[u8]) {
+    let client = ([127, 0, 0, 1], 5000).into();
+    if let Action::Respond(response) = handle(bytes, &SampleZone, Transport::Udp, client) {
+        assert_eq!(response[..2], bytes[..2], "the ID is kept");
+        assert!(response.len() <= EDNS_PAYLOAD_BYTES.into());
+    }
+}
 
 /// The input is two bytes of flags, six of record counts, and the sections after the question.
 fn response(bytes: &[u8]) {
@@ -45,8 +91,9 @@ fn seeded_mutations_of_valid_inputs_cause_no_panic() {
 
     let response = b"\x81\x80\0\x01\0\0\0\0\xc0\x0c\0\x01\0\x01\0\0\0\x3c\0\x04\x0a\0\0\x01";
     let file = b"nameserver fe80::1%1\nsearch a.b .\noptions ndots:2 timeout:1 attempts:1\n";
+    let query = b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x04_api\x04_tcp\x05skein\0\0\x21\0\x01";
     let mut random = rand::rngs::StdRng::seed_from_u64(29);
-    for ((_, target), valid) in TARGETS.iter().zip([&response[..], file]) {
+    for ((_, target), valid) in TARGETS.iter().zip([&response[..], file, query]) {
         for _ in 0..2000 {
             let mut input = valid.to_vec();
             for _ in 0..random.random_range(0..4) {

@@ -1,5 +1,5 @@
 //! DNS discovery: resolves names to endpoints, refreshes them while they are in use, and keeps the
-//! last good result while DNS fails.
+//! last good result while DNS fails. Also the [`server`] for the names of services.
 //!
 //! This is the only crate that uses hickory. It never runs on a proxy worker.
 
@@ -10,6 +10,7 @@ pub mod fuzz;
 mod message;
 mod name_state;
 mod resolver;
+pub mod server;
 mod settings;
 
 pub use discovery::{DnsDiscovery, NameStatus, SavedName};

@@ -10,7 +10,7 @@ use hickory_resolver::proto::rr::{Name, RData, Record};
 use hickory_resolver::proto::serialize::binary::{BinDecodable, BinDecoder};
 
 /// The size of datagram that is announced with EDNS; it passes every IPv6 link unfragmented.
-const EDNS_PAYLOAD_BYTES: u16 = 1232;
+pub(crate) const EDNS_PAYLOAD_BYTES: u16 = 1232;
 
 /// The records of one type that a server has for a name; none for NXDOMAIN and NODATA.
 #[derive(Debug, Default)]
