@@ -19,9 +19,15 @@ pub struct CallTraffic {
     /// The calls that were denied, or ended because their permission was revoked.
     #[serde(skip_serializing_if = "is_default")]
     pub denied: u64,
+    /// The reason for a recent denial, such as the deciding rule.
+    #[serde(skip_serializing_if = "is_default")]
+    pub denied_by: Option<String>,
     /// The calls that only a dry run would have denied.
     #[serde(skip_serializing_if = "is_default")]
     pub would_deny: u64,
+    /// The reason for a recent one of those.
+    #[serde(skip_serializing_if = "is_default")]
+    pub would_deny_by: Option<String>,
 }
 
 /// A kind of call that was allowed since the process started.
@@ -51,6 +57,8 @@ impl CallTraffic {
         self.traffic.add(&other.traffic);
         self.denied = self.denied.saturating_add(other.denied);
         self.would_deny = self.would_deny.saturating_add(other.would_deny);
+        self.denied_by = self.denied_by.take().or_else(|| other.denied_by.clone());
+        self.would_deny_by = (self.would_deny_by.take()).or_else(|| other.would_deny_by.clone());
     }
 
     /// What was counted after `earlier`, or `None` if nothing was.
@@ -61,6 +69,8 @@ impl CallTraffic {
             new.denied = self.denied.saturating_sub(earlier.denied);
             new.would_deny = self.would_deny.saturating_sub(earlier.would_deny);
         }
+        new.denied_by.take_if(|_| new.denied == 0);
+        new.would_deny_by.take_if(|_| new.would_deny == 0);
         (!new.traffic.is_empty() || new.denied > 0 || new.would_deny > 0).then_some(new)
     }
 }
@@ -80,6 +90,7 @@ mod tests {
             },
             denied,
             would_deny: denied * 2,
+            ..CallTraffic::default()
         };
         Counters {
             calls: pairs.iter().map(call).collect(),
