@@ -6,6 +6,7 @@ use webpki::{EndEntityCert, KeyUsage};
 
 use crate::load::pem_blocks::blocks;
 use crate::mesh::chain::Roots;
+use crate::service::Holder;
 use crate::x509::subject::common_name;
 use crate::x509::validity::Validity;
 use crate::x509::xfcc::{PeerIdentity, xfcc_values};
@@ -34,6 +35,7 @@ fn mesh_chain(bytes: &[u8]) {
 /// The XFCC element is a valid header value, and no name in it can inject another field.
 fn certificate(bytes: &[u8]) {
     let _ = Validity::of(bytes);
+    let _ = Holder::of(bytes);
     assert_ne!(common_name(bytes).as_deref(), Some(""));
     pem_file(bytes);
     mesh_chain(bytes);

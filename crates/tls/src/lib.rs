@@ -13,6 +13,7 @@ mod mesh;
 mod port;
 mod provider;
 mod proxy;
+pub mod service;
 mod source;
 mod verify;
 mod version;

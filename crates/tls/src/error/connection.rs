@@ -100,7 +100,21 @@ impl TlsError {
         self.has_advice
     }
 
+    /// An error whose text names its cause and remedy.
+    pub(crate) fn new(kind: TlsErrorKind, text: String) -> Self {
+        Self {
+            kind,
+            text,
+            has_advice: true,
+        }
+    }
+
     pub(crate) fn from_rustls(error: &Error) -> Self {
+        if let Error::InvalidCertificate(CertificateError::Other(other)) = error
+            && let Some(own) = other.0.downcast_ref::<Self>()
+        {
+            return own.clone();
+        }
         let advice = advice(error);
         Self {
             kind: classify(error),

@@ -51,6 +51,11 @@ impl Roots {
         }
     }
 
+    /// Whether the key with this hash is trusted.
+    pub(crate) fn contains(&self, key: &KeyHash) -> bool {
+        self.keys.contains(key)
+    }
+
     /// The subjects of the roots, in DER.
     pub(crate) fn subjects(&self) -> impl Iterator<Item = Vec<u8>> {
         let roots = self.certificates.iter().filter_map(|der| parse(der));

@@ -155,16 +155,19 @@ impl Active {
 }
 
 /// Names a part of the credentials in errors.
-fn source(part: &'static str) -> PemSource {
+pub(crate) fn source(part: &'static str) -> PemSource {
     PemSource::inline(part, "mesh credentials", "")
 }
 
-fn parse_cas(part: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, LoadError> {
+pub(crate) fn parse_cas(
+    part: &'static str,
+    pem: &str,
+) -> Result<Vec<CertificateDer<'static>>, LoadError> {
     let entries = certificates(&source(part), pem.as_bytes(), REMEDY)?;
     Ok(entries.into_iter().map(|entry| entry.der).collect())
 }
 
-fn roots(certificates: Vec<CertificateDer<'static>>) -> Result<Roots, LoadError> {
+pub(crate) fn roots(certificates: Vec<CertificateDer<'static>>) -> Result<Roots, LoadError> {
     Roots::new(certificates)
         .ok_or_else(|| source("roots").error("a certificate is not that of a CA", REMEDY))
 }
