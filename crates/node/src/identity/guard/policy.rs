@@ -7,6 +7,7 @@ use store_server::Operation;
 const ENROLLMENT: &str = "skein.identity.v1.Enrollment";
 const IDENTITY: &str = "skein.identity.v1.Identity";
 const AGENT_PACKAGE: &str = "skein.agent.v1.";
+const SERVICE_PACKAGE: &str = "skein.service.v1.";
 const REPORTING: &str = "skein.report.v1.Reporting";
 const MESH: &str = "skein.v1.Mesh";
 const VIEWS: &str = "skein.report.v1.Views";
@@ -101,8 +102,9 @@ pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Ro
         };
     };
     let is_feed = service.starts_with(AGENT_PACKAGE) || service == REPORTING;
-    let is_watch = (service, name) == (IDENTITY, "Watch");
-    let needs_identity = is_feed || service == IDENTITY;
+    let is_for_nodes =
+        (service, name) == (IDENTITY, "Watch") || service.starts_with(SERVICE_PACKAGE);
+    let needs_identity = is_feed || is_for_nodes || service == IDENTITY;
     let role = match principal {
         Principal::Anonymous => return Err(Denial::NoCredentials),
         _ if (service, name) == (AUTH, "AuthDisable") => return Err(Denial::AuthRequired),
@@ -117,9 +119,9 @@ pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Ro
     let is_listed = |(listed, names): &(&str, &[&str])| *listed == service && names.contains(&name);
     match role {
         Role::Server if !is_feed => Ok(route),
-        Role::Admin if !is_feed && !is_watch => Ok(route),
+        Role::Admin if !is_feed && !is_for_nodes => Ok(route),
         Role::Viewer if VIEWER_METHODS.iter().any(is_listed) => Ok(route),
-        Role::Agent if is_feed || is_watch => Ok(route),
+        Role::Agent if is_feed || is_for_nodes => Ok(route),
         Role::Agent if is_status(operation) => Ok(route),
         _ => Err(Denial::Role(role)),
     }
@@ -172,6 +174,8 @@ mod tests {
             ("/skein.change.v1.Rollouts/Steer", "tfsa"),
             ("/skein.agent.v1.Feed/Subscribe", "g"),
             ("/skein.report.v1.Reporting/Attach", "g"),
+            ("/skein.service.v1.Issuance/Issue", "sg"),
+            ("/skein.service.v1.Instances/Register", "sg"),
             ("/some.new.Service/Method", "tfsa"),
         ] {
             assert_eq!(allowed(path), expected, "{path}");
