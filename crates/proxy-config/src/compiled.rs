@@ -7,7 +7,7 @@ pub use crate::kind::cluster::Cluster;
 pub use crate::kind::cluster::endpoint::{
     DiscoveryTarget, Endpoint, EndpointLookup, EndpointSource,
 };
-pub use crate::kind::cluster::split::{Split, SplitTarget};
+pub use crate::kind::cluster::instance::{Instance, ServiceProtocol, ServiceTarget};
 pub use crate::kind::defaults::Defaults;
 pub use crate::kind::listener::clients::{ClientSettings, ClientTimeouts};
 pub use crate::kind::listener::passthrough::{ClientHelloInfo, TlsRoute, TlsRoutes};
@@ -15,6 +15,10 @@ pub use crate::kind::listener::{
     HttpListener, Listener, Protocol, TcpListener, TlsPassthrough, UdpListener,
 };
 pub use crate::kind::plugin::Plugin;
+pub use crate::kind::service::Service;
+pub use crate::kind::service::caller::{Caller, EDGE};
+pub use crate::kind::service::static_instance::StaticInstance;
+pub use crate::kind::split::{Split, SplitTarget};
 pub use crate::kind::virtual_host::action::Action;
 pub use crate::kind::virtual_host::mirror::Mirror;
 pub use crate::kind::virtual_host::route::{Route, RouteLimits};
@@ -23,6 +27,7 @@ pub use crate::pipeline::clusters::{ClusterChange, Clusters};
 pub use crate::pipeline::compile::CompiledConfig;
 pub use crate::pipeline::compile::managed::{ManagedCertificate, managed_certificates};
 pub use crate::pipeline::filters::{Filters, FiltersChange};
+pub use crate::pipeline::services::{ServiceChange, Services};
 pub use crate::policy::balance::{Balance, SlowStart};
 pub use crate::policy::connections::{ConnectionKeepalive, Connections, TcpKeepalive};
 pub use crate::policy::direct_response::DirectResponse;
@@ -57,3 +62,7 @@ pub use crate::value::name::ResourceName;
 pub use crate::value::path::{EscapedSlashes, UrlRules};
 pub use crate::value::percent::Percent;
 pub use crate::value::selector::TargetNode;
+pub use crate::value::service_host::{
+    SERVICE_DOMAIN, is_dns_label, is_service_domain, parse_server_name, service_of_host,
+};
+pub use crate::value::unix_user::UnixUser;

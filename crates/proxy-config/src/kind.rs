@@ -13,6 +13,8 @@ pub(crate) mod plugin;
 pub(crate) mod resource;
 pub(crate) mod rollout_policy;
 pub(crate) mod secret;
+pub(crate) mod service;
+pub(crate) mod split;
 pub(crate) mod virtual_host;
 
 use std::any::Any;
@@ -37,6 +39,7 @@ use plugin::PluginSpec;
 use resource::Metadata;
 use rollout_policy::RolloutPolicySpec;
 use secret::SecretSpec;
+use service::ServiceSpec;
 use virtual_host::VirtualHostSpec;
 
 kinds! {
@@ -48,6 +51,8 @@ kinds! {
     Plugin(PluginSpec),
     /// A group of upstream endpoints.
     Cluster(Box<ClusterSpec>),
+    /// A workload that other services call by name.
+    Service(Box<ServiceSpec>),
     /// The routes for a set of domains.
     VirtualHost(VirtualHostSpec),
     /// An address to bind.

@@ -71,6 +71,7 @@ pub use policy::rewrite::substitution::{RewriteError, SearchPattern, TemplateTex
 pub use policy::tls::upstream::ExplainedTls;
 pub use registration::{
     REGISTRATION_BYTES_MAX, Registration, Registry, canonical_registration, check_registration,
+    parse_registration_key, registration_key,
 };
 pub use syntax::locate::SourceMap;
 pub use syntax::tree::INPUT_BYTES_MAX;

@@ -11,11 +11,13 @@
 pub(crate) mod clusters;
 pub(crate) mod compile;
 pub(crate) mod diff;
+mod edge;
 mod fault_starts;
 pub(crate) mod filters;
 pub(crate) mod link;
 pub(crate) mod parse;
 pub(crate) mod schema;
 pub(crate) mod selection;
+pub(crate) mod services;
 pub(crate) mod set;
 pub(crate) mod since;

@@ -9,17 +9,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use model::ENDPOINT_PREFIX;
+use model::{ENDPOINT_PREFIX, NodeName};
 use serde::{Deserialize, Serialize};
 
 use crate::diagnostic::Diagnostic;
 use crate::kind::cluster::endpoint::{Endpoint, EndpointSource, PRIORITY_MAX};
+use crate::kind::cluster::instance::Instance;
 use crate::pipeline::parse::lenient::{decode_text, parse_settings};
 use crate::pipeline::set::Change;
 use crate::value::address::Address;
 use crate::value::host::normalize_host;
 use crate::value::labels::Labels;
 use crate::value::name::{Name, ResourceName};
+use crate::value::service_host::is_dns_label;
 
 /// The maximum size of a value. Every proxy keeps thousands of them in memory.
 pub const REGISTRATION_BYTES_MAX: usize = 16 * 1024;
@@ -34,6 +36,46 @@ pub struct Registration {
     pub endpoint: Endpoint,
     /// Whether the endpoint finishes its requests in flight but gets no new ones.
     pub draining: bool,
+}
+
+impl Registration {
+    /// The registration of an instance of a Service.
+    pub fn of_instance(
+        instance: Instance,
+        weight: u32,
+        zone: Option<Arc<str>>,
+        labels: Labels,
+    ) -> Self {
+        let endpoint = Endpoint {
+            address: instance.identity(),
+            socket: None,
+            weight,
+            zone,
+            priority: 0,
+            labels,
+            hostname: None,
+            source: EndpointSource::Registered(instance.id.clone()),
+            instance: Some(Arc::new(instance)),
+        };
+        Self {
+            endpoint,
+            draining: false,
+        }
+    }
+
+    /// Reads the value of the registration with this id.
+    ///
+    /// # Errors
+    /// The problem and its remedy.
+    pub fn parse(id: &Arc<str>, value: &[u8]) -> Result<Self, String> {
+        parse_registration(id, value)
+    }
+
+    /// The value in the store.
+    pub fn to_value(&self) -> String {
+        let fields = RegistrationFields::from_registration(self);
+        serde_json::to_string(&fields).expect("every field has a JSON form")
+    }
 }
 
 /// A value's long form.
@@ -51,14 +93,53 @@ struct RegistrationFields {
     hostname: Option<String>,
     #[serde(default)]
     draining: bool,
+    /// Omitted unless set, because version 0.1 rejects unknown fields.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    instance: Option<InstanceFields>,
+}
+
+/// Where an instance of a Service is reached.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct InstanceFields {
+    node: NodeName,
+    via: Address,
+}
+
+impl InstanceFields {
+    fn instance(self, id: &Arc<str>, address: Address) -> Result<Instance, String> {
+        let Address::Ip(via) = self.via else {
+            return Err("instance.via: not a service port; use ip:port".to_owned());
+        };
+        if !is_dns_label(id) {
+            let text = "the id of an instance is part of a host name; use 1 to 63 lower-case \
+                 letters, digits or `-`";
+            return Err(text.to_owned());
+        }
+        Ok(Instance {
+            id: id.clone(),
+            node: self.node,
+            via,
+            address,
+        })
+    }
 }
 
 fn default_weight() -> u32 {
     1
 }
 
+/// The store key of a registration.
+pub fn registration_key(service: &ResourceName, id: &str) -> String {
+    let ResourceName { namespace, name } = service;
+    format!("{ENDPOINT_PREFIX}{namespace}/{name}/{id}")
+}
+
 /// Splits a registration key into the service and the id.
-fn parse_key(key: &str) -> Result<(ResourceName, Arc<str>), String> {
+///
+/// # Errors
+/// The problem and its remedy.
+pub fn parse_registration_key(key: &str) -> Result<(ResourceName, Arc<str>), String> {
     let form =
         || "not a valid registration key; use /skein/endpoints/NAMESPACE/SERVICE/ID".to_owned();
     let rest = key.strip_prefix(ENDPOINT_PREFIX).ok_or_else(form)?;
@@ -113,6 +194,7 @@ fn parse_registration(id: &Arc<str>, value: &[u8]) -> Result<Registration, Strin
             labels: BTreeMap::new(),
             hostname: None,
             draining: false,
+            instance: None,
         }
     };
     fields.registration(id)
@@ -126,8 +208,13 @@ impl RegistrationFields {
             let value = endpoint.labels.value(name)?;
             Some((text(name), text(value)))
         });
+        let instance = endpoint.instance.as_deref();
         Self {
-            address: Address::Ip(endpoint.address),
+            address: instance.map_or(Address::Ip(endpoint.address), |it| it.address.clone()),
+            instance: instance.map(|instance| InstanceFields {
+                node: instance.node.clone(),
+                via: Address::Ip(instance.via),
+            }),
             weight: endpoint.weight,
             // The zone was validated when it was parsed.
             zone: endpoint.zone.as_ref().and_then(|zone| zone.parse().ok()),
@@ -148,14 +235,17 @@ impl RegistrationFields {
         if self.labels.keys().any(String::is_empty) {
             return Err("labels: a label name is empty; use a name such as version".to_owned());
         }
-        let address = match self.address {
-            Address::Ip(address) => address,
-            Address::Unix(_) => {
+        let instance = (self.instance).map(|fields| fields.instance(id, self.address.clone()));
+        let instance = instance.transpose()?;
+        let address = match (self.address, &instance) {
+            (Address::Ip(_) | Address::Unix(_), Some(instance)) => instance.identity(),
+            (Address::Ip(address), None) => address,
+            (Address::Unix(_), None) => {
                 let text = "address: a Unix socket is local to one node and cannot be \
                      registered; use ip:port";
                 return Err(text.to_owned());
             }
-            Address::Name(name) => {
+            (Address::Name(name), _) => {
                 return Err(format!(
                     "address: {name} is a DNS name, but a registration is a single endpoint; use \
                      ip:port, or add the name to a Cluster's `endpoints`"
@@ -176,6 +266,7 @@ impl RegistrationFields {
                 labels: Labels::from(&self.labels),
                 hostname: hostname.transpose()?,
                 source: EndpointSource::Registered(id.clone()),
+                instance: instance.map(Arc::new),
             },
             draining: self.draining,
         })
@@ -185,7 +276,7 @@ impl RegistrationFields {
 /// Validates a key and value under `/skein/endpoints/`, for admission.
 pub fn check_registration(key: &[u8], value: &[u8]) -> Option<Diagnostic> {
     let text = String::from_utf8_lossy(key);
-    match parse_key(&text) {
+    match parse_registration_key(&text) {
         Ok((service, id)) => parse_registration(&id, value)
             .err()
             .map(|text| registration_error(&service, &id, &text)),
@@ -229,7 +320,7 @@ impl Registry {
     /// Applies a change, and returns the affected service, if any.
     pub fn apply(&mut self, change: Change<'_>) -> Option<ResourceName> {
         let key = String::from_utf8_lossy(change.key);
-        let (service, id) = match parse_key(&key) {
+        let (service, id) = match parse_registration_key(&key) {
             Ok(named) => named,
             Err(text) => {
                 match change.value {
@@ -290,6 +381,11 @@ impl Registry {
         endpoints.into()
     }
 
+    /// The valid registrations of a service, including draining ones, ordered by id.
+    pub fn registrations(&self, service: &ResourceName) -> impl Iterator<Item = &Registration> {
+        self.readable(service).map(|(_, known)| known)
+    }
+
     fn readable(&self, service: &ResourceName) -> impl Iterator<Item = (&Entry, &Registration)> {
         let known = self.services.get(service).into_iter().flatten();
         known.filter_map(|(_, entry)| Some((entry, &**entry.content.as_ref().ok()?)))
@@ -307,7 +403,7 @@ impl Registry {
             match &entry.content {
                 Err(error) => reasons.push(error.to_string()),
                 Ok(known) if known.draining => {
-                    let address = known.endpoint.address;
+                    let address = known.endpoint.label();
                     reasons.push(format!("endpoint {service}/{id}: {address} is draining"));
                 }
                 Ok(known) => {
@@ -330,14 +426,8 @@ impl Registry {
         let all =
             services.flat_map(|(service, known)| known.iter().map(move |entry| (service, entry)));
         all.filter_map(|(service, (id, entry))| {
-            let ResourceName { namespace, name } = service;
-            let key = format!("{ENDPOINT_PREFIX}{namespace}/{name}/{id}");
-            let fields = RegistrationFields::from_registration(entry.content.as_ref().ok()?);
-            Some((
-                key,
-                serde_json::to_string(&fields).ok()?,
-                entry.mod_revision,
-            ))
+            let value = entry.content.as_ref().ok()?.to_value();
+            Some((registration_key(service, id), value, entry.mod_revision))
         })
     }
 
@@ -353,7 +443,7 @@ impl Registry {
     /// The diagnostic of one key, if it is invalid.
     pub fn error(&self, key: &[u8]) -> Option<&Diagnostic> {
         let key = String::from_utf8_lossy(key);
-        match parse_key(&key) {
+        match parse_registration_key(&key) {
             Ok((service, id)) => self
                 .services
                 .get(&service)?

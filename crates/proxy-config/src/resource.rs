@@ -4,7 +4,6 @@
 
 pub use crate::kind::cluster::ClusterSpec;
 pub use crate::kind::cluster::endpoint::EndpointSpec;
-pub use crate::kind::cluster::split::{Target, Targets};
 pub use crate::kind::defaults::DefaultsSpec;
 pub use crate::kind::listener::passthrough::{TlsMatchSpec, TlsRouteSpec};
 pub use crate::kind::listener::{ListenerProtocol, ListenerSpec};
@@ -14,6 +13,9 @@ pub use crate::kind::rollout_policy::{
     LowTrafficAction, RolloutPolicySpec, StageSpec, ThresholdsSpec,
 };
 pub use crate::kind::secret::SecretSpec;
+pub use crate::kind::service::static_instance::StaticInstanceSpec;
+pub use crate::kind::service::{ServiceProtocolSpec, ServiceSpec};
+pub use crate::kind::split::{Target, Targets};
 pub use crate::kind::virtual_host::VirtualHostSpec;
 pub use crate::kind::virtual_host::expect::Expectation;
 pub use crate::kind::virtual_host::mirror::MirrorSpec;

@@ -18,11 +18,13 @@ pub(crate) mod pem;
 pub(crate) mod percent;
 pub(crate) mod selector;
 pub(crate) mod server_name;
+pub(crate) mod service_host;
 pub(crate) mod status;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tls;
 pub(crate) mod units;
+pub(crate) mod unix_user;
 pub(crate) mod url;
 
 /// Serde and JSON Schema through `FromStr` and `Display`.

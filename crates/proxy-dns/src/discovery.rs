@@ -378,6 +378,7 @@ impl Entry {
             priority: found.priority,
             labels: Labels::default(),
             hostname: Some(hostname.clone()),
+            instance: None,
             source: source(found),
         };
         let endpoints = self.state.endpoints.iter().map(endpoint).collect();

@@ -64,7 +64,7 @@ fn names_in<'a>(clusters: impl Iterator<Item = &'a Arc<Cluster>>) -> Vec<DnsName
     let lookups = clusters.flat_map(|cluster| cluster.lookups.iter());
     let names = lookups.filter_map(|lookup| match &lookup.origin {
         DiscoveryTarget::Name(name) => Some(name.clone()),
-        DiscoveryTarget::Service(_) => None,
+        DiscoveryTarget::Service(_) | DiscoveryTarget::LocalInstances(_) => None,
     });
     names.collect()
 }
@@ -161,7 +161,7 @@ fn describe_failure(status: &NameStatus) -> Option<String> {
 pub(crate) fn describe_origin(discovery: &DnsDiscovery, origin: &DiscoveryTarget) -> String {
     let status = match origin {
         DiscoveryTarget::Name(name) => discovery.status(name),
-        DiscoveryTarget::Service(_) => None,
+        DiscoveryTarget::Service(_) | DiscoveryTarget::LocalInstances(_) => None,
     };
     match status.as_ref().and_then(describe_failure) {
         Some(failure) => format!("{origin}: {failure}"),

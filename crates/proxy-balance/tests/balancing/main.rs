@@ -50,6 +50,7 @@ fn cluster(balance: Balance, weights: &[u32]) -> Cluster {
         priority: 0,
         labels: Labels::default(),
         hostname: None,
+        instance: None,
         source: EndpointSource::Config,
     };
     Cluster {
@@ -58,6 +59,7 @@ fn cluster(balance: Balance, weights: &[u32]) -> Cluster {
             name: "web".into(),
         },
         key: "default/web".into(),
+        service: None,
         endpoints: weights.iter().enumerate().map(endpoint).collect(),
         lookups: Box::default(),
         balance,

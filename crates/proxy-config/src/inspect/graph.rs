@@ -11,9 +11,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::kind::cluster::Cluster;
-use crate::kind::cluster::split::Split;
 use crate::kind::filter::FilterConfig;
 use crate::kind::listener::{Listener, Protocol};
+use crate::kind::split::Split;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::pipeline::clusters::Clusters;
 use crate::pipeline::compile::CompiledConfig;

@@ -2,7 +2,7 @@
 
 pub(crate) mod discovery;
 pub(crate) mod endpoint;
-pub(crate) mod split;
+pub(crate) mod instance;
 mod validate;
 
 use std::sync::Arc;
@@ -32,6 +32,7 @@ use crate::value::is_default;
 use crate::value::name::{Reference, ResourceName};
 use crate::value::units::{Size, Time};
 use endpoint::{Endpoint, EndpointLookup, EndpointSpec};
+use instance::ServiceTarget;
 
 // Envoy's defaults.
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -40,7 +41,7 @@ const DEFAULT_RING_SIZE: u32 = 1024;
 const DEFAULT_OVERPROVISIONING: u32 = 140;
 
 /// A group of upstream endpoints and the settings for using them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterSpec {
     /// The static endpoints: `ip:port`; `host:port` for all A and AAAA records of a host;
@@ -197,7 +198,11 @@ impl ResourceKind for ClusterSpec {
     type Compiled = Cluster;
 
     fn validate(&self, _: &Metadata, at: Validator<'_>) {
-        validate::validate_cluster(self, at);
+        at.field("endpoints").reject_if(
+            self.endpoints.is_empty() && self.service.is_none(),
+            "the cluster has no endpoints; add an ip:port or host:port, or set `service`",
+        );
+        self.validate_settings(at);
     }
 
     fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
@@ -248,6 +253,7 @@ impl ResourceKind for ClusterSpec {
             endpoints: endpoints.iter().filter_map(EndpointSpec::compile).collect(),
             lookups: EndpointLookup::all(service.as_ref(), endpoints, &name.namespace),
             name,
+            service: None,
             http,
             http_options: http_options
                 .with_head_limits(max_response_head_size, max_response_headers),
@@ -274,6 +280,11 @@ impl ResourceKind for ClusterSpec {
 }
 
 impl ClusterSpec {
+    /// Checks everything except that the cluster has a source of endpoints.
+    pub(crate) fn validate_settings(&self, at: Validator<'_>) {
+        validate::validate_cluster(self, at);
+    }
+
     /// Compiles the two fields that can embed Secrets; `None` if one is missing.
     fn compile_tls_and_health_check(
         &self,
@@ -311,6 +322,8 @@ pub struct Cluster {
     /// `namespace/name`, even in the default namespace. Identifies the cluster in health reports
     /// and metrics.
     pub key: Arc<str>,
+    /// Set for the outbound cluster of a Service, whose endpoints are all instances.
+    pub service: Option<ServiceTarget>,
     /// The static endpoints in config order, followed by the discovered ones.
     pub endpoints: Box<[Endpoint]>,
     /// Where further endpoints are discovered.

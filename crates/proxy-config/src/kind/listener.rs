@@ -13,13 +13,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, ResourceKind};
-use crate::kind::cluster::split::{Split, Targets};
 use crate::kind::context::CompileContext;
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
 use crate::kind::filter::{FilterList, FilterSpec};
 use crate::kind::resource::Metadata;
 use crate::kind::secret::secret_dependency;
+use crate::kind::split::{Split, Targets, Traffic};
 use crate::kind::virtual_host::router::Router;
 use crate::policy::connections::ConnectionKeepaliveSpec;
 use crate::policy::headers::{HeaderChanges, HeadersSpec};
@@ -68,8 +68,9 @@ pub struct ListenerSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<TlsRouteSpec>,
-    /// The target clusters. Required for `tcp` and `udp`. For `tls_passthrough`, the target of
-    /// connections that match no route, which are otherwise closed.
+    /// The target clusters, or `{ service: NAME }` for a `tcp` Service. Required for `tcp` and
+    /// `udp`. For `tls_passthrough`, the target of connections that match no route, which are
+    /// otherwise closed.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -170,11 +171,12 @@ impl ResourceKind for ListenerSpec {
             namespace,
             "filters",
         ));
-        for cluster in self
-            .to
-            .iter()
-            .flat_map(|to| to.references(namespace, "to", None))
-        {
+        let traffic = match self.protocol {
+            ListenerProtocol::Udp => Traffic::Udp,
+            _ => Traffic::Tcp,
+        };
+        let targets = self.to.iter();
+        for cluster in targets.flat_map(|to| to.references(namespace, "to", traffic, None)) {
             all.push(match self.protocol {
                 ListenerProtocol::Udp => {
                     cluster.require(|_, cluster| validate::check_udp_cluster(cluster))
@@ -183,11 +185,8 @@ impl ResourceKind for ListenerSpec {
             });
         }
         for (index, route) in self.routes.iter().enumerate() {
-            all.extend(
-                route
-                    .to
-                    .references(namespace, &format!("routes[{index}].to"), None),
-            );
+            let path = format!("routes[{index}].to");
+            all.extend(route.to.references(namespace, &path, traffic, None));
         }
         all
     }

@@ -88,7 +88,7 @@ pub struct Metadata {
     #[schemars(extend("x-since" = "0.2"))]
     pub owner: Option<Name>,
     /// The nodes on which the resource applies. Not allowed for `Defaults`, `Secret`, `Plugin` and
-    /// `RolloutPolicy`.
+    /// `RolloutPolicy`. For a `Service`, the nodes that may run it.
     ///
     /// Default: all nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -231,7 +231,9 @@ impl Resource {
             .collect()
     }
 
+    /// The nodes that compile the resource. Every node compiles every Service, to call it.
     pub(crate) fn nodes(&self) -> Option<&NodeSelector> {
-        self.metadata.nodes.as_ref()
+        let nodes = self.metadata.nodes.as_ref();
+        nodes.filter(|_| self.kind() != Kind::Service)
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod expect;
 pub(crate) mod mirror;
 pub(crate) mod route;
 pub(crate) mod router;
+pub(crate) mod service_hosts;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -41,7 +42,8 @@ pub struct VirtualHostSpec {
     /// start with x, or `"*"`. With a port such as `:8443`, an entry matches only requests whose
     /// host has that port (clients omit 80, and 443 over TLS); without one, it matches any port.
     /// Precedence is exact, then `*.x`, then `x.*`; longer before shorter; and for the same
-    /// pattern, the entry with a port first.
+    /// pattern, the entry with a port first. A virtual host for `NAME.skein` routes the calls to that
+    /// Service, and attaches to no listener.
     pub domains: Vec<Authority>,
     /// Filters for all routes. They run after the listener's and before the route's.
     ///

@@ -4,6 +4,7 @@
 //! whatever did not change keeps its `Arc`. Nothing is rejected here; that happens in `link`.
 
 pub(crate) mod managed;
+mod services;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,11 +19,13 @@ use crate::kind::filter::{FilterConfig, FilterKind};
 use crate::kind::listener::{Listener, ListenerSpec};
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::virtual_host::router::{Router, VirtualHost};
+use crate::kind::virtual_host::service_hosts::is_service_host;
 use crate::kind::virtual_host::{VirtualHostSpec, attaches};
 use crate::kind::{Kind, ResourceKind};
 use crate::pipeline::clusters::Clusters;
 use crate::pipeline::filters::Filters;
 use crate::pipeline::link::Linked;
+use crate::pipeline::services::Services;
 use crate::pipeline::set::ConfigSet;
 use crate::value::name::ResourceName;
 use crate::value::selector::TargetNode;
@@ -37,10 +40,12 @@ pub struct CompiledConfig {
     pub config_revision: ConfigRevision,
     /// The listeners of this node.
     pub listeners: BTreeMap<ResourceName, Arc<Listener>>,
-    /// The virtual hosts of this node.
+    /// The virtual hosts of this node, including the default ones of Services.
     pub virtual_hosts: OrdMap<ResourceName, Arc<VirtualHost>>,
-    /// The clusters of this node.
+    /// The clusters of this node, including the two of each Service.
     pub clusters: Clusters,
+    /// The Services of the mesh.
+    pub services: Services,
     /// The filters of this node's listeners, virtual hosts and routes.
     pub filters: Filters,
     /// Mesh-wide settings.
@@ -222,6 +227,7 @@ fn project(
     projection.clusters(&mut config);
     projection.virtual_hosts(&mut config);
     projection.listeners(&mut config);
+    projection.services(&mut config);
     projection.filters(&mut config);
     Compiled {
         config: Arc::new(config),
@@ -334,7 +340,8 @@ impl<'a> Projection<'a> {
         listener: &ResourceName,
     ) -> Option<Arc<VirtualHost>> {
         self.selected(state, id)
-            .filter(|resource| attaches(resource, listener))?;
+            .filter(|resource| attaches(resource, listener))
+            .filter(|resource| !(is_service_host(resource) && state.applied.has_services()))?;
         state.outputs.get::<VirtualHostSpec>(&id.name)
     }
 

@@ -6,6 +6,7 @@
 //! the node, and treats all kinds alike through their references and claims.
 
 mod index;
+mod service_hosts;
 #[cfg(test)]
 mod tests;
 mod validate;
@@ -91,8 +92,12 @@ impl Linked {
     /// from the other, the cost is proportional to the difference.
     pub(crate) fn changed_since(&self, older: &Self) -> BTreeSet<ResourceId> {
         let recompiled = changed(&older.outputs.0, &self.outputs.0);
+        // The first Service takes the hosts under `.skein` from the listeners.
+        let is_toggled = self.applied.has_services() != older.applied.has_services();
+        let moved = is_toggled.then(|| self.service_hosts().cloned());
         recompiled
             .chain(self.applied.changed_since(&older.applied))
+            .chain(moved.into_iter().flatten())
             .collect()
     }
 
@@ -107,7 +112,7 @@ impl Linked {
 
     pub(crate) fn warnings(&self) -> Vec<Diagnostic> {
         let all = self.warnings.values().flat_map(|warnings| warnings.iter());
-        all.cloned().collect()
+        all.cloned().chain(self.service_host_warnings()).collect()
     }
 
     /// Applies all of `changes` to a copy, and returns it with the rules that this violates.
@@ -156,6 +161,7 @@ impl Linked {
         let resources = affected.iter().filter_map(|id| trial.applied.resource(id));
         let rejections = resources
             .flat_map(|resource| validate::validate_links(&trial, resource, changes))
+            .chain(trial.validate_service_hosts(self.applied.has_services(), changes))
             .collect();
         (trial, rejections)
     }

@@ -9,6 +9,7 @@ use imbl::OrdMap;
 use model::NodeName;
 
 use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::virtual_host::service_hosts::is_service_host;
 use crate::kind::{Kind, Spec};
 use crate::pipeline::set::ConfigSet;
 use crate::value::name::ResourceName;
@@ -40,7 +41,7 @@ pub struct Selection {
     http_listeners: BTreeSet<ResourceName>,
     /// The Secrets and Plugins that selected resources refer to.
     references: Counts<ResourceId>,
-    /// The services of the selected clusters.
+    /// The Services, and the services of the selected clusters.
     services: Counts<ResourceName>,
 }
 
@@ -108,7 +109,7 @@ impl Selection {
         &self.selected
     }
 
-    /// Whether a selected cluster uses the endpoints that are registered for `service`.
+    /// Whether a Service or a selected cluster uses the endpoints that are registered for `service`.
     pub fn uses_service(&self, service: &ResourceName) -> bool {
         self.services.contains(service)
     }
@@ -122,12 +123,12 @@ impl Selection {
     }
 
     /// Moves to `config`. The cost is proportional to the change, except that every virtual host is
-    /// revisited when the nodes gain or lose an HTTP listener.
+    /// revisited when the nodes gain or lose an HTTP listener, or the mesh its only Service.
     pub fn advance(&mut self, config: &ConfigSet) {
         let before = std::mem::replace(&mut self.source, config.clone());
         let references_before = self.references.clone();
         let mut changed: BTreeSet<ResourceId> = config.changed_since(&before).collect();
-        if self.update_http_listeners(&changed) {
+        if self.update_http_listeners(&changed) || before.has_services() != config.has_services() {
             changed.extend(config.of_kind(Kind::VirtualHost).map(|host| host.id()));
         }
         for id in changed.iter().filter(|id| !is_on_demand(id.kind)) {
@@ -185,6 +186,9 @@ impl Selection {
         let Spec::VirtualHost(host) = &resource.spec else {
             return self.selected.adopt(&id, &self.source);
         };
+        if is_service_host(resource) && self.source.has_services() {
+            return self.selected.adopt(&id, &self.source);
+        }
         let mut listeners = host.listeners.clone();
         let is_served = match &mut listeners {
             None => !self.http_listeners.is_empty(),
@@ -221,6 +225,8 @@ impl Selection {
             let service = cluster.service.as_ref();
             let service = service.map(|service| service.resolve(resource.namespace()));
             self.services.count(service, step);
+        } else if id.kind == Kind::Service {
+            self.services.count([id.name.clone()], step);
         }
     }
 }

@@ -185,6 +185,11 @@ impl ConfigSet {
             .filter_map(|(_, entry)| entry.content.as_ref().ok())
     }
 
+    /// Whether there is a valid Service.
+    pub fn has_services(&self) -> bool {
+        self.of_kind(Kind::Service).next().is_some()
+    }
+
     /// The number of keys.
     pub fn len(&self) -> usize {
         self.entries.len() + self.invalid_keys.len()

@@ -150,12 +150,19 @@ fn find(node: &Node, steps: &[&str], keyword: Option<&str>, path: String, found:
                 find(next, rest, keyword, format!("{path}{dot}{step}"), found);
             }
         }
+        None if is_weight(node, &path) => {}
         None if keyword.is_none_or(|keyword| node.text() == Some(keyword)) && !node.is_null() => {
             found.push(path);
         }
         None => {}
     }
 }
+
+/// Whether this is the weight of a cluster that is named `service`, which version 0.1 accepts.
+fn is_weight(node: &Node, path: &str) -> bool {
+    path.ends_with("to.service") && node.text().is_some_and(|it| it.parse::<u32>().is_ok())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -280,16 +287,24 @@ mod tests {
                 "Defaults.tracing",
                 "Listener.filters",
                 "Listener.lenient_urls",
+                "Listener.routes.to.service",
                 "Listener.tls",
                 "Listener.tls",
                 "Listener.tls.acme",
                 "Listener.tls.issuer",
+                "Listener.to.service",
                 "Plugin.",
                 "RolloutPolicy.",
+                "Service.",
+                "Service.limits.tunnels",
+                "Service.probe.healthy_statuses",
+                "Service.probe.hold_new_endpoints",
                 "VirtualHost.filters",
                 "VirtualHost.routes.filters",
+                "VirtualHost.routes.mirror.service",
                 "VirtualHost.routes.name",
                 "VirtualHost.routes.skip_filters",
+                "VirtualHost.routes.to.service",
             ]
         );
     }

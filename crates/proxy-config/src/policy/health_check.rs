@@ -29,7 +29,7 @@ const DEFAULT_UNHEALTHY_AFTER: u32 = 2;
 const DEFAULT_HEALTHY_AFTER: u32 = 2;
 
 /// An active health check: exactly one of `http`, `grpc` and `tcp`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HealthCheckSpec {
     /// Sends a `GET` for this path. Any 2xx is healthy, unless `healthy_statuses` is set.

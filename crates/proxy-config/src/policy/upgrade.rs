@@ -25,6 +25,14 @@ impl Upgrades {
         }
     }
 
+    /// Only WebSocket.
+    pub(crate) fn websocket() -> Self {
+        Self {
+            protocols: ["websocket".into()].into(),
+            connect: false,
+        }
+    }
+
     /// The lower-case name of the requested protocol, if it is allowed.
     pub fn protocol(&self, requested: &str) -> Option<&str> {
         let known = self.protocols.iter();

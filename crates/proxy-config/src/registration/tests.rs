@@ -57,6 +57,7 @@ fn a_value_is_an_address_or_an_object() {
                 priority: 0,
                 labels: Default::default(),
                 hostname: None,
+                instance: None,
                 source: EndpointSource::Registered("a".into()),
             },
             Endpoint {
@@ -67,6 +68,7 @@ fn a_value_is_an_address_or_an_object() {
                 priority: 2,
                 labels: Labels::new([("version", "v2")]),
                 hostname: Some("web-1.example.com".into()),
+                instance: None,
                 source: EndpointSource::Registered("b".into()),
             },
         ]

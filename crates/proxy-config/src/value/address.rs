@@ -34,12 +34,7 @@ impl Address {
         match self {
             Self::Name(_) => None,
             Self::Ip(address) => Some(*address),
-            Self::Unix(path) => {
-                let [a, b, c, d] = DISCARD_PREFIX;
-                let hash = fnv(path.as_bytes());
-                let [e, f, g, h] = [48, 32, 16, 0].map(|bits| (hash >> bits & 0xffff) as u16);
-                Some(SocketAddr::from((Ipv6Addr::new(a, b, c, d, e, f, g, h), 1)))
-            }
+            Self::Unix(path) => Some(synthetic_address(path, 1)),
         }
     }
 
@@ -58,6 +53,14 @@ impl Address {
             Self::Ip(_) | Self::Unix(_) => None,
         }
     }
+}
+
+/// An address that stands for `text`, and that is never dialed.
+pub(crate) fn synthetic_address(text: &str, port: u16) -> SocketAddr {
+    let [a, b, c, d] = DISCARD_PREFIX;
+    let hash = fnv(text.as_bytes());
+    let [e, f, g, h] = [48, 32, 16, 0].map(|bits| (hash >> bits & 0xffff) as u16);
+    SocketAddr::from((Ipv6Addr::new(a, b, c, d, e, f, g, h), port))
 }
 
 /// FNV-1a of 64 bits (Fowler, Noll, Vo).

@@ -37,11 +37,16 @@ pub enum NodeSelector {
 impl NodeSelector {
     /// Whether this node is selected.
     pub fn selects(&self, target: &TargetNode) -> bool {
+        self.matches(&target.node, &target.labels)
+    }
+
+    /// Whether the node with this name and these labels is selected.
+    pub fn matches(&self, node: &NodeName, labels: &BTreeMap<String, String>) -> bool {
         match self {
-            Self::Names(names) => names.contains(&target.node),
-            Self::Labels(labels) => labels
+            Self::Names(names) => names.contains(node),
+            Self::Labels(wanted) => wanted
                 .iter()
-                .all(|(key, value)| target.labels.get(key) == Some(value)),
+                .all(|(key, value)| labels.get(key) == Some(value)),
         }
     }
 }

@@ -19,6 +19,7 @@ fn found(name: &DnsName, address: &str, priority: u32) -> Endpoint {
         priority,
         labels: Labels::default(),
         hostname: Some(name.hostname().into()),
+        instance: None,
         source: EndpointSource::Resolved(name.clone()),
     }
 }

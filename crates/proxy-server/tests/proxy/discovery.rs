@@ -32,6 +32,7 @@ fn endpoint(address: SocketAddr) -> Endpoint {
         priority: 0,
         labels: Default::default(),
         hostname: None,
+        instance: None,
         source: EndpointSource::Registered("1".into()),
     }
 }

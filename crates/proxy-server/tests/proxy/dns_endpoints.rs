@@ -23,6 +23,7 @@ fn resolved(name: &str, address: SocketAddr) -> (DiscoveryTarget, Arc<[Endpoint]
         priority: 0,
         labels: Labels::default(),
         hostname: Some(name.hostname().into()),
+        instance: None,
         source: EndpointSource::Resolved(name.clone()),
     };
     (DiscoveryTarget::Name(name), [endpoint].into())

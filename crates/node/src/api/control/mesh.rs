@@ -160,7 +160,7 @@ impl LiveState for NodeLiveState<'_> {
         let lookups = cluster.lookups.iter();
         let each = lookups.flat_map(|lookup| match &lookup.origin {
             DiscoveryTarget::Service(name) => registrations.unused(name),
-            DiscoveryTarget::Name(_) => Vec::new(),
+            DiscoveryTarget::Name(_) | DiscoveryTarget::LocalInstances(_) => Vec::new(),
         });
         each.collect()
     }

@@ -9,9 +9,9 @@ use super::{Explanation, TriedRoute};
 use crate::inspect::explain::live::LiveState;
 use crate::inspect::explain::request::ExplainRequest;
 use crate::inspect::explain::route::ExplainedRoute;
-use crate::kind::cluster::split::Split;
 use crate::kind::listener::TlsPassthrough;
 use crate::kind::listener::passthrough::ClientHelloInfo;
+use crate::kind::split::Split;
 use crate::value::host::{Domain, normalize_host};
 
 impl Explanation {

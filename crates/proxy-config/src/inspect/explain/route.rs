@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::inspect::explain::live::{HashInput, LiveState};
 use crate::inspect::explain::target::{ExplainedTarget, explain_targets};
-use crate::kind::cluster::split::Split;
 use crate::kind::listener::HttpListener;
+use crate::kind::split::Split;
 use crate::kind::virtual_host::route::{Route, RouteLimits};
 use crate::policy::hash::HashOn;
 use crate::policy::headers::ExplainedHeaders;

@@ -8,7 +8,7 @@ use crate::inspect::explain::live::{
 use crate::json_alias;
 use crate::kind::cluster::Cluster;
 use crate::kind::cluster::endpoint::{Endpoint, EndpointSource};
-use crate::kind::cluster::split::Split;
+use crate::kind::split::Split;
 use crate::policy::connections::ConnectionKeepalive;
 use crate::policy::headers::ExplainedHeaders;
 use crate::policy::limits::Limits;
@@ -177,6 +177,7 @@ fn explain_cluster(
     let Cluster {
         name,
         key: _,
+        service: _,
         endpoints,
         lookups: _,
         http,
@@ -256,6 +257,7 @@ fn explain_endpoint(
         labels,
         hostname: _,
         source,
+        instance: _,
     } = endpoint;
     ExplainedEndpoint {
         address: endpoint.label(),

@@ -1,10 +1,11 @@
 //! Merges discovered endpoints into a cluster. The caller performs the lookups.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use super::Cluster;
 use crate::kind::cluster::endpoint::{DiscoveryTarget, Endpoint, EndpointLookup, EndpointSource};
+use crate::policy::subset::Subsets;
 
 /// The maximum number of endpoints in a cluster; further ones are ignored.
 pub const ENDPOINTS_MAX: usize = 10_000;
@@ -32,16 +33,41 @@ impl Cluster {
             let endpoints = endpoints.iter();
             endpoints.map(move |endpoint| (lookup, endpoint))
         });
+        let found = found.filter(|(_, endpoint)| self.accepts(endpoint));
         let found = found.filter(|(_, endpoint)| seen.insert(endpoint.address));
         let found = found.map(|(lookup, endpoint)| lookup.endpoint(endpoint));
         let endpoints = self.endpoints.iter().cloned().chain(found);
         let mut endpoints: Vec<Endpoint> = endpoints.take(ENDPOINTS_MAX).collect();
         divide_shared_weights(&mut endpoints);
-        Arc::new(Self {
-            endpoints: endpoints.into_iter().collect(),
-            ..Self::clone(self)
-        })
+        let mut cluster = Self::clone(self);
+        if let (Some(_), Some(subsets)) = (&cluster.service, &mut cluster.subsets) {
+            add_label_keys(subsets, &endpoints);
+        }
+        cluster.endpoints = endpoints.into();
+        Arc::new(cluster)
     }
+
+    /// Whether the cluster can use a discovered endpoint. A Service uses only instances, so that no
+    /// call leaves a node in plaintext, and a Cluster has no identity with which to call one.
+    pub fn accepts(&self, endpoint: &Endpoint) -> bool {
+        endpoint.instance.is_some() == self.service.is_some()
+    }
+}
+
+/// Makes each label of the endpoints a subset key. Labels with few values come first, so that one
+/// that differs for every instance does not use up the cluster's subsets.
+fn add_label_keys(subsets: &mut Subsets, endpoints: &[Endpoint]) {
+    let mut values = BTreeMap::<_, HashSet<_>>::new();
+    for labels in endpoints.iter().map(|endpoint| &endpoint.labels) {
+        for name in labels.names() {
+            values.entry(name).or_default().insert(labels.value(name));
+        }
+    }
+    let mut names: Vec<_> = values.into_iter().collect();
+    names.sort_by_key(|(_, values)| values.len());
+    let added = names.into_iter().map(|(name, _)| Box::from([name.clone()]));
+    let added = added.filter(|key: &Box<[Arc<str>]>| !subsets.keys.contains(key));
+    subsets.keys = subsets.keys.iter().cloned().chain(added).collect();
 }
 
 /// Divides the weight of each SRV target among its addresses (RFC 2782 weighs targets). Weights are

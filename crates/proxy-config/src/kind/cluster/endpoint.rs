@@ -11,6 +11,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::kind::cluster::instance::Instance;
 use crate::validation::Validator;
 use crate::value::address::Address;
 use crate::value::dns_name::DnsName;
@@ -152,6 +153,7 @@ impl EndpointSpec {
             labels: labels.into(),
             hostname: None,
             source: EndpointSource::Config,
+            instance: None,
         })
     }
 
@@ -210,7 +212,7 @@ impl EndpointFields {
 /// One upstream address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// The address. A Unix socket has a synthetic one that identifies it.
+    /// The address. A Unix socket and an instance have a synthetic one that identifies them.
     pub address: SocketAddr,
     /// The path, if the endpoint is a Unix socket.
     pub socket: Option<Arc<str>>,
@@ -226,17 +228,36 @@ pub struct Endpoint {
     pub hostname: Option<Arc<str>>,
     /// How the endpoint became known.
     pub source: EndpointSource,
+    /// Set if the endpoint is an instance of a Service, which is reached through its node.
+    pub instance: Option<Arc<Instance>>,
 }
 
 impl Endpoint {
-    /// The address or socket path, for display.
+    /// An instance of this node, for its Service's local cluster; `None` for a DNS name.
+    pub fn local_instance(id: &Arc<str>, address: &Address) -> Option<Self> {
+        Some(Self {
+            address: address.identity()?,
+            socket: address.socket().cloned(),
+            weight: 1,
+            zone: None,
+            priority: 0,
+            labels: Labels::default(),
+            hostname: None,
+            source: EndpointSource::Registered(id.clone()),
+            instance: None,
+        })
+    }
+
+    /// The address or socket path, for display. That of an instance follows its node's name.
     pub fn label(&self) -> String {
-        match &self.socket {
-            Some(path) => format!("unix:{path}"),
-            None => self.address.to_string(),
+        match (&self.instance, &self.socket) {
+            (Some(instance), _) => format!("{}/{}", instance.node, instance.address),
+            (None, Some(path)) => format!("unix:{path}"),
+            (None, None) => self.address.to_string(),
         }
     }
 }
+
 /// How an endpoint became known.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum EndpointSource {
@@ -275,6 +296,8 @@ pub enum DiscoveryTarget {
     Service(ResourceName),
     /// The endpoints that this DNS name resolves to.
     Name(DnsName),
+    /// The instances of this Service that the node itself runs.
+    LocalInstances(ResourceName),
 }
 
 impl fmt::Display for DiscoveryTarget {
@@ -282,6 +305,7 @@ impl fmt::Display for DiscoveryTarget {
         match self {
             Self::Service(name) => write!(f, "service {name}"),
             Self::Name(name) => name.fmt(f),
+            Self::LocalInstances(name) => write!(f, "local instances of {name}"),
         }
     }
 }

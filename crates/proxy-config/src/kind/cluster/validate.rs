@@ -21,7 +21,7 @@ pub(super) fn validate_cluster(spec: &ClusterSpec, at: Validator<'_>) {
     // The fields bound to `_` are unconstrained, or checked by the functions below.
     let ClusterSpec {
         ref endpoints,
-        ref service,
+        service: _,
         http,
         preserve_header_case: _,
         forward_expect: _,
@@ -45,10 +45,6 @@ pub(super) fn validate_cluster(spec: &ClusterSpec, at: Validator<'_>) {
         overprovisioning_factor: _,
         ref headers,
     } = *spec;
-    at.field("endpoints").reject_if(
-        endpoints.is_empty() && service.is_none(),
-        "the cluster has no endpoints; add an ip:port or host:port, or set `service`",
-    );
     EndpointSpec::validate_all(endpoints, at.field("endpoints"));
     if let Some(probe) = probe {
         probe.validate(at.field("probe"));

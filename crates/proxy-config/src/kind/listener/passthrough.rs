@@ -9,8 +9,8 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::kind::cluster::split::{Split, Targets};
 use crate::kind::context::CompileContext;
+use crate::kind::split::{Split, Targets};
 use crate::validation::Validator;
 use crate::value::host::Domain;
 use crate::value::server_name::ServerName;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::kind::cluster::split::Split;
+use crate::kind::split::Split;
 use crate::policy::direct_response::DirectResponse;
 use crate::policy::redirect::{Redirect, RequestUrl};
 

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::diagnostic::suggest;
-use crate::kind::cluster::split::Split;
+use crate::kind::split::Split;
 use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::matching::RequestView;
@@ -47,7 +47,7 @@ pub struct Expectation {
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<HeaderName, String>,
-    /// The expected cluster: the route's only target, or one of its weighted targets.
+    /// The expected cluster or Service: the route's only target, or one of its weighted targets.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -156,7 +156,10 @@ impl Expectation {
                 let matches = chosen.is_some_and(|route| {
                     let is_wanted = |to: &Split| {
                         let mut targets = to.targets.iter();
-                        targets.any(|target| target.cluster.name == name)
+                        targets.any(|target| match &target.cluster.service {
+                            Some(service) => service.name == name,
+                            None => target.cluster.name == name,
+                        })
                     };
                     route.action.split().is_some_and(is_wanted)
                 });

@@ -7,8 +7,10 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::kind::cluster::{Cluster, ClusterSpec};
+use crate::kind::cluster::Cluster;
 use crate::kind::context::CompileContext;
+use crate::kind::dependency::Dependency;
+use crate::kind::split::{Destination, Traffic};
 use crate::validation::Validator;
 use crate::value::is_default;
 use crate::value::name::Reference;
@@ -23,8 +25,17 @@ const MIRRORS_MAX: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MirrorSpec {
-    /// The cluster that receives the copies.
-    pub to: Reference,
+    /// The cluster that receives the copies. Required unless `service` is set.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<Reference>,
+    /// The Service that receives the copies, in place of `to`.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub service: Option<Reference>,
     /// The percentage of requests to mirror, 0 to 100, such as 0.5.
     ///
     /// Default: `100`.
@@ -42,24 +53,39 @@ pub struct MirrorSpec {
 impl MirrorSpec {
     pub(super) fn validate_all(mirrors: &[Self], at: Validator<'_>) {
         at.max_entries(mirrors.len(), MIRRORS_MAX, "remove some");
-        at.unique(mirrors.iter().map(
-            |Self {
-                 to,
-                 percent: _,
-                 keep_host: _,
-             }| to,
-        ));
+        at.unique(mirrors.iter().filter_map(Self::destination));
+        for (index, mirror) in mirrors.iter().enumerate() {
+            at.item(index).reject_if(
+                mirror.destination().is_none(),
+                "a mirror needs exactly one target; set `to: <cluster>` or `service: <service>`",
+            );
+        }
+    }
+
+    fn destination(&self) -> Option<Destination<'_>> {
+        Destination::either(self.to.as_ref(), self.service.as_ref())
+    }
+
+    /// The dependency of the mirror at `path`.
+    pub(super) fn reference(&self, namespace: &Arc<str>, path: &str) -> Option<Dependency<'_>> {
+        let field = if self.to.is_some() { "to" } else { "service" };
+        let path = format!("{path}.{field}");
+        Some(
+            self.destination()?
+                .dependency(namespace, path, Traffic::Http),
+        )
     }
 
     /// `None` if the cluster is missing.
     pub(super) fn compile(&self, context: &CompileContext<'_>) -> Option<Mirror> {
         let Self {
-            to,
+            to: _,
+            service: _,
             percent,
             keep_host,
         } = self;
         Some(Mirror {
-            cluster: context.resolve::<ClusterSpec>(to)?,
+            cluster: self.destination()?.resolve(context)?,
             percent: *percent,
             keep_host: *keep_host,
         })

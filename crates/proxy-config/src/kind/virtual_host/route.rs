@@ -10,11 +10,11 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::kind::cluster::split::{RouteSubset, Targets, cluster_dependency};
 use crate::kind::context::CompileContext;
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::Dependency;
 use crate::kind::filter::{FilterList, FilterSpec, RouteFilters, RouteKey};
+use crate::kind::split::{RouteSubset, Targets, Traffic};
 use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::mirror::{Mirror, MirrorSpec};
 use crate::matching::spec::MatchSpec;
@@ -62,7 +62,7 @@ pub struct RouteSpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schemars(extend("x-since" = "0.2"))]
     pub skip_filters: Box<[Name]>,
-    /// Forwards requests to these clusters.
+    /// Forwards requests to these clusters, or to a Service: `{ service: NAME }`.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -275,11 +275,11 @@ impl RouteSpec {
                 labels: &self.subset,
                 path: format!("routes[{index}].subset"),
             };
-            all.extend(to.references(namespace, &format!("routes[{index}].to"), Some(&subset)));
+            let path = format!("routes[{index}].to");
+            all.extend(to.references(namespace, &path, Traffic::Http, Some(&subset)));
         }
         for (position, mirror) in self.mirror.iter().enumerate() {
-            let path = format!("routes[{index}].mirror[{position}].to");
-            all.push(cluster_dependency(&mirror.to, namespace, path));
+            all.extend(mirror.reference(namespace, &format!("routes[{index}].mirror[{position}]")));
         }
     }
 }

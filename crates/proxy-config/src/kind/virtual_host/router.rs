@@ -222,6 +222,14 @@ impl Router {
         }
     }
 
+    /// Sets or removes the virtual host of one exact host, whatever domains it lists.
+    pub(crate) fn set_exact(&mut self, host: &str, virtual_host: Option<&Arc<VirtualHost>>) {
+        match virtual_host {
+            Some(virtual_host) => self.hosts.exact.insert(host.into(), virtual_host.clone()),
+            None => self.hosts.exact.remove(host),
+        };
+    }
+
     /// The route of a request; `None` means a 404.
     pub fn route(&self, request: &RequestView<'_>) -> Option<RouteMatch<'_>> {
         let virtual_host = self.virtual_host(request.host)?;

@@ -8,6 +8,7 @@ use crate::kind::defaults::CompiledDefaults;
 use crate::kind::listener::ListenerSpec;
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::virtual_host::attaches;
+use crate::kind::virtual_host::service_hosts::is_service_host;
 use crate::kind::{Kind, Spec};
 use crate::pipeline::set::ConfigSet;
 use crate::policy::tls::CaSource;
@@ -125,6 +126,7 @@ impl ManagedListener<'_> {
         for virtual_host in set.of_kind(Kind::VirtualHost) {
             if let Spec::VirtualHost(spec) = &virtual_host.spec
                 && attaches(virtual_host, &name)
+                && !(is_service_host(virtual_host) && set.has_services())
                 && may_overlap(virtual_host.nodes(), self.resource.nodes())
             {
                 let domains = spec.domains.iter().enumerate();

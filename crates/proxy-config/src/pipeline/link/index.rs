@@ -7,12 +7,18 @@ use imbl::OrdSet;
 
 use crate::kind::dependency::ClaimKey;
 use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::virtual_host::service_hosts::{is_service_host, routed_services};
+use crate::value::name::ResourceName;
 
 /// The indexes over the applied resources.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Index {
     referrers: MultiMap<ResourceId>,
     claimants: MultiMap<ClaimKey>,
+    /// The virtual hosts that have a domain under `.skein`.
+    service_hosts: OrdSet<ResourceId>,
+    /// The same, by the Services that their domains name.
+    by_service: MultiMap<ResourceName>,
 }
 
 /// A multimap as one set of pairs. Most keys have a single resource, and a set per key would take a
@@ -37,6 +43,17 @@ impl Index {
         values(&self.claimants, key)
     }
 
+    pub(super) fn service_hosts(&self) -> impl Iterator<Item = &ResourceId> {
+        self.service_hosts.iter()
+    }
+
+    pub(super) fn virtual_hosts_of(
+        &self,
+        service: &ResourceName,
+    ) -> impl Iterator<Item = &ResourceId> + use<'_> {
+        values(&self.by_service, service.clone())
+    }
+
     pub(super) fn insert(&mut self, resource: &Resource) {
         let id = Some(resource.id());
         for target in targets(resource) {
@@ -44,6 +61,12 @@ impl Index {
         }
         for claim in resource.spec.claims() {
             self.claimants.insert((claim.key, id.clone()));
+        }
+        if is_service_host(resource) {
+            self.service_hosts.insert(resource.id());
+        }
+        for service in routed_services(resource) {
+            self.by_service.insert((service, id.clone()));
         }
     }
 
@@ -54,6 +77,10 @@ impl Index {
         }
         for claim in resource.spec.claims() {
             self.claimants.remove(&(claim.key, id.clone()));
+        }
+        self.service_hosts.remove(&resource.id());
+        for service in routed_services(resource) {
+            self.by_service.remove(&(service, id.clone()));
         }
     }
 }

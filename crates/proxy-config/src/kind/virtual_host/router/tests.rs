@@ -5,7 +5,7 @@ mod cost;
 use proptest::prelude::*;
 
 use super::*;
-use crate::kind::cluster::split::Split;
+use crate::kind::split::Split;
 use crate::kind::virtual_host::action::Action;
 use crate::matching::conditions::PathCondition;
 use crate::matching::headers::HeaderList;

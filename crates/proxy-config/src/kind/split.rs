@@ -1,6 +1,9 @@
 //! Weighted target clusters: the `to` field of routes and listeners.
 //!
-//! It has three forms: `to: web`, `to: { v1: 90, v2: 10 }`, and a list for targets with subsets.
+//! It has four forms: `to: web`, `to: { v1: 90, v2: 10 }`, `to: { service: api }`, and a list for
+//! targets with subsets and for several Services.
+
+mod destination;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,20 +11,23 @@ use std::fmt;
 use std::sync::Arc;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Cluster, ClusterSpec};
+use crate::kind::Spec;
+use crate::kind::cluster::Cluster;
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::Resource;
-use crate::kind::{Kind, Spec};
 use crate::validation::Validator;
 use crate::value::labels::Labels;
 use crate::value::name::Reference;
-use crate::value::selector::covers;
 use crate::value::{default_one, is_default};
+pub(crate) use destination::{Destination, Traffic, cluster_dependency};
+
+/// The key of `to: { service: NAME }`. With a number as its value, it names a cluster.
+const SERVICE_KEY: &str = "service";
 
 /// Weighted clusters, sorted, with each cluster and subset at most once. The weights sum to a
 /// non-zero `u32`. A slice, because a `BTreeMap` allocates for eleven entries and most routes have
@@ -37,63 +43,85 @@ impl Targets {
 
     /// Whether the map form can express the targets.
     fn is_plain(&self) -> bool {
-        self.iter().all(|target| target.subset.is_empty())
+        self.iter()
+            .all(|target| target.subset.is_empty() && target.service.is_none())
     }
 }
 
 impl Serialize for Targets {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match &*self.0 {
+            [only] if only.service.is_some() && only.subset.is_empty() => {
+                out.collect_map([(SERVICE_KEY, &only.service)])
+            }
             all if !self.is_plain() => all.serialize(out),
             [target] => target.cluster.serialize(out),
-            all => out.collect_map(all.iter().map(|target| (&target.cluster, target.weight))),
+            all => out.collect_map(
+                all.iter()
+                    .filter_map(|target| Some((target.cluster.as_ref()?, target.weight))),
+            ),
         }
+    }
+}
+
+/// Reads the targets in any of their forms.
+struct AnyForm;
+
+impl<'de> Visitor<'de> for AnyForm {
+    type Value = Vec<Target>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a cluster, a map of clusters to weights, or a list of targets")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
+        Ok(vec![Target::cluster(text.parse().map_err(E::custom)?, 1)])
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut input: A) -> Result<Self::Value, A::Error> {
+        let mut targets = Vec::new();
+        while let Some(key) = input.next_key::<Reference>()? {
+            if key.to_string() != SERVICE_KEY {
+                targets.push(Target::cluster(key, input.next_value()?));
+                continue;
+            }
+            let value: String = input.next_value()?;
+            targets.push(match value.parse() {
+                Ok(weight) => Target::cluster(key, weight),
+                Err(_) => Target {
+                    cluster: None,
+                    service: Some(value.parse().map_err(A::Error::custom)?),
+                    subset: BTreeMap::new(),
+                    weight: 1,
+                },
+            });
+        }
+        if targets.len() > 1 && targets.iter().any(|target| target.service.is_some()) {
+            return Err(A::Error::custom(
+                "`service: NAME` stands alone in a map; write a list, such as [{ service: api, \
+                 weight: 9 }, { cluster: old }]",
+            ));
+        }
+        Ok(targets)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, input: A) -> Result<Self::Value, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(input))
     }
 }
 
 impl<'de> Deserialize<'de> for Targets {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        struct AnyForm;
-
-        fn plain(cluster: Reference, weight: u32) -> Target {
-            let subset = BTreeMap::new();
-            Target {
-                cluster,
-                subset,
-                weight,
-            }
-        }
-
-        impl<'de> Visitor<'de> for AnyForm {
-            type Value = Vec<Target>;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a cluster, a map of clusters to weights, or a list of targets")
-            }
-
-            fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
-                Ok(vec![plain(text.parse().map_err(E::custom)?, 1)])
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, input: A) -> Result<Self::Value, A::Error> {
-                let all =
-                    BTreeMap::<Reference, u32>::deserialize(MapAccessDeserializer::new(input))?;
-                Ok(all
-                    .into_iter()
-                    .map(|(name, weight)| plain(name, weight))
-                    .collect())
-            }
-
-            fn visit_seq<A: SeqAccess<'de>>(self, input: A) -> Result<Self::Value, A::Error> {
-                Vec::deserialize(SeqAccessDeserializer::new(input))
-            }
-        }
-
         let mut targets = input.deserialize_any(AnyForm)?;
+        if targets.iter().any(|target| target.destination().is_none()) {
+            return Err(D::Error::custom(
+                "a target needs exactly one of `cluster` and `service`; set one",
+            ));
+        }
         targets.sort_unstable();
         let keys = targets
             .iter()
-            .map(|target| (&target.cluster, &target.subset));
+            .map(|target| (&target.cluster, &target.service, &target.subset));
         if keys.collect::<BTreeSet<_>>().len() < targets.len() {
             return Err(D::Error::custom(
                 "a cluster is listed twice with the same subset; add up the weights",
@@ -128,12 +156,16 @@ impl JsonSchema for Targets {
         let cluster = generator.subschema_for::<Reference>();
         let target = generator.subschema_for::<Target>();
         json_schema!({
-            "description": "A cluster, clusters with their weights, or a list of targets.",
+            "description": "A cluster, clusters with their weights, `{ service: NAME }`, or a list of targets.",
             "oneOf": [
                 cluster,
                 {
                     "type": "object", "minProperties": 1,
                     "additionalProperties": { "type": "integer", "minimum": 0, "maximum": 4294967295u32 },
+                },
+                {
+                    "type": "object", "required": [SERVICE_KEY], "additionalProperties": false,
+                    "properties": { "service": { "type": "string", "description": "The Service." } },
                 },
                 { "type": "array", "minItems": 1, "items": target },
             ],
@@ -145,10 +177,20 @@ impl JsonSchema for Targets {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Target {
-    /// The cluster.
-    pub cluster: Reference,
+    /// The cluster. Required unless `service` is set.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<Reference>,
+    /// The Service, in place of `cluster`. A listener calls it with the identity `edge`.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub service: Option<Reference>,
     /// Uses only the endpoints with these labels, such as `{ version: v2 }`. They are merged with
-    /// the route's `subset`, and the result must match one of the cluster's `subsets`.
+    /// the route's `subset`, and the result must match one of the cluster's `subsets`. A Service
+    /// has a subset for every single label.
     ///
     /// Default: the route's `subset`.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -161,6 +203,19 @@ pub struct Target {
 }
 
 impl Target {
+    fn cluster(cluster: Reference, weight: u32) -> Self {
+        Self {
+            cluster: Some(cluster),
+            service: None,
+            subset: BTreeMap::new(),
+            weight,
+        }
+    }
+
+    fn destination(&self) -> Option<Destination<'_>> {
+        Destination::either(self.cluster.as_ref(), self.service.as_ref())
+    }
+
     /// The route's subset labels, overridden by this target's.
     pub(crate) fn effective_subset<'a>(
         &'a self,
@@ -188,6 +243,7 @@ impl Targets {
     pub(crate) fn validate(&self, at: Validator<'_>) {
         for Target {
             cluster: _,
+            service: _,
             subset,
             weight: _,
         } in self.iter()
@@ -201,22 +257,24 @@ impl Targets {
         &'a self,
         namespace: &Arc<str>,
         path: &str,
+        traffic: Traffic,
         route_subset: Option<&RouteSubset<'a>>,
     ) -> Vec<Dependency<'a>> {
         let dependency = |target: &'a Target| {
-            let dependency = cluster_dependency(&target.cluster, namespace, path.to_owned());
+            let destination = target.destination()?;
+            let dependency = destination.dependency(namespace, path.to_owned(), traffic);
             let labels = match route_subset {
                 Some(subset) => target.effective_subset(subset.labels),
                 None => Cow::Borrowed(&target.subset),
             };
             if labels.is_empty() {
-                return dependency;
+                return Some(dependency);
             }
             let inherited = route_subset.filter(|_| target.subset.is_empty());
             let path = inherited.map(|subset| subset.path.clone());
-            dependency.require_at(path, move |_, cluster| check_subset(cluster, &labels))
+            Some(dependency.require_at(path, move |_, cluster| check_subset(cluster, &labels)))
         };
-        self.iter().map(dependency).collect()
+        self.iter().filter_map(dependency).collect()
     }
 
     /// `None` if a cluster with a weight above 0 is missing.
@@ -229,11 +287,12 @@ impl Targets {
         let (mut targets, mut zero_weight) = (Vec::new(), Vec::new());
         for target in self.iter() {
             let Target {
-                cluster,
+                cluster: _,
+                service: _,
                 subset: _,
                 weight,
             } = target;
-            let cluster = context.resolve::<ClusterSpec>(cluster);
+            let cluster = target.destination()?.resolve(context);
             if *weight == 0 {
                 zero_weight.extend(cluster.map(|cluster| cluster.key.clone()));
                 continue;
@@ -254,33 +313,14 @@ impl Targets {
     }
 }
 
-/// The dependency on a cluster, which must be on every node that the referrer is on.
-pub(crate) fn cluster_dependency<'a>(
-    reference: &'a Reference,
-    namespace: &Arc<str>,
-    path: String,
-) -> Dependency<'a> {
-    Dependency::new(Kind::Cluster, reference, namespace, path).require(|referrer, cluster| {
-        (!covers(cluster.nodes(), referrer.nodes())).then(|| {
-            format!(
-                "{} is not on every node that this resource is on; widen its `nodes`, or narrow \
-                 this resource's",
-                cluster.id()
-            )
-        })
-    })
-}
-
 /// A subset that the cluster does not define would always use the fallback.
 fn check_subset(cluster: &Resource, labels: &BTreeMap<String, String>) -> Option<String> {
-    let Spec::Cluster(spec) = &cluster.spec else {
-        return None;
+    let subsets = match &cluster.spec {
+        Spec::Cluster(spec) => spec.subsets.as_ref(),
+        Spec::Service(spec) if labels.len() > 1 => spec.subsets.as_ref(),
+        _ => return None,
     };
-    if spec
-        .subsets
-        .as_ref()
-        .is_some_and(|subsets| subsets.has_key(labels))
-    {
+    if subsets.is_some_and(|subsets| subsets.has_key(labels)) {
         return None;
     }
     let names: Vec<&str> = labels.keys().map(String::as_str).collect();

@@ -1,0 +1,113 @@
+//! The static instances of a Service: processes that `skein run` does not start.
+
+use std::collections::{BTreeMap, HashSet};
+
+use model::NodeName;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::validation::Validator;
+use crate::value::address::Address;
+use crate::value::labels::Labels;
+use crate::value::selector::NodeSelector;
+use crate::value::{default_one, is_one};
+
+const INSTANCES_MAX: usize = 1000;
+/// The labels become part of a registration, whose size is limited.
+const LABEL_BYTES_MAX: usize = 2048;
+
+/// An instance that runs without `skein run`, such as a systemd unit or a database.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StaticInstanceSpec {
+    /// Where the instance listens, as seen from its node: `ip:port` or `unix:/path`. The node
+    /// connects to it in plaintext, so prefer a loopback address or a socket.
+    pub address: Address,
+    /// The node that runs the instance.
+    ///
+    /// Default: every node that the Service's `nodes` selects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub node: Option<NodeName>,
+    /// Labels for routes that select a `subset`, such as `{ version: v2 }`.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// The relative weight.
+    ///
+    /// Default: `1`.
+    #[serde(default = "default_one", skip_serializing_if = "is_one")]
+    pub weight: u32,
+}
+
+/// A compiled static instance.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StaticInstance {
+    /// An IP address and port, or a Unix socket.
+    pub address: Address,
+    /// The node that runs it; `None` for every node that may run the Service.
+    pub node: Option<NodeName>,
+    /// Labels for subset load balancing.
+    pub labels: Labels,
+    /// The relative weight; at least 1.
+    pub weight: u32,
+}
+
+impl StaticInstanceSpec {
+    /// `nodes` is the Service's selector.
+    pub(super) fn validate_all(all: &[Self], nodes: Option<&NodeSelector>, at: Validator<'_>) {
+        at.max_entries(all.len(), INSTANCES_MAX, "omit `node`, or use `skein run`");
+        let (mut places, mut addresses) = (HashSet::new(), HashSet::new());
+        for (index, instance) in all.iter().enumerate() {
+            instance.validate(nodes, at.item(index));
+            let (address, node) = (&instance.address, instance.node.as_ref());
+            let is_known = !addresses.insert(address);
+            let overlaps = is_known && (node.is_none() || places.contains(&(address, None)));
+            if !places.insert((address, node)) || overlaps {
+                at.item(index).reject_duplicate(address);
+            }
+        }
+    }
+
+    fn validate(&self, nodes: Option<&NodeSelector>, at: Validator<'_>) {
+        let Self {
+            address,
+            node,
+            labels,
+            weight,
+        } = self;
+        at.field("address").reject_if(
+            address.name().is_some(),
+            "an instance cannot be a DNS name; write ip:port such as 127.0.0.1:8000, or unix:/path",
+        );
+        if let (Some(node), Some(NodeSelector::Names(names))) = (node, nodes) {
+            at.field("node").reject_if(
+                !names.contains(node),
+                format_args!("`{node}` may not run this Service; add it to `nodes`"),
+            );
+        }
+        at.field("labels").label_names(labels);
+        let sizes = labels.iter().map(|(name, value)| name.len() + value.len());
+        at.field("labels").reject_if(
+            sizes.sum::<usize>() > LABEL_BYTES_MAX,
+            format_args!("more than {LABEL_BYTES_MAX} bytes; remove or shorten some"),
+        );
+        at.field("weight").nonzero(Some(*weight));
+    }
+
+    pub(super) fn compile(&self) -> StaticInstance {
+        let Self {
+            address,
+            node,
+            labels,
+            weight,
+        } = self;
+        StaticInstance {
+            address: address.clone(),
+            node: node.clone(),
+            labels: labels.into(),
+            weight: *weight,
+        }
+    }
+}

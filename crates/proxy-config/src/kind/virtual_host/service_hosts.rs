@@ -1,0 +1,82 @@
+//! Virtual hosts under `.skein`, which route service calls instead of attaching to listeners.
+//!
+//! Version 0.1 gave that domain no meaning, so all of this applies only to a mesh with a Service.
+
+use std::collections::BTreeSet;
+
+use crate::diagnostic::Diagnostic;
+use crate::kind::Spec;
+use crate::kind::resource::Resource;
+use crate::value::host::{Authority, Domain};
+use crate::value::name::ResourceName;
+use crate::value::service_host::{is_service_pattern, service_of_host};
+
+/// Whether `resource` is a virtual host with a domain under `.skein`.
+pub(crate) fn is_service_host(resource: &Resource) -> bool {
+    let mut domains = domains(resource).iter();
+    domains.any(|authority| is_service_pattern(&authority.domain))
+}
+
+/// The Services that the domains of a virtual host name, whether or not they exist.
+pub(crate) fn routed_services(resource: &Resource) -> BTreeSet<ResourceName> {
+    domains(resource).iter().filter_map(service_of).collect()
+}
+
+/// The Service that one entry of `domains` names.
+pub(crate) fn service_of(authority: &Authority) -> Option<ResourceName> {
+    match &authority.domain {
+        Domain::Exact(host) => service_of_host(host),
+        Domain::Suffix(_) | Domain::Prefix(_) | Domain::Any => None,
+    }
+}
+
+/// The domains of a virtual host; none for any other resource.
+pub(crate) fn domains(resource: &Resource) -> &[Authority] {
+    match &resource.spec {
+        Spec::VirtualHost(spec) => &spec.domains,
+        _ => &[],
+    }
+}
+
+/// Why this virtual host cannot route service calls.
+pub(crate) fn service_host_errors(resource: &Resource) -> Vec<Diagnostic> {
+    let mut errors = Vec::new();
+    if matches!(&resource.spec, Spec::VirtualHost(spec) if spec.listeners.is_some()) {
+        let text = "hosts under `.skein` route service calls and attach to no listener; remove \
+                    this field";
+        errors.push(resource.diagnostic("listeners", text));
+    }
+    for (index, authority) in domains(resource).iter().enumerate() {
+        if let Some(text) = check_domain(resource, authority) {
+            errors.push(resource.diagnostic(&format!("domains[{index}]"), &text));
+        }
+    }
+    errors
+}
+
+fn check_domain(resource: &Resource, authority: &Authority) -> Option<String> {
+    if !is_service_pattern(&authority.domain) {
+        return Some(format!(
+            "`{authority}` cannot share a VirtualHost with hosts under `.skein`, which route \
+             service calls; move it to a VirtualHost of its own"
+        ));
+    }
+    let Some(service) = service_of(authority) else {
+        return Some(format!(
+            "`{authority}` is not the host of one Service; write NAME.skein or \
+             NAME.NAMESPACE.skein"
+        ));
+    };
+    if authority.port.is_some() {
+        return Some("service calls are routed whatever their port; remove the port".to_owned());
+    }
+    (service.namespace != *resource.namespace()).then(|| {
+        format!(
+            "`{authority}` is a Service in the namespace `{}`; move this VirtualHost there, or \
+             write `{}.{}.skein`",
+            service.namespace,
+            service.name,
+            resource.namespace()
+        )
+    })
+}

@@ -1,0 +1,114 @@
+//! The two routes of a service call that no VirtualHost defines: a Service's default route on the
+//! caller's node, and the route of the service port.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use crate::kind::listener::clients::ClientSettings;
+use crate::kind::listener::{HttpListener, Listener, Protocol};
+use crate::kind::service::Service;
+use crate::kind::split::{Split, SplitTarget};
+use crate::kind::virtual_host::action::Action;
+use crate::kind::virtual_host::route::{Route, RouteLimits};
+use crate::kind::virtual_host::router::{Router, VirtualHost};
+use crate::matching::conditions::Conditions;
+use crate::policy::connections::ConnectionKeepalive;
+use crate::policy::headers::HeaderChanges;
+use crate::policy::retry::compiled::RetryPolicy;
+use crate::policy::upgrade::Upgrades;
+use crate::value::host::Domain;
+use crate::value::name::{DEFAULT_NAMESPACE, ResourceName};
+use crate::value::path::EscapedSlashes;
+use crate::value::service_host::hosts_of;
+
+const INBOUND_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+const INBOUND_KEEPALIVE: ConnectionKeepalive = ConnectionKeepalive {
+    interval: Duration::from_secs(30),
+    timeout: Duration::from_secs(20),
+};
+
+/// The caller's hop has applied the mesh's timeouts, limits, retries and URL rules, so this one has
+/// none of its own.
+pub(super) static INBOUND_LISTENER: LazyLock<Arc<Listener>> = LazyLock::new(|| {
+    let name = ResourceName {
+        namespace: DEFAULT_NAMESPACE.into(),
+        name: "_service-port".into(),
+    };
+    let route = Route {
+        limits: Arc::new(RouteLimits {
+            idle_timeout: Some(Duration::ZERO),
+            ..RouteLimits::default()
+        }),
+        ..unlimited_route(&name, None)
+    };
+    let routes = vec![(Conditions::default(), Arc::new(route))];
+    let host = VirtualHost::new(name.clone(), [Domain::Any], routes);
+    let protocol = Protocol::Http(HttpListener {
+        router: Arc::new(Router::new([Arc::new(host)])),
+        headers: HeaderChanges::default(),
+        filters: Arc::default(),
+        clients: ClientSettings {
+            head_timeout: None,
+            idle_timeout: Some(INBOUND_IDLE_TIMEOUT),
+            stream_idle_timeout: None,
+            request_timeout: Some(Duration::ZERO),
+            trusted_hops: Some(0),
+            escaped_slashes: Some(EscapedSlashes::Keep),
+            lenient_urls: Some(true),
+            keepalive: Some(INBOUND_KEEPALIVE),
+        },
+    });
+    Arc::new(Listener {
+        name,
+        // The node binds the port, by its flags.
+        bind: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
+        protocol,
+        tls: None,
+        proxy_protocol: None,
+    })
+});
+
+/// The routes of a Service that has no VirtualHost, named after its outbound cluster. There is no
+/// overall timeout: an application that joins the mesh keeps its long polls and streams.
+pub(crate) fn default_host(service: &Service) -> VirtualHost {
+    let name = &service.outbound.name;
+    let target = SplitTarget {
+        cumulative_weight: 1,
+        cluster: service.outbound.clone(),
+        subset: None,
+    };
+    let route = Route {
+        retry: service.retry.clone(),
+        upgrades: service.upgrades.clone(),
+        ..unlimited_route(name, Some(target))
+    };
+    let domains = hosts_of(&service.name).map(|host| Domain::Exact(host.into()));
+    let routes = vec![(Conditions::default(), Arc::new(route))];
+    VirtualHost::new(name.clone(), domains, routes)
+}
+
+/// A route that only forwards: no timeout, retry, upgrade or change to the request.
+fn unlimited_route(virtual_host: &ResourceName, target: Option<SplitTarget>) -> Route {
+    Route {
+        virtual_host: virtual_host.clone(),
+        index: 0,
+        name: None,
+        action: Action::Forward(Split {
+            targets: target.into_iter().collect(),
+            total: 1,
+            zero_weight: Box::default(),
+        }),
+        rewrite: Arc::default(),
+        limits: Arc::default(),
+        retry: Arc::new(RetryPolicy {
+            times: 0,
+            ..RetryPolicy::BUILT_IN
+        }),
+        upgrades: Upgrades::default(),
+        hash: Box::default(),
+        mirror: Box::default(),
+        headers: Default::default(),
+        filters: Arc::default(),
+    }
+}
