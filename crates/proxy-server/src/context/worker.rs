@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use proxy_trace::{SpanBuffer, SpanQueue};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
+use tls::service::ServiceCertificates;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -43,6 +44,7 @@ pub(crate) struct Worker {
     pub(crate) spans: SpanBuffer,
     pub(crate) filters: WorkerFilters,
     pub(crate) managed_certificates: ManagedCertificates,
+    pub(crate) service_certificates: ServiceCertificates,
     routing: RefCell<Rc<Routing>>,
     rng: RefCell<SmallRng>,
     clock: RefCell<WallClock>,
@@ -109,6 +111,7 @@ impl Worker {
         stats: NodeStats,
         spans: SpanQueue,
         managed_certificates: ManagedCertificates,
+        service_certificates: ServiceCertificates,
     ) -> Self {
         Self {
             index,
@@ -119,6 +122,7 @@ impl Worker {
             spans: SpanBuffer::new(spans),
             filters: WorkerFilters::default(),
             managed_certificates,
+            service_certificates,
             routing: RefCell::default(),
             rng: RefCell::new(SmallRng::from_rng(&mut rand::rng())),
             clock: RefCell::default(),

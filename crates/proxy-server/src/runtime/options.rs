@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use proxy_filters::NodeContext;
 use proxy_wasm::{ModuleSource, NoModules};
+use tls::service::ServiceCertificates;
 
 use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
 
@@ -31,6 +32,8 @@ pub struct ProxyOptions {
     pub node: NodeContext,
     /// Supplies the modules of plugins.
     pub modules: Arc<dyn ModuleSource>,
+    /// The certificates for calls between services. The node fills them in.
+    pub service_certificates: ServiceCertificates,
 }
 
 impl Default for ProxyOptions {
@@ -44,6 +47,7 @@ impl Default for ProxyOptions {
             private_keys: Arc::new(PlaintextKeys),
             node: NodeContext::default(),
             modules: Arc::new(NoModules),
+            service_certificates: ServiceCertificates::default(),
         }
     }
 }

@@ -73,6 +73,7 @@ impl ProxyServer {
                 stats: stats.clone(),
                 spans: span_exporter.queue(),
                 managed_certificates: managed_certificates.clone(),
+                service_certificates: options.service_certificates.clone(),
                 commands: inbox,
                 cluster_updates: cluster_updates.clone(),
                 heartbeat: liveness.heartbeat(index),

@@ -10,6 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use proxy_trace::SpanQueue;
+use tls::service::ServiceCertificates;
 use tokio::runtime::{Builder, LocalOptions, RuntimeMetrics};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
@@ -36,6 +37,7 @@ pub(crate) struct WorkerThread {
     pub(crate) stats: NodeStats,
     pub(crate) spans: SpanQueue,
     pub(crate) managed_certificates: ManagedCertificates,
+    pub(crate) service_certificates: ServiceCertificates,
     pub(crate) commands: mpsc::Receiver<Command>,
     /// Announces new endpoint sets.
     pub(crate) cluster_updates: ClusterUpdates,
@@ -76,11 +78,19 @@ impl WorkerThread {
             stats,
             spans,
             managed_certificates,
+            service_certificates,
             mut commands,
             mut cluster_updates,
             heartbeat,
         } = self;
-        let worker = Worker::new(index, connections_max, stats, spans, managed_certificates);
+        let worker = Worker::new(
+            index,
+            connections_max,
+            stats,
+            spans,
+            managed_certificates,
+            service_certificates,
+        );
         let worker = Rc::new(worker);
         let paced = worker.clone();
         spawn_local(async move { paced.pacer.run(ADMIT_INTERVAL).await });
