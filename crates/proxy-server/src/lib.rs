@@ -48,3 +48,4 @@ pub use runtime::liveness::{WorkerLiveness, WorkerState};
 pub use runtime::metrics::ProxyMetrics;
 pub use runtime::options::{ProxyOptions, StartError};
 pub use runtime::server::ProxyServer;
+pub use stats::instances::{HostedInstance, HostedInstances};

@@ -1,11 +1,13 @@
 //! Counters, response flags, recent failures and the access log.
 
 pub(crate) mod access_log;
+pub(crate) mod calls;
 pub(crate) mod counters;
 pub(crate) mod failures;
 pub(crate) mod flags;
 pub(crate) mod flows;
 pub(crate) mod handshake;
+pub(crate) mod instances;
 pub(crate) mod outcome;
 pub(crate) mod rejection;
 pub(crate) mod routes;
@@ -14,8 +16,10 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use access_log::output::LogOutputs;
+use calls::CallStats;
 use failures::FailureLog;
 use flows::FlowStats;
+use instances::HostedInstances;
 use routes::RouteStats;
 
 /// What all workers report to. Clones share their state.
@@ -25,6 +29,8 @@ pub(crate) struct NodeStats {
     pub(crate) routes: RouteStats,
     pub(crate) flows: FlowStats,
     pub(crate) failures: FailureLog,
+    pub(crate) calls: CallStats,
+    pub(crate) instances: HostedInstances,
 }
 
 impl NodeStats {
@@ -39,6 +45,8 @@ impl NodeStats {
             routes: RouteStats::new(workers),
             flows: FlowStats::new(workers),
             failures: FailureLog::default(),
+            calls: CallStats::new(workers),
+            instances: HostedInstances::default(),
         })
     }
 }

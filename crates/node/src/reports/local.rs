@@ -76,6 +76,9 @@ impl LocalReports {
         if let Some(query) = &request.failures {
             report.failures = proxy.failures(query);
         }
+        if request.observed {
+            report.observed = proxy.observed_calls();
+        }
         let parts = self.parts().clone();
         for part in parts {
             part.fill(request, &mut report);

@@ -25,8 +25,10 @@ use crate::filters::WorkerFilters;
 use crate::net::clock::WallClock;
 use crate::stats::NodeStats;
 use crate::stats::access_log::AccessLogs;
+use crate::stats::calls::CallStats;
 use crate::stats::failures::WorkerFailures;
 use crate::stats::flows::WorkerFlows;
+use crate::stats::instances::HostedInstances;
 use crate::stats::routes::WorkerRouteStats;
 
 /// Above this many unparked connections on a worker, idle ones are parked immediately to free their
@@ -41,6 +43,8 @@ pub(crate) struct Worker {
     pub(crate) route_stats: WorkerRouteStats,
     pub(crate) flows: WorkerFlows,
     pub(crate) failures: WorkerFailures,
+    pub(crate) calls: CallStats,
+    pub(crate) hosted_instances: HostedInstances,
     pub(crate) spans: SpanBuffer,
     pub(crate) filters: WorkerFilters,
     pub(crate) managed_certificates: ManagedCertificates,
@@ -119,6 +123,8 @@ impl Worker {
             route_stats: WorkerRouteStats::new(stats.routes, index),
             flows: WorkerFlows::new(stats.flows, index),
             failures: WorkerFailures::new(stats.failures),
+            calls: stats.calls,
+            hosted_instances: stats.instances,
             spans: SpanBuffer::new(spans),
             filters: WorkerFilters::default(),
             managed_certificates,

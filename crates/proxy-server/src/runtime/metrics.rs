@@ -3,6 +3,7 @@
 //! Defines names, help texts and labels, and sums the workers' counters on each scrape.
 
 mod access_log;
+mod calls;
 mod clusters;
 mod filters;
 mod outlier;
@@ -99,6 +100,7 @@ impl Collector for ProxyMetrics {
         let sources = self.sources();
         encode_listeners(&mut encoder, &sources)?;
         routes::encode(&mut encoder, &self.stats.routes)?;
+        calls::encode(&mut encoder, &self.stats.calls.read())?;
         clusters::encode(&mut encoder, &sources)?;
         tls::encode(&mut encoder, &sources, &self.certificates)?;
         udp::encode(&mut encoder, &sources)?;

@@ -31,6 +31,7 @@ use crate::runtime::metrics::ProxyMetrics;
 use crate::runtime::options::{CONNECTIONS_MAX, ProxyOptions, StartError};
 use crate::runtime::worker::WorkerThread;
 use crate::stats::NodeStats;
+use crate::stats::instances::HostedInstances;
 
 /// This node's proxy.
 #[derive(Debug)]
@@ -173,6 +174,11 @@ impl ProxyServer {
     /// the caller to fill.
     pub fn managed_certificates(&self) -> ManagedCertificates {
         self.managed_certificates.clone()
+    }
+
+    /// The service instances that the service port delivers calls to, for the caller to fill.
+    pub fn hosted_instances(&self) -> HostedInstances {
+        self.metrics.stats.instances.clone()
     }
 
     /// Subscribes to changes of the clusters' endpoint sets.

@@ -62,15 +62,30 @@ impl FlowParts<'_> {
 /// One worker's counters for one flow, or for all its traffic.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct TrafficCounters {
-    requests: Counter,
+pub(super) struct TrafficCounters {
+    pub(super) requests: Counter,
     errors: Counter,
     client_errors: Counter,
     latency: [Counter; LATENCY_BOUNDS_MICROS.len() + 1],
 }
 
+impl TrafficCounters {
+    /// Counts the outcome of a request, and its latency by the index of its bucket.
+    #[inline]
+    pub(super) fn count_end(&self, class: OutcomeClass, bucket: Option<usize>) {
+        match class {
+            OutcomeClass::Success => {}
+            OutcomeClass::ClientError => self.client_errors.increment(),
+            OutcomeClass::Error => self.errors.increment(),
+        }
+        if let Some(bucket) = bucket {
+            self.latency[bucket].increment();
+        }
+    }
+}
+
 /// Sums the counters of all workers.
-fn read(workers: &[TrafficCounters]) -> Traffic {
+pub(super) fn read(workers: &[TrafficCounters]) -> Traffic {
     let mut sum = Traffic::default();
     for worker in workers {
         sum.add(&Traffic {
@@ -213,14 +228,7 @@ impl WorkerFlows {
         let bucket = time.map(latency_bucket);
         self.update(flow, |counters| {
             counters.requests.increment();
-            match class {
-                OutcomeClass::Success => {}
-                OutcomeClass::ClientError => counters.client_errors.increment(),
-                OutcomeClass::Error => counters.errors.increment(),
-            }
-            if let Some(bucket) = bucket {
-                counters.latency[bucket].increment();
-            }
+            counters.count_end(class, bucket);
         });
     }
 

@@ -7,7 +7,8 @@ use std::time::Instant;
 
 use mesh_health::{HealthView, Reports, Verdict};
 use mesh_report::report::{
-    Availability, Counters, Ejection, EndpointState, Failure, FailureQuery, Health, ReportRequest,
+    Availability, Counters, Ejection, EndpointState, Failure, FailureQuery, Health, ObservedCall,
+    ReportRequest,
 };
 
 use super::ProxyMetrics;
@@ -20,7 +21,15 @@ impl ProxyMetrics {
         for (key, shared) in &self.clusters(&[]) {
             shared.attempts.read(key, &mut counters.endpoints);
         }
+        let config = self.sources().config.clone();
+        (self.stats.calls).retain(|name| config.services.get(name).is_some());
+        counters.calls = self.stats.calls.read();
         counters
+    }
+
+    /// The kinds of call that this node's service instances have received.
+    pub fn observed_calls(&self) -> Vec<ObservedCall> {
+        self.stats.calls.observed()
     }
 
     /// The recent failures that `query` selects, newest first.

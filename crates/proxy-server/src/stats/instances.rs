@@ -1,0 +1,183 @@
+//! The service instances that run on this node, and their calls in flight.
+//!
+//! The service port delivers calls only to these. They come from the node itself, never from a
+//! peer or the store, so a caller cannot make the node connect anywhere else.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use proxy_config::compiled::ResourceName;
+use tokio::sync::Notify;
+
+/// The instances that the service port delivers calls to. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct HostedInstances(Arc<Mutex<Table>>);
+
+/// An instance in [`HostedInstances`]. Dropping it closes and removes the instance.
+#[derive(Debug)]
+pub struct HostedInstance {
+    table: HostedInstances,
+    state: Arc<InstanceState>,
+}
+
+/// What the node and the connections to an instance share.
+#[derive(Debug)]
+pub(crate) struct InstanceState {
+    pub(crate) service: ResourceName,
+    id: Arc<str>,
+    /// The address of its endpoint in the service's local cluster.
+    pub(crate) address: SocketAddr,
+    started: AtomicU64,
+    finished: AtomicU64,
+    is_closed: AtomicBool,
+    closing: Notify,
+}
+
+/// Counts a call as in flight until it is dropped.
+#[derive(Debug)]
+pub(crate) struct CallGuard<'a>(&'a InstanceState);
+
+/// By service and instance id.
+type Table = HashMap<(ResourceName, Arc<str>), Arc<InstanceState>>;
+
+impl HostedInstances {
+    /// Adds an instance, whose endpoint in the service's local cluster has this `address`. An
+    /// earlier instance with the same id is closed.
+    pub fn add(&self, service: ResourceName, id: &str, address: SocketAddr) -> HostedInstance {
+        let state = Arc::new(InstanceState {
+            service,
+            id: id.into(),
+            address,
+            started: AtomicU64::new(0),
+            finished: AtomicU64::new(0),
+            is_closed: AtomicBool::new(false),
+            closing: Notify::new(),
+        });
+        if let Some(replaced) = self.lock().insert(state.key(), state.clone()) {
+            replaced.close();
+        }
+        let table = self.clone();
+        HostedInstance { table, state }
+    }
+
+    /// The instance with this id, unless it is closed.
+    pub(crate) fn find(&self, service: ResourceName, id: &str) -> Option<Arc<InstanceState>> {
+        let found = self.lock().get(&(service, id.into())).cloned();
+        found.filter(|state| !state.is_closed())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl HostedInstance {
+    /// The number of requests, tunnels and TCP connections in flight.
+    pub fn in_flight(&self) -> u64 {
+        // In this order, so that no call is seen to finish without being seen to start.
+        let finished = self.state.finished.load(Ordering::SeqCst);
+        self.started() - finished
+    }
+
+    /// The number of calls so far. It stops growing when callers no longer use the instance.
+    pub fn started(&self) -> u64 {
+        self.state.started.load(Ordering::SeqCst)
+    }
+
+    /// Refuses new calls as not delivered, so that callers retry them elsewhere. Once
+    /// [`Self::in_flight`] is 0 after this, no call reaches the instance.
+    pub fn close(&self) {
+        self.state.close();
+    }
+}
+
+impl Drop for HostedInstance {
+    fn drop(&mut self) {
+        self.close();
+        let (mut table, key) = (self.table.lock(), self.state.key());
+        if (table.get(&key)).is_some_and(|state| Arc::ptr_eq(state, &self.state)) {
+            table.remove(&key);
+        }
+    }
+}
+
+impl InstanceState {
+    /// Starts a call, unless the instance is closed.
+    pub(crate) fn start_call(&self) -> Option<CallGuard<'_>> {
+        // Count first: a node that closes the instance and then sees no call must be right.
+        self.started.fetch_add(1, Ordering::SeqCst);
+        let guard = CallGuard(self);
+        (!self.is_closed()).then_some(guard)
+    }
+
+    /// Completes when the instance is closed.
+    pub(crate) async fn closed(&self) {
+        let closing = self.closing.notified();
+        if !self.is_closed() {
+            closing.await;
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
+    }
+
+    fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.closing.notify_waiters();
+    }
+
+    fn key(&self) -> (ResourceName, Arc<str>) {
+        (self.service.clone(), self.id.clone())
+    }
+}
+
+impl Drop for CallGuard<'_> {
+    fn drop(&mut self) {
+        self.0.finished.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    fn api() -> ResourceName {
+        ResourceName {
+            namespace: "default".into(),
+            name: "api".into(),
+        }
+    }
+
+    #[test]
+    fn a_closed_instance_finishes_its_calls_and_starts_no_others() {
+        let table = HostedInstances::default();
+        let instance = table.add(api(), "a", ([127, 0, 0, 1], 1).into());
+        let state = table.find(api(), "a").unwrap();
+        let call = state.start_call().unwrap();
+        assert!(state.closed().now_or_never().is_none());
+
+        instance.close();
+        assert!(state.closed().now_or_never().is_some());
+        assert!(state.start_call().is_none() && table.find(api(), "a").is_none());
+        assert_eq!(instance.in_flight(), 1);
+        drop(call);
+        assert_eq!(instance.in_flight(), 0);
+    }
+
+    #[test]
+    fn dropping_a_replaced_instance_keeps_its_successor() {
+        let table = HostedInstances::default();
+        let [first, second] =
+            [1, 2].map(|port| table.add(api(), "a", ([127, 0, 0, 1], port).into()));
+        assert!(first.state.is_closed());
+        drop(first);
+        assert_eq!(table.find(api(), "a").unwrap().address.port(), 2);
+        drop(second);
+        assert!(table.lock().is_empty());
+    }
+}
