@@ -7,13 +7,14 @@ mod tests;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use tls::service::{Holder, ServiceId};
 
 use crate::certificate::Certificate;
 use crate::id::{IdentityId, Role, SpiffeId, TrustDomain};
 use crate::key::{Fingerprint, InvalidKey, KeyPair, PublicKey};
 use crate::rotation::{Pace, Rotation, Stage, Timing};
 
-/// The default lifetime of a node's or a login's certificate.
+/// The default lifetime of a certificate.
 pub const CERTIFICATE_TTL_DEFAULT: Duration = Duration::from_secs(24 * 3600);
 /// The shortest lifetime of a certificate.
 pub const CERTIFICATE_TTL_MIN: Duration = Duration::from_secs(10);
@@ -53,6 +54,17 @@ pub struct Subject<'a> {
     pub public_key: &'a PublicKey,
     /// A node's advertised hosts. Loopback is always added; a login gets no hosts.
     pub hosts: &'a [String],
+}
+
+/// What a service certificate certifies.
+#[derive(Debug, Clone, Copy)]
+pub struct ServiceSubject<'a> {
+    /// The service.
+    pub id: &'a ServiceId,
+    /// The node that runs it.
+    pub holder: &'a Holder,
+    /// The key that the node has generated for this certificate.
+    pub public_key: &'a PublicKey,
 }
 
 /// The public state of the CA.
@@ -161,6 +173,22 @@ impl CaRecord {
             ttl_seconds: self.certificate_ttl_seconds,
         };
         template::sign_leaf(&leaf, keys.get(root)?, now)
+    }
+
+    /// Issues a service certificate under the active root.
+    pub fn issue_to_service(
+        &self,
+        keys: &CaKeys,
+        subject: ServiceSubject<'_>,
+        now: u64,
+    ) -> Result<Certificate, CaError> {
+        let leaf = template::ServiceLeaf {
+            uri: subject.id.uri(self.trust_domain.as_str()),
+            holder: subject.holder,
+            public_key: subject.public_key,
+            ttl_seconds: self.certificate_ttl_seconds,
+        };
+        template::sign_service(leaf, keys.get(self.active.fingerprint())?, now)
     }
 
     /// Requests a new root, and returns its generation. The keys do not change.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use tls::service::Holder;
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 
@@ -27,7 +28,9 @@ struct Parsed {
     pem: String,
     public_key: PublicKey,
     fingerprint: Fingerprint,
+    uri: Option<String>,
     spiffe_id: Option<SpiffeId>,
+    holder: Option<Holder>,
     not_before: u64,
     not_after: u64,
     signed_bytes: Vec<u8>,
@@ -42,13 +45,13 @@ impl Certificate {
         let public_key =
             PublicKey::from_der(parsed.public_key().raw).map_err(|_| InvalidCertificate)?;
         let names = parsed.subject_alternative_name().ok().flatten();
-        let spiffe_id = names.and_then(|names| {
+        let uri = names.and_then(|names| {
             names
                 .value
                 .general_names
                 .iter()
                 .find_map(|name| match name {
-                    GeneralName::URI(uri) => uri.parse().ok(),
+                    GeneralName::URI(uri) => Some((*uri).to_owned()),
                     _ => None,
                 })
         });
@@ -58,7 +61,9 @@ impl Certificate {
             pem: pem::encode_config(&pem::Pem::new("CERTIFICATE", der), format),
             fingerprint: public_key.fingerprint(),
             public_key,
-            spiffe_id,
+            spiffe_id: uri.as_ref().and_then(|uri| uri.parse().ok()),
+            uri,
+            holder: Holder::of(der),
             not_before: seconds(parsed.validity().not_before),
             not_after: seconds(parsed.validity().not_after),
             signed_bytes: parsed.tbs_certificate.as_ref().to_vec(),
@@ -81,9 +86,18 @@ impl Certificate {
         self.0.fingerprint
     }
 
-    /// The identity that it names. A root has none.
+    /// The identity that it names. A root has none, and neither has a service.
     pub fn spiffe_id(&self) -> Option<&SpiffeId> {
         self.0.spiffe_id.as_ref()
+    }
+
+    pub(crate) fn uri(&self) -> Option<&str> {
+        self.0.uri.as_deref()
+    }
+
+    /// The node that a service's certificate was issued to.
+    pub fn holder(&self) -> Option<&Holder> {
+        self.0.holder.as_ref()
     }
 
     /// The first second of its validity.

@@ -17,6 +17,7 @@ use crate::credentials::{Credentials, Profile};
 use crate::gossip::GossipKeys;
 use crate::id::SpiffeId;
 use crate::key::KeyPair;
+use crate::service::ServiceCredentials;
 use crate::trust::Trust;
 
 const KEY_FILE: &str = "key.pem";
@@ -24,6 +25,7 @@ const CERTIFICATE_FILE: &str = "cert.pem";
 const CA_FILE: &str = "ca.pem";
 const IDENTITY_FILE: &str = "identity.json";
 const GOSSIP_KEYS_FILE: &str = "gossip-keys";
+const SERVICES_FILE: &str = "services.pem";
 
 /// Why credentials could not be loaded or saved.
 #[derive(Debug, thiserror::Error)]
@@ -172,6 +174,23 @@ impl CredentialsDir {
         };
         let json = serde_json::to_string_pretty(&identity).expect("the identity is plain JSON");
         self.write(&directory, IDENTITY_FILE, &json)
+    }
+
+    /// Reads the saved credentials of the node's services. Those that are damaged or no longer
+    /// trusted are left out, since a server can issue them again.
+    pub fn load_services(&self, trust: &Trust) -> Result<Vec<ServiceCredentials>, DirectoryError> {
+        let path = self.0.join(SERVICES_FILE);
+        match fs::read(&path) {
+            Ok(pem) => Ok(ServiceCredentials::parse_all(&pem, trust)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            Err(error) => Err(DirectoryError::Read { path, error }),
+        }
+    }
+
+    /// Replaces the saved credentials of the node's services.
+    pub fn save_services(&self, services: &[ServiceCredentials]) -> Result<(), DirectoryError> {
+        let pem: String = services.iter().map(ServiceCredentials::to_pem).collect();
+        self.write(&self.lock()?, SERVICES_FILE, &pem)
     }
 
     /// Deletes the directory, if it exists.

@@ -18,6 +18,7 @@ mod key;
 mod record;
 pub mod record_key;
 mod rotation;
+mod service;
 #[cfg(test)]
 mod testing;
 mod token;
@@ -26,7 +27,7 @@ mod trust;
 
 pub use ca::{
     CERTIFICATE_TTL_DEFAULT, CERTIFICATE_TTL_MAX, CERTIFICATE_TTL_MIN, CaError, CaKeys, CaRecord,
-    Subject,
+    ServiceSubject, Subject,
 };
 pub use certificate::{BACKDATE_SECONDS, Certificate, InvalidCertificate};
 pub use clock::unix_now;
@@ -37,6 +38,7 @@ pub use id::{IdentityId, ParseError, Role, SpiffeId, TokenId, TrustDomain};
 pub use key::{Fingerprint, InvalidKey, KeyPair, Proof, PublicKey};
 pub use record::{Addresses, IdentityRecord, Labels, Removal, Removals};
 pub use rotation::{Pace, Rotation, Stage};
+pub use service::{ServiceCredentials, UnusableCertificate};
 pub use token::{ParseTokenError, Token, TokenSecret};
 pub use token_record::{TOKEN_TTL_DEFAULT, TokenGrant, TokenRecord, TokenState};
 pub use trust::{InvalidTrust, Listing, Server, Trust, UntrustedServer};

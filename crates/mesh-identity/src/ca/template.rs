@@ -9,6 +9,7 @@ use rcgen::{
     Issuer, KeyUsagePurpose, SanType, SerialNumber,
 };
 use time::OffsetDateTime;
+use tls::service::Holder;
 
 use crate::ca::CaError;
 use crate::certificate::{BACKDATE_SECONDS, Certificate};
@@ -22,6 +23,14 @@ pub(super) struct Leaf<'a> {
     pub(super) id: SpiffeId,
     pub(super) public_key: &'a PublicKey,
     pub(super) hosts: &'a [String],
+    pub(super) ttl_seconds: u64,
+}
+
+/// The contents of a service's certificate.
+pub(super) struct ServiceLeaf<'a> {
+    pub(super) uri: String,
+    pub(super) holder: &'a Holder,
+    pub(super) public_key: &'a PublicKey,
     pub(super) ttl_seconds: u64,
 }
 
@@ -41,22 +50,38 @@ pub(super) fn sign_root(
 }
 
 pub(super) fn sign_leaf(leaf: &Leaf<'_>, root: &KeyPair, now: u64) -> Result<Certificate, CaError> {
-    let mut params = common_params(now, leaf.ttl_seconds)?;
+    let mut params = leaf_params(leaf.id.to_string(), now, leaf.ttl_seconds)?;
     // There is no Common Name, which etcd's authentication would take for a user name.
     let mut name = organization();
     name.push(DnType::OrganizationalUnitName, leaf.id.role.as_str());
     params.distinguished_name = name;
+    if leaf.id.role.is_node() {
+        params.subject_alt_names.extend(host_names(leaf.hosts)?);
+    }
+    sign(&params, leaf.public_key, root)
+}
+
+/// It has no host names, so that no client takes a service for one of the node's own ports.
+pub(super) fn sign_service(
+    leaf: ServiceLeaf<'_>,
+    root: &KeyPair,
+    now: u64,
+) -> Result<Certificate, CaError> {
+    let mut params = leaf_params(leaf.uri, now, leaf.ttl_seconds)?;
+    params.distinguished_name = leaf.holder.subject();
+    sign(&params, leaf.public_key, root)
+}
+
+fn leaf_params(id: String, now: u64, ttl_seconds: u64) -> Result<CertificateParams, CaError> {
+    let mut params = common_params(now, ttl_seconds)?;
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
-    params.subject_alt_names = vec![uri(leaf.id.to_string())?];
-    if leaf.id.role.is_node() {
-        params.subject_alt_names.extend(host_names(leaf.hosts)?);
-    }
-    sign(&params, leaf.public_key, root)
+    params.subject_alt_names = vec![uri(id)?];
+    Ok(params)
 }
 
 fn common_params(now: u64, ttl_seconds: u64) -> Result<CertificateParams, CaError> {

@@ -30,7 +30,7 @@ pub struct Holder {
     /// The node's labels, as the issuer knew them.
     pub labels: BTreeMap<String, String>,
     /// The revision of the config that permitted the node to run the service.
-    pub config_revision: i64,
+    pub config_revision: u64,
 }
 
 impl Holder {

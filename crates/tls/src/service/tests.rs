@@ -168,7 +168,7 @@ proptest! {
     #[test]
     fn any_labels_survive_the_certificate(
         id: u64,
-        config_revision: i64,
+        config_revision: u64,
         labels in prop::collection::btree_map("[a=&%é ]{0,4}", "[a=&%é ]{0,4}", 0..4),
     ) {
         let holder = Holder { id, name: "m1".to_owned(), labels, config_revision };
