@@ -55,6 +55,7 @@ mod rollouts;
 mod runtime;
 mod safety;
 mod secrets;
+mod services;
 mod staging;
 mod state;
 mod status;

@@ -24,6 +24,7 @@ pub fn certificates(reports: &BTreeMap<NodeName, Report>, now_ms: u64) -> Vec<Ce
     }
     let row = |(used, users): (&CertificateUse, BTreeSet<String>)| {
         let (state, health) = match now_ms / 1000 {
+            _ if used.not_after == 0 => ("failing", Health::Failing),
             now if now > used.not_after => ("expired", Health::Failing),
             now if now > used.warn_after => ("expiring", Health::Degraded),
             _ => ("valid", Health::Healthy),
@@ -35,7 +36,8 @@ pub fn certificates(reports: &BTreeMap<NodeName, Report>, now_ms: u64) -> Vec<Ce
             state: state.to_owned(),
             health,
             used_by: users.into_iter().collect(),
-            not_after_ms: Some(used.not_after.saturating_mul(1000)),
+            not_after_ms: (used.not_after > 0).then(|| used.not_after.saturating_mul(1000)),
+            last_error: used.last_error.clone(),
             ..CertificateRow::default()
         }
     };

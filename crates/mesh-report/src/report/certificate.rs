@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CertificateUse {
-    /// `secret`, `file`, `node` or `ca`.
+    /// `secret`, `file`, `node`, `service` or `ca`.
     pub kind: String,
-    /// The Secret, file, port, node or root.
+    /// The Secret, file, port, node, service or root.
     pub name: String,
     /// The issuer, where it is known.
     pub issuer: String,
@@ -16,6 +16,8 @@ pub struct CertificateUse {
     pub resource: Option<String>,
     /// From when its expiry needs attention, in seconds since the Unix epoch.
     pub warn_after: u64,
-    /// When it expires, in seconds since the Unix epoch.
+    /// When it expires, in seconds since the Unix epoch. 0 if it has not been issued.
     pub not_after: u64,
+    /// Why the last attempt to obtain it failed.
+    pub last_error: Option<String>,
 }

@@ -62,10 +62,10 @@ fn built_in(identity: &LocalIdentity) -> [CertificateUse; 2] {
         kind: "node".to_owned(),
         name: identity.profile().name.to_string(),
         issuer: BUILT_IN_CA.to_owned(),
-        resource: None,
         // It renews itself, so only a renewal that is long overdue needs attention.
         warn_after: own.renew_at().midpoint(own.not_after()),
         not_after: own.not_after(),
+        ..CertificateUse::default()
     };
     let not_after = trust.active_root.not_after();
     let root = CertificateUse {
