@@ -93,6 +93,9 @@ pub struct Report {
     /// The kinds of call that the node's service instances have received.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub observed: Vec<ObservedCall>,
+    /// What keeps services from working on the node. Selected with the certificates.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub service_problems: Vec<String>,
 }
 
 impl Report {
