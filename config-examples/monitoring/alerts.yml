@@ -68,6 +68,19 @@ groups:
           summary: >-
             {{ $labels.instance }} cannot load the new certificates of
             {{ or $labels.listener $labels.cluster $labels.port }}; see its log.
+      # With the default lifetime of 24 hours, this fires about 10 hours or more before calls fail.
+      - alert: SkeinServiceCertificateOverdue
+        expr: skein_service_certificates{state="overdue"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot renew its service certificates; check that it reaches a server."
+      - alert: SkeinServiceCertificateMissing
+        expr: skein_service_certificates{state="missing"} > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "A service on {{ $labels.instance }} has no valid certificate; see skein cert list --services."
       - alert: SkeinFileDescriptorsLow
         expr: process_open_fds{job=~".*skein.*"} / process_max_fds > 0.8
         for: 10m

@@ -50,6 +50,8 @@ pub struct NodeFacts {
     pub is_stale: bool,
     /// What it could not apply, with the errors.
     pub refusals: Vec<String>,
+    /// What keeps services from working on it, each with its cause.
+    pub service_problems: Vec<String>,
     /// The error of its control plane.
     pub error: Option<String>,
     /// Why it sent no report.
@@ -90,6 +92,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         fsync,
         links,
         certificates,
+        services,
     ];
     let findings = checks.iter().flat_map(|check| check(facts));
     findings.collect()
@@ -322,6 +325,7 @@ fn certificates(facts: &Facts) -> Vec<Finding> {
         let remedy = match row.kind.as_str() {
             "managed" => "see `skein cert list`, fix the cause, and run `skein cert renew`",
             "node" => "check that the node can reach a server, which renews it",
+            "service" => "see `skein cert list --services`; its node must reach a server",
             "ca" => "run `skein ca rotate`",
             _ => "replace it; nodes load the new one without a restart",
         };
@@ -332,6 +336,21 @@ fn certificates(facts: &Facts) -> Vec<Finding> {
         0 => "the mesh uses no certificates".to_owned(),
         count => format!("{count} checked; none needs attention"),
     })
+}
+
+/// Yields nothing without a problem, since most meshes have no Service.
+fn services(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("services");
+    for node in &facts.nodes {
+        for problem in &node.service_problems {
+            let remedy = "see the node's log and docs/services.md; the node keeps trying";
+            check.add(Outcome::Warning, Some(node), problem.clone(), remedy);
+        }
+    }
+    match check.problems.is_empty() {
+        true => Vec::new(),
+        false => check.finish(""),
+    }
 }
 
 fn failure_if(is_failure: bool) -> Outcome {

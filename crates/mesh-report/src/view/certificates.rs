@@ -18,9 +18,9 @@ pub struct Certificates {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CertificateRow {
-    /// `managed`, `secret`, `file`, `node` or `ca`.
+    /// `managed`, `secret`, `file`, `node`, `service` or `ca`.
     pub kind: String,
-    /// The host, Secret, file or node.
+    /// The host, Secret, file, node or service.
     pub name: String,
     /// The issuer, where it is known.
     pub issuer: String,

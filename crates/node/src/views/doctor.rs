@@ -92,6 +92,7 @@ fn node_facts(node: &v1::NodeStatus, measurements: &Measurements) -> NodeFacts {
         is_down: node.state() == v1::ConfigState::Down,
         is_stale: node.state() == v1::ConfigState::Stale,
         refusals: refused.chain(listeners).collect(),
+        service_problems: Vec::new(),
         error: Some(node.store_fault.clone()).filter(|error| !error.is_empty()),
         missing: missing.map(|(_, reason)| reason.clone()),
         probe: measurements.probes.get(&node.name).copied(),
