@@ -22,9 +22,12 @@ pub(crate) use pool::client_session::ClientSession;
 pub(crate) use pool::http2::StreamSlot;
 #[cfg(any(test, fuzzing))]
 pub(crate) use pool::http2::settings::builder as http2_client;
+pub(crate) use pool::service_link::service_id;
 pub(crate) use pool::{Connection, ConnectionScope, Endpoint};
 pub(crate) use shared::{ClusterShared, Permit};
 pub(crate) use upstream::Upstream;
-pub(crate) use upstream::connect::{ConnectDeadline, ConnectError, Reuse, connect, server_name};
+pub(crate) use upstream::connect::{Reuse, connect, server_name};
+pub(crate) use upstream::connect_error::{ConnectDeadline, ConnectError};
 pub(crate) use upstream::http2::{Negotiated, acquire_stream};
+pub(crate) use upstream::service::REDELIVERIES_MAX;
 pub(crate) use upstream::udp::{UpstreamSocket, open_udp};

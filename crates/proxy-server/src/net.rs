@@ -1,6 +1,7 @@
 //! Sockets, buffered I/O, timers, and the bytes that precede a protocol.
 
 pub(crate) mod bind;
+pub(crate) mod byte_stream;
 pub(crate) mod client_hello;
 pub(crate) mod clock;
 pub(crate) mod io;

@@ -5,6 +5,7 @@
 
 pub(crate) mod client_session;
 pub(crate) mod http2;
+pub(crate) mod service_link;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::net::SocketAddr;
@@ -13,16 +14,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proxy_balance::Ewma;
-use proxy_config::compiled::{self, Connections};
+use proxy_config::compiled::{self, Caller, Connections, Instance};
 use tokio::time::Instant;
 
 use self::client_session::Owner;
 use self::http2::Http2Pool;
+use self::service_link::{CallerIdentity, ServiceLink};
 use super::attempts::EndpointAttempts;
 use super::connect_backoff::{ConnectBackoff, ConnectBackoffs};
 use super::shared::{ClusterShared, Permit};
 use crate::net::io::{Reader, Writer, reset};
 use crate::net::proxy_protocol::AddressPair;
+use crate::net::timer::earlier;
 use crate::stats::counters::Counter;
 
 /// A worker's limit of idle connections per endpoint.
@@ -39,6 +42,8 @@ pub(crate) struct Endpoint {
     pub(crate) socket: Option<Arc<str>>,
     /// The DNS name that it was resolved from, if any.
     pub(crate) hostname: Option<Arc<str>>,
+    /// The instance of a Service that it stands for, if any. `address` is then not dialled.
+    pub(super) instance: Option<Arc<Instance>>,
     /// The address as text, for the access log.
     pub(crate) label: Box<str>,
     active: Cell<u32>,
@@ -82,7 +87,7 @@ impl Idle {
 }
 
 /// Restricts which requests may share a connection. By default all may.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ConnectionScope<'a> {
     /// The downstream connection's addresses, for clusters that use the PROXY protocol.
     pub(crate) addresses: Option<&'a AddressPair>,
@@ -92,6 +97,14 @@ pub(crate) struct ConnectionScope<'a> {
     pub(crate) owner: Option<&'a Owner>,
     /// Makes a new TLS connection offer only HTTP/1.1, whatever the cluster's ALPN list.
     pub(crate) http1_only: bool,
+    /// The identity that the connection is authenticated as, for a Service.
+    pub(crate) identity: Option<CallerIdentity<'a>>,
+}
+
+impl<'a> ConnectionScope<'a> {
+    fn caller(self) -> Option<&'a Caller> {
+        self.identity.map(|identity| identity.caller)
+    }
 }
 
 /// What an idle connection must have in common with a request to carry it.
@@ -115,6 +128,8 @@ pub(crate) struct Connection {
     pub(super) sni: Option<Box<str>>,
     /// The client that it is private to, because it may be authenticated as that client.
     pub(crate) owner: Option<Owner>,
+    /// The identities on it, if it leads to an instance of a Service.
+    pub(super) link: Option<Rc<ServiceLink>>,
     /// When the endpoint is about to close it, if its last response announced that.
     pub(crate) reusable_until: Option<Instant>,
     pub(super) lifetime: Lifetime,
@@ -168,6 +183,11 @@ impl Lifetime {
             requests: connections.max_requests,
             until: max_duration.and_then(|duration| Instant::now().checked_add(duration)),
         }
+    }
+
+    /// Ends the lifetime after `duration` from now, unless it ends earlier.
+    pub(super) fn limit_to(&mut self, duration: Duration) {
+        self.until = earlier(self.until, Instant::now().checked_add(duration));
     }
 
     /// Counts a finished HTTP/1.1 request. Returns whether the connection may be reused.
@@ -243,6 +263,7 @@ impl Endpoint {
             address: endpoint.address,
             socket: endpoint.socket.clone(),
             hostname: endpoint.hostname.clone(),
+            instance: endpoint.instance.clone(),
             label: endpoint.label().into(),
             active: Cell::new(0),
             attempts: OnceCell::new(),
@@ -393,6 +414,7 @@ mod tests {
                 priority: 0,
                 labels: Labels::default(),
                 hostname: None,
+                instance: None,
                 source: EndpointSource::Config,
             },
             Ewma::new(&[], Instant::now().into_std()),
@@ -416,6 +438,7 @@ mod tests {
                 proxied_client: None,
                 sni: Some(host.to_string().into()),
                 owner: None,
+                link: None,
                 reusable_until: None,
                 lifetime: Lifetime::new(&Connections::default()),
                 _permit: shared.connection_permit(&limits).unwrap(),

@@ -4,8 +4,10 @@
 //! All of it belongs to one thread. The node-wide limits are in [`ClusterShared`].
 
 pub(crate) mod connect;
+pub(crate) mod connect_error;
 pub(crate) mod http2;
 pub(crate) mod pick;
+pub(crate) mod service;
 pub(crate) mod udp;
 
 use std::cell::{Cell, RefCell};
@@ -121,8 +123,10 @@ impl Upstream {
         let unmeasured = Ewma::new(&measured, now.into_std());
         let endpoints = cluster.endpoints.iter().map(|endpoint| {
             let kept = existing.get(&endpoint.address);
-            // Its connections were verified for that host name.
-            let kept = kept.filter(|kept| kept.hostname == endpoint.hostname);
+            // Its connections were verified for that host name or instance.
+            let kept = kept.filter(|kept| {
+                kept.hostname == endpoint.hostname && kept.instance == endpoint.instance
+            });
             let kept = kept.map(|kept| Rc::clone(kept));
             let new = || Endpoint::new(endpoint, unmeasured, shared.connect_backoffs.clone());
             kept.unwrap_or_else(|| Rc::new(new()))

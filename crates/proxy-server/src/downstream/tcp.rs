@@ -3,6 +3,8 @@
 //! Half-close is supported: when one direction ends, that is forwarded and the other direction
 //! stays open.
 
+mod link;
+
 use std::cell::{Cell, RefCell};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -10,38 +12,44 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use proxy_balance::PickContext;
-use proxy_config::compiled::{Labels, Protocol, Split};
+use proxy_config::compiled::{Caller, Protocol, Split};
 use rand::RngExt as _;
-use smallvec::SmallVec;
 use tls::{Negotiated, PeerIdentity, Session};
 use tokio::time::Instant;
 
-use crate::cluster::{
-    AttemptOutcome, ConnectDeadline, ConnectError, Connection, ConnectionScope, Reuse, Upstream,
-    connect,
-};
+use self::link::{Dialer, Link};
+use crate::cluster::{ConnectionScope, Upstream};
 use crate::context::{ActiveListener, ConnectionPermit, Worker, WorkerListener};
 use crate::downstream::drain::track_drain_deadline;
 use crate::downstream::passthrough::{UNRECOGNIZED_NAME, route};
 use crate::downstream::report::Opening;
-use crate::http::address_key;
-use crate::net::io::{ReadSize, Reader, Stream, Writer, reset};
+use crate::net::byte_stream::{ByteSink, ByteSource, SocketSource};
+use crate::net::io::{Reader, Stream, Writer, reset};
 use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::stats::access_log::entry::{Entry, Transferred};
 use crate::stats::counters::GaugeGuard;
 use crate::stats::flags::ResponseFlag;
 
-/// The maximum number of endpoints tried for one downstream connection.
-const CONNECT_ATTEMPTS_MAX: usize = 3;
 /// The timeout for sending a TLS alert to a client that cannot be routed.
 const ALERT_TIMEOUT: Duration = Duration::from_secs(1);
-/// After a read of this size, the next one uses a large buffer.
-const LARGE_READ_BYTES: usize = 4 * 1024;
+/// How long a client has to receive the data that precedes a reset.
+const RESET_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves a connection until it closes.
-pub(crate) async fn serve(
+/// Serves a connection to an edge listener until it closes.
+pub(crate) fn serve(
+    permit: ConnectionPermit,
+    listener: Rc<WorkerListener>,
+    stream: Stream,
+    peer: SocketAddr,
+) -> impl Future<Output = ()> {
+    serve_as(None, permit, listener, stream, peer)
+}
+
+/// Serves a connection until it closes. A Service sees it as coming from `caller`, or from the edge
+/// if that is `None`.
+pub(crate) async fn serve_as(
+    caller: Option<Caller>,
     permit: ConnectionPermit,
     listener: Rc<WorkerListener>,
     stream: Stream,
@@ -78,6 +86,7 @@ pub(crate) async fn serve(
         Ok((to, idle_timeout)) => {
             let proxy = TcpProxy {
                 worker,
+                caller: caller.as_ref(),
                 listener: &listener,
                 addresses: &addresses,
                 idle_timeout,
@@ -205,10 +214,17 @@ impl ConnectionRecord {
 /// Proxies one downstream connection.
 struct TcpProxy<'a> {
     worker: &'a Worker,
+    caller: Option<&'a Caller>,
     listener: &'a WorkerListener,
     addresses: &'a AddressPair,
     idle_timeout: Option<Duration>,
     record: &'a ConnectionRecord,
+}
+
+/// Both directions of one side of a relay.
+struct Peer<'a, R, W> {
+    source: &'a mut R,
+    sink: &'a mut W,
 }
 
 /// How a relay ended.
@@ -217,6 +233,8 @@ struct RelayOutcome {
     flag: Option<ResponseFlag>,
     /// The client aborted before it had sent all its data.
     is_truncated: bool,
+    /// The upstream aborted before it had sent all its data.
+    is_upstream_aborted: bool,
 }
 
 impl TcpProxy<'_> {
@@ -238,8 +256,19 @@ impl TcpProxy<'_> {
         self.record.upstream.replace(Some(upstream.clone()));
         let counters = upstream.counters();
         let _active = GaugeGuard::new(&counters.requests_active);
-        let subset = target.subset.as_ref();
-        let (mut connection, endpoint) = match self.connect(upstream, subset, timer).await {
+        let certificates = &self.worker.service_certificates;
+        let dialer = Dialer {
+            worker: self.worker,
+            upstream,
+            subset: target.subset.as_ref(),
+            scope: ConnectionScope {
+                addresses: Some(self.addresses),
+                identity: upstream.identity_for(self.caller, certificates),
+                ..ConnectionScope::default()
+            },
+        };
+        let on_attempt = |endpoint| self.record.endpoint.set(Some(endpoint));
+        let (mut link, endpoint) = match dialer.dial(timer, on_attempt).await {
             Ok(opened) => opened,
             Err(flag) => {
                 // Unlike a close, a reset signals the failure to the client.
@@ -252,14 +281,35 @@ impl TcpProxy<'_> {
         self.report_connected(upstream);
 
         let cluster = &upstream.cluster.key;
-        let outcome = self
-            .relay(&mut reader, &mut writer, &mut connection, cluster, timer)
-            .await;
-        // Reset the upstream, so that it does not take truncated input for complete. The client is
-        // never reset, so that it receives the bytes in transit.
-        match outcome.is_truncated {
-            true => connection.reset(),
-            false => drop(connection),
+        let client = Peer {
+            source: &mut SocketSource::new(&mut reader),
+            sink: &mut writer,
+        };
+        let outcome = match &mut link {
+            Link::Socket(connection) => {
+                let source = &mut SocketSource::new(&mut connection.reader);
+                let sink = &mut connection.writer;
+                self.relay(client, Peer { source, sink }, cluster, timer)
+                    .await
+            }
+            Link::Tunnel { tunnel, .. } => {
+                let (source, sink) = (&mut tunnel.source, &mut tunnel.sink);
+                self.relay(client, Peer { source, sink }, cluster, timer)
+                    .await
+            }
+        };
+        // Reset the upstream, so that it does not take truncated input for complete. A Cluster's
+        // client is never reset, so that it receives the bytes in transit. A Service's is, as it
+        // would be on a direct connection, but only after those bytes.
+        match link {
+            Link::Socket(connection) if outcome.is_truncated => connection.reset(),
+            Link::Tunnel { mut tunnel, .. } if outcome.is_truncated => tunnel.reset(),
+            Link::Tunnel { .. } if outcome.is_upstream_aborted => {
+                let deadline = Instant::now() + RESET_TIMEOUT;
+                let _ = timer.until(|| Some(deadline), writer.wait_sent()).await;
+                reset(reader, writer);
+            }
+            link => drop(link),
         }
         upstream.wake_one();
         outcome.flag
@@ -275,58 +325,11 @@ impl TcpProxy<'_> {
         opening.succeeded();
     }
 
-    /// Connects to an endpoint, and tries another after a failure.
-    async fn connect(
-        &self,
-        upstream: &Rc<Upstream>,
-        subset: Option<&Labels>,
-        timer: &mut Timer,
-    ) -> Result<(Connection, usize), ResponseFlag> {
-        let hashes = upstream.cluster.balance.is_hashing();
-        let key = hashes.then(|| address_key(self.addresses.client.ip()));
-        let mut failed: SmallVec<[usize; CONNECT_ATTEMPTS_MAX]> = SmallVec::new();
-        loop {
-            let avoid = &failed;
-            let group = upstream.group(subset);
-            let picked = group.and_then(|group| {
-                upstream.pick(&mut self.worker.rng(), group, PickContext { key, avoid })
-            });
-            let Some(endpoint) = picked else {
-                upstream.counters().none_healthy.increment();
-                return Err(ResponseFlag::NoHealthyUpstream);
-            };
-            self.record.endpoint.set(Some(endpoint));
-            let started = Instant::now();
-            let reuse = Reuse::Never(ConnectionScope {
-                addresses: Some(self.addresses),
-                ..ConnectionScope::default()
-            });
-            match connect(upstream, endpoint, reuse, timer, ConnectDeadline(&|| None)).await {
-                Ok(connection) => {
-                    upstream.record_response(endpoint, 200, started);
-                    return Ok((connection, endpoint));
-                }
-                Err(ConnectError::Overflow) => return Err(ResponseFlag::UpstreamOverflow),
-                Err(_) => {
-                    upstream.record_failure(endpoint, AttemptOutcome::LocalFailure, || {
-                        started.elapsed()
-                    });
-                    failed.push(endpoint);
-                }
-            }
-            if failed.len() >= CONNECT_ATTEMPTS_MAX.min(upstream.endpoints.len()) {
-                return Err(ResponseFlag::UpstreamConnectFailure);
-            }
-            upstream.counters().retries.increment();
-        }
-    }
-
     /// Copies both directions until they have ended, one fails, or a deadline passes.
     async fn relay(
         &self,
-        reader: &mut Reader,
-        writer: &mut Writer,
-        connection: &mut Connection,
+        client: Peer<'_, impl ByteSource, impl ByteSink>,
+        upstream: Peer<'_, impl ByteSource, impl ByteSink>,
         cluster: &str,
         timer: &mut Timer,
     ) -> RelayOutcome {
@@ -337,8 +340,8 @@ impl TcpProxy<'_> {
         let (sent_all, write_error) = (Cell::new(false), Cell::new(None));
         let to_upstream = async {
             match copy(
-                reader,
-                &mut connection.writer,
+                client.source,
+                upstream.sink,
                 &progress,
                 &self.record.received,
             )
@@ -353,7 +356,7 @@ impl TcpProxy<'_> {
             Ok(())
         };
         let to_client = async {
-            let copied = copy(&mut connection.reader, writer, &progress, &self.record.sent).await;
+            let copied = copy(upstream.source, client.sink, &progress, &self.record.sent).await;
             copied.map_err(|error| match error {
                 CopyError::Read(kind) => (UpstreamTermination, kind),
                 CopyError::Write(kind) => (DownstreamTermination, kind),
@@ -392,6 +395,7 @@ impl TcpProxy<'_> {
         RelayOutcome {
             flag,
             is_truncated: is_aborted && !sent_all.get(),
+            is_upstream_aborted: matches!(ended, Ok(Err((UpstreamTermination, _)))),
         }
     }
 }
@@ -404,37 +408,23 @@ enum CopyError {
 
 /// Copies one direction until it ends, then shuts down the writer.
 async fn copy(
-    from: &mut Reader,
-    to: &mut Writer,
+    from: &mut impl ByteSource,
+    to: &mut impl ByteSink,
     progress: &Progress,
     copied: &Cell<u64>,
 ) -> Result<(), CopyError> {
     let read_error = |error: io::Error| CopyError::Read(error.kind());
     let write_error = |error: io::Error| CopyError::Write(error.kind());
-    // There may be many low-traffic connections, so they keep a small buffer.
-    let mut size = ReadSize::Small;
     loop {
-        // Data may have arrived together with the end of a handshake.
-        let count = match from.buffer.len() {
-            0 => from.fill(size).await.map_err(read_error)?,
-            read_ahead => read_ahead,
-        };
+        let data = from.peek().await.map_err(read_error)?;
+        let count = data.len();
         if count == 0 {
-            return to.shutdown().await.map_err(write_error);
+            return to.half_close().await.map_err(write_error);
         }
         progress.mark();
-        to.send(&from.buffer).await.map_err(write_error)?;
-        to.flush().await.map_err(write_error)?;
-        from.buffer.clear();
+        to.write(data).await.map_err(write_error)?;
+        from.consume();
         progress.mark();
         copied.set(copied.get() + count as u64);
-        size = if count >= LARGE_READ_BYTES {
-            ReadSize::Large
-        } else {
-            ReadSize::Small
-        };
-        if size == ReadSize::Small {
-            from.shrink();
-        }
     }
 }

@@ -44,6 +44,11 @@ pub fn timestamp(at: SystemTime) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hours:02}:{minutes:02}:{seconds:02}.{millis:03}Z")
 }
 
+/// The current time in seconds since the Unix epoch, as certificates count it.
+pub(crate) fn unix_seconds() -> u64 {
+    since_epoch(SystemTime::now()).as_secs()
+}
+
 /// Clamped, because httpdate panics outside the years 1970 to 9999.
 fn since_epoch(at: SystemTime) -> Duration {
     at.duration_since(UNIX_EPOCH)

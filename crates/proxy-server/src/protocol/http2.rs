@@ -18,6 +18,7 @@ mod observer;
 mod opener;
 pub(crate) mod preface;
 mod token_bucket;
+pub(crate) mod tunnel;
 
 pub(crate) use fields::decoder_limit;
 pub(crate) use guard::inbox::Body;

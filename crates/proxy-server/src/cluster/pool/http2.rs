@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use h2::client::SendRequest;
-use proxy_config::compiled::Cluster;
+use proxy_config::compiled::{Caller, Cluster};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use self::driver::Driver;
 use self::settings::{STREAMS_MAX, UNKNOWN_MAX_STREAMS, builder};
 use crate::cluster::pool::client_session::Owner;
+use crate::cluster::pool::service_link::ServiceLink;
 use crate::cluster::pool::{Connection, ConnectionScope, Lifetime};
 use crate::net::io::reunite;
 use crate::protocol::http2::keepalive::MonitoredStream;
@@ -33,12 +34,13 @@ pub(crate) struct Http2Pool {
     pub(crate) changed: Rc<Notify>,
 }
 
-/// The connections being established for one SNI and owner. Other requests do not wait for them,
-/// because a client can invent a host whose handshake never completes.
+/// The connections being established for one SNI, owner and caller. Other requests do not wait for
+/// them, because a client can invent a host whose handshake never completes.
 #[derive(Debug)]
 pub(crate) struct PendingConnections {
     sni: Option<Box<str>>,
     owner: Option<Owner>,
+    caller: Option<Caller>,
     /// The number of connections being established.
     pub(crate) opening: Cell<usize>,
     /// The number of requests waiting for them.
@@ -59,6 +61,7 @@ struct Http2Connection {
     sni: Option<Box<str>>,
     /// The client that it is private to, because it may be authenticated as that client.
     owner: Option<Owner>,
+    link: Option<Rc<ServiceLink>>,
     changed: Rc<Notify>,
     /// Notified when the endpoint's SETTINGS arrive or the connection ends.
     settings_received: Rc<Notify>,
@@ -66,7 +69,19 @@ struct Http2Connection {
 
 impl Http2Connection {
     fn is_for(&self, scope: ConnectionScope<'_>) -> bool {
-        self.sni.as_deref() == scope.host && self.owner.as_ref() == scope.owner
+        self.sni.as_deref() == scope.host
+            && self.owner.as_ref() == scope.owner
+            && self.caller() == scope.caller()
+    }
+
+    fn caller(&self) -> Option<&Caller> {
+        self.link.as_ref().map(|link| &link.caller)
+    }
+
+    fn is_outdated(&self) -> bool {
+        self.link
+            .as_ref()
+            .is_some_and(|link| !link.accepts_streams())
     }
 
     fn is_usable(&self) -> bool {
@@ -84,6 +99,7 @@ impl Http2Connection {
         self.is_usable()
             && !self.lifetime.get().is_expired()
             && !self.guard.should_retire()
+            && !self.is_outdated()
             && self.limits == ResponseLimits::for_cluster(cluster)
             && (self.streams.get() > 0 || self.idle_since.get().elapsed() < cluster.idle_timeout)
     }
@@ -116,6 +132,9 @@ impl StreamSlot {
     /// Reserves a stream. Also returns whether the connection's request limit allows another.
     fn new(connection: &Rc<Http2Connection>) -> (Self, bool) {
         connection.streams.set(connection.streams.get() + 1);
+        if let Some(link) = &connection.link {
+            link.note_stream_opened();
+        }
         let mut lifetime = connection.lifetime.get();
         let is_reusable = lifetime.start_request();
         connection.lifetime.set(lifetime);
@@ -148,15 +167,19 @@ impl StreamSlot {
 
 impl Drop for StreamSlot {
     fn drop(&mut self) {
-        let remaining = self.connection.streams.get() - 1;
-        self.connection.streams.set(remaining);
+        let connection = &self.connection;
+        let remaining = connection.streams.get() - 1;
+        connection.streams.set(remaining);
         if remaining == 0 {
-            self.connection.idle_since.set(Instant::now());
+            connection.idle_since.set(Instant::now());
+            if let Some(link) = &connection.link {
+                link.note_idle();
+            }
         }
-        match self.connection.sni.is_some() || self.connection.owner.is_some() {
-            // The next waiter may need another host or client.
-            true => self.connection.changed.notify_waiters(),
-            false => self.connection.changed.notify_one(),
+        match connection.sni.is_some() || connection.owner.is_some() || connection.link.is_some() {
+            // The next waiter may need another host, client or caller.
+            true => connection.changed.notify_waiters(),
+            false => connection.changed.notify_one(),
         }
     }
 }
@@ -173,11 +196,15 @@ impl Http2Pool {
             writer,
             _permit,
             _active,
-            lifetime,
+            mut lifetime,
             sni,
             owner,
+            link,
             ..
         } = connection;
+        if let Some(link) = &link {
+            lifetime.limit_to(link.lifetime());
+        }
         let (stream, activity) = MonitoredStream::new(reunite(reader, writer));
         let limits = ResponseLimits::for_cluster(cluster);
         let guard = Guard::new(Role::Client, limits.bytes);
@@ -191,6 +218,7 @@ impl Http2Pool {
             connection,
             guard: guard.clone(),
             keepalive: cluster.connections.keepalive,
+            link: link.clone(),
             activity,
             changed: self.changed.clone(),
             settings_received: settings_received.clone(),
@@ -208,6 +236,7 @@ impl Http2Pool {
             idle_since: Cell::new(Instant::now()),
             sni,
             owner,
+            link,
             changed: self.changed.clone(),
             settings_received,
         });
@@ -225,7 +254,8 @@ impl Http2Pool {
         scope: ConnectionScope<'_>,
     ) -> Option<StreamSlot> {
         let mut open = self.open.borrow_mut();
-        open.retain(|open| open.accepts_streams(cluster));
+        // An instance may have many callers, whose connections are left to them and to the sweep.
+        open.retain(|open| open.caller() != scope.caller() || open.accepts_streams(cluster));
         let is_available = |open: &Rc<Http2Connection>| open.is_for(scope) && open.has_capacity();
         let index = open.iter().position(is_available)?;
         let (slot, is_reusable) = StreamSlot::new(&open[index]);
@@ -252,12 +282,15 @@ impl Http2Pool {
         let mut pending = self.pending.borrow_mut();
         pending.retain(|entry| Rc::strong_count(entry) > 1);
         let existing = pending.iter().find(|entry| {
-            entry.sni.as_deref() == scope.host && entry.owner.as_ref() == scope.owner
+            entry.sni.as_deref() == scope.host
+                && entry.owner.as_ref() == scope.owner
+                && entry.caller.as_ref() == scope.caller()
         });
         existing.cloned().unwrap_or_else(|| {
             let new = Rc::new(PendingConnections {
                 sni: scope.host.map(Into::into),
                 owner: scope.owner.cloned(),
+                caller: scope.caller().cloned(),
                 opening: Cell::new(0),
                 waiting: Cell::new(0),
             });
@@ -275,7 +308,10 @@ impl Http2Pool {
     ) -> bool {
         let open = self.open.borrow();
         let awaits_settings = |open: &&Rc<Http2Connection>| {
-            open.sni == pending.sni && open.owner == pending.owner && open.awaits_settings()
+            open.sni == pending.sni
+                && open.owner == pending.owner
+                && open.caller() == pending.caller.as_ref()
+                && open.awaits_settings()
         };
         let unsettled = open.iter().filter(awaits_settings).count();
         pending.waiting.get() < (pending.opening.get() + unsettled) * streams_each
@@ -287,7 +323,8 @@ impl Http2Pool {
         let should_keep = |open: &Rc<Http2Connection>| {
             let is_expired = open.streams.get() == 0 && now - open.idle_since.get() >= idle_timeout;
             let is_orphan = open.owner.as_ref().is_some_and(Owner::is_gone);
-            !is_expired && !is_orphan && open.is_usable() && !open.lifetime.get().is_expired_at(now)
+            let is_spent = open.is_outdated() || open.lifetime.get().is_expired_at(now);
+            !is_expired && !is_orphan && !is_spent && open.is_usable()
         };
         self.open.borrow_mut().retain(should_keep);
     }

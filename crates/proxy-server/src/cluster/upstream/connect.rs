@@ -17,55 +17,23 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
-use super::Upstream;
+use super::connect_error::{ConnectDeadline, ConnectError};
+use super::{Upstream, service};
+use crate::cluster::pool::service_link::ServiceLink;
 use crate::cluster::pool::{
     Connection, ConnectionScope, Endpoint, Lifetime, OpenConnection, PoolKey,
 };
 use crate::cluster::shared::Permit;
 use crate::net::io::{Alpn, HandshakeError, Stream, connect_unix};
 use crate::net::proxy_protocol::encode_header;
-use crate::net::timer::{Timer, earlier};
+use crate::net::timer::Timer;
 
 /// How often a request waiting at the connection limit checks whether another worker has freed a
 /// permit. A permit freed by its own worker wakes it immediately.
 pub(crate) const WAIT_TICK: Duration = Duration::from_millis(10);
 
-/// Why no connection could be acquired.
-#[derive(Debug)]
-pub(crate) enum ConnectError {
-    /// The endpoint refused the connection or is unreachable.
-    Failed(io::Error),
-    /// The connection was established, but the TLS handshake failed.
-    Tls(Option<TlsErrorKind>),
-    /// The connect timeout expired.
-    TimedOut,
-    /// A failure that may only mean that the endpoint does not serve the request's SNI.
-    SniMismatch(Box<Self>),
-    /// The connection limit was reached, and the pending queue was full or the wait timed out.
-    Overflow,
-    /// The caller's deadline passed.
-    DeadlineExceeded,
-    /// The caller's deadline passed during a connection attempt that started at this instant.
-    DeadlineWhileConnecting(Instant),
-}
-
-/// The caller's deadline. It is a function because it moves when a drain starts or is cancelled.
-#[derive(Clone, Copy)]
-pub(crate) struct ConnectDeadline<'a>(pub(crate) &'a dyn Fn() -> Option<Instant>);
-
-impl ConnectDeadline<'_> {
-    /// The earlier of this deadline and `other`.
-    pub(crate) fn or(self, other: Instant) -> Option<Instant> {
-        earlier(self.0(), Some(other))
-    }
-
-    pub(crate) fn is_before(self, other: Instant) -> bool {
-        self.0().is_some_and(|at| at <= other)
-    }
-}
-
 /// Whether a pooled connection may be used, and the connection's scope.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) enum Reuse<'a> {
     /// A pooled connection may be used.
     Allowed(ConnectionScope<'a>),
@@ -249,20 +217,24 @@ async fn open(
     let connect_deadline = started + upstream.cluster.connect_timeout;
     let due = || deadline.or(connect_deadline);
     let is_connected = Cell::new(false);
-    let established = establish(
-        upstream,
-        &upstream.endpoints[endpoint],
-        scope,
-        &is_connected,
-    );
-    let record = |reached| upstream.endpoints[endpoint].backoff.record(reached);
+    let target = &upstream.endpoints[endpoint];
+    let established = async {
+        if upstream.cluster.service.is_none() {
+            return Ok((
+                establish(upstream, target, scope, &is_connected).await?,
+                None,
+            ));
+        }
+        // Boxed, so that it does not enlarge the future of every other connection.
+        let (stream, link) = Box::pin(service::establish(upstream, target, scope.identity)).await?;
+        Ok((stream, Some(Rc::new(link))))
+    };
+    let record = |reached| target.backoff.record(reached);
     let may_be_mismatch =
         || is_connected.get() && upstream.may_be_sni_mismatch(endpoint, scope.host);
-    let stream = match timer.until(due, established).await {
-        Ok(Ok(stream)) => {
-            record(true);
-            stream
-        }
+    let (stream, link) = match timer.until(due, established).await {
+        Ok(Ok(established)) => established,
+        Ok(Err(error @ ConnectError::NoCertificate)) => return Err(error),
         Ok(Err(error)) => {
             counters.connect_failures.increment();
             let is_tls = matches!(error, ConnectError::Tls(_));
@@ -292,8 +264,19 @@ async fn open(
             return Err(ConnectError::TimedOut);
         }
     };
+    record(true);
+    Ok(new_connection(upstream, scope, permit, stream, link))
+}
+
+fn new_connection(
+    upstream: &Upstream,
+    scope: ConnectionScope<'_>,
+    permit: Permit,
+    stream: Stream,
+    link: Option<Rc<ServiceLink>>,
+) -> Connection {
     let (reader, writer) = stream.split();
-    Ok(Connection {
+    Connection {
         reader,
         writer,
         reused: false,
@@ -303,11 +286,12 @@ async fn open(
             .and_then(|_| scope.addresses.map(|addresses| addresses.client)),
         sni: scope.host.map(Into::into),
         owner: scope.owner.cloned(),
+        link,
         reusable_until: None,
         lifetime: Lifetime::new(&upstream.cluster.connections),
         _permit: permit,
         _active: OpenConnection::new(upstream.shared.clone(), upstream.worker),
-    })
+    }
 }
 
 /// Connects, sends the PROXY header and completes the TLS handshake. Sets `is_connected` once the

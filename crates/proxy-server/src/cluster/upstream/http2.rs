@@ -8,7 +8,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::Upstream;
-use super::connect::{ConnectDeadline, ConnectError, Reuse, WAIT_TICK, Waiting, connect};
+use super::connect::{Reuse, WAIT_TICK, Waiting, connect};
+use super::connect_error::{ConnectDeadline, ConnectError};
+use super::service::wait_for_certificate;
 use crate::cluster::pool::http2::StreamSlot;
 use crate::cluster::pool::http2::settings::STREAMS_MAX;
 use crate::cluster::pool::{Connection, ConnectionScope};
@@ -50,6 +52,19 @@ pub(crate) enum Negotiated {
     Http2(StreamSlot),
 }
 
+impl Upstream {
+    /// Reserves a stream on a pooled connection to the endpoint at this index, without waiting.
+    pub(crate) fn pooled_stream(&self, endpoint: usize, reuse: Reuse<'_>) -> Option<StreamSlot> {
+        let target = &self.endpoints[endpoint];
+        match reuse {
+            Reuse::Allowed(scope) if !target.speaks_http1.get() => {
+                target.http2.acquire(&self.cluster, scope)
+            }
+            _ => None,
+        }
+    }
+}
+
 /// Acquires a stream to the endpoint at this index: on an existing connection, on one being
 /// established, or on a new one. A connection with active streams counts as fresh.
 pub(crate) async fn acquire_stream(
@@ -64,6 +79,9 @@ pub(crate) async fn acquire_stream(
     let pool = &target.http2;
     if matches!(reuse, Reuse::Never(_)) {
         pool.close_all_idle();
+    }
+    if let Some(identity) = scope.identity {
+        wait_for_certificate(identity, timer, deadline).await?;
     }
     let max_requests = upstream.cluster.connections.max_requests;
     // The request that opens a connection takes its first stream.

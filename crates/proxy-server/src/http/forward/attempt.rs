@@ -1,6 +1,7 @@
 //! One attempt at one endpoint: gets a connection, runs the exchange, and classifies its end.
 
 mod http2_request;
+mod instance;
 mod open;
 mod transport;
 
@@ -49,7 +50,8 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
         Some(Ok(opened)) => opened,
         Some(Err(error)) => {
             blame::record_connect_error(request, endpoint, &error, retries);
-            let result = classify_connect_error(request, &error, record);
+            let mut result = classify_connect_error(request, &error, record);
+            instance::note_result(upstream, endpoint, &mut result, retries);
             TracedAttempt::finish(span, &result, record);
             return result;
         }
@@ -91,7 +93,8 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
         Opened::Http2(slot) => Box::pin(over_http2(exchange, upload, slot)).await,
         Opened::Tcp(connection) => Box::pin(over_tcp(exchange, upload, connection)).await,
     };
-    let result = classify(request, end, delivery, record);
+    let mut result = classify(request, end, delivery, record);
+    instance::note_result(upstream, endpoint, &mut result, retries);
     TracedAttempt::finish(span, &result, record);
     if matches!(result, AttemptResult::Finished(Outcome::Relayed)) {
         return result;
@@ -130,6 +133,9 @@ fn classify_connect_error(
         // Retry this as well: another endpoint may have a certificate for the name.
         ConnectError::SniMismatch(error) => return classify_connect_error(request, error, record),
         ConnectError::TimedOut => ReplyReason::ConnectTimeout,
+        ConnectError::NoCertificate => {
+            return AttemptResult::Aborted(ReplyReason::NoServiceCertificate);
+        }
         ConnectError::Overflow => return AttemptResult::Aborted(ReplyReason::Overflow),
         ConnectError::DeadlineExceeded | ConnectError::DeadlineWhileConnecting(_) => {
             let deadline = request.context.deadlines.before_attempt();

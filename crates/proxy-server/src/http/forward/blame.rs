@@ -52,7 +52,9 @@ pub(super) fn record_connect_error(
 ) {
     let upstream = request.upstream;
     match *error {
-        ConnectError::SniMismatch(_) | ConnectError::Overflow => return,
+        ConnectError::SniMismatch(_) | ConnectError::Overflow | ConnectError::NoCertificate => {
+            return;
+        }
         ConnectError::DeadlineExceeded => return upstream.counters().timeouts.increment(),
         ConnectError::DeadlineWhileConnecting(since) => {
             upstream.counters().timeouts.increment();

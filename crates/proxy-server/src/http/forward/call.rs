@@ -228,6 +228,9 @@ impl Call<'_> {
         };
         let cause = match error {
             ConnectError::Overflow => return AttemptError::Final(failure(OVERFLOW)),
+            ConnectError::NoCertificate => {
+                return AttemptError::Final(failure("a filter cannot call a Service"));
+            }
             ConnectError::DeadlineExceeded | ConnectError::DeadlineWhileConnecting(_) => {
                 upstream.counters().timeouts.increment();
                 if matches!(error, ConnectError::DeadlineWhileConnecting(_)) {

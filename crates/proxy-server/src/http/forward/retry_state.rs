@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use proxy_config::compiled::{BackOff, RetryPolicy};
+use proxy_config::compiled::{BackOff, Labels, RetryPolicy};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
@@ -14,7 +14,7 @@ use super::retry_policy::{
     AttemptFailure, RetrySafety, back_off, classify_response, is_idempotent, retry_after,
     should_retry,
 };
-use crate::cluster::{Permit, Upstream};
+use crate::cluster::{Permit, REDELIVERIES_MAX, Upstream};
 use crate::http::request::context::RequestContext;
 use crate::http::request::upload_state::UploadState;
 use crate::protocol::message::ResponseHead;
@@ -25,7 +25,10 @@ use crate::stats::flags::ResponseFlag;
 pub(super) struct RetryState<'a> {
     policy: &'a RetryPolicy,
     upstream: &'a Upstream,
+    subset: Option<&'a Labels>,
     is_idempotent: bool,
+    /// How often the call has moved on from an instance that did not receive it.
+    redeliveries: usize,
     /// The retries so far.
     pub(super) count: u32,
     /// The request was lost on a pooled connection. The other pooled ones may be dead as well.
@@ -49,7 +52,9 @@ impl<'a> RetryState<'a> {
         Self {
             policy,
             upstream: request.upstream,
+            subset: request.subset,
             is_idempotent: is_idempotent(&request.head.method),
+            redeliveries: 0,
             count: 0,
             needs_new_connection: false,
             denied: None,
@@ -183,6 +188,9 @@ impl<'a> RetryState<'a> {
     /// Claims and counts a retry if the policy asks for one, it is safe, retries are left, and the
     /// cluster's budget has a permit.
     pub(super) fn claim(&mut self, failure: AttemptFailure, upload: &UploadState) -> bool {
+        if self.claim_redelivery(failure, upload) {
+            return true;
+        }
         let safety = RetrySafety {
             idempotent: self.is_idempotent,
             body_buffered: upload.is_replayable.get(),
@@ -208,6 +216,23 @@ impl<'a> RetryState<'a> {
         self.count += 1;
         counters.retries.increment();
         true
+    }
+
+    /// Whether to offer a call that no instance has received to another instance of its Service.
+    /// That adds no load, so neither the policy nor the budget applies.
+    fn claim_redelivery(&mut self, failure: AttemptFailure, upload: &UploadState) -> bool {
+        let upstream = self.upstream;
+        let has_other = |group| upstream.has_other_than(group, &self.failed);
+        let is_claimed = upstream.cluster.service.is_some()
+            && matches!(failure, AttemptFailure::NotSent | AttemptFailure::Refused)
+            && upload.is_replayable.get()
+            && self.redeliveries < REDELIVERIES_MAX
+            && upstream.group(self.subset).is_some_and(has_other);
+        if is_claimed {
+            self.redeliveries += 1;
+            upstream.counters().retries.increment();
+        }
+        is_claimed
     }
 
     /// How long to wait before the next attempt.

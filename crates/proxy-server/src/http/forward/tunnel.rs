@@ -164,7 +164,10 @@ async fn relay_both(
     let progress = &state.progress;
     let up = async {
         match copy(from_client, to_upstream, progress, &state.received).await {
-            Ok(()) => client_closed.set(true),
+            Ok(()) => {
+                client_closed.set(true);
+                state.is_delivered.set(true);
+            }
             // The upstream has finished, and the client has been sent everything.
             Err(_) if upstream_closed.get() => {}
             Err(Side::Source) => return Err(RelayError::Client),

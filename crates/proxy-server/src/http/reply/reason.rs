@@ -52,6 +52,14 @@ pub(crate) enum ReplyReason {
     ConnectTimeout,
     /// The TLS handshake with the endpoint failed.
     TlsHandshake(Option<TlsErrorKind>),
+    /// The node has no valid certificate for the caller of a Service.
+    NoServiceCertificate,
+    /// Connecting to the service port of an instance's node failed.
+    NodeUnreachable,
+    /// The TLS handshake with that port failed.
+    NodeHandshake(Option<TlsErrorKind>),
+    /// The instance's node could not hand the request to the instance.
+    NotDelivered,
     /// The upstream refused the request without processing it.
     UpstreamRefused,
     /// The upstream closed the connection before it responded.
@@ -111,6 +119,7 @@ impl ReplyReason {
             Self::InvalidHead(error) => return describe_head_error(error),
             Self::InvalidBody(details) => return describe_head_error(HeadError::Malformed(details)),
             Self::TlsHandshake(kind) => return describe_tls_error(kind),
+            Self::NodeHandshake(kind) => return describe_node_tls_error(kind),
             Self::BodyTooLarge => (413, DownstreamProtocolError, "http_request_error",
                 "the request body is too large (see max_request_body)"),
             Self::ConnectDisabled => (405, DownstreamProtocolError, "http_request_error",
@@ -143,6 +152,12 @@ impl ReplyReason {
                 "the upstream cannot be reached"),
             Self::ConnectTimeout => (503, UpstreamConnectFailure, "connection_timeout",
                 "the upstream did not accept a connection in time (see connect_timeout)"),
+            Self::NoServiceCertificate => (503, UpstreamConnectFailure, "proxy_configuration_error",
+                "this node has no valid certificate for the caller (see skein doctor)"),
+            Self::NodeUnreachable => (503, UpstreamConnectFailure, "connection_refused",
+                "the service port of the instance's node cannot be reached (see --service-bind)"),
+            Self::NotDelivered => (503, UpstreamConnectFailure, "connection_refused",
+                "the instance is not accepting requests (see skein services)"),
             Self::UpstreamRefused => (503, UpstreamReset, "connection_terminated",
                 "the upstream refused the request"),
             Self::UpstreamClosed => (502, UpstreamTermination, "connection_terminated",
@@ -229,5 +244,29 @@ fn describe_tls_error(kind: Option<TlsErrorKind>) -> Description {
         flag: ResponseFlag::UpstreamConnectFailure,
         error_type,
         details,
+    }
+}
+
+/// The certificates between nodes are Skein's own, so no setting of a cluster is the remedy.
+fn describe_node_tls_error(kind: Option<TlsErrorKind>) -> Description {
+    let details = match kind {
+        Some(TlsErrorKind::CertificateExpired) => {
+            "the service's certificate has expired or is not yet valid (see skein doctor)"
+        }
+        Some(
+            TlsErrorKind::CertificateUntrusted
+            | TlsErrorKind::CertificateName
+            | TlsErrorKind::CertificateBad
+            | TlsErrorKind::NoCertificate,
+        ) => "the instance's node did not prove the service's identity (see skein doctor)",
+        Some(TlsErrorKind::Alert) | None => {
+            "the instance's node refused the connection: it no longer runs the instance, or does \
+             not accept the caller's certificate"
+        }
+        Some(_) => "the TLS handshake with the instance's node failed",
+    };
+    Description {
+        details,
+        ..describe_tls_error(kind)
     }
 }

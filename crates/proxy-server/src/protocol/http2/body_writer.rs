@@ -94,7 +94,10 @@ impl<'a> Http2BodyWriter<'a> {
     }
 }
 
-fn poll_capacity(stream: &mut SendStream<Bytes>, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+pub(super) fn poll_capacity(
+    stream: &mut SendStream<Bytes>,
+    cx: &mut Context<'_>,
+) -> Poll<io::Result<usize>> {
     Poll::Ready(match ready!(stream.poll_capacity(cx)) {
         Some(Ok(capacity)) => Ok(capacity),
         Some(Err(_)) | None => Err(closed()),

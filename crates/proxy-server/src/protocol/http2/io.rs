@@ -395,7 +395,7 @@ impl ResponseReader for Http2ResponseReader {
 }
 
 /// Classifies an error that occurred before the response head.
-fn classify_error(error: &h2::Error) -> ResponseError {
+pub(super) fn classify_error(error: &h2::Error) -> ResponseError {
     if error.is_remote() && error.is_go_away() {
         // Only streams above the last stream id of the GOAWAY fail like this.
         ResponseError::NotProcessed

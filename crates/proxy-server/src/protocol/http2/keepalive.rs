@@ -24,6 +24,11 @@ pub(crate) struct IoActivity {
 }
 
 impl IoActivity {
+    /// Whether data has arrived since the last call.
+    pub(crate) fn take_received(&self) -> bool {
+        self.has_received.take()
+    }
+
     pub(crate) fn is_write_blocked(&self) -> bool {
         self.write_blocked.get()
     }

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 
 use super::settings::UNKNOWN_MAX_STREAMS;
 use crate::cluster::pool::OpenConnection;
+use crate::cluster::pool::service_link::ServiceLink;
 use crate::cluster::shared::Permit;
 use crate::protocol::http2::keepalive::{IoActivity, MonitoredStream, ping_timeout};
 use crate::protocol::http2::{Guard, Guarded};
@@ -19,6 +20,8 @@ pub(super) struct Driver {
     pub(super) connection: h2::client::Connection<Guarded<MonitoredStream>, Bytes>,
     pub(super) guard: Rc<Guard>,
     pub(super) keepalive: Option<ConnectionKeepalive>,
+    /// Takes the place of `keepalive` on a connection to an instance of a Service.
+    pub(super) link: Option<Rc<ServiceLink>>,
     pub(super) activity: Rc<IoActivity>,
     /// Wakes the requests that are waiting for a stream in the pool.
     pub(super) changed: Rc<Notify>,
@@ -30,10 +33,16 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// Drives the connection until it closes or its keepalive fails.
+    /// Drives the connection until it closes, its keepalive fails, or an identity on it is revoked.
     pub(super) async fn run(mut self) {
         let pings = self.connection.ping_pong();
-        let timed_out = ping_timeout(pings, self.keepalive, self.activity);
+        let abandoned = async {
+            if let Some(link) = self.link {
+                return link.watch(pings, &self.activity).await;
+            }
+            ping_timeout(pings, self.keepalive, self.activity).await;
+            tracing::debug!("closing an upstream HTTP/2 connection after a PING timeout");
+        };
         let mut awaits_settings = true;
         let ended = poll_fn(|cx| {
             self.guard.resume();
@@ -51,9 +60,7 @@ impl Driver {
             ended = ended => if let Err(error) = ended {
                 tracing::debug!(%error, "upstream HTTP/2 connection failed");
             },
-            () = timed_out => {
-                tracing::debug!("closing an upstream HTTP/2 connection after a PING timeout");
-            }
+            () = abandoned => {}
         }
         // Dropping the connection fails its remaining streams.
         drop(self.connection);

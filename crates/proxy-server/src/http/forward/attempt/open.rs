@@ -16,7 +16,7 @@ use crate::protocol::message::Upgrade;
 pub(super) enum Opened {
     Http1(Connection),
     Http2(StreamSlot),
-    /// For CONNECT.
+    /// For CONNECT to a Cluster.
     Tcp(Connection),
 }
 
@@ -37,19 +37,23 @@ pub(super) async fn open(
         session.pin(chosen);
     }
     let owner = session.owner_at(chosen);
+    let caller = context.connection.caller.as_ref();
+    let identity = upstream.identity_for(caller, &context.worker().service_certificates);
     let scope = |http1_only| ConnectionScope {
         addresses: Some(&context.connection.addresses),
         host: sni.as_deref(),
         owner: owner.as_ref(),
         http1_only,
+        identity,
     };
     let upgrade = request.upgrade.as_ref().map(|handshake| handshake.upgrade);
-    if upgrade == Some(Upgrade::Connect) {
+    if upgrade == Some(Upgrade::Connect) && identity.is_none() {
         let reuse = Reuse::Never(scope(false));
         let connection = connect(upstream, endpoint, reuse, timer, deadline).await;
         return connection.map(Opened::Tcp);
     }
-    let reuse = |http1_only| match needs_new_connection {
+    // A Service's connections are monitored, and the idle ones belong to other callers too.
+    let reuse = |http1_only| match needs_new_connection && identity.is_none() {
         true => Reuse::Never(scope(http1_only)),
         false => Reuse::Allowed(scope(http1_only)),
     };
@@ -57,16 +61,15 @@ pub(super) async fn open(
     // Servers refuse connection-based authentication over HTTP/2 (RFC 9113, 7: HTTP_1_1_REQUIRED).
     let needs_http1 = is_auto && owner.is_some() && !request.is_grpc;
     if upstream.cluster.http != UpstreamHttp::H1 && !needs_http1 {
-        let acquiring = Box::pin(acquire_stream(
-            upstream,
-            endpoint,
-            reuse(false),
-            timer,
-            deadline,
-        ));
-        let slot = match acquiring.await? {
-            Negotiated::Http1(connection) => return Ok(Opened::Http1(connection)),
-            Negotiated::Http2(slot) => slot,
+        let slot = match upstream.pooled_stream(endpoint, reuse(false)) {
+            Some(slot) => slot,
+            None => {
+                let acquiring = acquire_stream(upstream, endpoint, reuse(false), timer, deadline);
+                match Box::pin(acquiring).await? {
+                    Negotiated::Http1(connection) => return Ok(Opened::Http1(connection)),
+                    Negotiated::Http2(slot) => slot,
+                }
+            }
         };
         let may_fall_back = is_auto && upgrade.is_some();
         if !may_fall_back || Box::pin(can_upgrade(request, &slot, timer, deadline)).await? {

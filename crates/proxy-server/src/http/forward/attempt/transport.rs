@@ -15,7 +15,8 @@ use crate::protocol::http1::io::{Http1BodyWriter, Http1ResponseReader};
 use crate::protocol::http1::restore_case;
 use crate::protocol::http2::io::Http2ResponseReader;
 use crate::protocol::io::{RequestBody, ResponseError, ResponseWriter};
-use crate::protocol::message::{Framing, INVALID_TARGET};
+use crate::protocol::message::{Framing, INVALID_TARGET, Upgrade};
+use crate::stats::flags::ResponseFlag;
 
 /// The delivery state of a request, which decides whether it can be sent again.
 #[derive(Debug, Clone, Copy)]
@@ -88,7 +89,8 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
         is_unsent: true,
         is_reused: slot.reused,
     };
-    if is_upgrade {
+    let is_connect = matches!(&request.upgrade, Some(it) if it.upgrade == Upgrade::Connect);
+    if is_upgrade && !is_connect {
         let started = exchange.started;
         let deadline = || request.context.deadlines.response_head(started);
         let is_supported = pin!(slot.supports_extended_connect());
@@ -100,7 +102,11 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
     }
     let endpoint = &request.upstream.endpoints[exchange.endpoint];
     let trace = exchange.span.map(|span| &span.trace);
-    let Some(head) = http2_request(request, endpoint, trace) else {
+    let head = match is_connect {
+        true => request.upstream.tunnel_request(exchange.endpoint),
+        false => http2_request(request, endpoint, trace),
+    };
+    let Some(head) = head else {
         let reply = LocalReply::error(ReplyReason::InvalidBody(INVALID_TARGET));
         return (ExchangeEnd::Reply(reply), delivery);
     };
@@ -144,7 +150,12 @@ pub(super) async fn over_tcp<W: ResponseWriter, B: RequestBody>(
     };
     let mut writer = Http1BodyWriter::new(&mut connection.writer, Framing::UntilClose);
     let end = tunnel(exchange, &mut upload.body, &mut reader, &mut writer).await;
-    drop(connection);
+    // The endpoint must not take truncated input for complete.
+    let is_aborted = exchange.record.flag == Some(ResponseFlag::DownstreamTermination);
+    match is_aborted && !exchange.request.context.upload.is_delivered.get() {
+        true => connection.reset(),
+        false => drop(connection),
+    }
     upstream.wake_one();
     let delivery = Delivery {
         is_unsent: true,
