@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use proxy_config::compiled::Caller;
 use tls::{Negotiated, PeerIdentity, Session};
 
 use crate::cluster::ClientSession;
@@ -26,6 +27,8 @@ pub(crate) struct ConnectionInfo {
     pub(crate) certificate: Option<Rc<ClientCertificate>>,
     /// Identifies the connection to upstream pools, for NTLM and Negotiate.
     pub(crate) session: ClientSession,
+    /// The service that makes calls on this connection. `None` on an edge listener.
+    pub(crate) caller: Option<Caller>,
 }
 
 /// The verified certificate that a client presented.
@@ -60,6 +63,7 @@ impl ConnectionInfo {
             tls: stream.session().and_then(Session::negotiated).map(Rc::new),
             certificate,
             session,
+            caller: None,
             worker,
             listener,
         }
@@ -77,6 +81,7 @@ impl ConnectionInfo {
             tls: self.tls.clone(),
             certificate: self.certificate.clone(),
             session: ClientSession::default(),
+            caller: self.caller.clone(),
         }
     }
 
