@@ -46,6 +46,7 @@ use crate::cmd::node::{Init, Join, Node};
 use crate::cmd::plugin::PluginCommand;
 use crate::cmd::register::Register;
 use crate::cmd::rollout::RolloutCommand;
+use crate::cmd::run::Run;
 use crate::cmd::secret::SecretCommand;
 use crate::demo::Demo;
 use crate::demo::upstream::Upstream;
@@ -140,6 +141,7 @@ pub(crate) enum Command {
     Graph(Remote<GraphCommand>),
     Explain(Remote<Explain>),
     Register(Remote<Register>),
+    Run(Run),
     Keygen(Keygen),
     #[command(subcommand)]
     Hash(HashCommand),
@@ -195,6 +197,7 @@ impl Command {
             Self::Graph(command) => command.run(),
             Self::Explain(command) => command.run(),
             Self::Register(command) => command.run(),
+            Self::Run(command) => command.run(),
             Self::Keygen(command) => run_local(Format::Text, |output| command.run(output)),
             Self::Hash(command) => command.run(),
             Self::Completions(command) => {

@@ -20,4 +20,5 @@ pub(crate) mod node;
 pub(crate) mod plugin;
 pub(crate) mod register;
 pub(crate) mod rollout;
+pub(crate) mod run;
 pub(crate) mod secret;

@@ -16,8 +16,11 @@ mod parent;
 mod prompt;
 
 fn main() -> ExitCode {
-    socket_store::inherit();
     let arguments: Vec<OsString> = std::env::args_os().collect();
+    if let Some(exit_code) = cmd::run::dispatch(&arguments) {
+        return exit_code;
+    }
+    socket_store::inherit();
     match cli::Cli::try_parse_from(&arguments) {
         Ok(cli) => cli.command.run(),
         Err(error) => cli::report_usage_error(&error, &arguments),

@@ -1,0 +1,131 @@
+//! The command's process: passing signals on, job control, and reaping.
+//!
+//! A command that only makes calls stays in this process group, where the terminal treats it as
+//! usual. An instance gets a group of its own, so that Ctrl-C reaches it only after the drain. It
+//! is given the terminal when it tries to read or configure it.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Command, ExitStatus};
+
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::unistd::{Pid, getpgrp, getsid};
+use rustix::process::{WaitOptions, wait};
+use rustix::termios::{tcgetpgrp, tcsetpgrp};
+use tokio::signal::unix::{self, SignalKind};
+
+use super::signals::{self, Received};
+
+/// The running command.
+pub(super) struct Child {
+    pid: Pid,
+    has_own_group: bool,
+    /// It was sent a signal that usually ends a process.
+    is_stopping: bool,
+    state_changes: unix::Signal,
+}
+
+impl Child {
+    pub(super) fn spawn(mut command: Command, has_own_group: bool) -> io::Result<Self> {
+        let state_changes = unix::signal(SignalKind::child())?;
+        if has_own_group {
+            command.process_group(0);
+        }
+        Ok(Self {
+            pid: Pid::from_raw(command.spawn()?.id().cast_signed()),
+            has_own_group,
+            is_stopping: false,
+            state_changes,
+        })
+    }
+
+    /// Passes a signal on. An error means that the command has exited or changed its user, and is
+    /// ignored.
+    pub(super) fn forward(&mut self, received: Received) {
+        use Signal::{SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP};
+        let signal = received.signal;
+        self.is_stopping |= matches!(signal, SIGHUP | SIGINT | SIGQUIT | SIGTERM);
+        if !self.has_own_group {
+            // On a hang-up, the terminal signals only the session leader.
+            let is_leader = getsid(None) == Ok(Pid::this());
+            if !received.is_from_terminal || (signal == SIGHUP && is_leader) {
+                let _ = kill(self.pid, signal);
+            }
+        } else if received.is_from_terminal || matches!(signal, SIGINT | SIGTSTP | SIGCONT) {
+            // A shell script acts on these only if the program that it waits for gets them too.
+            let _ = killpg(self.pid, signal);
+        } else {
+            let _ = kill(self.pid, signal);
+        }
+    }
+
+    /// Waits until the command has ended, and reaps adopted processes meanwhile. It is cancel safe.
+    pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
+        loop {
+            while let Some((pid, status)) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED)? {
+                if pid.as_raw_pid() != self.pid.as_raw() {
+                    continue;
+                }
+                match status.stopping_signal() {
+                    Some(signal) => self.on_suspended(Signal::try_from(signal)?),
+                    None => {
+                        self.on_exit();
+                        return Ok(ExitStatus::from_raw(status.as_raw()));
+                    }
+                }
+            }
+            self.state_changes.recv().await;
+        }
+    }
+
+    /// Gives the command the terminal if it needs it. Otherwise suspends this process too, because
+    /// the shell watches only this one.
+    fn on_suspended(&self, signal: Signal) {
+        let Some(terminal) = self.terminal() else {
+            return;
+        };
+        let needs_terminal = matches!(signal, Signal::SIGTTIN | Signal::SIGTTOU);
+        let whole_job = Pid::from_raw(0);
+        if needs_terminal && hand_over(&terminal, getpgrp(), self.pid) {
+            let _ = killpg(self.pid, Signal::SIGCONT);
+        } else if needs_terminal {
+            // The job is in the background. The SIGCONT of `fg` is passed on like any signal.
+            signals::take_default_action(whole_job, signal);
+        } else {
+            let target = if hand_over(&terminal, self.pid, getpgrp()) {
+                whole_job
+            } else if signal == Signal::SIGTSTP {
+                Pid::this()
+            } else {
+                // Whoever sent SIGSTOP to the command will continue only the command.
+                return;
+            };
+            signals::take_default_action(target, Signal::SIGTSTP);
+            // Without a shell that has job control, the kernel discards SIGTSTP.
+            let _ = killpg(self.pid, Signal::SIGCONT);
+        }
+    }
+
+    fn on_exit(&self) {
+        if let Some(terminal) = self.terminal() {
+            hand_over(&terminal, self.pid, getpgrp());
+        }
+        // A signal to this process group, as from `timeout`, was meant for all of the command's.
+        if self.has_own_group && self.is_stopping {
+            let _ = killpg(self.pid, Signal::SIGTERM);
+        }
+    }
+
+    /// The controlling terminal, if job control is up to this process.
+    fn terminal(&self) -> Option<File> {
+        self.has_own_group.then(|| File::open("/dev/tty").ok())?
+    }
+}
+
+/// Makes the group `to` the terminal's foreground group, if `from` is.
+fn hand_over(terminal: &File, from: Pid, to: Pid) -> bool {
+    tcgetpgrp(terminal).is_ok_and(|group| group.as_raw_pid() == from.as_raw())
+        && rustix::process::Pid::from_raw(to.as_raw())
+            .is_some_and(|to| tcsetpgrp(terminal, to).is_ok())
+}

@@ -1,0 +1,109 @@
+//! Receives the signals that `skein run` passes on.
+//!
+//! They are blocked and read from a `signalfd`. Unlike a handler, this shows who sent a signal, and
+//! lets the command inherit the signals that `nohup` or a shell has set to be ignored.
+
+use std::io;
+use std::os::fd::AsFd;
+
+use nix::sys::signal::{SigSet, Signal, kill, raise};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::unistd::Pid;
+use tokio::net::unix::pipe;
+
+const FORWARDED: [Signal; 8] = [
+    Signal::SIGHUP,
+    Signal::SIGINT,
+    Signal::SIGQUIT,
+    Signal::SIGTERM,
+    Signal::SIGUSR1,
+    Signal::SIGUSR2,
+    Signal::SIGALRM,
+    Signal::SIGWINCH,
+];
+
+/// Forwarded only to a command in a process group of its own.
+const JOB_CONTROL: [Signal; 4] = [
+    Signal::SIGTSTP,
+    Signal::SIGTTIN,
+    Signal::SIGTTOU,
+    Signal::SIGCONT,
+];
+
+/// A signal that this process received.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Received {
+    pub(super) signal: Signal,
+    /// The terminal sent it, to every process in this process group.
+    pub(super) is_from_terminal: bool,
+}
+
+/// The source of signals.
+pub(super) struct Signals {
+    descriptor: SignalFd,
+    /// A copy of the descriptor, as the only type with which tokio polls one without `unsafe`.
+    readiness: pipe::Receiver,
+}
+
+impl Signals {
+    /// Starts to receive signals. The process must have only this thread.
+    pub(super) fn intercept(with_job_control: bool) -> io::Result<Self> {
+        let job_control = JOB_CONTROL.into_iter().filter(|_| with_job_control);
+        let set: SigSet = FORWARDED.into_iter().chain(job_control).collect();
+        set.thread_block()?;
+        let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
+        let descriptor = SignalFd::with_flags(&set, flags)?;
+        let copy = descriptor.as_fd().try_clone_to_owned()?;
+        Ok(Self {
+            descriptor,
+            readiness: pipe::Receiver::from_owned_fd_unchecked(copy)?,
+        })
+    }
+
+    /// Waits for the next signal. It is cancel safe.
+    pub(super) async fn next(&self) -> io::Result<Received> {
+        loop {
+            self.readiness.readable().await?;
+            match self.readiness.try_io(|| self.read()) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                result => return result,
+            }
+        }
+    }
+
+    fn read(&self) -> io::Result<Received> {
+        let info = self.descriptor.read_signal()?;
+        let info = info.ok_or(io::ErrorKind::WouldBlock)?;
+        Ok(Received {
+            signal: Signal::try_from(info.ssi_signo.cast_signed())?,
+            is_from_terminal: info.ssi_code == nix::libc::SI_KERNEL,
+        })
+    }
+}
+
+/// Unblocks the intercepted signals, in the child.
+pub(super) fn restore() {
+    let set: SigSet = FORWARDED.into_iter().chain(JOB_CONTROL).collect();
+    // This fails only for an invalid argument.
+    let _ = set.thread_unblock();
+}
+
+/// Sends `signal` to `target`, which includes this process, and takes its default action.
+pub(super) fn take_default_action(target: Pid, signal: Signal) {
+    let set = SigSet::from(signal);
+    let _ = kill(target, signal);
+    let _ = set.thread_unblock();
+    let _ = set.thread_block();
+}
+
+/// Ends this process with the signal that ended the command. Returns if that would dump core, or
+/// if the signal is ignored.
+pub(super) fn die_of(signal: i32) {
+    use Signal::{SIGALRM, SIGHUP, SIGINT, SIGKILL, SIGTERM, SIGUSR1, SIGUSR2};
+    if let Ok(signal @ (SIGALRM | SIGHUP | SIGINT | SIGKILL | SIGTERM | SIGUSR1 | SIGUSR2)) =
+        Signal::try_from(signal)
+    {
+        let _ = SigSet::from(signal).thread_unblock();
+        let _ = raise(signal);
+    }
+}
