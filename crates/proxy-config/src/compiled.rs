@@ -18,6 +18,7 @@ pub use crate::kind::plugin::Plugin;
 pub use crate::kind::service::Service;
 pub use crate::kind::service::caller::{Caller, EDGE};
 pub use crate::kind::service::static_instance::StaticInstance;
+pub use crate::kind::service::user::UnixUser;
 pub use crate::kind::split::{Split, SplitTarget};
 pub use crate::kind::virtual_host::action::Action;
 pub use crate::kind::virtual_host::mirror::Mirror;
@@ -65,4 +66,3 @@ pub use crate::value::selector::TargetNode;
 pub use crate::value::service_host::{
     SERVICE_DOMAIN, is_dns_label, is_service_domain, parse_server_name, service_of_host,
 };
-pub use crate::value::unix_user::UnixUser;

@@ -43,6 +43,7 @@ pub use inspect::explain::live::{
 };
 pub use inspect::explain::request::{ExplainRequest, ExplainRequestError};
 pub use inspect::explain::route::ExplainedRoute;
+pub use inspect::explain::service::ExplainedService;
 pub use inspect::explain::target::{ExplainedEndpoint, ExplainedTarget};
 pub use inspect::explain::{ExplainedHost, Explanation, TriedRoute, explain, explain_live};
 pub use inspect::graph::{Graph, GraphEdge, GraphNode, GraphNodeKind, graph, graph_with};

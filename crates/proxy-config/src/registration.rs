@@ -4,15 +4,18 @@
 //! Defines the key and value formats, and a registry that is updated one change at a time. An
 //! invalid value is skipped and reported; the rest of its service stays in use.
 
+mod instance;
+
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use model::{ENDPOINT_PREFIX, NodeName};
+use model::ENDPOINT_PREFIX;
 use serde::{Deserialize, Serialize};
 
 use crate::diagnostic::Diagnostic;
+use crate::kind::cluster::Cluster;
 use crate::kind::cluster::endpoint::{Endpoint, EndpointSource, PRIORITY_MAX};
 use crate::kind::cluster::instance::Instance;
 use crate::pipeline::parse::lenient::{decode_text, parse_settings};
@@ -21,7 +24,7 @@ use crate::value::address::Address;
 use crate::value::host::normalize_host;
 use crate::value::labels::Labels;
 use crate::value::name::{Name, ResourceName};
-use crate::value::service_host::is_dns_label;
+use instance::InstanceFields;
 
 /// The maximum size of a value. Every proxy keeps thousands of them in memory.
 pub const REGISTRATION_BYTES_MAX: usize = 16 * 1024;
@@ -96,33 +99,6 @@ struct RegistrationFields {
     /// Omitted unless set, because version 0.1 rejects unknown fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     instance: Option<InstanceFields>,
-}
-
-/// Where an instance of a Service is reached.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct InstanceFields {
-    node: NodeName,
-    via: Address,
-}
-
-impl InstanceFields {
-    fn instance(self, id: &Arc<str>, address: Address) -> Result<Instance, String> {
-        let Address::Ip(via) = self.via else {
-            return Err("instance.via: not a service port; use ip:port".to_owned());
-        };
-        if !is_dns_label(id) {
-            let text = "the id of an instance is part of a host name; use 1 to 63 lower-case \
-                 letters, digits or `-`";
-            return Err(text.to_owned());
-        }
-        Ok(Instance {
-            id: id.clone(),
-            node: self.node,
-            via,
-            address,
-        })
-    }
 }
 
 fn default_weight() -> u32 {
@@ -211,10 +187,7 @@ impl RegistrationFields {
         let instance = endpoint.instance.as_deref();
         Self {
             address: instance.map_or(Address::Ip(endpoint.address), |it| it.address.clone()),
-            instance: instance.map(|instance| InstanceFields {
-                node: instance.node.clone(),
-                via: Address::Ip(instance.via),
-            }),
+            instance: instance.map(InstanceFields::of),
             weight: endpoint.weight,
             // The zone was validated when it was parsed.
             zone: endpoint.zone.as_ref().and_then(|zone| zone.parse().ok()),
@@ -414,6 +387,24 @@ impl Registry {
                         ));
                     }
                 }
+            }
+        }
+        reasons
+    }
+
+    /// Like [`Self::unused`], with the registrations that `cluster` does not accept.
+    pub fn unused_by(&self, cluster: &Cluster, service: &ResourceName) -> Vec<String> {
+        let reason = match cluster.service {
+            Some(_) => "is not an instance; start it with `skein run`, or list it in `instances`",
+            None => "is an instance of a Service; route to it with `to: { service: NAME }`",
+        };
+        let mut reasons = self.unused(service);
+        for endpoint in self.endpoints(service).iter() {
+            if let EndpointSource::Registered(id) = &endpoint.source
+                && !cluster.accepts(endpoint)
+            {
+                let address = endpoint.label();
+                reasons.push(format!("endpoint {service}/{id}: {address} {reason}"));
             }
         }
         reasons

@@ -24,7 +24,6 @@ pub(crate) mod status;
 mod tests;
 pub(crate) mod tls;
 pub(crate) mod units;
-pub(crate) mod unix_user;
 pub(crate) mod url;
 
 /// Serde and JSON Schema through `FromStr` and `Display`.

@@ -167,12 +167,17 @@ impl Structure {
 impl Vertex {
     /// The resource that defines it, as `Kind/namespace/name`.
     pub fn resource(&self) -> Option<String> {
+        let name = resource_name(&self.id)?;
+        // A Service's cluster and default routes are named `service:NAME`.
+        if let Some((namespace, service)) = name.split_once("/service:") {
+            return Some(format!("{}/{namespace}/{service}", Kind::Service));
+        }
         let kind = match self.id.split_once(':')?.0 {
             "listener" | "tls_route" => Kind::Listener,
             "virtual_host" | "route" => Kind::VirtualHost,
             _ => Kind::Cluster,
         };
-        Some(format!("{kind}/{}", resource_name(&self.id)?))
+        Some(format!("{kind}/{name}"))
     }
 }
 

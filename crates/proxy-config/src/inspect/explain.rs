@@ -9,6 +9,7 @@ pub(crate) mod listener;
 pub(crate) mod live;
 pub(crate) mod request;
 pub(crate) mod route;
+pub(crate) mod service;
 pub(crate) mod target;
 pub(crate) mod text;
 
@@ -35,6 +36,7 @@ use listener::ExplainedListener;
 use live::{EndpointHealth, HashInput, HealthOnly, LiveState};
 use request::ExplainRequest;
 use route::ExplainedRoute;
+use service::{ExplainedService, is_service_call};
 
 /// The maximum number of routes that are listed; the rest are only counted.
 const ROUTES_LISTED_MAX: usize = 200;
@@ -52,6 +54,9 @@ pub struct Explanation {
     pub path: String,
     /// The listener that receives the request.
     pub listener: Option<ExplainedListener>,
+    /// The Service that is called. A service call has no listener.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<ExplainedService>,
     /// The matching virtual host.
     pub virtual_host: Option<ExplainedHost>,
     /// The routes in order, up to the one that matches.
@@ -250,6 +255,7 @@ pub fn explain_live(
         host: request.host.clone(),
         path: request.path.clone(),
         listener: None,
+        service: None,
         virtual_host: None,
         tried: Vec::new(),
         omitted_routes: 0,
@@ -258,6 +264,7 @@ pub fn explain_live(
         outcome: String::new(),
     };
     explanation.outcome = match find_listener(config, request) {
+        _ if is_service_call(config, request) => explanation.call_service(config, request, live),
         Err(outcome) => outcome,
         Ok(listener) => {
             explanation.listener = Some(ExplainedListener::new(listener, &config.defaults));

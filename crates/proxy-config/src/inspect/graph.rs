@@ -107,7 +107,12 @@ pub fn graph_with(
     for listener in config.listeners.values() {
         builder.listener(listener);
     }
-    for cluster in config.clusters.values() {
+    // Service calls start at no listener, so their virtual hosts are roots.
+    for host in config.services.router().virtual_hosts() {
+        builder.virtual_host(host);
+    }
+    // A local cluster repeats some instances of the outbound one.
+    for cluster in config.clusters.values().filter(|it| !it.is_local()) {
         builder.cluster(cluster);
     }
     builder.graph

@@ -5,6 +5,7 @@
 
 pub(crate) mod caller;
 pub(crate) mod static_instance;
+pub(crate) mod user;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,9 +38,9 @@ use crate::value::name::ResourceName;
 use crate::value::selector::NodeSelector;
 use crate::value::service_host::{hosts_of, is_dns_label};
 use crate::value::units::Time;
-use crate::value::unix_user::UnixUser;
 use caller::EDGE;
 use static_instance::{StaticInstance, StaticInstanceSpec};
+use user::UnixUser;
 
 const DEFAULT_PORT: u16 = 80;
 /// Each port is a listening socket on every node.

@@ -20,6 +20,7 @@ use crate::kind::cluster::Cluster;
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::Resource;
+use crate::syntax::decode::json::TextOrNumber;
 use crate::validation::Validator;
 use crate::value::labels::Labels;
 use crate::value::name::Reference;
@@ -85,7 +86,7 @@ impl<'de> Visitor<'de> for AnyForm {
                 targets.push(Target::cluster(key, input.next_value()?));
                 continue;
             }
-            let value: String = input.next_value()?;
+            let TextOrNumber(value) = input.next_value()?;
             targets.push(match value.parse() {
                 Ok(weight) => Target::cluster(key, weight),
                 Err(_) => Target {
@@ -165,7 +166,7 @@ impl JsonSchema for Targets {
                 },
                 {
                     "type": "object", "required": [SERVICE_KEY], "additionalProperties": false,
-                    "properties": { "service": { "type": "string", "description": "The Service." } },
+                    "properties": { "service": { "type": "string", "x-since": "0.2" } },
                 },
                 { "type": "array", "minItems": 1, "items": target },
             ],
@@ -345,6 +346,20 @@ pub struct Split {
 }
 
 impl Split {
+    /// Sends everything to one cluster.
+    pub(crate) fn single(cluster: &Arc<Cluster>) -> Self {
+        let target = SplitTarget {
+            cumulative_weight: 1,
+            cluster: cluster.clone(),
+            subset: None,
+        };
+        Self {
+            targets: [target].into(),
+            total: 1,
+            zero_weight: Box::default(),
+        }
+    }
+
     /// The target for `draw`, which must be uniform in `0..total`.
     pub fn choose(&self, draw: u32) -> &SplitTarget {
         let at = self

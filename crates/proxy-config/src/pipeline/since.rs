@@ -160,7 +160,8 @@ fn find(node: &Node, steps: &[&str], keyword: Option<&str>, path: String, found:
 
 /// Whether this is the weight of a cluster that is named `service`, which version 0.1 accepts.
 fn is_weight(node: &Node, path: &str) -> bool {
-    path.ends_with("to.service") && node.text().is_some_and(|it| it.parse::<u32>().is_ok())
+    path.ends_with("to.service")
+        && matches!(&node.value, Value::Scalar(text, _) if text.parse::<u32>().is_ok())
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ mod reference;
 mod retrying;
 mod rewriting;
 mod rollout_policy;
+mod services;
 mod subsets;
 mod tls;
 mod tracing;

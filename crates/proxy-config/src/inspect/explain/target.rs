@@ -22,6 +22,9 @@ use crate::value::units::Time;
 pub struct ExplainedTarget {
     /// The cluster.
     pub cluster: String,
+    /// The Service, if the cluster holds its instances. They are reached over mutual TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
     /// The target's weight.
     pub weight: u32,
     /// The sum of all targets' weights.
@@ -30,7 +33,7 @@ pub struct ExplainedTarget {
     /// The upstream HTTP version.
     #[serde(default)]
     pub http: crate::compiled::UpstreamHttp,
-    /// Upstream TLS; `None` for plaintext.
+    /// Upstream TLS; `None` for plaintext, and for a Service.
     #[serde(default)]
     pub tls: Option<ExplainedTls>,
     /// The version of the PROXY protocol header that is sent, if any.
@@ -177,7 +180,7 @@ fn explain_cluster(
     let Cluster {
         name,
         key: _,
-        service: _,
+        service,
         endpoints,
         lookups: _,
         http,
@@ -208,6 +211,7 @@ fn explain_cluster(
         .then(|| live.hashed_endpoint(cluster, subset, request));
     ExplainedTarget {
         cluster: name.to_string(),
+        service: service.as_ref().map(|service| service.name.to_string()),
         weight: 1,
         total_weight: 1,
         http: *http,

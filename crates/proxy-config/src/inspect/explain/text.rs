@@ -22,6 +22,9 @@ impl fmt::Display for Explanation {
             }
             listener.fmt(f)?;
         }
+        if let Some(service) = &self.service {
+            service.fmt(f)?;
+        }
         if let Some(host) = &self.virtual_host {
             writeln!(
                 f,
@@ -88,6 +91,9 @@ impl fmt::Display for ExplainedTarget {
         }
         writeln!(f)?;
         self.fmt_limits(f)?;
+        if let Some(service) = &self.service {
+            writeln!(f, "  mutual TLS to the instances of Service/{service}")?;
+        }
         if let Some(tls) = &self.tls {
             writeln!(f, "  {tls}")?;
         }

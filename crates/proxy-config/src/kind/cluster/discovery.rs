@@ -47,6 +47,12 @@ impl Cluster {
         Arc::new(cluster)
     }
 
+    /// Whether this is the cluster of a Service's instances on this node.
+    pub fn is_local(&self) -> bool {
+        let mut origins = self.lookups.iter().map(|lookup| &lookup.origin);
+        origins.any(|origin| matches!(origin, DiscoveryTarget::LocalInstances(_)))
+    }
+
     /// Whether the cluster can use a discovered endpoint. A Service uses only instances, so that no
     /// call leaves a node in plaintext, and a Cluster has no identity with which to call one.
     pub fn accepts(&self, endpoint: &Endpoint) -> bool {
@@ -65,8 +71,9 @@ fn add_label_keys(subsets: &mut Subsets, endpoints: &[Endpoint]) {
     }
     let mut names: Vec<_> = values.into_iter().collect();
     names.sort_by_key(|(_, values)| values.len());
-    let added = names.into_iter().map(|(name, _)| Box::from([name.clone()]));
-    let added = added.filter(|key: &Box<[Arc<str>]>| !subsets.keys.contains(key));
+    let key = |name: &Arc<str>| -> Box<[_]> { [name.clone()].into() };
+    let added = names.into_iter().map(|(name, _)| key(name));
+    let added = added.filter(|key| !subsets.keys.contains(key));
     subsets.keys = subsets.keys.iter().cloned().chain(added).collect();
 }
 

@@ -88,7 +88,15 @@ fn not_found(linked: &Linked, referrer: &Resource, dependency: &Dependency<'_>) 
         })
         .collect();
     let written = dependency.written.to_string();
+    let service = ResourceId {
+        kind: Kind::Service,
+        name: dependency.target.name.clone(),
+    };
+    let is_target = dependency.path.rsplit('.').next() == Some("to");
     let remedy = match nearest(&written, known.iter().map(String::as_str)) {
+        _ if is_target && linked.applied.resource(&service).is_some() => {
+            format!("write `{{ service: {written} }}` for the Service of this name")
+        }
         Some(closest) => format!("did you mean `{closest}`?"),
         None if kind == Kind::Plugin => "add it with `skein plugin add NAME FILE`".to_owned(),
         None => format!("add a {kind} with this name, or refer to another"),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::kind::listener::clients::ClientSettings;
 use crate::kind::listener::{HttpListener, Listener, Protocol};
 use crate::kind::service::Service;
-use crate::kind::split::{Split, SplitTarget};
+use crate::kind::split::Split;
 use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::route::{Route, RouteLimits};
 use crate::kind::virtual_host::router::{Router, VirtualHost};
@@ -35,12 +35,17 @@ pub(super) static INBOUND_LISTENER: LazyLock<Arc<Listener>> = LazyLock::new(|| {
         namespace: DEFAULT_NAMESPACE.into(),
         name: "_service-port".into(),
     };
+    let no_target = Split {
+        targets: Box::default(),
+        total: 1,
+        zero_weight: Box::default(),
+    };
     let route = Route {
         limits: Arc::new(RouteLimits {
             idle_timeout: Some(Duration::ZERO),
             ..RouteLimits::default()
         }),
-        ..unlimited_route(&name, None)
+        ..unlimited_route(&name, no_target)
     };
     let routes = vec![(Conditions::default(), Arc::new(route))];
     let host = VirtualHost::new(name.clone(), [Domain::Any], routes);
@@ -73,15 +78,10 @@ pub(super) static INBOUND_LISTENER: LazyLock<Arc<Listener>> = LazyLock::new(|| {
 /// overall timeout: an application that joins the mesh keeps its long polls and streams.
 pub(crate) fn default_host(service: &Service) -> VirtualHost {
     let name = &service.outbound.name;
-    let target = SplitTarget {
-        cumulative_weight: 1,
-        cluster: service.outbound.clone(),
-        subset: None,
-    };
     let route = Route {
         retry: service.retry.clone(),
         upgrades: service.upgrades.clone(),
-        ..unlimited_route(name, Some(target))
+        ..unlimited_route(name, Split::single(&service.outbound))
     };
     let domains = hosts_of(&service.name).map(|host| Domain::Exact(host.into()));
     let routes = vec![(Conditions::default(), Arc::new(route))];
@@ -89,16 +89,12 @@ pub(crate) fn default_host(service: &Service) -> VirtualHost {
 }
 
 /// A route that only forwards: no timeout, retry, upgrade or change to the request.
-fn unlimited_route(virtual_host: &ResourceName, target: Option<SplitTarget>) -> Route {
+fn unlimited_route(virtual_host: &ResourceName, to: Split) -> Route {
     Route {
         virtual_host: virtual_host.clone(),
         index: 0,
         name: None,
-        action: Action::Forward(Split {
-            targets: target.into_iter().collect(),
-            total: 1,
-            zero_weight: Box::default(),
-        }),
+        action: Action::Forward(to),
         rewrite: Arc::default(),
         limits: Arc::default(),
         retry: Arc::new(RetryPolicy {

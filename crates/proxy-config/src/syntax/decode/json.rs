@@ -38,6 +38,22 @@ pub(crate) fn any_value<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Js
     }
 }
 
+/// A string or a number as text, for a field that takes a name or an id. A JSON number is never
+/// read as a `String`.
+pub(crate) struct TextOrNumber(pub(crate) String);
+
+impl<'de> Deserialize<'de> for TextOrNumber {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        match any_value(input)? {
+            Some(Json::String(text)) => Ok(Self(text)),
+            Some(Json::Number(number)) => Ok(Self(number.to_string())),
+            _ => Err(D::Error::custom(
+                "expected a name or a number; write one, in quotes if necessary",
+            )),
+        }
+    }
+}
+
 /// An unquoted scalar is a number only if JSON would read it as one, so `007` stays a string.
 pub(super) fn to_json(node: &Node) -> Json {
     match &node.value {

@@ -8,7 +8,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::ValueError;
+use crate::syntax::decode::json::TextOrNumber;
+use crate::value::ValueError;
 
 /// The limit of `useradd`.
 const NAME_BYTES_MAX: usize = 32;
@@ -59,7 +60,8 @@ impl Serialize for UnixUser {
 
 impl<'de> Deserialize<'de> for UnixUser {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        String::deserialize(input)?
+        TextOrNumber::deserialize(input)?
+            .0
             .parse()
             .map_err(D::Error::custom)
     }
