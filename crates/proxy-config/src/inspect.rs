@@ -1,4 +1,5 @@
-//! Read-only views of a compiled config: `skein explain` and `skein graph`.
+//! The pure parts of `skein explain`, `skein graph` and `skein authz suggest`.
 
 pub(crate) mod explain;
 pub(crate) mod graph;
+pub(crate) mod suggest;

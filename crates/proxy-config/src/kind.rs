@@ -3,6 +3,7 @@
 //! To add a kind, implement [`ResourceKind`] for its spec in a submodule, and add it to
 //! the `kinds!` list below. Parsing, linking and the JSON Schema then handle it generically.
 
+pub(crate) mod authorization;
 pub(crate) mod cluster;
 pub(crate) mod context;
 pub(crate) mod defaults;
@@ -13,6 +14,7 @@ pub(crate) mod plugin;
 pub(crate) mod resource;
 pub(crate) mod rollout_policy;
 pub(crate) mod secret;
+pub(crate) mod segment;
 pub(crate) mod service;
 pub(crate) mod split;
 pub(crate) mod virtual_host;
@@ -30,6 +32,7 @@ use crate::diagnostic::suggest;
 use crate::syntax::decode::{FieldError, Input, decode};
 use crate::syntax::tree::Node;
 use crate::validation::Validator;
+use authorization::AuthorizationSpec;
 use cluster::ClusterSpec;
 use context::{CompileContext, Output};
 use defaults::DefaultsSpec;
@@ -39,6 +42,7 @@ use plugin::PluginSpec;
 use resource::Metadata;
 use rollout_policy::RolloutPolicySpec;
 use secret::SecretSpec;
+use segment::SegmentSpec;
 use service::ServiceSpec;
 use virtual_host::VirtualHostSpec;
 
@@ -59,6 +63,10 @@ kinds! {
     Listener(ListenerSpec),
     /// How config changes are staged and judged.
     RolloutPolicy(RolloutPolicySpec),
+    /// A group of services that calls enter and leave only by an explicit rule.
+    Segment(SegmentSpec),
+    /// Which callers may call a service.
+    Authorization(AuthorizationSpec),
 }
 
 /// The behavior of one resource kind, implemented by its spec.

@@ -16,9 +16,10 @@
 //! | `pipeline` | parse, link and compile |
 //! | `registration` | endpoints that register themselves in the store |
 //! | `inspect` | `skein explain` and `skein graph` |
-//! | [`access_log`], [`compiled`], [`resource`] | re-exports for other crates |
+//! | [`access_log`], [`authorization`], [`compiled`], [`resource`] | re-exports for other crates |
 
 pub mod access_log;
+pub mod authorization;
 pub mod compiled;
 mod diagnostic;
 #[cfg(any(test, fuzzing))]

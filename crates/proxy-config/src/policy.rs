@@ -11,6 +11,7 @@
 pub(crate) mod access_log;
 pub(crate) mod balance;
 pub(crate) mod connections;
+pub(crate) mod default_authorization;
 pub(crate) mod direct_response;
 pub(crate) mod hash;
 pub(crate) mod headers;

@@ -12,6 +12,7 @@ use crate::kind::dependency::Dependency;
 use crate::kind::resource::{Metadata, ResourceId};
 use crate::kind::secret::secret_dependency;
 use crate::policy::access_log::{AccessLog, AccessLogsSpec};
+use crate::policy::default_authorization::DefaultAuthorizationSpec;
 use crate::policy::retry::RetrySpec;
 use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
 use crate::policy::tls::managed::AcmeSpec;
@@ -122,6 +123,12 @@ pub struct DefaultsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.2"))]
     pub acme: Option<Box<AcmeSpec>>,
+    /// What happens to calls to a Service that no Authorization covers.
+    ///
+    /// Default: `{ default: allow }`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.2"))]
+    pub authorization: Option<DefaultAuthorizationSpec>,
 }
 
 impl ResourceKind for DefaultsSpec {
@@ -146,6 +153,7 @@ impl ResourceKind for DefaultsSpec {
             drain_timeout: _,
             tracing,
             acme,
+            authorization,
         } = self;
         at.field("name").reject_if(
             metadata.name != Name::default() || metadata.namespace != Name::default(),
@@ -172,6 +180,9 @@ impl ResourceKind for DefaultsSpec {
         }
         if let Some(acme) = acme {
             acme.validate(at.field("acme"));
+        }
+        if let Some(authorization) = authorization {
+            authorization.validate(at.field("authorization"));
         }
     }
 
@@ -237,6 +248,8 @@ impl CompiledDefaults {
             drain_timeout,
             ref tracing,
             ref acme,
+            // Compiled with the Authorizations, in `pipeline::authorization`.
+            authorization: _,
         } = *spec;
         let built_in = Defaults::default();
         let or = |time: Option<Time>, default| time.map_or(default, |time| time.0);

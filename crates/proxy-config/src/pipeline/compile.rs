@@ -3,6 +3,7 @@
 //! Applies the `nodes` selectors and compiles listeners for the node's address. It is incremental:
 //! whatever did not change keeps its `Arc`. Nothing is rejected here; that happens in `link`.
 
+mod authorization;
 pub(crate) mod managed;
 mod services;
 
@@ -13,6 +14,7 @@ use imbl::OrdMap;
 use model::ConfigRevision;
 
 use crate::diagnostic::Diagnostic;
+use crate::kind::authorization::decision::Policy;
 use crate::kind::cluster::ClusterSpec;
 use crate::kind::defaults::Defaults;
 use crate::kind::filter::{FilterConfig, FilterKind};
@@ -46,6 +48,8 @@ pub struct CompiledConfig {
     pub clusters: Clusters,
     /// The Services of the mesh.
     pub services: Services,
+    /// Which calls between services are allowed. Keeps its `Arc` while its inputs are unchanged.
+    pub policy: Arc<Policy>,
     /// The filters of this node's listeners, virtual hosts and routes.
     pub filters: Filters,
     /// Mesh-wide settings.
@@ -111,6 +115,7 @@ impl Validated {
     pub fn warnings(&self) -> Vec<Diagnostic> {
         let mut warnings = self.linked.warnings();
         warnings.extend(managed::uncertified_domains(&self.linked.applied));
+        warnings.extend(authorization::warnings(&self.linked.applied));
         warnings
     }
 
@@ -228,6 +233,7 @@ fn project(
     projection.virtual_hosts(&mut config);
     projection.listeners(&mut config);
     projection.services(&mut config);
+    projection.policy(&mut config);
     projection.filters(&mut config);
     Compiled {
         config: Arc::new(config),

@@ -1,0 +1,12 @@
+//! The policy between services: deciding a call, and suggesting rules from observed calls.
+//!
+//! This module only re-exports; each type is defined next to its spec.
+
+pub use crate::inspect::suggest::{ObservedCall, suggest};
+pub use crate::kind::authorization::call::{Call, CallRequest};
+pub use crate::kind::authorization::decision::{Decision, Policy, Reason};
+pub use crate::kind::authorization::pattern::CallerPattern;
+pub use crate::kind::authorization::rule::{CallRuleSpec, Rule};
+pub use crate::kind::authorization::{Authorization, AuthorizationSpec};
+pub use crate::kind::segment::{Segment, SegmentSpec};
+pub use crate::policy::default_authorization::{DefaultAction, DefaultAuthorizationSpec};

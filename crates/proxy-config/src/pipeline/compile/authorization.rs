@@ -1,0 +1,156 @@
+//! Keeps a node's policy up to date, and warns about policies that may not do what was meant.
+
+use std::sync::Arc;
+
+use super::{CompiledConfig, Projection};
+use crate::diagnostic::Diagnostic;
+use crate::kind::authorization::AuthorizationSpec;
+use crate::kind::authorization::rule::Effect;
+use crate::kind::defaults::CompiledDefaults;
+use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::segment::{Segment, SegmentSpec};
+use crate::kind::{Kind, Spec};
+use crate::pipeline::set::ConfigSet;
+use crate::policy::default_authorization::DefaultAuthorizationSpec;
+use crate::value::labels::Labels;
+use crate::value::name::ResourceName;
+
+impl Projection<'_> {
+    /// The policy keeps its `Arc` unless one of its inputs was touched.
+    pub(super) fn policy(&self, config: &mut CompiledConfig) {
+        let (policy, applied) = (&mut config.policy, &self.linked.applied);
+        for id in self.touched(Kind::Authorization) {
+            let old = self.before.outputs.get::<AuthorizationSpec>(&id.name);
+            let new = self.output::<AuthorizationSpec>(&id.name);
+            Arc::make_mut(policy).replace(old.as_deref(), new);
+        }
+        if self.touched(Kind::Segment).next().is_some() {
+            let segments = applied.of_kind(Kind::Segment);
+            let segments = segments.filter_map(|it| self.output::<SegmentSpec>(&it.name()));
+            Arc::make_mut(policy).segments = segments.collect();
+        }
+        for id in self.touched(Kind::Service) {
+            let labels = applied.resource(id).map(|it| labels_of(it));
+            let labels = labels.filter(|labels| !labels.is_empty());
+            if policy.labels.get(&id.name) != labels.as_ref() {
+                let known = &mut Arc::make_mut(policy).labels;
+                match labels {
+                    Some(labels) => known.insert(id.name.clone(), labels),
+                    None => known.remove(&id.name),
+                };
+            }
+        }
+        let default = match applied.resource(&CompiledDefaults::id()).map(|it| &it.spec) {
+            Some(Spec::Defaults(spec)) => spec.authorization.unwrap_or_default(),
+            _ => DefaultAuthorizationSpec::default(),
+        };
+        if policy.default != default {
+            Arc::make_mut(policy).default = default;
+        }
+    }
+}
+
+fn labels_of(service: &Resource) -> Labels {
+    Labels::from(&service.metadata.labels)
+}
+
+/// The warnings that depend on several resources.
+pub(super) fn warnings(set: &ConfigSet) -> Vec<Diagnostic> {
+    let mut warnings = Vec::new();
+    for (resource, spec) in authorizations(set) {
+        warn_about_rules(set, resource, spec, &mut warnings);
+        warnings.extend(deny_without_allow(set, resource, spec));
+    }
+    let segments = set.of_kind(Kind::Segment);
+    warnings.extend(segments.filter_map(|segment| excluded_member(set, segment)));
+    warnings
+}
+
+fn authorizations(set: &ConfigSet) -> impl Iterator<Item = (&Resource, &AuthorizationSpec)> {
+    let resources = set.of_kind(Kind::Authorization);
+    resources.filter_map(|resource| match &resource.spec {
+        Spec::Authorization(spec) => Some((&**resource, spec)),
+        _ => None,
+    })
+}
+
+fn service(set: &ConfigSet, name: ResourceName) -> Option<&Arc<Resource>> {
+    let kind = Kind::Service;
+    set.resource(&ResourceId { kind, name })
+}
+
+/// Callers that do not exist, and HTTP conditions for a TCP service.
+fn warn_about_rules(
+    set: &ConfigSet,
+    resource: &Resource,
+    spec: &AuthorizationSpec,
+    warnings: &mut Vec<Diagnostic>,
+) {
+    let namespace = resource.namespace();
+    let covered = spec.service.as_ref();
+    let covered = covered.and_then(|name| service(set, name.within(namespace)));
+    let is_tcp = covered.is_some_and(|it| matches!(&it.spec, Spec::Service(it) if it.is_tcp()));
+    for (effect, index, rule) in spec.rules() {
+        for (position, pattern) in rule.from.iter().flatten().enumerate() {
+            let caller = pattern.service(namespace);
+            if caller.is_some_and(|name| service(set, name).is_none()) {
+                let text = format!(
+                    "there is no Service `{pattern}`, so this matches no caller; correct the name, \
+                     or add the Service"
+                );
+                let path = format!("{effect}[{index}].from[{position}]");
+                warnings.push(resource.diagnostic(&path, &text));
+            }
+        }
+        if is_tcp && rule.needs_request() {
+            let result = match effect {
+                Effect::Allow => "allows nothing",
+                Effect::Deny => "denies every connection of its callers",
+            };
+            let text = format!(
+                "a tcp service has no methods or paths, so this rule {result}; remove those \
+                 conditions"
+            );
+            warnings.push(resource.diagnostic(&format!("{effect}[{index}]"), &text));
+        }
+    }
+}
+
+/// Deny rules suggest that the rest is allowed, but it is not.
+fn deny_without_allow(
+    set: &ConfigSet,
+    resource: &Resource,
+    spec: &AuthorizationSpec,
+) -> Option<Diagnostic> {
+    let allows_some = |(other, rules): (&Resource, &AuthorizationSpec)| {
+        other.namespace() == resource.namespace()
+            && !rules.allow.is_empty()
+            && (spec.service.is_none() || rules.service.is_none() || rules.service == spec.service)
+    };
+    let denies_all =
+        !spec.deny.is_empty() && spec.allow.is_empty() && !authorizations(set).any(allows_some);
+    let text = "a service with an Authorization accepts only what a rule allows, so this denies \
+                every call; to allow the rest, add `allow: [{ from: [\"*\"] }]`";
+    denies_all.then(|| resource.diagnostic("deny", text))
+}
+
+/// A Service that has a segment's labels, but is outside of the namespace that the segment implies.
+fn excluded_member(set: &ConfigSet, resource: &Resource) -> Option<Diagnostic> {
+    let Spec::Segment(spec) = &resource.spec else {
+        return None;
+    };
+    if spec.namespaces.is_some() || spec.service_labels.is_none() {
+        return None;
+    }
+    let segment = Segment::new(spec, &resource.metadata.name);
+    let excluded = set.of_kind(Kind::Service).find(|service| {
+        let labels = labels_of(service);
+        segment.labels.is_subset_of(&labels) && !segment.selects(service.namespace(), Some(&labels))
+    })?;
+    let text = format!(
+        "{} has these labels, but is not a member, because they apply only in the namespace \
+         `default`; list the members' namespaces in `namespaces`",
+        excluded.id()
+    );
+    Some(resource.diagnostic("service_labels", &text))
+}
