@@ -15,3 +15,17 @@ fn the_smoke_test_passes() {
         assert!(result.stderr.contains(step), "{}", result.stderr);
     }
 }
+
+#[test]
+fn the_smoke_test_of_the_shop_passes() {
+    let result = skein(&["demo", "--services", "--smoke"]).ok();
+    for step in [
+        "each service knows its caller",
+        "payments accepts cart and denies web",
+        "the canary gets",
+        "an instance stops without a failed call",
+        "smoke test passed",
+    ] {
+        assert!(result.stderr.contains(step), "{}", result.stderr);
+    }
+}

@@ -16,6 +16,7 @@ use bad_change::BadChange;
 use deployment::Deployment;
 use layout::Layout;
 use ports::Ports;
+use services::ServicesDemo;
 
 mod bad_change;
 mod deployment;
@@ -23,7 +24,9 @@ mod layout;
 mod ports;
 mod process;
 mod screen;
+mod services;
 mod smoke;
+mod steps;
 mod traffic;
 pub(crate) mod upstream;
 mod visitors;
@@ -38,11 +41,16 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 Examples:
   skein demo                   # follow the instructions; Ctrl-C stops and removes everything
   skein demo --dir /tmp/mesh   # keep the data, logs and demo.json
+  skein demo --services        # a shop of four services, with mutual TLS and a policy
   skein demo --smoke           # run and check a failure scenario unattended")]
 pub(crate) struct Demo {
     /// Keep data, logs and config in DIR [default: a temporary directory, removed on exit]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+
+    /// Run a shop of four services on a secure mesh, with a canary and a denied call
+    #[arg(long)]
+    services: bool,
 
     /// Run a failure scenario unattended; exit 0 only if every check passes
     #[arg(long)]
@@ -62,6 +70,10 @@ impl Demo {
         } else {
             Ports::Documented
         };
+        if self.services {
+            let demo = ServicesDemo::prepare(&directory, ports, self.smoke)?;
+            return runtime.block_on(run_services(demo, self.smoke, output));
+        }
         let layout = Layout::for_dir(&directory, ports)?;
         runtime.block_on(async {
             let mut deployment = Deployment::prepare(layout)?;
@@ -104,6 +116,20 @@ impl Demo {
         })?;
         Ok((dir, None))
     }
+}
+
+async fn run_services(
+    mut demo: ServicesDemo,
+    smoke: bool,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
+    let result = tokio::select! {
+        result = demo.run(output) => result,
+        signal = lifecycle::terminate_signal() => interrupted(smoke, signal?),
+    };
+    output.note("stopping the services and nodes");
+    demo.stop().await?;
+    result
 }
 
 async fn run_scenario(

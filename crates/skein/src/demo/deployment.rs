@@ -137,22 +137,8 @@ impl Deployment {
             .iter_mut()
             .zip(&self.layout.nodes)
             .find_map(|(process, node)| {
-                let status = process.as_mut()?.exit_status()?;
-                let log = std::fs::read_to_string(&node.log).unwrap_or_default();
-                let last: Vec<&str> = log.lines().rev().take(3).collect();
-                let message = format!(
-                    "node {} exited ({status}); last lines of {}:",
-                    node.name,
-                    node.log.display(),
-                );
-                Some(CommandError {
-                    diagnostics: last
-                        .into_iter()
-                        .rev()
-                        .map(DiagnosticLine::from_text)
-                        .collect(),
-                    ..CommandError::failed(message)
-                })
+                let name = format!("node {}", node.name);
+                process.as_mut()?.crash(&name, &node.log)
             })
     }
 

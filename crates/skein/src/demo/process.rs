@@ -1,7 +1,10 @@
-//! The demo's child processes: nodes and upstreams.
+//! The demo's child processes: nodes, upstreams and services.
 //!
 //! Children exit with the demo, however it exits. No other process is ever signalled.
 
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -10,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 use super::layout::{NodeLayout, UpstreamLayout};
+use crate::error::{CommandError, DiagnosticLine};
 use crate::parent::PARENT_VARIABLE;
 
 /// Time a child gets to exit before it is killed. It exceeds a node's own shutdown timeouts:
@@ -25,13 +29,9 @@ pub(crate) struct Process {
 
 /// Starts a node from its config file, appending to its log.
 pub(crate) fn start_node(exe: &Path, node: &NodeLayout) -> std::io::Result<Process> {
-    let log = std::fs::File::options()
-        .create(true)
-        .append(true)
-        .open(&node.log)?;
     let mut command = Command::new(exe);
     command.args(["node", "--config"]).arg(&node.bootstrap);
-    Process::start(command, log)
+    Process::start_logged(command, &node.log)
 }
 
 /// Starts an upstream.
@@ -43,6 +43,12 @@ pub(crate) fn start_upstream(exe: &Path, upstream: &UpstreamLayout) -> std::io::
 }
 
 impl Process {
+    /// Starts `command`, appending its standard error to `log`.
+    pub(crate) fn start_logged(command: Command, log: &Path) -> std::io::Result<Self> {
+        let log = File::options().create(true).append(true).open(log)?;
+        Self::start(command, log)
+    }
+
     fn start(mut command: Command, log: impl Into<Stdio>) -> std::io::Result<Self> {
         let child = command
             .env(PARENT_VARIABLE, std::process::id().to_string())
@@ -69,6 +75,20 @@ impl Process {
         self.child.try_wait().ok().flatten()
     }
 
+    /// Returns an error with the end of `log`, if the process has exited.
+    pub(crate) fn crash(&mut self, name: &str, log: &Path) -> Option<CommandError> {
+        let status = self.exit_status()?;
+        let text = std::fs::read_to_string(log).unwrap_or_default();
+        let last: Vec<&str> = text.lines().rev().take(3).collect();
+        let message = format!("{name} exited ({status}); last lines of {}:", log.display());
+        Some(CommandError {
+            diagnostics: (last.into_iter().rev())
+                .map(DiagnosticLine::from_text)
+                .collect(),
+            ..CommandError::failed(message)
+        })
+    }
+
     /// Sends SIGKILL and waits for the process to exit.
     pub(crate) async fn kill(&mut self) -> std::io::Result<()> {
         self.child.kill().await
@@ -85,6 +105,13 @@ impl Process {
             Err(_) => self.kill().await,
         }
     }
+}
+
+/// Writes a file that passes a secret to a child.
+pub(crate) fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
+    let mut options = File::options();
+    options.create(true).write(true).truncate(true).mode(0o600);
+    options.open(path)?.write_all(text.as_bytes())
 }
 
 /// The path of the running binary.

@@ -2,20 +2,19 @@
 //!
 //! Each step polls for its condition until a deadline; none relies on a fixed sleep.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hyper::StatusCode;
 use mesh_report::view::Rollouts;
 
 use super::bad_change::BadChange;
 use super::deployment::Deployment;
+use super::steps::{STEP_TIMEOUT, Steps};
 use super::traffic::{Traffic, body_of, status_of};
 use super::writer::Writer;
 use crate::error::CommandError;
 use crate::output::Output;
 
-/// Timeout of each step, generous enough for a loaded machine.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Responses required from each node before a step passes.
 const RESPONSES_MIN: u64 = 40;
 /// What the quickstart allows a client at `/limited`, on all nodes together.
@@ -29,11 +28,7 @@ pub(crate) async fn run(
     bad_change: &BadChange,
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
-    let mut steps = Steps {
-        started: Instant::now(),
-        step_started: Instant::now(),
-        output,
-    };
+    let mut steps = Steps::new(output);
     deployment.start_all()?;
     steps
         .until("three nodes form one mesh", async || {
@@ -334,47 +329,4 @@ async fn wait_served_only_by(
             })
         })
         .await
-}
-
-struct Steps<'a, 'o> {
-    started: Instant,
-    step_started: Instant,
-    output: &'a mut Output<'o>,
-}
-
-impl Steps<'_, '_> {
-    /// Waits until `condition` holds, then prints the step and its duration.
-    async fn until(
-        &mut self,
-        step: &str,
-        mut condition: impl AsyncFnMut() -> bool,
-    ) -> Result<(), CommandError> {
-        let deadline = Instant::now() + STEP_TIMEOUT;
-        while !condition().await {
-            if Instant::now() > deadline {
-                return Err(CommandError::failed(format!(
-                    "timed out after {} s waiting until {step}",
-                    STEP_TIMEOUT.as_secs()
-                )));
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        self.done(step);
-        Ok(())
-    }
-
-    fn done(&mut self, step: &str) {
-        self.note(&format!(
-            "{step}  (+{:.2} s)",
-            self.step_started.elapsed().as_secs_f64()
-        ));
-        self.step_started = Instant::now();
-    }
-
-    fn note(&mut self, line: &str) {
-        self.output.note(&format!(
-            "{:7.2} s  {line}",
-            self.started.elapsed().as_secs_f64()
-        ));
-    }
 }

@@ -1,13 +1,17 @@
 //! A minimal HTTP upstream that responds with its name. It runs as a separate process so that the
 //! demo can kill it.
 
+mod call;
+
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::Full;
+use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper::{Request, Response};
+use hyper::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 
@@ -23,6 +27,9 @@ pub(crate) struct Upstream {
     /// Address to listen on
     #[arg(long)]
     listen: SocketAddr,
+    /// URL to get through `http_proxy` for each request, and to include in the response; repeatable
+    #[arg(long = "call", value_name = "URL")]
+    calls: Vec<Uri>,
 }
 
 impl Upstream {
@@ -37,15 +44,12 @@ impl Upstream {
 
     async fn serve(self) -> std::io::Result<()> {
         let listener = TcpListener::bind(self.listen).await?;
-        let hello = Bytes::from(format!("hello from {}\n", self.name));
+        let upstream = Arc::new(self);
         loop {
             let (stream, _) = listener.accept().await?;
-            let hello = hello.clone();
+            let upstream = Arc::clone(&upstream);
             tokio::spawn(async move {
-                let service = service_fn(|request: Request<_>| {
-                    let body = response_body(request.uri().path(), &hello);
-                    async { Ok::<_, Infallible>(Response::new(Full::new(body))) }
-                });
+                let service = service_fn(|request| upstream.respond(request));
                 let connection = hyper::server::conn::http1::Builder::new()
                     .serve_connection(TokioIo::new(stream), service);
                 // Client disconnects are expected.
@@ -53,12 +57,22 @@ impl Upstream {
             });
         }
     }
-}
 
-fn response_body(path: &str, hello: &Bytes) -> Bytes {
-    if path == "/healthz" {
-        Bytes::from_static(b"ok\n")
-    } else {
-        hello.clone()
+    async fn respond(
+        &self,
+        request: Request<Incoming>,
+    ) -> Result<Response<Full<Bytes>>, Infallible> {
+        if request.uri().path() == "/healthz" {
+            return Ok(Response::new("ok\n".into()));
+        }
+        let caller = request.headers().get("x-skein-caller");
+        let mut body = match caller.and_then(|caller| caller.to_str().ok()) {
+            Some(caller) => format!("hello from {}, called by {caller}\n", self.name),
+            None => format!("hello from {}\n", self.name),
+        };
+        for url in &self.calls {
+            body += &call::describe(url).await;
+        }
+        Ok(Response::new(body.into()))
     }
 }
