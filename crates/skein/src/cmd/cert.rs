@@ -3,6 +3,7 @@
 mod list;
 mod renew;
 mod root;
+mod services;
 
 use std::process::ExitCode;
 

@@ -11,4 +11,4 @@ pub(crate) mod peers;
 pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod ui;
-mod views;
+pub(crate) mod views;

@@ -9,6 +9,7 @@ use control_api::certificate::{Certificate, ListRequest, State};
 use serde::Serialize;
 
 use crate::client::session::{MeshCommand, Session};
+use crate::cmd::cert::services;
 use crate::error::CommandError;
 use crate::output::table::Table;
 use crate::output::{Output, Report, age};
@@ -18,11 +19,19 @@ use crate::output::{Output, Report, age};
 #[command(after_help = "\
 Examples:
   skein cert list
-  skein cert list -o json")]
-pub(crate) struct List {}
+  skein cert list -o json
+  skein cert list --services")]
+pub(crate) struct List {
+    /// List the certificates that nodes hold for their services instead
+    #[arg(long)]
+    services: bool,
+}
 
 impl MeshCommand for List {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        if self.services {
+            return services::list(session, output).await;
+        }
         output.show(&ListReport::new(fetch(session).await?))
     }
 }
