@@ -13,6 +13,7 @@ pub(crate) mod linger;
 pub(crate) mod overload;
 pub(crate) mod passthrough;
 mod report;
+pub(crate) mod service_port;
 pub(crate) mod tcp;
 pub(crate) mod udp;
 mod verdict;

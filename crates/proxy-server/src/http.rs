@@ -8,9 +8,11 @@
 //! - [`forward`]: attempts, retries, hedging, mirroring and tunnels.
 //! - [`trace`]: the span of a request.
 //! - [`pipeline`]: runs the above in order.
+//! - [`inbound`]: takes the place of the pipeline for calls that arrive at the service port.
 
 pub(crate) mod filter;
 pub(crate) mod forward;
+pub(crate) mod inbound;
 pub(crate) mod pipeline;
 pub(crate) mod reply;
 pub(crate) mod request;

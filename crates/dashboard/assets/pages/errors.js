@@ -28,7 +28,7 @@ export const errors = {
       { title: "Request", cell: request },
       { title: "Reason", cell: (row) => [row.reason || "sent by the upstream", detail(routing(row))] },
       { title: "Upstream", cell: upstream },
-      { title: "Node", cell: (row) => [filterLink("node", row.node), detail(row.client && `from ${row.client}`)] },
+      { title: "Node", cell: (row) => [filterLink("node", row.node), detail(row.client && `from ${row.caller || row.client}`)] },
     ]);
     return h("section.card", {}, rows, omitted(rest));
   },

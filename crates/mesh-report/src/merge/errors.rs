@@ -27,6 +27,7 @@ fn row(node: &NodeName, failure: &Failure) -> ErrorRow {
         request_id: failure.request_id.clone(),
         trace_id: failure.trace_id.clone(),
         client: failure.client.clone(),
+        caller: failure.caller.clone().unwrap_or_default(),
         protocol: failure.protocol.clone(),
         method: failure.method.clone(),
         host: failure.authority.clone(),

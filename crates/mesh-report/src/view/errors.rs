@@ -34,6 +34,8 @@ pub struct ErrorRow {
     pub trace_id: Option<String>,
     /// The client's address.
     pub client: String,
+    /// The calling service, or `edge`, if this was a call to a service.
+    pub caller: String,
     /// As in access logs, such as `HTTP/1.1` or `TCP`.
     pub protocol: String,
     /// The method.

@@ -201,7 +201,10 @@ impl Handshake<'_> {
 }
 
 /// Reads the ClientHello into `received`. If there is none, the handshake reports the reason.
-async fn read_client_hello(stream: &mut TcpStream, received: &mut BytesMut) -> Option<ClientHello> {
+pub(super) async fn read_client_hello(
+    stream: &mut TcpStream,
+    received: &mut BytesMut,
+) -> Option<ClientHello> {
     let mut parser = ClientHelloParser::default();
     loop {
         if let Some(hello) = parser.parse(received).ok()? {

@@ -28,6 +28,7 @@ use tokio::time::Instant;
 use self::stream_set::StreamSet;
 use super::linger::{DRAIN_IDLE_TIMEOUT, LINGER, linger};
 use crate::context::Parked;
+use crate::http::inbound::peer::Peer;
 use crate::http::request::connection::ConnectionInfo;
 use crate::net::io::Stream;
 use crate::net::timer::{Elapsed, Timer, earlier};
@@ -49,6 +50,9 @@ const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// windows, so many uploads to a slow upstream stall together (Envoy's recommendation for edge
 /// proxies).
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
+/// The same on the service port. Its streams belong to different clients, so those that stall must
+/// not hold up the others.
+const PEER_CONNECTION_WINDOW_BYTES: u32 = CONCURRENT_STREAMS_MAX * STREAM_WINDOW_BYTES;
 /// The limit of unsent data per stream, however large the client's window is.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// A stream that the client resets within this time, before its response starts, is wasted work.
@@ -61,6 +65,8 @@ const LINGER_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct Http2Connection {
     info: ConnectionInfo,
+    /// The caller, on the service port.
+    service_peer: Option<Rc<Peer>>,
     /// When the connection was ready for its first request.
     accepted: Instant,
     state: ConnectionState,
@@ -86,6 +92,7 @@ impl Http2Connection {
     pub(super) fn new(info: ConnectionInfo, accepted: Instant) -> Self {
         Self {
             info,
+            service_peer: None,
             accepted,
             state: ConnectionState {
                 idle_since: Cell::new(Some(accepted)),
@@ -96,6 +103,20 @@ impl Http2Connection {
             },
             spare_timers: RefCell::default(),
         }
+    }
+
+    /// A connection to the service port.
+    pub(super) fn for_peer(info: ConnectionInfo, accepted: Instant, peer: Rc<Peer>) -> Self {
+        Self {
+            service_peer: Some(peer),
+            ..Self::new(info, accepted)
+        }
+    }
+
+    /// Whether the client should send its next requests on another connection.
+    fn is_retiring(&self) -> bool {
+        self.info.listener.is_draining()
+            || self.service_peer.as_deref().is_some_and(Peer::is_retired)
     }
 
     fn timeouts(&self) -> ClientTimeouts {
@@ -231,7 +252,11 @@ pub(super) async fn serve(client: Rc<Http2Connection>, io: Stream, timer: &mut T
     let head_bytes_max = client.info.worker.routing().config.defaults.max_head_bytes;
     let (mut io, activity) = MonitoredStream::new(io);
     let guard = Guard::new(Role::Server, head_bytes_max);
-    let handshake = builder(head_bytes_max).handshake(Guarded::new(&mut io, guard.clone()));
+    let mut builder = builder(head_bytes_max);
+    if client.service_peer.is_some() {
+        builder.initial_connection_window_size(PEER_CONNECTION_WINDOW_BYTES);
+    }
+    let handshake = builder.handshake(Guarded::new(&mut io, guard.clone()));
     let Ok(Ok(mut connection)) = timer.until(|| client.idle_deadline(), handshake).await else {
         return;
     };
@@ -332,7 +357,7 @@ where
         if stats.is_abuse || streams.len() > STREAM_TASKS_MAX {
             return Poll::Ready(CloseReason::Abuse);
         }
-        if client.info.listener.is_draining() || stats.wants_shutdown || guard.should_retire() {
+        if client.is_retiring() || stats.wants_shutdown || guard.should_retire() {
             // This is idempotent.
             connection.graceful_shutdown();
         }

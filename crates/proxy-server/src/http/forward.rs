@@ -8,6 +8,7 @@ pub(crate) mod affinity;
 mod attempt;
 mod blame;
 pub(crate) mod call;
+mod caller_headers;
 mod connection_auth;
 mod discard;
 mod dispatch;
@@ -35,6 +36,8 @@ use std::pin::pin;
 use proxy_config::compiled::{Split, SplitTarget};
 use rand::RngExt as _;
 
+pub(crate) use self::caller_headers::CallerHeaders;
+pub(crate) use self::connection_auth::has_credentials;
 use self::dispatch::dispatch;
 use self::outcome::Outcome;
 use self::replay::BufferedBody;

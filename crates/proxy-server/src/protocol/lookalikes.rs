@@ -5,6 +5,19 @@
 
 use http::{HeaderMap, HeaderName, header};
 
+/// The SPIFFE id of the service that makes a call. Only the service port sets it.
+pub(crate) const X_SKEIN_CALLER: &str = "x-skein-caller";
+
+/// Whether a lower-case name is that of a header with a caller's identity, in any punctuation. PHP
+/// also reads `.` as `_`, and some CGI servers every character that is not a letter or digit.
+pub(crate) fn resembles_identity(name: &str) -> bool {
+    let is_alike =
+        |(sent, own): (u8, u8)| sent == own || (own == b'-' && !sent.is_ascii_alphanumeric());
+    [X_SKEIN_CALLER, "x-forwarded-client-cert"]
+        .iter()
+        .any(|own| own.len() == name.len() && name.bytes().zip(own.bytes()).all(is_alike))
+}
+
 /// Removes the fields that imitate a protected name. Does not allocate unless a name contains an
 /// underscore.
 pub(crate) fn remove_lookalikes(
@@ -45,5 +58,6 @@ pub(crate) fn is_proxy_controlled(name: &HeaderName) -> bool {
             | "x-forwarded-for"
             | "x-forwarded-proto"
             | "x-request-id"
+            | X_SKEIN_CALLER
     )
 }

@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderName, header};
 
-use super::lookalikes::{is_proxy_controlled, normalized};
+use super::lookalikes::{is_proxy_controlled, normalized, resembles_identity};
 
 /// The kind of message that trailers belong to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,8 @@ pub(crate) fn is_allowed_trailer(name: &HeaderName) -> bool {
     ) || matches!(
         name.as_str(),
         "x-envoy-original-path" | "x-real-ip" | "x-request-id"
-    ) || name.as_str().starts_with("x-forwarded-");
+    ) || name.as_str().starts_with("x-forwarded-")
+        || resembles_identity(name.as_str());
     !identifies_sender && !is_framing_field(name)
 }
 

@@ -62,6 +62,7 @@ standard_fields! {
     RequestId "request_id",
     TraceId "trace_id",
     SpanId "span_id",
+    Caller "caller",
     User "user",
     Filter "filter",
     Rule "rule",

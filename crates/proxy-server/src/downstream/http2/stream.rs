@@ -15,6 +15,7 @@ use super::local_reply::send_local_reply;
 use super::{Http2Connection, LINGER_MAX, RAPID_RESET_WINDOW, StreamOutcome};
 use crate::downstream::linger::{DRAIN_IDLE_TIMEOUT, LINGER};
 use crate::http::forward::outcome::Outcome;
+use crate::http::inbound;
 use crate::http::pipeline;
 use crate::http::reply::ReplyReason;
 use crate::http::request::client::Client;
@@ -39,9 +40,7 @@ pub(super) async fn serve(
 ) -> StreamOutcome {
     let now = Instant::now();
     let mut writer = Http2ResponseWriter::new(respond);
-    // Some clients keep opening streams after GOAWAY. They must not last for the whole drain.
-    let drain = connection.info.listener.drain_started();
-    if drain.is_some_and(|started| started.max(connection.accepted) + DRAIN_IDLE_TIMEOUT < now) {
+    if !accepts_streams(&connection, now) {
         writer.reset(Reason::REFUSED_STREAM);
         return StreamOutcome::Refused;
     }
@@ -53,6 +52,14 @@ pub(super) async fn serve(
     }
     connection.put_timer(timer);
     outcome
+}
+
+/// Some clients keep opening streams after GOAWAY. They must not last for the whole drain, or
+/// outlive a service certificate.
+fn accepts_streams(connection: &Http2Connection, now: Instant) -> bool {
+    let drain = connection.info.listener.drain_started();
+    drain.is_none_or(|started| now <= started.max(connection.accepted) + DRAIN_IDLE_TIMEOUT)
+        && (connection.service_peer.as_ref()).is_none_or(|peer| peer.accepts_requests(now))
 }
 
 /// Leaves the request's body in `unread` if the client should be allowed to finish sending it.
@@ -75,13 +82,12 @@ async fn serve_request(
     counters.requests.increment();
     let _active = GaugeGuard::new(&counters.requests_active);
     let mut record = RequestRecord::new(started);
+    let peer = connection.service_peer.as_deref();
+    peer.inspect(|peer| peer.counters.count_start());
 
     let (parts, body) = request.into_parts();
     let end_stream = body.is_end_stream();
-    let mut body = match parts.method {
-        Method::CONNECT => Http2BodyReader::paused(body),
-        _ => Http2BodyReader::new(body),
-    };
+    let mut body = body_reader(&parts.method, body);
     let (head, framing) = request_head(parts, end_stream, routing.config.defaults.max_head_bytes);
     let outcome = match framing {
         // A request that was cancelled before it was accepted must not reach an upstream.
@@ -96,12 +102,15 @@ async fn serve_request(
                 framing,
                 started,
             };
-            let mut client = Client {
+            let client = &mut Client {
                 writer: &mut writer,
                 timer,
                 response: &mut ResponseHead::default(),
             };
-            pipeline::handle(&request, &mut client, &mut body, &mut record).await
+            match peer {
+                None => pipeline::handle(&request, client, &mut body, &mut record).await,
+                Some(peer) => inbound::handle(peer, &request, client, &mut body, &mut record).await,
+            }
         }
         Err(error) => {
             let reason = ReplyReason::InvalidHead(error);
@@ -115,16 +124,28 @@ async fn serve_request(
     }
     match outcome {
         Outcome::Relayed => {}
-        Outcome::Reply(reply) => send_local_reply(&mut writer, timer, &head, reply).await,
+        Outcome::Reply(reply) => match peer.and_then(|_| inbound::reset_code(&reply)) {
+            Some(code) => writer.reset(code),
+            None => send_local_reply(&mut writer, timer, &head, reply).await,
+        },
         Outcome::Disconnected => writer.reset(Reason::CANCEL),
     }
     record.bytes_sent = writer.body_bytes;
     let ended = pipeline::log(info, &routing, counters, &head, &record);
+    peer.inspect(|peer| inbound::count_end(peer, &head, &record, ended));
     *unread = (discarding == Discard::AfterResponse).then_some(body);
-    let wasted = record.status == 0 && ended - started < RAPID_RESET_WINDOW;
+    // A caller's node only passes on the cancellations of its many clients.
+    let wasted = peer.is_none() && record.status == 0 && ended - started < RAPID_RESET_WINDOW;
     match is_reset {
         true => StreamOutcome::Reset { wasted },
         false => StreamOutcome::Completed,
+    }
+}
+
+fn body_reader(method: &Method, body: Body) -> Http2BodyReader {
+    match *method {
+        Method::CONNECT => Http2BodyReader::paused(body),
+        _ => Http2BodyReader::new(body),
     }
 }
 

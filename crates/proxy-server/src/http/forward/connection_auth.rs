@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, header};
 const SCHEMES: [&[u8]; 4] = [b"ntlm", b"nego", b"kerberos", b"credssp"];
 
 /// Whether a request carries credentials of such a scheme.
-pub(super) fn has_credentials(request: &HeaderMap) -> bool {
+pub(crate) fn has_credentials(request: &HeaderMap) -> bool {
     names_scheme(request, &header::AUTHORIZATION)
         || names_scheme(request, &header::PROXY_AUTHORIZATION)
 }

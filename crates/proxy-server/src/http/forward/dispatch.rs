@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::attempt::{attempt, wait_timeout_reason};
 use super::hedge::{self, Choice};
 use super::outcome::{AttemptResult, Outcome};
-use super::request::UpstreamRequest;
+use super::request::{InstanceTarget, UpstreamRequest};
 use super::retry_policy::AttemptFailure;
 use super::retry_state::RetryState;
 use super::upload::Upload;
@@ -97,6 +97,9 @@ pub(super) async fn dispatch<W: ResponseWriter, B: RequestBody>(
 /// endpoint, unless the request has failed there or a hash decides.
 fn pick(request: &UpstreamRequest<'_>, retries: &RetryState<'_>, group: usize) -> Option<Choice> {
     let (context, upstream) = (request.context, request.upstream);
+    if let Some(InstanceTarget { endpoint, .. }) = request.instance {
+        return Some(Choice { group, endpoint });
+    }
     let pick = PickContext {
         key: request.affinity.key,
         avoid: &retries.failed,

@@ -7,6 +7,7 @@ use http::{HeaderMap, Method, header};
 use proxy_trace::Trace;
 use smallvec::SmallVec;
 
+use super::caller_headers::CallerHeaders;
 use super::upgrade::UpgradeHandshake;
 use crate::http::request::forwarded::{
     X_FORWARDED_CLIENT_CERT, X_FORWARDED_FOR, X_FORWARDED_PROTO, X_REQUEST_ID,
@@ -14,6 +15,7 @@ use crate::http::request::forwarded::{
 use crate::http::request::target::Target;
 use crate::protocol::fields::FieldSink;
 use crate::protocol::hop_by_hop::{accepts_trailers, is_hop_by_hop, named_by_connection};
+use crate::protocol::lookalikes::{X_SKEIN_CALLER, resembles_identity};
 use crate::protocol::message::{Framing, RequestHead};
 
 /// The path before a rewrite, under Envoy's name.
@@ -36,6 +38,8 @@ pub(super) struct OutgoingHead<'a> {
     pub(super) trusts_xfcc: bool,
     /// The element to add to `X-Forwarded-Client-Cert`.
     pub(super) xfcc_element: Option<&'a str>,
+    /// Set on the way from the service port to an instance.
+    pub(super) caller: Option<&'a CallerHeaders>,
     pub(super) request_id: &'a str,
     pub(super) forwards_expect: bool,
     pub(super) upgrade: Option<&'a UpgradeHandshake<'a>>,
@@ -112,6 +116,11 @@ impl OutgoingHead<'_> {
                 continue;
             }
             match name.as_str() {
+                // An application must be able to trust it, whichever way a request reaches it.
+                X_SKEIN_CALLER => {}
+                text if self.caller.is_some() && resembles_identity(text) => {}
+                // The caller's node has added the client, and is not another one.
+                X_FORWARDED_FOR if self.caller.is_some() => out.forward(name, value),
                 X_FORWARDED_FOR if value.is_empty() => {}
                 X_FORWARDED_FOR => forwarded_for.push(value.as_bytes()),
                 X_REQUEST_ID => {}
@@ -125,7 +134,10 @@ impl OutgoingHead<'_> {
                 }
             }
         }
-        out.add_list(X_FORWARDED_FOR, &forwarded_for, self.peer_ip);
+        match self.caller {
+            Some(caller) => caller.add_to(out),
+            None => out.add_list(X_FORWARDED_FOR, &forwarded_for, self.peer_ip),
+        }
         if !has_proto {
             out.add(X_FORWARDED_PROTO, self.scheme.as_bytes());
         }

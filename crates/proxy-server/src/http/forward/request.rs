@@ -8,6 +8,7 @@ use proxy_trace::Trace;
 use smallvec::SmallVec;
 
 use super::affinity::{Affinity, HashInput};
+use super::caller_headers::CallerHeaders;
 use super::connection_auth::has_credentials;
 use super::headers::OutgoingHead;
 use super::upgrade::UpgradeHandshake;
@@ -28,6 +29,8 @@ pub(crate) struct UpstreamRequest<'a> {
     pub(super) upstream: &'a Rc<Upstream>,
     /// Restricts the choice to the endpoints with these labels.
     pub(crate) subset: Option<&'a Labels>,
+    /// Set for a call that arrived at the service port.
+    pub(crate) instance: Option<InstanceTarget<'a>>,
     /// The head after all filters.
     pub(super) head: &'a RequestHead,
     /// The target after the route's rewrite.
@@ -45,6 +48,14 @@ pub(crate) struct UpstreamRequest<'a> {
     trusts_xfcc: bool,
 }
 
+/// The service instance on this node that a call is for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct InstanceTarget<'a> {
+    /// Its index in the upstream. The caller's node has chosen it, so its health is not considered.
+    pub(crate) endpoint: usize,
+    pub(crate) caller: &'a CallerHeaders,
+}
+
 impl<'a> UpstreamRequest<'a> {
     #[inline]
     pub(crate) fn new(
@@ -59,6 +70,7 @@ impl<'a> UpstreamRequest<'a> {
             filters,
             upstream,
             subset: None,
+            instance: None,
             head,
             target,
             affinity: affinity(context, &upstream.cluster, head),
@@ -112,9 +124,10 @@ impl<'a> UpstreamRequest<'a> {
             framing: context.framing,
             peer_ip: &connection.peer_ip,
             scheme: connection.scheme(),
-            trusts_proto: context.trusted_headers.trusted_hops > 0,
+            trusts_proto: context.trusted_headers.trusted_hops > 0 || self.instance.is_some(),
             trusts_xfcc: self.trusts_xfcc,
             xfcc_element: certificate.map(|certificate| &*certificate.xfcc_element),
+            caller: self.instance.map(|instance| instance.caller),
             request_id: &context.request_id,
             forwards_expect: self.forwards_expect,
             upgrade: self.upgrade.as_ref(),

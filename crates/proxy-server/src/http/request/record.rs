@@ -236,6 +236,7 @@ impl RequestRecord<'_> {
             upstream: self.endpoint.as_ref().map(|endpoint| &*endpoint.label),
             tls: connection.tls.as_deref(),
             certificate: certificate.map(|certificate| &certificate.identity),
+            caller: connection.caller.as_ref(),
             filters: filters.as_deref(),
             http: Some(http),
             ..Entry::new(&listener.label, head.version_name(), peer, duration)

@@ -1,6 +1,6 @@
 //! Adds a finished request to the node's reports: its flow's counters and the recent failures.
 
-use http::{Method, header};
+use http::{Method, Version, header};
 use mesh_report::report::Failure;
 use tokio::time::Instant;
 
@@ -28,13 +28,7 @@ pub(crate) fn report(
         route: record.route,
         cluster: record.upstream.as_ref().map(|it| &it.configured.key),
     };
-    let is_tunnel = record.status == 101 || head.method == Method::CONNECT;
-    let class = OutcomeClass::of_request(RequestEnd {
-        status: record.status,
-        grpc_status: record.grpc_status,
-        flag: record.flag,
-        is_tunnel,
-    });
+    let (class, is_tunnel) = classify(record, head);
     let duration = ended - record.started;
     let latency = (!is_tunnel).then_some(duration);
     worker.flows.count(flow, class, latency);
@@ -45,6 +39,25 @@ pub(crate) fn report(
             ..describe(record, connection, routing, head)
         });
     }
+}
+
+/// How a finished request counts, and whether it was a tunnel, whose duration is no latency.
+#[inline]
+pub(crate) fn classify(record: &RequestRecord<'_>, head: &RequestHead) -> (OutcomeClass, bool) {
+    // HTTP/2 accepts an upgrade with 200 (RFC 8441, 5).
+    let is_extended_connect = || {
+        head.version == Version::HTTP_2
+            && record.status == 200
+            && head.headers.contains_key(header::UPGRADE)
+    };
+    let is_tunnel = record.status == 101 || head.method == Method::CONNECT || is_extended_connect();
+    let class = OutcomeClass::of_request(RequestEnd {
+        status: record.status,
+        grpc_status: record.grpc_status,
+        flag: record.flag,
+        is_tunnel,
+    });
+    (class, is_tunnel)
 }
 
 #[cold]
@@ -63,6 +76,7 @@ fn describe(
     Failure {
         endpoint: record.endpoint.as_ref().map(|it| it.label.to_string()),
         client: client_address(&head.headers, peer, trusted_hops).to_string(),
+        caller: connection.caller.as_ref().map(ToString::to_string),
         protocol: head.version_name().to_owned(),
         request_id: record.request_id.clone(),
         method: method.unwrap_or_default(),

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, SystemTime};
 
 use http::{HeaderMap, HeaderName};
-use proxy_config::compiled::{ResourceName, Route};
+use proxy_config::compiled::{Caller, ResourceName, Route};
 use proxy_filters::FilterLog;
 use smallvec::SmallVec;
 use tls::{Negotiated, PeerIdentity};
@@ -32,6 +32,8 @@ pub(crate) struct Entry<'a> {
     /// Set if the listener terminated TLS.
     pub(crate) tls: Option<&'a Negotiated>,
     pub(crate) certificate: Option<&'a PeerIdentity>,
+    /// The verified caller of a service.
+    pub(crate) caller: Option<&'a Caller>,
     pub(crate) filters: Option<&'a FilterLog>,
     pub(crate) http: Option<HttpEntry<'a>>,
 }
@@ -102,6 +104,7 @@ impl<'a> Entry<'a> {
             passthrough_name: None,
             tls: None,
             certificate: None,
+            caller: None,
             filters: None,
             http: None,
         }

@@ -108,6 +108,7 @@ impl<'a> Entry<'a> {
             F::RequestId => text(http?.request_id),
             F::TraceId => text(format!("{:032x}", http?.trace_id?)),
             F::SpanId => text(format!("{:016x}", http?.span_id?)),
+            F::Caller => text(self.caller?.to_string()),
             F::User => text(self.filters?.user.as_deref()?),
             F::Filter => text(&*self.filters?.reply.as_ref()?.filter.name),
             F::Rule => non_empty(&self.filters?.reply.as_ref()?.rule)?,

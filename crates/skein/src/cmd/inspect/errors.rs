@@ -155,6 +155,7 @@ fn write_details(request: &ErrorRow, out: &mut dyn Write) -> io::Result<()> {
         ("time", time.map(|it| it.to_string()).unwrap_or_default()),
         ("node", request.node.clone()),
         ("client", request.client.clone()),
+        ("caller", request.caller.clone()),
         ("request", summary(request)),
         ("protocol", request.protocol.clone()),
         ("status", status(request)),

@@ -35,6 +35,7 @@ fn request(method: Method, fields: &[(&'static str, &str)], framing: Framing) ->
         trusts_proto: false,
         trusts_xfcc: false,
         xfcc_element: None,
+        caller: None,
         request_id: "id",
         forwards_expect: false,
         upgrade: None,
