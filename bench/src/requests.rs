@@ -27,6 +27,11 @@ pub(crate) struct Arguments {
     /// HOST:PORT
     #[arg(long)]
     endpoint: String,
+    /// The Host header [default: the endpoint]
+    #[arg(long)]
+    host: Option<String>,
+    #[arg(long, default_value = "/")]
+    path: String,
     #[arg(long, default_value_t = 16)]
     connections: u32,
     /// Also serve as the proxy's upstream, on this HOST:PORT
@@ -50,7 +55,8 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<Value> {
     let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
     let listen = |address: &String| Origin::listen(address, &poll, arguments.connections.into());
     let mut origin = arguments.origin.as_ref().map(listen).transpose()?;
-    let request = format!("GET / HTTP/1.1\r\nhost: {}\r\n\r\n", arguments.endpoint);
+    let host = arguments.host.as_ref().unwrap_or(&arguments.endpoint);
+    let request = format!("GET {} HTTP/1.1\r\nhost: {host}\r\n\r\n", arguments.path);
     let mut connections = open_all(arguments, &poll, request.as_bytes())?;
     let started = Instant::now() + Duration::from_millis(100);
     let due = |number: u32| started + Duration::from_secs_f64(f64::from(number) / arguments.rate);
