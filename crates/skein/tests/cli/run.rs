@@ -193,6 +193,17 @@ fn a_drain_ends_with_its_timeout_a_repeated_signal_or_the_node() {
 }
 
 #[test]
+fn an_ignored_sigint_starts_no_drain() {
+    let script = format!("trap '' INT; {REPORT_SIGNALS}");
+    let (mut run, mut session) = FakeNode::new().start(&["--port", "1"], &script);
+    run.signal(Signal::INT);
+    run.signal(Signal::USR1);
+    assert_eq!(run.line().unwrap(), "usr1");
+    session.send(&NodeMessage::FindSocket { id: 1, inode: 0 });
+    assert_ne!(session.receive(), RunMessage::Drain);
+}
+
+#[test]
 fn killing_it_stops_the_command() {
     let (mut run, _session) = FakeNode::new().start(&["--port", "1"], REPORT_SIGNALS);
     run.signal(Signal::KILL);

@@ -4,7 +4,7 @@
 //! usual. An instance gets a group of its own, so that Ctrl-C reaches it only after the drain. It
 //! is given the terminal when it tries to read or configure it.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus};
@@ -58,6 +58,14 @@ impl Child {
         } else {
             let _ = kill(self.pid, signal);
         }
+    }
+
+    /// Whether the command ignores `signal`, as a script's background job does with SIGINT.
+    pub(super) fn ignores(&self, signal: Signal) -> bool {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
+        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+        mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+            .is_some_and(|mask| mask & (1 << (signal as i32 - 1)) != 0)
     }
 
     /// Waits until the command has ended, and reaps adopted processes meanwhile. It is cancel safe.

@@ -84,6 +84,10 @@ impl Supervisor {
                 received = self.signals.next() => received?,
             };
             match received.signal {
+                // A drain would leave the command running without calls.
+                Signal::SIGINT if self.child.ignores(Signal::SIGINT) => {
+                    self.child.forward(received)
+                }
                 Signal::SIGTERM | Signal::SIGINT => return Ok(Stop::Requested(received)),
                 _ => self.child.forward(received),
             }
