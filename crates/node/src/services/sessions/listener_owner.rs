@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proxy_config::compiled::Address;
+use proxy_config::Address;
 use rustix::fs::{Mode, OFlags};
 use service_local::owner;
 use service_local::protocol::Listen;
