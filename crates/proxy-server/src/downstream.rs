@@ -10,6 +10,7 @@ pub(crate) mod handshake;
 pub(crate) mod http1;
 pub(crate) mod http2;
 pub(crate) mod linger;
+mod outbound;
 pub(crate) mod overload;
 pub(crate) mod passthrough;
 mod report;

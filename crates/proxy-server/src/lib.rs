@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `by_address` | a map keyed by the address of a compiled config object |
 //! | `net` | sockets, buffered I/O, timers, the PROXY protocol and ClientHello parsers |
+//! | `outbound` | local callers, the services' loopback addresses, hosts outside the mesh |
 //! | `stats` | counters, response flags and the access logs |
 //! | `protocol` | HTTP/1.1, HTTP/2 and gRPC on the wire |
 //! | `cluster` | the cluster manager, connection pools, circuit breakers, outlier detection |
@@ -32,6 +33,7 @@ pub mod fuzz;
 pub mod health_check;
 mod http;
 mod net;
+mod outbound;
 mod protocol;
 mod runtime;
 mod stats;
@@ -43,9 +45,14 @@ pub use cluster::ClusterUpdates;
 pub use filters::FilterError;
 pub use net::bind::BindError;
 pub use net::clock::timestamp;
+pub use outbound::callers::{Callers, Identified};
+pub use outbound::egress::{Egress, EgressError};
+pub use outbound::options::{PROXY_PORT, ServiceOptions};
+pub use outbound::range::{RangeError, ServiceRange};
 pub use runtime::listener_plan::ListenerOutcome;
 pub use runtime::liveness::{WorkerLiveness, WorkerState};
 pub use runtime::metrics::ProxyMetrics;
 pub use runtime::options::{ProxyOptions, StartError};
 pub use runtime::server::ProxyServer;
+pub use runtime::service_listeners::{ServiceListenerError, ServiceListeners};
 pub use stats::instances::{HostedInstance, HostedInstances};

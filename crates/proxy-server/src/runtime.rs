@@ -10,6 +10,8 @@ pub(crate) mod liveness;
 pub(crate) mod metrics;
 pub(crate) mod options;
 pub(crate) mod server;
+pub(crate) mod service_listeners;
+mod service_sockets;
 #[cfg(debug_assertions)]
 mod test_faults;
 mod worker;

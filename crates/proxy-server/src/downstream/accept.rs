@@ -11,16 +11,16 @@ use std::time::Duration;
 use proxy_config::compiled::Protocol;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-use crate::context::{ConnectionPermit, Worker, WorkerListener};
+use crate::context::{ConnectionPermit, ListenerRole, Worker, WorkerListener};
 use crate::downstream::connection_filters::admit;
 use crate::downstream::drain::{CloseCommand, DRAIN_GRACE, join_all, log_panic};
 use crate::downstream::handshake::prepare;
 use crate::downstream::overload::OverloadPermit;
 use crate::downstream::report::Opening;
-use crate::downstream::{http1, tcp};
+use crate::downstream::{http1, outbound, service_port, tcp};
 use crate::net::bind::ListenSocket;
 use crate::net::io::Stream;
 use crate::stats::flags::ResponseFlag;
@@ -78,6 +78,7 @@ async fn accept(
 ) -> CloseCommand {
     let mut pause = ACCEPT_PAUSE_MIN;
     let mut orphaned = false;
+    let is_shared = listener.active().role.is_service_address();
     loop {
         tokio::select! {
             biased;
@@ -93,6 +94,10 @@ async fn accept(
                         serve(worker, listener, stream, peer, connections);
                     } else {
                         reject_overloaded(worker, listener, stream, peer, connections);
+                    }
+                    if is_shared {
+                        // Otherwise the first worker to wake would take a whole burst.
+                        yield_now().await;
                     }
                 }
                 Err(error) if is_connection_error(&error) => {}
@@ -157,6 +162,23 @@ fn serve(
     let _ = stream.set_nodelay(true);
     let (permit, listener) = (worker.connection_permit(), listener.clone());
     let active = listener.active();
+    match &active.role {
+        ListenerRole::Edge => {}
+        ListenerRole::ServicePort => {
+            connections.spawn_local(service_port::serve(permit, listener, stream, peer));
+            return;
+        }
+        ListenerRole::Outbound(role) => {
+            connections.spawn_local(outbound::serve(
+                permit,
+                listener,
+                role.clone(),
+                stream,
+                peer,
+            ));
+            return;
+        }
+    }
     if active.config.tls.is_some() || active.config.proxy_protocol.is_some() {
         connections.spawn_local(serve_prepared(permit, listener, stream, peer));
         return;
@@ -184,9 +206,12 @@ fn reject_overloaded(
     let active = listener.active();
     active.counters(listener.worker).flags[ResponseFlag::Overload.index()].increment();
     Opening::new(worker, &active, peer).failed(ResponseFlag::Overload);
-    if matches!(active.config.protocol, Protocol::Http(_))
-        && let Some(permit) = OverloadPermit::new(worker)
-    {
+    let can_reply = match &active.role {
+        ListenerRole::Edge => matches!(active.config.protocol, Protocol::Http(_)),
+        ListenerRole::ServicePort => false,
+        ListenerRole::Outbound(role) => outbound::speaks_http(worker, role),
+    };
+    if can_reply && let Some(permit) = OverloadPermit::new(worker) {
         connections.spawn_local(permit.reject(listener.clone(), stream, peer));
     }
 }

@@ -5,11 +5,14 @@
 //! if its next request could be misread. One that starts with the HTTP/2 preface moves to `http2`.
 
 mod close;
+mod forward_proxy;
 mod local_reply;
+mod pass_through;
 
 use std::future::{Future, poll_fn};
 use std::mem::take;
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
@@ -18,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use http::{HeaderValue, Version, header};
-use proxy_config::compiled::{Defaults, Protocol};
+use proxy_config::compiled::{Defaults, Protocol, ResourceName};
 use tokio::time::Instant;
 
 use super::linger::DRAIN_IDLE_TIMEOUT;
@@ -31,6 +34,7 @@ use crate::http::request::client::Client;
 use crate::http::request::connection::ConnectionInfo;
 use crate::http::request::context::IncomingRequest;
 use crate::http::request::forwarded::ClientCertPolicy;
+use crate::http::request::local_client::LocalClient;
 use crate::http::request::record::RequestRecord;
 use crate::net::io::{ReadSize, Reader, Stream, Writer, reunite};
 use crate::net::timer::{Elapsed, Timer, earlier};
@@ -56,6 +60,14 @@ struct Http1Connection {
     /// The heads are reused for each request.
     head: RequestHead,
     response: ResponseHead,
+    /// The service that the client has reached with `CONNECT`, which ends HTTP on this connection.
+    connected_to: Option<Box<ResourceName>>,
+}
+
+/// A connection to the proxy port after a successful `CONNECT` to a service.
+pub(super) struct Connected {
+    pub(super) stream: Stream,
+    pub(super) service: ResourceName,
 }
 
 /// What a connection does next.
@@ -92,24 +104,37 @@ enum HeadEvent {
 struct IdleConnection {
     stream: Stream,
     session: ClientSession,
+    local: Option<Rc<LocalClient>>,
     since: Instant,
     has_served: bool,
     /// It is to be closed: it timed out, or another client needs its permit.
     is_evicted: bool,
 }
 
-/// Serves a connection until it closes. Most connections are idle most of the time, so the memory
-/// for serving requests is allocated only while there are any.
+/// Serves a connection to an edge listener until it closes.
 pub(crate) fn serve(
     worker: ConnectionPermit,
     listener: Rc<WorkerListener>,
     stream: Stream,
     peer: SocketAddr,
 ) -> impl Future<Output = ()> {
+    serve_client(worker, listener, stream, peer, None).map(drop)
+}
+
+/// Serves a connection until it closes or is connected to a service. Most connections are idle most
+/// of the time, so the memory for serving requests is allocated only while there are any.
+pub(super) fn serve_client(
+    worker: ConnectionPermit,
+    listener: Rc<WorkerListener>,
+    stream: Stream,
+    peer: SocketAddr,
+    local: Option<Rc<LocalClient>>,
+) -> impl Future<Output = Option<Connected>> {
     let accepted = Instant::now();
     let mut idle = IdleConnection {
         stream,
         session: ClientSession::default(),
+        local,
         since: accepted,
         has_served: false,
         is_evicted: false,
@@ -123,8 +148,8 @@ pub(crate) fn serve(
         loop {
             let serving = serve_until_idle(&worker, &listener, peer, idle, accepted);
             match Box::pin(serving).await {
-                Some(parked) => idle = parked,
-                None => return,
+                ControlFlow::Continue(parked) => idle = parked,
+                ControlFlow::Break(connected) => return connected,
             }
             let _parked = GaugeGuard::new(&counters.connections_parked);
             idle.is_evicted = park(&worker, &listener, &idle).await;
@@ -147,16 +172,17 @@ fn park<'a>(
     })
 }
 
-/// Serves requests until the connection closes or can be parked. In that case it is returned.
+/// Serves requests until the connection can be parked, or has nothing more to serve.
 async fn serve_until_idle(
     worker: &Rc<Worker>,
     listener: &Rc<WorkerListener>,
     peer: SocketAddr,
     idle: IdleConnection,
     accepted: Instant,
-) -> Option<IdleConnection> {
+) -> ControlFlow<Option<Connected>, IdleConnection> {
     let (stream, session) = (idle.stream, idle.session);
-    let info = ConnectionInfo::new(worker.clone(), listener.clone(), &stream, peer, session);
+    let mut info = ConnectionInfo::new(worker.clone(), listener.clone(), &stream, peer, session);
+    info.set_local(idle.local);
     let (reader, writer) = stream.split();
     let mut connection = Http1Connection {
         info,
@@ -165,6 +191,7 @@ async fn serve_until_idle(
         timer: Timer::new(Instant::now()),
         head: RequestHead::default(),
         response: ResponseHead::default(),
+        connected_to: None,
     };
     let next = if idle.is_evicted {
         Next::Close
@@ -173,17 +200,22 @@ async fn serve_until_idle(
         listener.wake_on_drain(serving).await
     };
     if let Next::Park(since) = next {
-        return Some(IdleConnection {
+        return ControlFlow::Continue(IdleConnection {
             stream: reunite(connection.reader, connection.writer),
             session: connection.info.session,
+            local: connection.info.local,
             since,
             has_served: true,
             is_evicted: false,
         });
     }
+    if let Some(service) = connection.connected_to.take() {
+        let (stream, service) = (reunite(connection.reader, connection.writer), *service);
+        return ControlFlow::Break(Some(Connected { stream, service }));
+    }
     let closing = pin!(connection.finish(next, accepted));
     listener.wake_on_drain(closing).await;
-    None
+    ControlFlow::Break(None)
 }
 
 impl Http1Connection {
@@ -204,7 +236,10 @@ impl Http1Connection {
             self.info.worker.pacer.admit().await;
             // Each request uses the newest config, however old its connection is.
             let routing = self.info.worker.routing_of(&self.info.listener);
-            let (next, ended) = self.serve_request(&routing, started).await;
+            let (next, ended) = match self.proxy_destination() {
+                None => self.serve_request(&routing, started).await,
+                Some(to) => Box::pin(self.serve_proxy_request(to, &routing, started)).await,
+            };
             if next != Next::Request {
                 return next;
             }

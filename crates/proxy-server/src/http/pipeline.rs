@@ -56,6 +56,11 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     };
     let trace = trace::start(worker, request.routing, head, record);
 
+    if let Some(reason) = request.connection.missing_identity() {
+        record.request_id = request_id;
+        return Outcome::Reply(reject_unidentified(reason, worker, head, record));
+    }
+
     // Step 1: route. Filters belong to a route, so a request without one passes through none.
     let url_rules = listener.clients.url_rules(&request.routing.config.defaults);
     let target = match Target::parse(head, url_rules, request.connection.is_tls) {
@@ -75,7 +80,11 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     let headers = request.trusted_headers(&target);
     let Some(matched) = headers.find_match(listener, &head.method, &target) else {
         record.request_id = request_id;
-        return Outcome::Reply(reject(ReplyReason::NoRoute, worker, head, record));
+        let reason = match &request.connection.local {
+            Some(local) => local.no_route(&request.routing.config.services, target.host),
+            None => ReplyReason::NoRoute,
+        };
+        return Outcome::Reply(reject(reason, worker, head, record));
     };
     let route = matched.route;
     record.route = Some(route);
@@ -256,6 +265,22 @@ pub(crate) fn reject(
         trace::start(worker, &worker.routing(), head, record);
     }
     let mut reply = LocalReply::error(reason);
+    record.grpc_status = complete_reply(&mut reply, worker, head, &record.request_id);
+    reply
+}
+
+/// The reply to a local client that is no service, with the `reason` for that.
+#[cold]
+fn reject_unidentified(
+    reason: &str,
+    worker: &Worker,
+    head: &RequestHead,
+    record: &mut RequestRecord<'_>,
+) -> Box<LocalReply> {
+    let mut reply = LocalReply::error(ReplyReason::NoIdentity);
+    reply.details = format!("{}: {reason}", reply.details).into();
+    reply.body = format!("{}\n", reply.details).into();
+    reply.set_framing();
     record.grpc_status = complete_reply(&mut reply, worker, head, &record.request_id);
     reply
 }

@@ -7,6 +7,7 @@ pub(crate) mod deadlines;
 pub(crate) mod filter_data;
 pub(crate) mod forwarded;
 pub(crate) mod head;
+pub(crate) mod local_client;
 pub(crate) mod record;
 pub(crate) mod report;
 pub(crate) mod target;

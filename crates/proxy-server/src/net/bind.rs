@@ -2,13 +2,15 @@
 //!
 //! `SO_REUSEPORT` lets any process of the same user silently share an address. The first socket
 //! therefore binds without it, which fails if the address is in use, and enables it only afterwards
-//! for the other workers' sockets.
+//! for the other workers' sockets. The exception is a port that a listener on `0.0.0.0` shares with
+//! the loopback addresses of services. The kernel then prefers the more specific address.
 //!
 //! Under systemd the sockets are also stored for the next process, which uses them instead of
 //! binding.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -22,8 +24,6 @@ use tokio::time::{Instant, sleep};
 const BACKLOG: i32 = 1024;
 /// The requested receive buffer size of a UDP socket.
 const UDP_BUFFER_BYTES: usize = 1 << 20;
-/// The owner of the listeners' sockets in the descriptor store.
-const STORE_OWNER: &str = "listener";
 /// How long systemd may take to close its copy of a socket.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -34,6 +34,78 @@ pub(crate) enum ListenSocket {
     Tcp(TcpListener),
     /// The counter holds the number of sessions on all workers' sockets at this address.
     Udp(UdpSocket, Arc<AtomicUsize>),
+}
+
+/// How an address is bound.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Binding {
+    pub(crate) owner: Owner,
+    pub(crate) sockets: Sockets,
+    /// Another listener of this proxy has the same port, on an address that overlaps this one.
+    pub(crate) shares_port: bool,
+}
+
+/// Whose sockets they are in the descriptor store.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Owner {
+    Listeners,
+    Services,
+}
+
+impl Owner {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Listeners => "listener",
+            Self::Services => "service",
+        }
+    }
+}
+
+/// The sockets for this number of workers.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Sockets {
+    PerWorker(usize),
+    /// A descriptor each of one socket, for addresses that are too numerous to have more.
+    OneForAll(usize),
+}
+
+/// The TCP ports on which this proxy listens at the loopback addresses of services.
+#[derive(Debug, Default)]
+pub(crate) struct SharedPorts {
+    ports: BTreeSet<u16>,
+    /// A loopback address on which nothing listens.
+    unused: Option<Ipv4Addr>,
+}
+
+impl SharedPorts {
+    pub(crate) fn new(ports: BTreeSet<u16>, unused: Ipv4Addr) -> Self {
+        let unused = Some(unused);
+        Self { ports, unused }
+    }
+
+    /// Binds a declared listener, which may be on `0.0.0.0` and one of these ports.
+    pub(crate) fn bind(
+        &self,
+        requested: BindAddress,
+        workers: usize,
+    ) -> Result<(BindAddress, Vec<ListenSocket>), BindError> {
+        let port = requested.address.port();
+        // Only another socket on `0.0.0.0` can block the unused address, and its port must not be
+        // shared.
+        let is_free = |ip: Ipv4Addr| {
+            let probe = || open(requested)?.bind(&SocketAddr::from((ip, port)).into());
+            probe().is_ok()
+        };
+        let binding = Binding {
+            owner: Owner::Listeners,
+            sockets: Sockets::PerWorker(workers),
+            shares_port: requested.transport == Transport::Tcp
+                && requested.address.ip() == Ipv4Addr::UNSPECIFIED
+                && self.ports.contains(&port)
+                && self.unused.is_some_and(is_free),
+        };
+        bind_as(requested, binding)
+    }
 }
 
 /// Why a listener could not be opened as configured.
@@ -91,14 +163,14 @@ impl BindError {
     }
 }
 
-/// Binds `sockets` sockets to one address. The returned address has the actual port if port 0 was
-/// requested. There are more sockets if the previous process had more workers: closing one would
-/// reset the connections in its queue.
-pub(crate) fn bind(
+/// Binds an address, and returns a socket for each worker. The returned address has the actual port
+/// if port 0 was requested. There are more sockets if the previous process had more workers:
+/// closing one would reset the connections in its queue.
+pub(crate) fn bind_as(
     requested: BindAddress,
-    sockets: usize,
+    binding: Binding,
 ) -> Result<(BindAddress, Vec<ListenSocket>), BindError> {
-    bind_all(requested, sockets).map_err(|error| BindError::new(requested.address, &error))
+    bind_all(requested, binding).map_err(|error| BindError::new(requested.address, &error))
 }
 
 /// Whether every socket that conflicts with this address has `SO_REUSEPORT` set and belongs to this
@@ -112,9 +184,9 @@ pub(crate) fn is_shareable(requested: BindAddress) -> bool {
     bind_shared().is_ok()
 }
 
-/// Closes the stored sockets that are not at one of these addresses.
-pub(crate) fn retain_stored(is_served: impl Fn(BindAddress) -> bool) {
-    socket_store::retain(STORE_OWNER, is_served);
+/// Closes the stored sockets of `owner` that are not at one of these addresses.
+pub(crate) fn retain_stored(owner: Owner, is_served: impl Fn(BindAddress) -> bool) {
+    socket_store::retain(owner.as_str(), is_served);
 }
 
 /// Gives systemd time to close the UDP sockets that block these addresses.
@@ -130,11 +202,16 @@ pub(crate) async fn wait_for_release(awaited: &[BindAddress]) {
     }
 }
 
-fn bind_all(requested: BindAddress, count: usize) -> io::Result<(BindAddress, Vec<ListenSocket>)> {
-    let mut sockets = socket_store::take(STORE_OWNER, requested);
+fn bind_all(
+    requested: BindAddress,
+    binding: Binding,
+) -> io::Result<(BindAddress, Vec<ListenSocket>)> {
+    let owner = binding.owner.as_str();
+    let mut sockets = socket_store::take(owner, requested);
     let stored = sockets.len();
     if stored == 0 {
         let first = open(requested)?;
+        first.set_reuse_port(binding.shares_port)?;
         first.bind(&requested.address.into())?;
         first.set_reuse_port(true)?;
         sockets.push(start(first, requested.transport)?);
@@ -147,14 +224,19 @@ fn bind_all(requested: BindAddress, count: usize) -> io::Result<(BindAddress, Ve
         address,
         ..requested
     };
-    while sockets.len() < count {
+    while matches!(binding.sockets, Sockets::PerWorker(count) if sockets.len() < count) {
         let sibling = open(bound)?;
         sibling.set_reuse_port(true)?;
         sibling.bind(&bound.address.into())?;
         sockets.push(start(sibling, requested.transport)?);
     }
     let new: Vec<_> = sockets[stored..].iter().map(AsFd::as_fd).collect();
-    socket_store::add(STORE_OWNER, requested, &new);
+    socket_store::add(owner, requested, &new);
+    if let Sockets::OneForAll(workers) = binding.sockets {
+        while sockets.len() < workers {
+            sockets.push(sockets[0].try_clone()?);
+        }
+    }
     let sessions = Arc::<AtomicUsize>::default();
     let sockets = sockets.into_iter().map(|socket| match requested.transport {
         Transport::Tcp => ListenSocket::Tcp(socket.into()),
@@ -203,6 +285,13 @@ mod tests {
     fn bind_address(transport: Transport, address: &str) -> BindAddress {
         let address = address.parse().unwrap();
         BindAddress { transport, address }
+    }
+
+    fn bind(
+        requested: BindAddress,
+        workers: usize,
+    ) -> Result<(BindAddress, Vec<ListenSocket>), BindError> {
+        SharedPorts::default().bind(requested, workers)
     }
 
     fn local(socket: &ListenSocket) -> SocketAddr {

@@ -11,7 +11,10 @@ use proxy_config::compiled::{CompiledConfig, Listener, ResourceName};
 use tls::ServerContext;
 
 use crate::certificates::ListenerAcceptors;
-use crate::net::bind::{BindAddress, BindError, ListenSocket, Transport, bind, is_shareable};
+use crate::context::ListenerRole;
+use crate::net::bind::{
+    BindAddress, BindError, ListenSocket, SharedPorts, Transport, is_shareable,
+};
 
 /// The result of applying one listener of a config.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +37,7 @@ pub(super) struct BoundListener {
     /// The address of the sockets.
     pub(super) bound: BindAddress,
     pub(super) config: Arc<Listener>,
+    pub(super) role: ListenerRole,
     pub(super) acceptor: Option<Arc<ServerContext>>,
     /// An address for which this listener closed its sockets and which it then failed to bind. The
     /// sockets are not closed for it again.
@@ -50,6 +54,7 @@ pub(super) struct ListenerPlan {
     pub(super) opened: NewSockets,
     /// Listeners whose address is in use, possibly by a socket of ours that is about to close.
     pub(super) blocked: Vec<Blocked>,
+    pub(super) shared_ports: SharedPorts,
     failed: Vec<(ResourceName, SocketAddr, BindError)>,
     configured: Vec<(ResourceName, SocketAddr)>,
     acceptors: ListenerAcceptors,
@@ -68,12 +73,14 @@ impl ListenerPlan {
         before: &[BoundListener],
         config: &CompiledConfig,
         acceptors: ListenerAcceptors,
+        shared_ports: SharedPorts,
         workers: usize,
     ) -> Self {
         let mut plan = Self {
             active: Vec::new(),
             opened: Vec::new(),
             blocked: Vec::new(),
+            shared_ports,
             failed: Vec::new(),
             configured: Vec::new(),
             acceptors,
@@ -140,7 +147,7 @@ impl ListenerPlan {
         let failed_before = old
             .as_ref()
             .is_some_and(|old| old.failed_move == Some(configured));
-        match bind(configured, workers) {
+        match self.shared_ports.bind(configured, workers) {
             Ok((bound, sockets)) => {
                 self.opened.push((bound, sockets));
                 self.active.push(BoundListener { bound, ..next });
@@ -176,6 +183,7 @@ impl ListenerPlan {
             configured: bind_address(listener),
             bound,
             config: listener.clone(),
+            role: ListenerRole::Edge,
             acceptor: self.acceptor(name),
             failed_move: None,
         }
@@ -211,7 +219,7 @@ impl ListenerPlan {
     pub(super) fn open_blocked(&mut self, workers: usize) -> NewSockets {
         let mut opened = Vec::new();
         for Blocked { next, old } in std::mem::take(&mut self.blocked) {
-            match bind(next.bound, workers) {
+            match self.shared_ports.bind(next.bound, workers) {
                 Ok((bound, sockets)) => {
                     opened.push((bound, sockets));
                     self.active.retain(|active| active.name != next.name);

@@ -10,6 +10,7 @@ use proxy_wasm::{ModuleSource, NoModules};
 use tls::service::ServiceCertificates;
 
 use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
+use crate::outbound::options::ServiceOptions;
 
 /// A node's limit of concurrent downstream connections, as Envoy recommends for edge proxies.
 pub(super) const CONNECTIONS_MAX: usize = 50_000;
@@ -26,6 +27,8 @@ pub struct ProxyOptions {
     pub data_dir: Option<PathBuf>,
     /// How often certificate files are checked for changes.
     pub reload_interval: Duration,
+    /// Where to listen for calls between services; `None` disables them.
+    pub services: Option<ServiceOptions>,
     /// Decrypts the private keys of Secrets.
     pub private_keys: Arc<dyn PrivateKeys>,
     /// What the node provides to filters. The proxy sets its number of workers.
@@ -44,6 +47,7 @@ impl Default for ProxyOptions {
             access_log: Box::new(io::stdout()),
             data_dir: None,
             reload_interval: tls::RELOAD_INTERVAL,
+            services: None,
             private_keys: Arc::new(PlaintextKeys),
             node: NodeContext::default(),
             modules: Arc::new(NoModules),

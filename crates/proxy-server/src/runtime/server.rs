@@ -5,6 +5,7 @@
 //! [`ProxyServer::drain`] does.
 
 mod inspect;
+mod services;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,12 +24,14 @@ use crate::certificates::{Certificates, ClusterError, ListenerAcceptors};
 use crate::cluster::{ClusterManager, ClusterShared, ClusterUpdates, UpdateLog};
 use crate::context::{ActiveListener, Snapshot};
 use crate::filters::{FilterChanges, FilterError, NodeFilters};
-use crate::net::bind::{BindAddress, retain_stored, wait_for_release};
+use crate::net::bind::{BindAddress, Owner, retain_stored, wait_for_release};
 use crate::runtime::command::{Apply, COMMANDS_MAX, Command};
 use crate::runtime::listener_plan::{BoundListener, ListenerOutcome, ListenerPlan, NewSockets};
 use crate::runtime::liveness::WorkerLiveness;
 use crate::runtime::metrics::ProxyMetrics;
 use crate::runtime::options::{CONNECTIONS_MAX, ProxyOptions, StartError};
+use crate::runtime::service_listeners::ServiceListeners;
+use crate::runtime::service_sockets::ServiceSockets;
 use crate::runtime::worker::WorkerThread;
 use crate::stats::NodeStats;
 use crate::stats::instances::HostedInstances;
@@ -46,9 +49,16 @@ pub struct ProxyServer {
     filter_errors: watch::Sender<Vec<FilterError>>,
     metrics: ProxyMetrics,
     cluster_updates: ClusterUpdates,
-    /// The listeners that are currently bound.
-    bound: Mutex<Vec<BoundListener>>,
+    bound: Mutex<Bound>,
+    service_listeners: watch::Sender<Arc<ServiceListeners>>,
     outcomes: watch::Sender<Vec<ListenerOutcome>>,
+}
+
+/// The listeners that are currently bound.
+#[derive(Debug)]
+struct Bound {
+    declared: Vec<BoundListener>,
+    services: Option<ServiceSockets>,
 }
 
 impl ProxyServer {
@@ -58,6 +68,7 @@ impl ProxyServer {
             0 => std::thread::available_parallelism().map_or(1, usize::from),
             count => count,
         };
+        let bound = Bound::new(options.services, count, options.data_dir.as_deref());
         let stats = NodeStats::start(count, options.access_log, options.data_dir)?;
         let span_exporter = Exporter::new(options.node.name.clone());
         let (updates_sender, updates_receiver) = watch::channel(UpdateLog::default());
@@ -109,7 +120,8 @@ impl ProxyServer {
             filters,
             span_exporter,
             filter_errors: watch::Sender::default(),
-            bound: Mutex::default(),
+            bound: Mutex::new(bound),
+            service_listeners: watch::Sender::default(),
             outcomes: watch::Sender::default(),
         })
     }
@@ -122,29 +134,36 @@ impl ProxyServer {
     pub async fn apply(&self, config: Arc<CompiledConfig>) -> Vec<ListenerOutcome> {
         let mut bound = self.bound.lock().await;
         let tls = self.load_listener_tls(&config).await;
-        let mut plan = ListenerPlan::new(&bound, &config, tls, self.workers.len());
+        let (shared, workers) = (bound.shared_ports(), self.workers.len());
+        let mut plan = ListenerPlan::new(&bound.declared, &config, tls, shared, workers);
         let mut opened = std::mem::take(&mut plan.opened);
         self.metrics.stats.routes.apply(&config);
         self.span_exporter.apply(config.defaults.tracing.as_deref());
         let mut filters = self.start_filters(&config).await;
         loop {
             let before = self.metrics.sources().config.clone();
-            let snapshot = Arc::new(self.snapshot(&config, &plan.active));
+            let mut close = plan.closing(&bound.declared);
+            let changes = bound.update_services(&config, &plan.active).await;
+            opened.extend(changes.opened);
+            close.extend(changes.close);
+            plan.shared_ports = bound.shared_ports();
+            bound.declared.clone_from(&plan.active);
+            let snapshot = Arc::new(self.snapshot(&config, &bound));
             self.certificates.set_listeners(plan.active_acceptors());
             self.load_cluster_tls(before, &snapshot).await;
             self.cluster_manager
                 .apply(&config, &snapshot.clusters)
                 .await;
-            let close = plan.closing(&bound);
             let filters = Arc::new(std::mem::take(&mut filters));
             self.apply_to_workers(&snapshot, &filters, opened, &close, &plan.awaited())
                 .await;
-            bound.clone_from(&plan.active);
-            retain_stored(|address| bound.iter().any(|active| active.bound == address));
+            let is_declared = |address| plan.active.iter().any(|active| active.bound == address);
+            retain_stored(Owner::Listeners, is_declared);
+            self.finish_service_update(&bound);
             wait_for_release(&plan.awaited()).await;
             // A listener that has just closed may have blocked a new address (`0.0.0.0` and
             // `127.0.0.1` on one port), which can now be bound.
-            opened = plan.open_blocked(self.workers.len());
+            opened = plan.open_blocked(workers);
             if opened.is_empty() && plan.blocked.is_empty() {
                 break;
             }
@@ -236,6 +255,7 @@ impl ProxyServer {
     /// Closes all listeners, gives in-flight work `drain_timeout` to finish, stops the workers, and
     /// exports their last spans.
     pub async fn drain(&self, drain_timeout: Duration) {
+        self.stop_service_listeners();
         let mut waits = Vec::new();
         for worker in &self.workers {
             let (done, finished) = oneshot::channel();
@@ -304,7 +324,7 @@ impl ProxyServer {
     }
 
     /// Builds the snapshot for the workers, and updates the metric sources to match.
-    fn snapshot(&self, config: &Arc<CompiledConfig>, active: &[BoundListener]) -> Snapshot {
+    fn snapshot(&self, config: &Arc<CompiledConfig>, bound: &Bound) -> Snapshot {
         let workers = self.workers.len();
         let mut sources = self.metrics.sources();
         let before = sources.config.clone();
@@ -320,14 +340,19 @@ impl ProxyServer {
         }
         let mut listeners = BTreeMap::new();
         let mut by_address = BTreeMap::new();
-        for active in active {
+        for active in bound.all() {
             let label = active.name.to_string();
-            let kept = sources.listeners.get(&label).cloned();
+            // The loopback listeners of services have one name, and share its counters.
+            let kept = (listeners
+                .get(&label)
+                .or_else(|| sources.listeners.get(&label)))
+            .cloned();
             let counters =
                 kept.unwrap_or_else(|| (0..workers).map(|_| Default::default()).collect());
             listeners.insert(label.clone(), counters.clone());
             let entry = ActiveListener {
                 config: active.config.clone(),
+                role: active.role.clone(),
                 address: active.bound.address,
                 label: label.into(),
                 counters,

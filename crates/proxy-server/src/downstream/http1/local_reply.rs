@@ -31,6 +31,7 @@ impl Http1Connection {
         let can_continue = is_body_read
             && reply.rejection.is_none()
             && self.head.method != Method::CONNECT
+            && self.info.missing_identity().is_none()
             && !self.info.listener.is_draining();
         let connection = match can_continue {
             true => ConnectionOption::requested_by(&self.head),

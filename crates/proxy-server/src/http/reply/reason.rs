@@ -34,6 +34,16 @@ pub(crate) enum ReplyReason {
     Drained,
     /// No virtual host or route matches.
     NoRoute,
+    /// A local client is not a service.
+    NoIdentity,
+    /// The host of a call names no Service.
+    UnknownService,
+    /// An HTTP request names a TCP service.
+    TcpService,
+    /// A host outside the mesh has no address.
+    UnresolvedHost,
+    /// A host outside the mesh is this machine, or link-local.
+    ProhibitedHost,
     /// The route's rewrite or redirect produced an invalid path.
     InvalidRewrite,
     /// The request's deadline passed while a filter was waiting.
@@ -136,6 +146,17 @@ impl ReplyReason {
                 "the listener, route or cluster was removed, and the drain timeout expired"),
             Self::NoRoute => (404, NoRoute, "destination_not_found",
                 "no route matches"),
+            Self::NoIdentity => (403, FilterDenied, "http_request_denied",
+                "the caller has no service identity"),
+            Self::UnknownService => (404, NoRoute, "destination_not_found",
+                "no Service has this name (see skein services)"),
+            Self::TcpService => (404, NoRoute, "destination_not_found",
+                "this is a TCP service; dial its address or use CONNECT"),
+            Self::UnresolvedHost => (503, UpstreamConnectFailure, "dns_error",
+                "the host cannot be resolved"),
+            Self::ProhibitedHost => (403, FilterDenied, "destination_ip_prohibited",
+                "the proxy does not connect to local or link-local addresses; \
+                 add the host to no_proxy"),
             Self::InvalidRewrite => (500, NoRoute, "proxy_configuration_error",
                 "the route rewrites this path to an invalid one"),
             Self::FilterTimeout => (504, UpstreamTimeout, "proxy_internal_error",

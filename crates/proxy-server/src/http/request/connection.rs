@@ -6,6 +6,7 @@ use std::rc::Rc;
 use proxy_config::compiled::Caller;
 use tls::{Negotiated, PeerIdentity, Session};
 
+use super::local_client::LocalClient;
 use crate::cluster::ClientSession;
 use crate::context::{Worker, WorkerListener};
 use crate::net::io::Stream;
@@ -27,8 +28,10 @@ pub(crate) struct ConnectionInfo {
     pub(crate) certificate: Option<Rc<ClientCertificate>>,
     /// Identifies the connection to upstream pools, for NTLM and Negotiate.
     pub(crate) session: ClientSession,
-    /// The service that makes calls on this connection. `None` on an edge listener.
+    /// The calling service. `None` on an edge listener, and for a client without an identity.
     pub(crate) caller: Option<Caller>,
+    /// Set on the proxy port and on the addresses of services.
+    pub(crate) local: Option<Rc<LocalClient>>,
 }
 
 /// The verified certificate that a client presented.
@@ -64,6 +67,7 @@ impl ConnectionInfo {
             certificate,
             session,
             caller: None,
+            local: None,
             worker,
             listener,
         }
@@ -82,7 +86,31 @@ impl ConnectionInfo {
             certificate: self.certificate.clone(),
             session: ClientSession::default(),
             caller: self.caller.clone(),
+            local: self.local.clone(),
         }
+    }
+
+    /// Sets `local`, and the caller that it has been identified as.
+    pub(crate) fn set_local(&mut self, local: Option<Rc<LocalClient>>) {
+        let service = local.as_ref().and_then(|it| it.caller.as_ref().ok());
+        self.caller = service.cloned().map(Caller::Service);
+        self.local = local;
+    }
+
+    /// Why this local client has no identity, if it has none.
+    pub(crate) fn missing_identity(&self) -> Option<&str> {
+        self.local
+            .as_ref()?
+            .caller
+            .as_ref()
+            .err()
+            .map(String::as_str)
+    }
+
+    /// The host that requests are routed by instead of their own: that of the service that a local
+    /// client has dialled.
+    pub(crate) fn dialled_host(&self) -> Option<&str> {
+        Some(&self.local.as_ref()?.service.as_ref()?.host)
     }
 
     pub(crate) fn scheme(&self) -> &'static str {

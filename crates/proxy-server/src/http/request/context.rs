@@ -47,6 +47,7 @@ impl<'a> IncomingRequest<'a, '_> {
         TrustedHeaders {
             headers: &self.head.headers,
             host: target.host,
+            dialled_host: self.connection.dialled_host(),
             scheme: self.connection.scheme(),
             trusted_hops: self.listener.clients.trusted_hops(defaults),
             trusts_xfcc: self.client_cert.trusts_received(),

@@ -23,6 +23,8 @@ pub(crate) struct TrustedHeaders<'a> {
     pub(super) headers: &'a HeaderMap,
     /// The host of the request target, which overrides the `Host` header (RFC 9112, 3.2.2).
     pub(super) host: &'a str,
+    /// The host that is routed by instead, if the client has dialled a service.
+    pub(super) dialled_host: Option<&'a str>,
     /// The scheme of the downstream connection.
     pub(super) scheme: &'static str,
     /// The number of trusted proxies in front of this one. With any, `X-Forwarded-Proto` counts.
@@ -49,7 +51,7 @@ impl TrustedHeaders<'_> {
         target: &Target<'_>,
     ) -> Option<RouteMatch<'l>> {
         listener.router.route(&RequestView {
-            host: target.host,
+            host: self.dialled_host.unwrap_or(target.host),
             path: &target.path.normalized,
             query: target.query.strip_prefix('?').unwrap_or_default(),
             method: method.as_str(),
@@ -66,6 +68,8 @@ impl TrustedHeaders<'_> {
         TrustedHeaders {
             headers: &head.headers,
             host,
+            // It matters only for routing, which precedes the filters.
+            dialled_host: None,
             scheme: self.scheme,
             trusted_hops: self.trusted_hops,
             trusts_xfcc: head.trusts_xfcc(),
