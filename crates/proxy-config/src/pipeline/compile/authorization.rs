@@ -19,12 +19,17 @@ impl Projection<'_> {
     /// The policy keeps its `Arc` unless one of its inputs was touched.
     pub(super) fn policy(&self, config: &mut CompiledConfig) {
         let (policy, applied) = (&mut config.policy, &self.linked.applied);
+        let segments_changed = self.touched(Kind::Segment).next().is_some();
         for id in self.touched(Kind::Authorization) {
+            // A change to its Service recompiles it too, with the same result.
+            if !segments_changed && self.before.applied.resource(id) == applied.resource(id) {
+                continue;
+            }
             let old = self.before.outputs.get::<AuthorizationSpec>(&id.name);
             let new = self.output::<AuthorizationSpec>(&id.name);
             Arc::make_mut(policy).replace(old.as_deref(), new);
         }
-        if self.touched(Kind::Segment).next().is_some() {
+        if segments_changed {
             let segments = applied.of_kind(Kind::Segment);
             let segments = segments.filter_map(|it| self.output::<SegmentSpec>(&it.name()));
             Arc::make_mut(policy).segments = segments.collect();
