@@ -6,6 +6,7 @@ const CIRCLE = "M8 1.75a6.25 6.25 0 1 0 0 12.5a6.25 6.25 0 1 0 0-12.5";
 const PATHS = {
   overview: "M2 2h5v6H2zM9.5 2H14v3.5H9.5zM9.5 8H14v6H9.5zM2 10.5h5V14H2z",
   graph: "M1.5 6.5h3v3h-3zM11.5 2h3v3h-3zM11.5 11h3v3h-3zM4.5 8C8 8 8 3.5 11.5 3.5M4.5 8C8 8 8 12.5 11.5 12.5",
+  services: "M6.5 1.5h3v3h-3zM1.5 11h3v3h-3zM11.5 11h3v3h-3zM7 4.5L3.5 11M9 4.5l3.5 6.5M4.5 12.5h7",
   top: "M2 3.5h12M2 8h8M2 12.5h4",
   endpoints: "M2 2.5h12V7H2zM2 9h12v4.5H2zM4.5 4.75h.1M4.5 11.25h.1",
   errors: `${CIRCLE}M8 4.75v3.75M8 11v.1`,

@@ -12,17 +12,18 @@ import { graph } from "./pages/graph.js";
 import { diff, history, version } from "./pages/history.js";
 import { overview } from "./pages/overview.js";
 import { rollouts } from "./pages/rollouts.js";
+import { services } from "./pages/services.js";
 import { top } from "./pages/top.js";
 
 /** @type {Record<string, import("./page.js").Page<any>>} */
 export const PAGES = {
   overview, graph, top, endpoints, errors, events, config, history, version, diff, rollouts, certificates, explain,
-  doctor,
+  doctor, services,
 };
 
 /** @type {{ title: string, pages: IconName[] }[]} */
 export const NAVIGATION = [
   { title: "Mesh", pages: ["overview", "events", "certificates", "doctor"] },
-  { title: "Traffic", pages: ["graph", "top", "endpoints", "errors"] },
+  { title: "Traffic", pages: ["graph", "services", "top", "endpoints", "errors"] },
   { title: "Changes", pages: ["config", "history", "rollouts", "explain"] },
 ];

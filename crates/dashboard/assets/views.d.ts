@@ -106,3 +106,17 @@ export interface Stage {
   changed: StageFigures | null; baseline: StageFigures | null; compared_with: string; note: string;
 }
 export interface StageFigures { requests: number; errors: number; client_errors: number; latency_ms: number | null }
+
+export interface Services extends View {
+  width: number; height: number; services: ServiceRow[]; calls: CallRow[]; omitted: number;
+}
+export interface ServiceRow {
+  name: string; protocol: string | null; segments: string[]; unmatched: "allowed" | "would_deny" | "denied";
+  rules: { name: string; resource: string; conditions: string; dry_run: boolean }[]; omitted_rules: number;
+  health: Health; traffic: Traffic; bounds: [number, number, number, number] | null;
+}
+export interface CallRow {
+  caller: string; service: string; health: Health; traffic: Traffic; points: [number, number][];
+  denied_per_second: number; denied: number; denied_by: string | null;
+  would_deny_per_second: number; would_deny: number; would_deny_by: string | null;
+}

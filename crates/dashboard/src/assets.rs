@@ -44,6 +44,8 @@ const FILES: &[(&str, &str)] = embed![
     "pages/overview.js",
     "pages/rollout-card.js",
     "pages/rollouts.js",
+    "pages/services-drawing.js",
+    "pages/services.js",
     "pages/source.js",
     "pages/top.js",
     "poller.js",

@@ -13,6 +13,7 @@ mod events;
 mod explain;
 mod graph;
 mod overview;
+mod services;
 mod top;
 
 pub use certificates::{CertificateRow, Certificates};
@@ -28,4 +29,5 @@ pub use events::{EventRow, Events};
 pub use explain::Explain;
 pub use graph::{GraphEdge, GraphLayer, GraphNode, Layer, TrafficGraph};
 pub use overview::{NodeRow, Overview, Problem, Sample, Severity};
+pub use services::{CallRow, RuleRow, ServiceRow, Services, Unmatched};
 pub use top::{Top, TopRow};

@@ -27,6 +27,7 @@ mod parameters;
 mod query;
 mod rollouts;
 mod service;
+mod services;
 mod snapshot;
 mod topology;
 mod traffic;

@@ -15,10 +15,10 @@ export const LAYER_NAMES = {
 /** The space around the layout. That at the top has the titles of the columns. */
 const MARGIN = { top: 36, side: 16, bottom: 16 };
 /** Fitting to the page stops at this scale, below which text is unreadable; the rest scrolls. */
-const FIT_SCALE_MIN = 0.7;
+export const FIT_SCALE_MIN = 0.7;
 /** With more edges than this, animation would keep the browser busy. */
-const ANIMATED_EDGES_MAX = 120;
-const TEXT_LEFT = 32;
+export const ANIMATED_EDGES_MAX = 120;
+export const TEXT_LEFT = 32;
 
 /** @param {Graph} graph @param {GraphNode | undefined} selected @param {number | null} zoom */
 export function drawing(graph, selected, zoom) {
@@ -74,7 +74,7 @@ function pathsThrough(all, id) {
 }
 
 /** @param {GraphEdge} edge @param {number} busiest @param {boolean} isDimmed */
-function line({ from, to, points, health, traffic }, busiest, isDimmed) {
+export function line({ from, to, points, health, traffic }, busiest, isDimmed) {
   const curves = points.slice(1).map(([x, y], index) => {
     const [previousX, previousY] = points[index];
     const middle = (previousX + x) / 2;
@@ -90,14 +90,17 @@ function line({ from, to, points, health, traffic }, busiest, isDimmed) {
   );
 }
 
-/** Labels the edges with traffic. Where labels would overlap, errors win, then rate. @param {GraphEdge[]} edges */
-function labels(edges) {
-  const active = edges.flatMap(({ from, to, points, traffic, health }) => {
+/**
+ * Labels the edges with traffic. Where labels would overlap, errors win, then rate.
+ * @param {(GraphEdge & { note?: string })[]} edges A note replaces the share of client errors.
+ */
+export function labels(edges) {
+  const active = edges.flatMap(({ from, to, points, traffic, health, note }) => {
     if (!traffic?.requests_per_second) return [];
     const [[x1, y1], [x2, y2]] = points.slice(-2);
     const { requests_per_second: rate, errors_per_second: errors, client_errors_per_second: clientErrors } = traffic;
     const refusals = clientErrors > 0 && toneOf(health) !== "ok" && `${format.share(clientErrors, rate)} 4xx`;
-    const failure = errors > 0 ? `${format.share(errors, rate)} err` : refusals;
+    const failure = errors > 0 ? `${format.share(errors, rate)} err` : note || refusals;
     return [{ key: `${from} ${to}`, x: (x1 + x2) / 2, y: (y1 + y2) / 2, rate, errors, failure, health }];
   });
   active.sort((a, b) => b.errors - a.errors || b.rate - a.rate);
@@ -167,7 +170,7 @@ function note({ detail, endpoints, traffic }) {
 }
 
 /** Cuts out the middle, because similar names usually differ at the end. @param {string} text @param {number} max */
-function shorten(text, max) {
+export function shorten(text, max) {
   const characters = [...text];
   if (characters.length <= max) return text;
   const half = Math.floor((max - 1) / 2);

@@ -36,11 +36,13 @@ pub enum ViewName {
     Rollouts,
     /// How a request would be routed.
     Explain,
+    /// The calls between services, and their policy.
+    Services,
 }
 
 impl ViewName {
     /// Every view.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Overview,
         Self::Graph,
         Self::Endpoints,
@@ -55,6 +57,7 @@ impl ViewName {
         Self::Diff,
         Self::Rollouts,
         Self::Explain,
+        Self::Services,
     ];
 
     /// The name in URLs.
@@ -74,6 +77,7 @@ impl ViewName {
             Self::Diff => "diff",
             Self::Rollouts => "rollouts",
             Self::Explain => "explain",
+            Self::Services => "services",
         }
     }
 }

@@ -106,6 +106,7 @@ fn accepted(view: ViewName) -> &'static [&'static str] {
         ],
         ViewName::Events => &["kind", "node", "since_ms", "search", "limit"],
         ViewName::Config => &["version", "kind", "search", "resource", "limit"],
+        ViewName::Services => &["search", "focus", "show", "limit", "observed"],
         ViewName::History => &["before", "limit"],
         ViewName::Version => &["version"],
         ViewName::Diff => &["from", "to"],

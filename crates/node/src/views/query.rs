@@ -18,7 +18,8 @@ use crate::views::parameters::Parameters;
 use crate::views::snapshot::{self, Snapshot};
 use crate::views::topology::MeshTopology;
 use crate::views::{
-    certificates, config, doctor, errors, events, explain, history, overview, rollouts, traffic,
+    certificates, config, doctor, errors, events, explain, history, overview, rollouts, services,
+    traffic,
 };
 
 /// The most views that are built at once. Further queries wait.
@@ -49,6 +50,7 @@ struct Shared {
     errors: Cached<Reports>,
     certificates: Cached<Reports>,
     events: Cached<Reports>,
+    services: Cached<Reports>,
     doctor: Cached<doctor::Measurements>,
 }
 
@@ -71,6 +73,7 @@ impl Views {
             errors: Cached::default(),
             certificates: Cached::default(),
             events: Cached::default(),
+            services: Cached::default(),
             doctor: Cached::default(),
         }))
     }
@@ -130,6 +133,13 @@ impl Query {
             ViewName::Events => {
                 let fetched = self.reports(&shared.events, events::request()).await;
                 (self.build(move |context, it| events::build(context, &fetched, it))).await
+            }
+            ViewName::Services => {
+                let request = services::request(&self.parameters)?;
+                let fetched = self.reports(&shared.services, request).await;
+                let origin = self.origin_of(&fetched);
+                (self.build(move |context, it| services::build(context, origin, &fetched, it)))
+                    .await
             }
             ViewName::Doctor => {
                 let reporters = &shared.sources.reporters;
@@ -219,7 +229,10 @@ impl Query {
 /// How often reports of this size are worth fetching.
 fn refresh(fetched: &Fetched) -> Duration {
     let entries = fetched.reports.values().map(|report| {
-        report.events.len() + report.certificates.len() + report.failures.len() * FAILURE_ENTRIES
+        let counters = &report.counters;
+        let series = counters.flows.len() + counters.endpoints.len() + counters.calls.len();
+        let rows = report.events.len() + report.certificates.len() + report.observed.len();
+        series + rows + report.failures.len() * FAILURE_ENTRIES
     });
     snapshot::lifetime(entries.sum())
 }

@@ -16,7 +16,7 @@ use crate::views::context::{Context, REFRESH};
 use crate::views::topology::MeshTopology;
 
 /// Rates are means over at least this many seconds.
-const RATE_WINDOW_SECS: u64 = 10;
+pub(super) const RATE_WINDOW_SECS: u64 = 10;
 /// How much longer a snapshot is kept for each entry that went into it. An entry costs a few
 /// microseconds, so this holds the load at about 1 % of a core whatever the size of the mesh.
 const LIFETIME_PER_ENTRY: Duration = Duration::from_micros(250);
