@@ -11,6 +11,7 @@ use crate::client::runner::{Remote, run_local};
 use crate::cmd::auth::role::RoleCommand;
 use crate::cmd::auth::toggle::AuthCommand;
 use crate::cmd::auth::user::UserCommand;
+use crate::cmd::authz::AuthzCommand;
 use crate::cmd::backup::recover::Recover;
 use crate::cmd::backup::snapshot::SnapshotCommand;
 use crate::cmd::cert::CertCommand;
@@ -142,6 +143,8 @@ pub(crate) enum Command {
     Explain(Remote<Explain>),
     Register(Remote<Register>),
     Run(Run),
+    #[command(subcommand)]
+    Authz(AuthzCommand),
     Keygen(Keygen),
     #[command(subcommand)]
     Hash(HashCommand),
@@ -182,6 +185,7 @@ impl Command {
             Self::Recover(command) => run_local(command.output, |output| command.run(output)),
             Self::Downgrade(command) => command.run(),
             Self::Auth(command) => command.run(),
+            Self::Authz(command) => command.run(),
             Self::User(command) => command.run(),
             Self::Role(command) => command.run(),
             Self::Secret(command) => command.run(),

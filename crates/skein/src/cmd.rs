@@ -5,6 +5,7 @@
 
 pub(crate) mod adopt;
 pub(crate) mod auth;
+pub(crate) mod authz;
 pub(crate) mod backup;
 pub(crate) mod cert;
 pub(crate) mod completions;

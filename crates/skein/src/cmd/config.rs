@@ -2,12 +2,12 @@
 
 pub(crate) mod apply;
 mod changes;
-mod documents;
+pub(crate) mod documents;
 mod edit;
 mod editor;
 mod history;
 mod local;
-mod manifest;
+pub(crate) mod manifest;
 mod report;
 pub(crate) mod resources;
 mod rollback;

@@ -130,7 +130,7 @@ impl Documents {
 
 impl Inputs {
     /// Inputs that do not come from this option.
-    pub(super) fn new(inputs: Vec<PathBuf>) -> Self {
+    pub(crate) fn new(inputs: Vec<PathBuf>) -> Self {
         Self { inputs }
     }
 

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::SystemTime;
 
 use node::validate_secret;
-use proxy_config::{ConfigSet, validate_config};
+use proxy_config::{ConfigSet, Diagnostic, Kind, validate_config};
 use serde::Serialize;
 
 use crate::cmd::config::documents::Inputs;
@@ -61,7 +61,7 @@ impl Validate {
     pub(crate) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
         let loaded = self.inputs.load(self.namespace.as_deref())?;
         let set: ConfigSet = loaded.resources.iter().cloned().collect();
-        validate_config(&set).map_err(|mut diagnostics| {
+        let validated = validate_config(&set).map_err(|mut diagnostics| {
             // Link errors point at the resource. Clear that, so that `locate` finds the field.
             diagnostics
                 .iter_mut()
@@ -76,12 +76,21 @@ impl Validate {
         if !invalid.is_empty() {
             return Err(loaded.locate(CommandError::invalid_lines(invalid)));
         }
+        let mut warnings = loaded.warnings(age::unix_seconds(SystemTime::now()));
+        let about_policy = validated.warnings().into_iter().filter(is_about_policy);
+        warnings.extend(about_policy.map(|warning| DiagnosticLine::from(&warning)));
         output.show(&ValidateReport {
             valid: true,
             resources: set.len(),
-            warnings: loaded.warnings(age::unix_seconds(SystemTime::now())),
+            warnings,
         })
     }
+}
+
+/// These warnings hold only for a complete config, which the documents of `apply` need not be.
+fn is_about_policy(warning: &Diagnostic) -> bool {
+    let kind = warning.resource.split('/').next().map(str::parse);
+    matches!(kind, Some(Ok(Kind::Authorization | Kind::Segment)))
 }
 
 impl Report for ValidateReport {
