@@ -53,7 +53,7 @@ export interface ErrorRow {
   node: string; time_ms: number; request_id: string; client: string; method: string; host: string; path: string;
   status: number; reason: string; duration_ms: number; listener: string; virtual_host: string; route: string;
   cluster: string; endpoint: string; protocol: string; grpc_status: number | null; is_client_error: boolean;
-  flags: string[]; attempts: number; trace_id: string | null;
+  flags: string[]; attempts: number; trace_id: string | null; caller: string;
 }
 export interface Events extends View {
   omitted: number;

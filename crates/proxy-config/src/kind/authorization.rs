@@ -43,7 +43,7 @@ pub struct AuthorizationSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deny: Vec<CallRuleSpec>,
-    /// Only logs and counts the calls that would be denied. The rules neither allow nor deny a call.
+    /// Only logs and counts the calls that would be denied. The rules decide no call.
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]

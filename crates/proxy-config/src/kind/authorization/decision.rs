@@ -228,8 +228,8 @@ impl<'p> Judge<'p, '_> {
             && rule.matches_request(self.call.request)
     }
 
-    /// The first segment that contains exactly one end of the call. Sharing another segment does not
-    /// help, so a new Segment never opens an existing one.
+    /// The first segment that contains exactly one end of the call. Sharing another segment does
+    /// not help, so a new Segment never opens an existing one.
     fn crossed_segment(&self) -> Option<&'p Segment> {
         let segments = self.policy.segments.iter().map(|it| &**it);
         segments.filter(|it| self.counts(it.dry_run)).find(|it| {

@@ -112,7 +112,7 @@ fn fold(path: &str) -> impl Iterator<Item = u8> {
         .map(|byte| byte.to_ascii_lowercase())
 }
 
-/// The segments of a normalized path for a server that decodes escaped slashes and drops parameters.
+/// The segments of a normalized path, for a server that decodes slashes and drops parameters.
 fn segments(path: &str) -> impl Iterator<Item = &str> {
     path.split('/')
         .flat_map(|part| part.split("%2F"))
@@ -121,8 +121,8 @@ fn segments(path: &str) -> impl Iterator<Item = &str> {
         .filter(|name| !name.is_empty())
 }
 
-/// Whether escaped slashes kept a `.` or `..` from being resolved, as in `/v1/..%2Fadmin`. Where such
-/// a path leads depends on the server.
+/// Whether escaped slashes kept a `.` or `..` from being resolved, as in `/v1/..%2Fadmin`. Where
+/// such a path leads depends on the server.
 pub(super) fn hides_dot_segment(path: &str) -> bool {
     path.contains('%') && segments(path).any(|name| matches!(name, "." | ".."))
 }

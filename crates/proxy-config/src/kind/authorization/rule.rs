@@ -19,8 +19,8 @@ use crate::validation::Validator;
 use crate::value::http::{Method, PathText};
 use crate::value::name::{DEFAULT_NAMESPACE, Name, ResourceName};
 
-/// A rule matches a call that meets all its conditions. It names callers with at most one of `from`,
-/// `namespaces` and `segments`.
+/// A rule matches a call that meets all its conditions. It names callers with at most one of
+/// `from`, `namespaces` and `segments`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CallRuleSpec {

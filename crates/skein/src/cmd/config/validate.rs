@@ -143,7 +143,7 @@ mod tests {
         drop(output);
         let schema: serde_json::Value = serde_json::from_slice(&out).unwrap();
         let text = schema.to_string();
-        for kind in proxy_config::Kind::ALL {
+        for kind in Kind::ALL {
             assert!(text.contains(kind.as_str()), "{kind}");
         }
     }
