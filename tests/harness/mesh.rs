@@ -259,6 +259,12 @@ impl Node {
         self.arguments.drain(index..index + 2);
     }
 
+    /// The value of a flag.
+    pub(crate) fn flag(&self, flag: &str) -> &str {
+        let index = self.arguments.iter().position(|argument| argument == flag);
+        &self.arguments[index.expect("the flag is set") + 1]
+    }
+
     /// Changes the value of a flag for the next start.
     pub(crate) fn set(mut self, flag: &str, value: &str) -> Self {
         let index = self.arguments.iter().position(|argument| argument == flag);

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use super::mesh::{Mesh, Node};
 use super::skein::{self, CommandOutput};
-use super::{until, until_some};
+use super::{Subnet, until, until_some};
 
 /// A mesh with the built-in CA. Its nodes are named `n1`, `n2` and so on.
 pub(crate) struct SecureMesh {
@@ -16,6 +16,8 @@ pub(crate) struct SecureMesh {
     node_flags: Vec<String>,
     /// The number of nodes prepared so far, including those that never joined.
     prepared: u8,
+    /// Each node's `--service-range`.
+    service_ranges: Vec<Subnet>,
 }
 
 /// An operator's machine: a config directory for the contexts of `skein login`.
@@ -31,10 +33,32 @@ impl SecureMesh {
 
     /// Like [`Self::start`], with flags for `init` alone and flags for every node.
     pub(crate) fn start_with(servers: usize, init_flags: &[&str], node_flags: &[&str]) -> Self {
+        Self::start_in(Mesh::empty(), servers, init_flags, node_flags)
+    }
+
+    /// Like [`Self::start`], for tests of services: DNS queries never leave the test's subnet.
+    pub(crate) fn for_services(servers: usize) -> Self {
+        Self::for_services_with(servers, &[], &[])
+    }
+
+    /// Like [`Self::for_services`], with flags for `init` alone and flags for every node.
+    pub(crate) fn for_services_with(
+        servers: usize,
+        init_flags: &[&str],
+        node_flags: &[&str],
+    ) -> Self {
+        let mesh = Mesh::empty();
+        let upstream = format!("{}:5353", mesh.subnet.ip(250));
+        let node_flags = [&["--dns-servers", &upstream], node_flags].concat();
+        Self::start_in(mesh, servers, init_flags, &node_flags)
+    }
+
+    fn start_in(mesh: Mesh, servers: usize, init_flags: &[&str], node_flags: &[&str]) -> Self {
         let mut mesh = Self {
-            mesh: Mesh::empty(),
+            mesh,
             node_flags: node_flags.iter().map(|&flag| flag.to_owned()).collect(),
             prepared: 0,
+            service_ranges: Vec::new(),
         };
         let founder = mesh.prepare(&[&["init"], init_flags].concat());
         mesh.add(founder);
@@ -77,6 +101,12 @@ impl SecureMesh {
             node.unset(&format!("--{port}-addr"));
         }
         node.set_subcommand(subcommand);
+        let range = Subnet::claim();
+        let node = node
+            .with(&["--service-range", &format!("{}/24", range.ip(0))])
+            .with(&["--service-dns", &format!("{ip}:5353")])
+            .with(&["--service-socket", &format!("@skein-{ip}")]);
+        self.service_ranges.push(range);
         node
     }
 
