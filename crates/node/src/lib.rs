@@ -21,6 +21,7 @@
 //! | `safety` | Quarantining a config that crashes this node, and pinning one |
 //! | `config` | Admission, config sources and the reconciler |
 //! | `certificates` | Obtaining, renewing and serving managed certificates |
+//! | `services` | Instances, certificates and names of services |
 //! | `membership` | Bootstrapping, joining and rejoining the store cluster |
 //! | `backup` | Scheduled snapshots |
 //! | `agent` | The feed from servers to agents, at both ends |
@@ -69,7 +70,9 @@ pub use identity::restore::{
 };
 pub use net::sockets::default_route_ip;
 pub use options::addresses::{AddressFlags, Addresses, PortAddresses, PortFlags};
+pub use options::services::{ServiceAddresses, ServiceDns};
 pub use options::{NodeOptions, OptionsError, SnapshotSchedule, TlsFiles};
+pub use proxy_server::ServiceRange;
 pub use runtime::error::RunError;
 pub use runtime::run;
 pub use safety::local::{

@@ -1,6 +1,7 @@
 //! A node's options, their defaults and their validation. Does no I/O.
 
 pub(crate) mod addresses;
+pub(crate) mod services;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,6 +15,7 @@ use store_server::{LEASE_TTL_MIN, Limits, QUOTA_BYTES, REQUEST_BYTES, TXN_OPS};
 use tls::PemSource;
 
 use crate::options::addresses::Addresses;
+use crate::options::services::ServiceAddresses;
 
 /// How long in-flight requests get at shutdown. With the rest of the shutdown, this stays below the
 /// usual stop timeout of supervisors.
@@ -37,6 +39,8 @@ pub struct NodeOptions {
     pub data_dir: PathBuf,
     /// Where its ports listen, and what they advertise.
     pub addresses: Addresses,
+    /// The addresses for calls between services.
+    pub services: ServiceAddresses,
     /// `--advertise`, which a node with the built-in CA remembers for its next start.
     pub advertise: Option<model::Host>,
     /// The number of nodes to wait for before bootstrapping.
@@ -275,6 +279,7 @@ impl NodeOptions {
             name,
             data_dir: PathBuf::from("./skein-data"),
             addresses: Addresses::default(),
+            services: ServiceAddresses::default(),
             advertise: None,
             bootstrap_expect: 1,
             is_bootstrap_expect_given: false,

@@ -1,5 +1,27 @@
-//! The service mesh on this node: its instances, their certificates, and their callers.
+//! The node's part in calls between services. The proxy carries the calls themselves.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `permission`, `servers` | Who may run a Service; calling any server |
+//! | `certificates` | Issuing, renewing and saving the certificates of services |
+//! | `ids`, `instances` | The instances on this node: probing and draining them |
+//! | `sessions`, `statics` | Their sources: `skein run` and the config |
+//! | `registration`, `registrar` | Writing them to the store: the server's side and the node's |
+//! | `health`, `catalog`, `dns` | The instances of all nodes, and their names |
+//! | `problems` | What keeps services from working, for metrics and `skein doctor` |
+//! | `host` | Assembling and starting these parts |
 
+pub(crate) mod catalog;
 pub(crate) mod certificates;
-pub(crate) mod permission;
-pub(crate) mod servers;
+mod dns;
+mod health;
+pub(crate) mod host;
+mod ids;
+mod instances;
+mod permission;
+mod problems;
+mod registrar;
+pub(crate) mod registration;
+mod servers;
+pub(crate) mod sessions;
+mod statics;

@@ -22,6 +22,7 @@ mod errors;
 mod events;
 mod explain;
 mod history;
+mod instances;
 mod overview;
 mod parameters;
 mod query;

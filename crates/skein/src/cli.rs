@@ -33,6 +33,7 @@ use crate::cmd::inspect::events::EventsCommand;
 use crate::cmd::inspect::explain::Explain;
 use crate::cmd::inspect::graph::GraphCommand;
 use crate::cmd::inspect::peers::Peers;
+use crate::cmd::inspect::services::ServicesCommand;
 use crate::cmd::inspect::status::Status;
 use crate::cmd::inspect::top::TopCommand;
 use crate::cmd::inspect::ui::Ui;
@@ -136,6 +137,7 @@ pub(crate) enum Command {
     Peers(Remote<Peers>),
     Top(Remote<TopCommand>),
     Endpoints(Remote<EndpointsCommand>),
+    Services(Remote<ServicesCommand>),
     Errors(Remote<ErrorsCommand>),
     Events(Remote<EventsCommand>),
     Doctor(Remote<DoctorCommand>),
@@ -195,6 +197,7 @@ impl Command {
             Self::Peers(command) => command.run(),
             Self::Top(command) => command.run(),
             Self::Endpoints(command) => command.run(),
+            Self::Services(command) => command.run(),
             Self::Errors(command) => command.run(),
             Self::Events(command) => command.run(),
             Self::Doctor(command) => command.run(),

@@ -14,6 +14,8 @@ pub enum ViewName {
     Graph,
     /// The health of endpoints.
     Endpoints,
+    /// Services and the health of their instances.
+    Instances,
     /// The busiest nodes, listeners, virtual hosts, routes, clusters or endpoints.
     Top,
     /// Recent failed requests.
@@ -42,10 +44,11 @@ pub enum ViewName {
 
 impl ViewName {
     /// Every view.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Overview,
         Self::Graph,
         Self::Endpoints,
+        Self::Instances,
         Self::Top,
         Self::Errors,
         Self::Events,
@@ -66,6 +69,7 @@ impl ViewName {
             Self::Overview => "overview",
             Self::Graph => "graph",
             Self::Endpoints => "endpoints",
+            Self::Instances => "instances",
             Self::Top => "top",
             Self::Errors => "errors",
             Self::Events => "events",

@@ -3,12 +3,15 @@
 //!
 //! This module only connects the parts; the merge rule is in `mesh-health`.
 
+mod union;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mesh_gossip::Gossip;
-use mesh_health::{EndpointKey, Health, HealthView, Merger, Probed};
+use mesh_gossip::{Gossip, Peers};
+use mesh_health::{ClusterMap, EndpointKey, Health, HealthView, Merger, Probed, Reports};
 use model::NodeId;
 use proxy_config::Verdict;
 use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, HealthCheck};
@@ -17,6 +20,7 @@ use proxy_server::health_check::HealthChecker;
 use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 
+use crate::discovery::health::union::Union;
 use crate::state::active_config::ActiveConfig;
 
 /// The longest time between two rounds: reports expire, and this node's lease needs renewing.
@@ -26,18 +30,42 @@ const MERGE_INTERVAL: Duration = Duration::from_secs(1);
 /// encoded and merged once per endpoint.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
+/// The health of endpoints that only the node which hosts them can probe.
+pub(crate) trait HostedHealth: Send {
+    /// Takes the inputs of a round. `updated` are the clusters with new endpoints; `None` means any.
+    fn update(
+        &mut self,
+        proxy: &ProxyServer,
+        config: &Arc<CompiledConfig>,
+        peers: &Peers,
+        updated: Option<&[Arc<str>]>,
+    );
+
+    /// This node's verdicts, for the other nodes.
+    fn reports(&self) -> &Reports;
+
+    /// What the load balancers use.
+    fn health(&self) -> &ClusterMap<BTreeMap<SocketAddr, Health>>;
+
+    /// Waits until an endpoint on this node changes.
+    fn changed(&mut self) -> impl Future<Output = ()> + Send;
+}
+
 /// The task that probes, reports and merges.
-pub(crate) struct HealthTask {
+pub(crate) struct HealthTask<H> {
     pub(crate) local_id: NodeId,
     pub(crate) gossip: Arc<Gossip>,
     pub(crate) proxy: Arc<ProxyServer>,
     pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
     pub(crate) checker: HealthChecker,
-    /// The output: the view that was last passed to the proxy.
+    pub(crate) hosted: H,
+    /// An output: all of this node's verdicts.
+    pub(crate) verdicts: watch::Sender<Arc<Reports>>,
+    /// An output: the view that was last passed to the proxy.
     pub(crate) view: watch::Sender<Arc<HealthView>>,
 }
 
-impl HealthTask {
+impl<H: HostedHealth> HealthTask<H> {
     /// Never returns. The work of a round is proportional to what changed, except that a change of
     /// the live nodes affects every probed cluster.
     pub(crate) async fn run(mut self) {
@@ -45,11 +73,13 @@ impl HealthTask {
         let mut reports = self.checker.reports();
         let mut cluster_updates = self.proxy.cluster_updates();
         let mut assignments = Assignments::new(self.local_id, self.checker);
+        let (mut all_reports, mut all_health) = (Union::new(), Union::new());
         loop {
             let config = self.active.borrow_and_update().compiled.config.clone();
             let current_peers = peers.borrow_and_update().clone();
             // `None` means that any cluster may have changed.
             let updated = cluster_updates.take();
+            (self.hosted).update(&self.proxy, &config, &current_peers, updated.as_deref());
             let stale = assignments.advance(config, current_peers.alive_ids(), updated.is_none());
             for key in &stale {
                 assignments.reassign(key, probes_of(&self.proxy, key));
@@ -60,14 +90,19 @@ impl HealthTask {
                 consume_budget().await;
             }
             let local_reports = reports.borrow_and_update().clone();
-            self.gossip.publish_reports(&local_reports);
+            if let Some(all) = all_reports.update([&local_reports, self.hosted.reports()]) {
+                self.verdicts.send_replace(Arc::new(all));
+            }
+            self.gossip.publish_reports(&self.verdicts.borrow());
             let merger = &mut assignments.merger;
-            let version = merger.view().version;
             merger.set_local_reports(&local_reports);
             merger.set_peers(current_peers.reports());
             merger.merge(Instant::now());
-            if merger.view().version != version {
-                let view = Arc::new(merger.view().clone());
+            if let Some(clusters) =
+                all_health.update([&merger.view().clusters, self.hosted.health()])
+            {
+                let version = self.view.borrow().version + 1;
+                let view = Arc::new(HealthView { version, clusters });
                 self.proxy.set_health(Arc::clone(&view));
                 self.view.send_replace(view);
             }
@@ -75,6 +110,7 @@ impl HealthTask {
             tokio::select! {
                 () = wait_for_change(&mut self.active, &mut peers, &mut reports) => {}
                 true = cluster_updates.changed() => {}
+                () = self.hosted.changed() => {}
             }
         }
     }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lifecycle::block_in_place;
-use model::{ENDPOINT_PREFIX, MeshId};
+use model::{ENDPOINT_PREFIX, MeshId, NodeName};
 use proxy_config::compiled::{DiscoveryTarget, Endpoint, ResourceName};
 use proxy_config::{Change, Diagnostic, Registry};
 use proxy_server::ProxyServer;
@@ -193,13 +193,22 @@ impl Registrations {
         }
     }
 
-    fn registry(&self) -> Registry {
+    pub(crate) fn registry(&self) -> Registry {
         self.state().registry.clone()
     }
 
     /// The registrations of a service that are not used, each with the reason.
     pub(crate) fn unused(&self, service: &ResourceName) -> Vec<String> {
         self.registry().unused(service)
+    }
+
+    /// Whether any service instance is registered in the name of `node`.
+    pub(crate) fn has_instances_on(&self, node: &NodeName) -> bool {
+        let registry = self.registry();
+        let mut all = registry
+            .services()
+            .flat_map(|it| registry.registrations(it));
+        all.any(|it| (it.endpoint.instance.as_ref()).is_some_and(|it| it.node == *node))
     }
 
     /// The numbers of valid and invalid registrations.

@@ -5,12 +5,13 @@
 use std::sync::Arc;
 
 use mesh_gossip::KeyRing;
+use mesh_health::Reports;
 use mesh_identity::CredentialsDir;
 use proxy_dns::DnsDiscovery;
 use proxy_filters::NodeContext;
 use proxy_filters::shares::ShareExchange;
-use proxy_server::health_check::HealthChecker;
-use proxy_server::{ProxyOptions, ProxyServer};
+use proxy_server::{ProxyOptions, ProxyServer, ServiceOptions};
+use tls::service::ServiceCertificates;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
@@ -26,6 +27,9 @@ use crate::runtime::file_limit;
 use crate::safety::supervisor::ConfigSupervisor;
 use crate::safety::watchdog;
 use crate::secrets::data_keys::DataKeys;
+use crate::services::certificates::CertificateKeeper;
+use crate::services::host::{HostSources, ServiceHost};
+use crate::services::sessions::Sessions;
 use crate::state::active_config::ActiveConfig;
 use crate::state::event_log::EventLog;
 
@@ -44,6 +48,7 @@ pub(super) struct DataPlane {
     pub(super) dns: Arc<DnsDiscovery>,
     pub(super) supervisor: Arc<ConfigSupervisor>,
     pub(super) events: EventLog,
+    pub(super) services: Arc<ServiceHost>,
 }
 
 impl DataPlane {
@@ -56,6 +61,7 @@ impl DataPlane {
         let data_keys = DataKeys::load(&options.data_dir, gossip_keys.clone());
         let shares = Arc::new(ShareExchange::new(hash_secret(options, &gossip_keys)));
         let modules = Arc::new(ModuleCache::new(&options.data_dir));
+        let (sessions, service_tls) = (Sessions::new(), ServiceCertificates::default());
         let proxy = Arc::new(ProxyServer::start(ProxyOptions {
             workers: options.workers,
             connections: file_limit::clients_max(),
@@ -68,6 +74,8 @@ impl DataPlane {
                 shares: shares.clone(),
                 ..NodeContext::default()
             },
+            service_certificates: service_tls.clone(),
+            services: service_options(options, &sessions),
             ..ProxyOptions::default()
         })?);
         reopen_logs_on_signal(&proxy)?;
@@ -77,10 +85,7 @@ impl DataPlane {
         let supervisor = Arc::new(ConfigSupervisor::open(data_dir, name, events.clone()));
         watchdog::start(&supervisor, proxy.liveness())?;
         let mut active = persist::restore(&options.target(), &supervisor, &data_keys);
-        let registrations = Registrations::from_disk(&options.data_dir).unwrap_or_else(|error| {
-            tracing::error!(fault = %error, "failed to load the cached registered endpoints");
-            Registrations::empty()
-        });
+        let registrations = restore_registrations(options);
         proxy.set_discovered(registrations.endpoints());
         let config = Arc::clone(&active.compiled.config);
         let dns = dns::start(options, &proxy, &config, dns::from_disk(options));
@@ -90,7 +95,15 @@ impl DataPlane {
             let (revision, listeners) = (active.revision(), active.listeners.len());
             tracing::info!(%revision, listeners, "serving the last-known-good config");
         }
+        let active = watch::Sender::new(Arc::new(active));
+        let sources = HostSources {
+            proxy: Arc::clone(&proxy),
+            active: active.subscribe(),
+            sessions,
+            certificates: CertificateKeeper::restore(options, service_tls, active.subscribe()),
+        };
         Ok(Self {
+            services: Arc::new(ServiceHost::start(options, sources)?),
             traffic: TrafficLog::new(proxy.metrics()),
             proxy,
             shares,
@@ -98,7 +111,7 @@ impl DataPlane {
             data_keys,
             certificates,
             modules,
-            active: watch::Sender::new(Arc::new(active)),
+            active,
             registrations: Arc::new(registrations),
             dns: Arc::new(dns),
             supervisor,
@@ -106,12 +119,8 @@ impl DataPlane {
         })
     }
 
-    pub(super) fn local_reports(&self, checker: &HealthChecker) -> LocalReports {
-        LocalReports::new(
-            self.traffic.clone(),
-            self.active.subscribe(),
-            checker.reports(),
-        )
+    pub(super) fn local_reports(&self, verdicts: watch::Receiver<Arc<Reports>>) -> LocalReports {
+        LocalReports::new(self.traffic.clone(), self.active.subscribe(), verdicts)
     }
 
     pub(super) fn has_config(&self) -> bool {
@@ -128,6 +137,22 @@ impl DataPlane {
             ..self.clone()
         }
     }
+}
+
+fn restore_registrations(options: &NodeOptions) -> Registrations {
+    Registrations::from_disk(&options.data_dir).unwrap_or_else(|error| {
+        tracing::error!(fault = %error, "failed to load the cached registered endpoints");
+        Registrations::empty()
+    })
+}
+
+/// Without the built-in CA, the proxy opens no socket for services.
+fn service_options(options: &NodeOptions, sessions: &Sessions) -> Option<ServiceOptions> {
+    options.has_builtin_ca.then(|| {
+        let (addresses, callers) = (&options.services, Arc::new(sessions.clone()));
+        let bind = addresses.service_port(&options.addresses.gossip);
+        ServiceOptions::new(Some(bind), addresses.range, callers)
+    })
 }
 
 /// The secret that hashes rate limit keys, which all nodes must share. With the built-in CA it

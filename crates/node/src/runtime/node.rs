@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use lifecycle::{Executor, Tasks};
 use mesh_gossip::{GOSSIP_INTERVAL, Gossip, GossipConfig, KeyRing, NodeMetadata, NodeState};
-use mesh_health::HealthView;
+use mesh_health::{HealthView, Reports};
 use proxy_server::health_check::HealthChecker;
 use store_raft::Store;
 use store_server::StoreServer;
@@ -75,6 +75,7 @@ pub(super) struct Startup {
 /// The writing ends of the state that exactly one task updates.
 pub(super) struct TaskOutputs {
     pub(super) checker: HealthChecker,
+    pub(super) verdicts: watch::Sender<Arc<Reports>>,
     pub(super) health: watch::Sender<Arc<HealthView>>,
     pub(super) membership: watch::Sender<MembershipStatus>,
     pub(super) load: watch::Sender<Load>,
@@ -138,10 +139,10 @@ impl Node {
         let gossip = Arc::new(mesh_executor.enter(|| start_gossip(gossip, identity.as_ref()))?);
         let running_config = data_plane.active.borrow().compiled.checked();
         let store = watch::Sender::new(StoreState::Opening);
-        let checker = HealthChecker::with_keys(Arc::new(data_plane.data_keys.clone()));
+        let verdicts = watch::Sender::default();
         let reporters = Reporters::new(
             Arc::clone(&info),
-            data_plane.local_reports(&checker),
+            data_plane.local_reports(verdicts.subscribe()),
             StoreHandle::new(&store),
             gossip.peers(),
             certificates.dialer(),
@@ -162,7 +163,7 @@ impl Node {
             mesh_executor,
             health_executor: Executor::start_low_priority("health")?,
         };
-        let startup = node.startup(sockets, checker);
+        let startup = node.startup(sockets, verdicts);
         Ok((node, startup))
     }
 
@@ -201,10 +202,11 @@ impl Node {
         }
     }
 
-    fn startup(&self, sockets: Sockets, checker: HealthChecker) -> Startup {
+    fn startup(&self, sockets: Sockets, verdicts: watch::Sender<Arc<Reports>>) -> Startup {
         let data_plane = &self.data_plane;
         let outputs = TaskOutputs {
-            checker,
+            checker: HealthChecker::with_keys(Arc::new(data_plane.data_keys.clone())),
+            verdicts,
             health: watch::Sender::default(),
             membership: watch::Sender::default(),
             load: watch::Sender::default(),
@@ -249,6 +251,8 @@ impl Node {
             identity.local.register(&mut registry);
         }
         outputs.checker.register(&mut registry);
+        data_plane.services.certificates.register(&mut registry);
+        data_plane.services.problems.register(&mut registry);
         let workers = data_plane.proxy.liveness();
         safety::metrics::register(&mut registry, data_plane.active.subscribe(), workers);
         metrics::register(&mut registry, status.clone(), Arc::clone(&outputs.backups));
@@ -302,6 +306,7 @@ impl Node {
             config: self.config_cache.clone(),
             active: self.data_plane.active.subscribe(),
             reporters: self.reporters.clone(),
+            services: self.data_plane.services.catalog.clone(),
         };
         Views::new(sources, Box::new(move |request| mesh.explanation(request)))
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use control_api::service::issuance_server::IssuanceServer;
 use lifecycle::Shutdown;
 use store_raft::{Store, StoreConfig};
 use store_server::StoreServer;
@@ -15,6 +16,7 @@ use crate::runtime::error::RunError;
 use crate::runtime::identity::NodeIdentity;
 use crate::runtime::node::{Exit, Node};
 use crate::runtime::tasks;
+use crate::services::registration::RegistrationService;
 use crate::state::store::StoreState;
 
 /// A disk that is full again this soon after a restart has no usable space, whatever it reports.
@@ -120,7 +122,13 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
                 }
                 let config = node.config_cache.clone();
                 let feed = tasks::start_feed(node, store, shutdown, &mut ports.registry());
-                let services = identity.services(&authority, config, shutdown);
+                let registration = RegistrationService {
+                    authority: authority.clone(),
+                    config: config.clone(),
+                };
+                let services = (identity.services(&authority, config, shutdown))
+                    .with(IssuanceServer::new(tasks::issuer(node)))
+                    .with(registration.into_server());
                 let reporting = node.reporters.agent_service(shutdown);
                 ports.open_to_identities(services.with(feed).with(reporting));
                 ports.open_to_clients(&server.with_member_removal(Arc::new(authority)), adoption);

@@ -35,6 +35,7 @@ use crate::runtime::identity::NodeIdentity;
 use crate::runtime::node::{Node, TaskOutputs};
 use crate::safety;
 use crate::secrets::data_keys::{self, Rotation};
+use crate::services::certificates::Issuer;
 use crate::state::phase::PhaseHandle;
 use crate::status::handle::StatusHandle;
 use crate::status::load::{self, Load};
@@ -53,6 +54,7 @@ pub(super) fn start_common(node: &Node, status: StatusHandle, outputs: TaskOutpu
         start_persistence_tasks(node);
         start_status_tasks(node, status, outputs.load);
         start_rate_limit_tasks(node);
+        start_service_tasks(node);
         super::events::start(node, outputs.health.subscribe());
         let (supervisor, active) = (node.data_plane.supervisor.clone(), &node.data_plane.active);
         let retries = safety::retry::run(supervisor, active.subscribe(), node.gossip.peers());
@@ -69,6 +71,8 @@ pub(super) fn start_common(node: &Node, status: StatusHandle, outputs: TaskOutpu
         proxy: node.data_plane.proxy.clone(),
         active: node.data_plane.active.subscribe(),
         checker: outputs.checker,
+        hosted: node.data_plane.services.health(),
+        verdicts: outputs.verdicts,
         view: outputs.health,
     };
     let start_health = || node.tasks.spawn("health checks", health.run());
@@ -278,6 +282,34 @@ fn start_rate_limit_tasks(node: &Node) {
     node.tasks.spawn("rate limit publisher", publish);
     let receive = rate_limits::receive(exchange.clone(), gossip.peer_shares());
     node.tasks.spawn("rate limit receiver", receive);
+}
+
+/// The tasks of services that need the servers. The others belong to the data plane.
+fn start_service_tasks(node: &Node) {
+    let (data_plane, host) = (&node.data_plane, &node.data_plane.services);
+    let reports = node.reporters.local();
+    reports.add_part(Arc::new(host.certificates.clone()));
+    reports.add_part(Arc::new(host.problems.clone()));
+    let tasks = host.tasks.clone();
+    monitor(node, "service monitor", async move {
+        tasks.first_failure().await
+    });
+    let Some(identity) = node.identity.as_ref().map(|it| it.local.clone()) else {
+        return;
+    };
+    let issuer = (!node.info.is_agent()).then(|| issuer(node));
+    let keeper = host.certificates.clone().run(identity.clone(), issuer);
+    node.tasks.spawn("service certificates", keeper);
+    let (advertised, registrations) =
+        (node.gossip.address().ip(), data_plane.registrations.clone());
+    let registrar = host.register(&node.info.options, identity, advertised, registrations);
+    node.tasks.spawn("instance registration", registrar);
+}
+
+/// What issues service certificates on a server.
+pub(super) fn issuer(node: &Node) -> Issuer {
+    let keys = node.data_plane.data_keys.clone();
+    Issuer::new(node.store_handle(), keys, node.config_cache.clone())
 }
 
 /// Records the first task failure of a component that supervises its own tasks.

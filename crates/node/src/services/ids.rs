@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use model::NodeName;
-use proxy_config::compiled::Address;
+use proxy_config::Address;
 use sha2::{Digest as _, Sha256};
 
 /// How much of the node's name an id starts with, so that it fits into a DNS label.

@@ -42,6 +42,8 @@ pub(crate) struct InstanceSpec {
     pub(crate) service: ResourceName,
     /// Where it listens: an IP address or a Unix socket.
     pub(crate) address: Address,
+    /// The path to dial in place of the Unix socket in `address`.
+    pub(crate) pinned_socket: Option<Arc<str>>,
     /// The Unix user that runs it.
     pub(crate) user: LocalUser,
     pub(crate) labels: BTreeMap<String, String>,
@@ -169,7 +171,8 @@ impl LocalInstances {
         spec.check_labels()?;
         let id = instance_id(&self.0.node, &spec.address);
         let endpoint = Endpoint::local_instance(&id, &spec.address);
-        let endpoint = endpoint.ok_or_else(|| AddError::Address(spec.address.clone()))?;
+        let mut endpoint = endpoint.ok_or_else(|| AddError::Address(spec.address.clone()))?;
+        endpoint.socket = spec.pinned_socket.clone().or(endpoint.socket);
         let (sender, state) = watch::channel(InstanceState::Starting);
         let mut result = Ok(());
         self.0.table.send_if_modified(|table| {
@@ -219,11 +222,6 @@ impl Shared {
 }
 
 impl LocalInstance {
-    /// The last part of its key in the store.
-    pub(crate) fn id(&self) -> &str {
-        &self.row.id
-    }
-
     pub(crate) fn states(&self) -> watch::Receiver<InstanceState> {
         self.state.clone()
     }
@@ -264,7 +262,11 @@ impl LocalInstance {
 impl Drop for LocalInstance {
     fn drop(&mut self) {
         self.probe.abort();
-        let Row { shared, service, id } = &self.row;
+        let Row {
+            shared,
+            service,
+            id,
+        } = &self.row;
         shared.table.send_modify(|table| {
             if let Some(entries) = table.get_mut(service) {
                 entries.remove(id);

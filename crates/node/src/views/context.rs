@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use crate::config::cache::ConfigCache;
 use crate::reports::{Fetched, Reporters};
+use crate::services::catalog::Catalog;
 use crate::staging::record::unix_ms;
 use crate::state::active_config::ActiveConfig;
 use crate::state::info::NodeInfo;
@@ -28,6 +29,7 @@ pub(crate) struct ViewSources {
     pub(crate) config: ConfigCache,
     pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
     pub(crate) reporters: Reporters,
+    pub(crate) services: Catalog,
 }
 
 /// The local state that one view is built from.

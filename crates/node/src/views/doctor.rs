@@ -86,13 +86,17 @@ fn node_facts(node: &v1::NodeStatus, measurements: &Measurements) -> NodeFacts {
     let listeners = listeners.map(|it| format!("Listener/{}: {}", it.name, it.fault));
     let mut missing = measurements.certificates.missing.iter();
     let missing = missing.find(|(name, _)| name.as_str() == node.name);
+    let mut reports = measurements.certificates.reports.iter();
+    let report = reports.find_map(|(name, it)| (name.as_str() == node.name).then_some(it));
     NodeFacts {
         name: node.name.clone(),
         version: node.version.clone(),
         is_down: node.state() == v1::ConfigState::Down,
         is_stale: node.state() == v1::ConfigState::Stale,
         refusals: refused.chain(listeners).collect(),
-        service_problems: Vec::new(),
+        service_problems: report
+            .map(|it| it.service_problems.clone())
+            .unwrap_or_default(),
         error: Some(node.store_fault.clone()).filter(|error| !error.is_empty()),
         missing: missing.map(|(_, reason)| reason.clone()),
         probe: measurements.probes.get(&node.name).copied(),

@@ -94,6 +94,7 @@ fn accepted(view: ViewName) -> &'static [&'static str] {
         ViewName::Overview | ViewName::Doctor | ViewName::Certificates | ViewName::Rollouts => &[],
         ViewName::Graph => &["search", "focus", "show", "node", "limit"],
         ViewName::Endpoints => &["cluster", "search", "state", "limit"],
+        ViewName::Instances => &["service", "limit"],
         ViewName::Top => &["by", "sort", "search", "node", "limit"],
         ViewName::Errors => &[
             "request_id",

@@ -18,8 +18,8 @@ use crate::views::parameters::Parameters;
 use crate::views::snapshot::{self, Snapshot};
 use crate::views::topology::MeshTopology;
 use crate::views::{
-    certificates, config, doctor, errors, events, explain, history, overview, rollouts, services,
-    traffic,
+    certificates, config, doctor, errors, events, explain, history, instances, overview, rollouts,
+    services, traffic,
 };
 
 /// The most views that are built at once. Further queries wait.
@@ -146,6 +146,10 @@ impl Query {
                 let load = async { (doctor::measure(reporters).await, DOCTOR_LIFETIME) };
                 let measured = shared.doctor.get(|_| true, Box::pin(load)).await;
                 (self.build(move |context, _| Ok(doctor::build(context, &measured)))).await
+            }
+            ViewName::Instances => {
+                let catalog = shared.sources.services.clone();
+                (self.build(move |context, it| instances::build(context, &catalog, it))).await
             }
             ViewName::Config => self.build(config::build).await,
             ViewName::History => self.build(history::list).await,

@@ -8,6 +8,7 @@ pub(crate) mod explain;
 mod figures;
 pub(crate) mod graph;
 pub(crate) mod peers;
+pub(crate) mod services;
 pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod ui;

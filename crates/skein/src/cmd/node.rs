@@ -16,7 +16,8 @@ use std::time::Duration;
 use mesh_identity::{Credentials, CredentialsDir};
 use model::{Host, NodeName};
 use node::{
-    AddressFlags, Addresses, HistoryLimits, Limits, NodeOptions, SnapshotSchedule, TlsFiles,
+    AddressFlags, Addresses, HistoryLimits, Limits, NodeOptions, ServiceAddresses, ServiceRange,
+    SnapshotSchedule, TlsFiles,
 };
 use proxy_config::{Size, Time};
 use store_raft::Timings;
@@ -173,6 +174,7 @@ impl Node {
         let log_format = self.log_format()?;
         let limits = self.limits(default_limits(&timings))?;
         let snapshots = self.schedule()?;
+        let services = self.service_addresses()?;
         let default = NodeOptions::new(self.name.map_or_else(host_name, Ok)?);
         let corruption_check_interval = duration_or_never(
             "--corruption-check-interval",
@@ -182,6 +184,7 @@ impl Node {
         let options = NodeOptions {
             data_dir,
             addresses,
+            services,
             advertise: self.advertise,
             timings,
             bootstrap_expect: self.bootstrap_expect.unwrap_or(default.bootstrap_expect),
@@ -250,6 +253,20 @@ impl Node {
             admin: port(self.admin_addr.as_ref(), self.advertise_admin_addr.as_ref()),
             advertise: self.advertise.clone(),
         }
+    }
+
+    fn service_addresses(&self) -> Result<ServiceAddresses, CommandError> {
+        let parse = |text: &str| {
+            let usage = |error| CommandError::usage(format!("--service-range {text}: {error}"));
+            text.parse::<ServiceRange>().map_err(usage)
+        };
+        let range = self.service_range.as_deref().map(parse).transpose()?;
+        Ok(ServiceAddresses {
+            bind: self.service_bind,
+            range: range.unwrap_or_default(),
+            dns: self.service_dns,
+            socket: self.service_socket.clone().unwrap_or_default(),
+        })
     }
 
     fn timings(&self) -> Result<Timings, CommandError> {

@@ -8,14 +8,17 @@ use std::path::PathBuf;
 
 use clap::Args;
 use model::{Host, HostPort, NodeName};
+use node::ServiceDns;
 use proxy_config::{Size, Time};
 use serde::Deserialize;
+use service_local::SocketAddress;
 
 use super::addresses::AddressList;
 use crate::client::options::label;
 
 /// Headings in `--help`.
 const ADDRESSES: &str = "Addresses (HOST is an IP address or a name)";
+const SERVICES: &str = "Calls between services";
 const STORE_LIMITS: &str = "Store limits";
 const TLS: &str = "TLS (PEM files, reloaded when they change)";
 
@@ -271,6 +274,22 @@ pub(crate) struct Node {
     #[arg(long, value_name = "N", help_heading = SNAPSHOTS)]
     pub(super) snapshot_keep: Option<usize>,
 
+    /// Address on which other nodes call this node's instances [default: gossip's IP, port 7948]
+    #[arg(long, value_name = "IP:PORT", help_heading = SERVICES)]
+    pub(super) service_bind: Option<SocketAddr>,
+
+    /// Loopback addresses for the HTTP proxy and the services [default: 127.77.0.0/16]
+    #[arg(long, value_name = "CIDR", help_heading = SERVICES)]
+    pub(super) service_range: Option<String>,
+
+    /// Address of the DNS server for `.skein` [default: the range's first address, port 53]
+    #[arg(long, value_name = "IP[:PORT]|off", help_heading = SERVICES)]
+    pub(super) service_dns: Option<ServiceDns>,
+
+    /// Unix socket for `skein run`: a path, or @NAME for an abstract socket [default: @skein]
+    #[arg(long, value_name = "SOCKET", help_heading = SERVICES)]
+    pub(super) service_socket: Option<SocketAddress>,
+
     /// Log format: text or json [default: text]
     #[arg(long, value_name = "FORMAT")]
     pub(super) log_format: Option<String>,
@@ -303,11 +322,7 @@ impl Node {
                 .watch_progress_notify_interval
                 .or(file.watch_progress_notify_interval),
             bootstrap_expect: self.bootstrap_expect.or(file.bootstrap_expect),
-            join: if self.join.is_empty() {
-                file.join
-            } else {
-                self.join
-            },
+            join: list_or(self.join, file.join),
             gossip_key_file: self.gossip_key_file.or(file.gossip_key_file),
             insecure: self.insecure || file.insecure,
             public_metrics: self.public_metrics || file.public_metrics,
@@ -324,11 +339,7 @@ impl Node {
             drain_time: self.drain_time.or(file.drain_time),
             wal_segment_size: self.wal_segment_size.or(file.wal_segment_size),
             proxy_ip: self.proxy_ip.or(file.proxy_ip),
-            dns_servers: if self.dns_servers.is_empty() {
-                file.dns_servers
-            } else {
-                self.dns_servers
-            },
+            dns_servers: list_or(self.dns_servers, file.dns_servers),
             client_cert_file: self.client_cert_file.or(file.client_cert_file),
             client_key_file: self.client_key_file.or(file.client_key_file),
             client_trusted_ca_file: self.client_trusted_ca_file.or(file.client_trusted_ca_file),
@@ -345,7 +356,15 @@ impl Node {
             snapshot_dir: self.snapshot_dir.or(file.snapshot_dir),
             snapshot_interval: self.snapshot_interval.or(file.snapshot_interval),
             snapshot_keep: self.snapshot_keep.or(file.snapshot_keep),
+            service_bind: self.service_bind.or(file.service_bind),
+            service_range: self.service_range.or(file.service_range),
+            service_dns: self.service_dns.or(file.service_dns),
+            service_socket: self.service_socket.or(file.service_socket),
             log_format: self.log_format.or(file.log_format),
         }
     }
+}
+
+fn list_or<T>(flag: Vec<T>, file: Vec<T>) -> Vec<T> {
+    if flag.is_empty() { file } else { flag }
 }

@@ -1,0 +1,81 @@
+//! The `instances` view: services with their instances. Parameters: `service` and `limit`.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::view::common::Origin;
+
+/// The services of the mesh, as the responding node sees them.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Instances {
+    /// Where the view comes from.
+    pub origin: Origin,
+    /// The services, by namespace and name.
+    pub services: Vec<ServiceInstances>,
+    /// The number of services beyond the limit.
+    pub omitted: usize,
+}
+
+/// One service.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ServiceInstances {
+    /// `namespace/name`.
+    pub name: String,
+    /// The host name that callers use.
+    pub host: String,
+    /// What its instances speak: `http`, `http2` or `tcp`.
+    pub protocol: String,
+    /// Its loopback address on the responding node, if that is bound.
+    pub address: Option<Ipv4Addr>,
+    /// The ports of that address.
+    pub ports: Vec<u16>,
+    /// Its registered instances, by node and address.
+    pub instances: Vec<InstanceRow>,
+}
+
+/// One registered instance.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceRow {
+    /// The last part of its key in the store.
+    pub id: String,
+    /// The node that runs it.
+    pub node: String,
+    /// Where it listens on that node.
+    pub address: String,
+    /// That node's zone.
+    pub zone: String,
+    /// Its relative share of traffic.
+    pub weight: u32,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+    /// Its health.
+    pub state: InstanceHealth,
+}
+
+/// What a node knows about the health of a registered instance.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum InstanceHealth {
+    /// It passes its probe.
+    Healthy,
+    /// It fails its probe, is draining, or has stopped.
+    Unhealthy,
+    /// Gossip has lost its node.
+    NodeDown,
+    /// Its node has not reported on it yet.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl InstanceHealth {
+    /// Whether the instance gets calls.
+    pub fn is_eligible(self) -> bool {
+        matches!(self, Self::Healthy | Self::Unknown)
+    }
+}

@@ -1,0 +1,83 @@
+//! Read access to the mesh's services, their addresses and their instances, as this node sees them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use mesh_report::view::{InstanceHealth, InstanceRow, ServiceInstances};
+use proxy_config::compiled::{CompiledConfig, Endpoint, Labels, Service};
+use proxy_server::{ProxyServer, ServiceListeners};
+use tokio::sync::watch;
+
+use crate::services::health::Conditions;
+use crate::state::active_config::ActiveConfig;
+
+/// Cheap to clone. No call blocks.
+#[derive(Clone)]
+pub(crate) struct Catalog {
+    pub(super) proxy: Arc<ProxyServer>,
+    pub(super) active: watch::Receiver<Arc<ActiveConfig>>,
+    pub(super) listeners: watch::Receiver<Arc<ServiceListeners>>,
+    pub(super) conditions: watch::Receiver<Conditions>,
+}
+
+/// A registered instance.
+pub(super) struct Listed {
+    pub(super) endpoint: Endpoint,
+    pub(super) condition: InstanceHealth,
+}
+
+impl Catalog {
+    /// The service's part of the `instances` view.
+    pub(crate) fn describe(&self, service: &Service) -> ServiceInstances {
+        let listed = self.instances_of(service);
+        let mut instances: Vec<_> = listed.iter().filter_map(Listed::row).collect();
+        instances.sort_by(|a, b| (&a.node, &a.address).cmp(&(&b.node, &b.address)));
+        ServiceInstances {
+            name: format!("{}/{}", service.name.namespace, service.name.name),
+            host: service.host(),
+            protocol: service.protocol.as_str().to_owned(),
+            address: self.listeners.borrow().address_of(&service.name),
+            ports: service.ports.to_vec(),
+            instances,
+        }
+    }
+
+    pub(super) fn config(&self) -> Arc<CompiledConfig> {
+        Arc::clone(&self.active.borrow().compiled.config)
+    }
+
+    pub(super) fn instances_of(&self, service: &Service) -> Vec<Listed> {
+        let key = &service.outbound.key;
+        let (cluster, conditions) = (self.proxy.cluster(key), self.conditions.borrow().clone());
+        let listed = |endpoint: &Endpoint| {
+            let condition = conditions.get(key).and_then(|it| it.get(&endpoint.address));
+            Listed {
+                endpoint: endpoint.clone(),
+                condition: condition.copied().unwrap_or_default(),
+            }
+        };
+        let endpoints = cluster.iter().flat_map(|cluster| cluster.endpoints.iter());
+        endpoints.map(listed).collect()
+    }
+}
+
+impl Listed {
+    fn row(&self) -> Option<InstanceRow> {
+        let (endpoint, instance) = (&self.endpoint, self.endpoint.instance.as_ref()?);
+        Some(InstanceRow {
+            id: instance.id.to_string(),
+            node: instance.node.to_string(),
+            address: instance.address.to_string(),
+            zone: endpoint.zone.as_deref().unwrap_or_default().to_owned(),
+            weight: endpoint.weight,
+            labels: label_map(&endpoint.labels),
+            state: self.condition,
+        })
+    }
+}
+
+/// The labels as the API and the views carry them.
+pub(super) fn label_map(labels: &Labels) -> BTreeMap<String, String> {
+    let pair = |name: &Arc<str>| Some((name.to_string(), labels.value(name)?.to_string()));
+    labels.names().filter_map(pair).collect()
+}

@@ -1,0 +1,168 @@
+//! Assembles what a node needs to host and call services, and starts its tasks.
+//!
+//! These parts belong to the data plane. They keep running while the control plane restarts and
+//! while the proxy drains, on a thread of their own, where no local client can delay gossip or Raft.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lifecycle::{Executor, Tasks};
+use proxy_server::ProxyServer;
+use tokio::sync::watch;
+
+use crate::discovery::registrations::Registrations;
+use crate::identity::local::LocalIdentity;
+use crate::options::NodeOptions;
+use crate::services::catalog::Catalog;
+use crate::services::certificates::CertificateKeeper;
+use crate::services::dns::DnsTask;
+use crate::services::health::{Conditions, HealthTracker};
+use crate::services::instances::LocalInstances;
+use crate::services::problems::Problems;
+use crate::services::registrar::Registrar;
+use crate::services::sessions::{SessionHandles, Sessions};
+use crate::services::statics::StaticInstances;
+use crate::state::active_config::ActiveConfig;
+
+/// The wait after one of the proxy's service sockets could not be bound.
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The parts that the proxy needed before it started.
+pub(crate) struct HostSources {
+    pub(crate) proxy: Arc<ProxyServer>,
+    pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
+    pub(crate) sessions: Sessions,
+    pub(crate) certificates: CertificateKeeper,
+}
+
+/// The running parts.
+pub(crate) struct ServiceHost {
+    pub(crate) certificates: CertificateKeeper,
+    pub(crate) catalog: Catalog,
+    pub(crate) problems: Problems,
+    pub(crate) tasks: Tasks,
+    instances: LocalInstances,
+    conditions: watch::Sender<Conditions>,
+    executor: Executor,
+}
+
+impl ServiceHost {
+    /// Without the built-in CA only the socket is served, so that `skein run` learns the remedy.
+    pub(crate) fn start(options: &NodeOptions, sources: HostSources) -> io::Result<Self> {
+        let HostSources {
+            proxy,
+            active,
+            sessions,
+            certificates,
+        } = sources;
+        let conditions = watch::Sender::default();
+        let (dns_error, dns_errors) = watch::channel(None);
+        let instances = LocalInstances::new(options.name.clone(), proxy.clone(), active.clone());
+        let catalog = Catalog {
+            listeners: proxy.service_listeners(),
+            conditions: conditions.subscribe(),
+            proxy,
+            active,
+        };
+        let host = Self {
+            problems: Problems {
+                has_builtin_ca: options.has_builtin_ca,
+                catalog: catalog.clone(),
+                sessions: sessions.clone(),
+                table: instances.table(),
+                dns: dns_errors,
+            },
+            certificates,
+            catalog,
+            tasks: Tasks::default(),
+            instances,
+            conditions,
+            executor: Executor::start("services")?,
+        };
+        host.executor.enter(|| {
+            host.start_sessions(options, sessions);
+            if options.has_builtin_ca {
+                host.start_serving(options, dns_error);
+            }
+        });
+        Ok(host)
+    }
+
+    /// The source of instance health for one run of the health task.
+    pub(crate) fn health(&self) -> HealthTracker {
+        let (node, table) = (self.instances.node().clone(), self.instances.table());
+        HealthTracker::new(node, table, self.conditions.clone())
+    }
+
+    /// The task that registers instances during one run of the control plane. Other nodes reach
+    /// this one at `advertised`.
+    pub(crate) fn register(
+        &self,
+        options: &NodeOptions,
+        identity: LocalIdentity,
+        advertised: IpAddr,
+        registrations: Arc<Registrations>,
+    ) -> impl Future<Output = ()> + use<> {
+        let registrar = Registrar {
+            identity,
+            node: options.target(),
+            advertised,
+            table: self.instances.table(),
+            listeners: self.catalog.listeners.clone(),
+            registrations,
+        };
+        registrar.run()
+    }
+
+    fn start_sessions(&self, options: &NodeOptions, sessions: Sessions) {
+        let handles = SessionHandles {
+            socket: options.services.socket.clone(),
+            node: options.target(),
+            active: self.catalog.active.clone(),
+            listeners: self.catalog.listeners.clone(),
+            certificates: self.certificates.clone(),
+            instances: self.instances.clone(),
+        };
+        self.tasks.spawn("service sessions", sessions.run(handles));
+    }
+
+    fn start_serving(&self, options: &NodeOptions, dns_error: watch::Sender<Option<String>>) {
+        let statics = StaticInstances {
+            instances: self.instances.clone(),
+            certificates: self.certificates.clone(),
+        };
+        let statics = statics.run(options.target(), self.catalog.active.clone());
+        self.tasks.spawn("static instances", statics);
+        let retries = retry_listeners(self.catalog.clone());
+        self.tasks.spawn("service listener retries", retries);
+        if let Some(address) = options.services.dns_address() {
+            let dns = DnsTask {
+                address,
+                upstreams: options.dns_servers.clone(),
+                catalog: self.catalog.clone(),
+                error: dns_error,
+            };
+            self.tasks.spawn("DNS server", dns.run());
+        }
+    }
+}
+
+impl Drop for ServiceHost {
+    fn drop(&mut self) {
+        self.tasks.stop();
+    }
+}
+
+/// Binds the proxy's service sockets again while any has failed. Never returns.
+async fn retry_listeners(mut catalog: Catalog) {
+    loop {
+        let failed = catalog.listeners.wait_for(|it| !it.errors.is_empty());
+        if failed.await.map(drop).is_err() {
+            return std::future::pending().await;
+        }
+        tokio::time::sleep(BIND_RETRY_DELAY).await;
+        catalog.proxy.retry_service_listeners().await;
+    }
+}

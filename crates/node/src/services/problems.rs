@@ -1,0 +1,108 @@
+//! What keeps services from working on this node, for its metrics and `skein doctor`.
+
+use std::fmt;
+
+use mesh_report::report::{Report, ReportRequest};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::gauge::ConstGauge;
+use telemetry::Registry;
+use tokio::sync::watch;
+
+use crate::reports::ReportPart;
+use crate::services::catalog::Catalog;
+use crate::services::instances::{InstanceState, Phase, Table};
+use crate::services::permission::Refusal;
+use crate::services::sessions::Sessions;
+
+/// The most problems in one report.
+const REPORTED_MAX: usize = 8;
+
+/// Reads the state of the node's parts on demand.
+#[derive(Clone)]
+pub(crate) struct Problems {
+    pub(super) has_builtin_ca: bool,
+    pub(super) catalog: Catalog,
+    pub(super) sessions: Sessions,
+    pub(super) table: watch::Receiver<Table>,
+    pub(super) dns: watch::Receiver<Option<String>>,
+}
+
+impl Problems {
+    /// Registers the metrics.
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        registry.register_collector(Box::new(self.clone()));
+    }
+
+    fn has_services(&self) -> bool {
+        !self.catalog.config().services.is_empty()
+    }
+
+    /// The sockets that services need and that are not bound.
+    fn sockets(&self) -> Vec<String> {
+        if !self.has_services() {
+            return Vec::new();
+        }
+        let listeners = self.catalog.listeners.borrow().clone();
+        let errors = listeners.errors.iter().map(ToString::to_string);
+        let dns = self.dns.borrow().clone();
+        errors.chain(self.sessions.problem()).chain(dns).collect()
+    }
+
+    fn unregistered(&self) -> Vec<String> {
+        let table = self.table.borrow();
+        let entries = table.values().flat_map(|entries| entries.values());
+        let failed = entries.filter_map(|entry| match &*entry.state.borrow() {
+            InstanceState::Unregistered(reason) => Some(format!(
+                "the instance of {} at {} is not registered: {reason}",
+                entry.spec.service, entry.spec.address
+            )),
+            _ => None,
+        });
+        failed.collect()
+    }
+
+    fn count(&self, is_counted: impl Fn(Phase) -> bool) -> usize {
+        let table = self.table.borrow();
+        let entries = table.values().flat_map(|entries| entries.values());
+        entries.filter(|entry| is_counted(entry.phase)).count()
+    }
+}
+
+impl ReportPart for Problems {
+    fn fill(&self, request: &ReportRequest, report: &mut Report) {
+        if !request.certificates || !self.has_services() {
+            return;
+        }
+        report.service_problems = match self.has_builtin_ca {
+            true => [self.sockets(), self.unregistered()].concat(),
+            false => vec![Refusal::NoCa.to_string()],
+        };
+        report.service_problems.truncate(REPORTED_MAX);
+    }
+}
+
+impl fmt::Debug for Problems {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Problems").finish_non_exhaustive()
+    }
+}
+
+impl Collector for Problems {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut gauge = |name, help, value: usize| {
+            let gauge = ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
+            gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)
+        };
+        let help = "Service instances on this node";
+        gauge("skein_service_instances", help, self.count(|_| true))?;
+        let help = "Service instances on this node that fail their probe or have yet to pass it";
+        let failing = self.count(|phase| matches!(phase, Phase::Starting | Phase::Unhealthy));
+        gauge("skein_service_instances_unhealthy", help, failing)?;
+        let help = "Service instances on this node whose registration has failed";
+        let unregistered = self.unregistered().len();
+        gauge("skein_service_instances_unregistered", help, unregistered)?;
+        let help = "Sockets for services that could not be bound";
+        gauge("skein_service_socket_errors", help, self.sockets().len())
+    }
+}
