@@ -29,6 +29,10 @@ data-dir: /var/lib/skein
 ## Off loopback, the admin port serves only /ready and /metrics.
 #admin-addr: 0.0.0.0:9901
 
+## For calls between services: the port that other nodes call, and the local DNS server (or `off`).
+#service-bind: 0.0.0.0:7948
+#service-dns: 127.77.0.1:53
+
 ## Off loopback, gossip needs a key and the store needs TLS. Make the key once with
 ## `skein keygen -o gossip.key` and copy it to every node. The user `skein` must be able to read
 ## these files. Certificates must be valid for the advertised host; renewed ones are reloaded.
