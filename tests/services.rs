@@ -1,1 +1,4 @@
 //! The service mesh: instances, calls between services, identity and authorization.
+
+mod discovery;
+mod outages;
