@@ -17,22 +17,32 @@ use crate::state::event_log::EventLog;
 const BATCH_DELAY: Duration = Duration::from_millis(250);
 
 /// Never returns.
-pub(crate) async fn record_health(mut views: watch::Receiver<Arc<HealthView>>, events: EventLog) {
+pub(crate) async fn record_health(
+    mut views: watch::Receiver<Arc<HealthView>>,
+    proxy: Arc<ProxyServer>,
+    events: EventLog,
+) {
     let mut before = views.borrow_and_update().clone();
     while views.changed().await.is_ok() {
         let now = views.borrow_and_update().clone();
-        health_changes(&before, &now, |event| events.record(event));
+        let label = |cluster: &str, address| label(&proxy, cluster, address);
+        health_changes(&before, &now, label, |event| events.record(event));
         before = now;
         tokio::time::sleep(BATCH_DELAY).await;
     }
     std::future::pending().await
 }
 
-fn health_changes(before: &HealthView, now: &HealthView, mut record: impl FnMut(Event)) {
+fn health_changes(
+    before: &HealthView,
+    now: &HealthView,
+    label: impl Fn(&str, SocketAddr) -> String,
+    mut record: impl FnMut(Event),
+) {
     for change in now.clusters.changed_since(&before.clusters) {
         for (address, health) in change.now.into_iter().flatten() {
             let was = change.before.and_then(|it| it.get(address));
-            let event = |message| event(change.cluster, *address, message);
+            let event = |message| event(change.cluster, &label(change.cluster, *address), message);
             match (was == Some(&Health::Unhealthy), health) {
                 (false, Health::Unhealthy) => {
                     record(event("fails its health checks").with_severity(Severity::Warning));
@@ -60,12 +70,15 @@ pub(crate) async fn record_ejections(proxy: Arc<ProxyServer>, events: EventLog) 
             let Some(now) = proxy.ejected_endpoints(&cluster) else {
                 continue;
             };
+            let event = |address, message: &str| {
+                event(&cluster, &label(&proxy, &cluster, address), message)
+            };
             for (address, cause) in now.iter().filter(|it| !before.contains_key(it.0)) {
                 let message = format!("was ejected by outlier detection ({cause})");
-                events.record(event(&cluster, *address, &message).with_severity(Severity::Warning));
+                events.record(event(*address, &message).with_severity(Severity::Warning));
             }
             for address in before.keys().filter(|it| !now.contains_key(it)) {
-                events.record(event(&cluster, *address, "is no longer ejected"));
+                events.record(event(*address, "is no longer ejected"));
             }
             if !now.is_empty() {
                 ejected.insert(cluster, now);
@@ -75,7 +88,17 @@ pub(crate) async fn record_ejections(proxy: Arc<ProxyServer>, events: EventLog) 
     std::future::pending().await
 }
 
-fn event(cluster: &str, address: SocketAddr, message: &str) -> Event {
+/// The endpoint as users know it. An instance and a Unix socket have a synthetic address.
+fn label(proxy: &ProxyServer, cluster: &str, address: SocketAddr) -> String {
+    let cluster = proxy.cluster(cluster);
+    let mut endpoints = cluster.iter().flat_map(|cluster| &cluster.endpoints);
+    match endpoints.find(|endpoint| endpoint.address == address) {
+        Some(endpoint) => endpoint.label(),
+        None => address.to_string(),
+    }
+}
+
+fn event(cluster: &str, address: &str, message: &str) -> Event {
     let cluster = cluster.strip_prefix("default/").unwrap_or(cluster);
     Event::new(EventKind::Endpoint, format!("{cluster} {address}"), message)
 }
@@ -97,7 +120,8 @@ mod tests {
         let before = view([Unknown, Healthy, Unhealthy, Unhealthy]);
         let now = view([Healthy, Unhealthy, Healthy, Unhealthy]);
         let mut lines = Vec::new();
-        health_changes(&before, &now, |it| {
+        let label = |_: &str, address: SocketAddr| address.to_string();
+        health_changes(&before, &now, label, |it| {
             lines.push(format!("{} {}", it.subject, it.message));
         });
         let expected = [

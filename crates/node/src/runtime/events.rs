@@ -18,7 +18,8 @@ pub(super) fn start(node: &Node, health: watch::Receiver<Arc<HealthView>>) {
     log().record(Event::new(EventKind::Node, &options.name, STARTED));
     let failures = config::record(data_plane.active.subscribe(), log());
     tasks.spawn("config events", failures);
-    tasks.spawn("health events", endpoints::record_health(health, log()));
+    let verdicts = endpoints::record_health(health, data_plane.proxy.clone(), log());
+    tasks.spawn("health events", verdicts);
     let ejections = endpoints::record_ejections(data_plane.proxy.clone(), log());
     tasks.spawn("ejection events", ejections);
     let managed = data_plane.certificates.clone();

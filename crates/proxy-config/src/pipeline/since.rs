@@ -271,6 +271,7 @@ mod tests {
         assert_eq!(
             found,
             [
+                "Authorization.",
                 "Cluster.forward_expect",
                 "Cluster.limits.tunnels",
                 "Cluster.max_response_head_size",
@@ -284,6 +285,7 @@ mod tests {
                 "Defaults.access_log.path",
                 "Defaults.access_log.when",
                 "Defaults.acme",
+                "Defaults.authorization",
                 "Defaults.lenient_urls",
                 "Defaults.tracing",
                 "Listener.filters",
@@ -296,6 +298,7 @@ mod tests {
                 "Listener.to.service",
                 "Plugin.",
                 "RolloutPolicy.",
+                "Segment.",
                 "Service.",
                 "Service.limits.tunnels",
                 "Service.probe.healthy_statuses",

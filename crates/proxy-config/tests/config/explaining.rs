@@ -496,9 +496,12 @@ fn the_schema_knows_every_field_of_every_kind() {
             "Secret",
             "Plugin",
             "Cluster",
+            "Service",
             "VirtualHost",
             "Listener",
-            "RolloutPolicy"
+            "RolloutPolicy",
+            "Segment",
+            "Authorization",
         ]
     );
     for kind in kinds {
