@@ -510,7 +510,7 @@ fn the_schema_knows_every_field_of_every_kind() {
             kind["properties"].get("name").is_some() && kind["properties"].get("nodes").is_some()
         );
     }
-    let host = &kinds[4];
+    let host = &kinds[5];
     assert_eq!(
         host["required"],
         serde_json::json!(["kind", "name", "domains", "routes"])
