@@ -156,10 +156,10 @@ impl LiveState for NodeLiveState<'_> {
     }
 
     fn unused(&self, cluster: &Cluster) -> Vec<String> {
-        let registrations = &self.service.registrations;
+        let registry = self.service.registrations.registry();
         let lookups = cluster.lookups.iter();
         let each = lookups.flat_map(|lookup| match &lookup.origin {
-            DiscoveryTarget::Service(name) => registrations.unused(name),
+            DiscoveryTarget::Service(name) => registry.unused_by(cluster, name),
             DiscoveryTarget::Name(_) | DiscoveryTarget::LocalInstances(_) => Vec::new(),
         });
         each.collect()
