@@ -1,4 +1,5 @@
 //! The service mesh: instances, calls between services, identity and authorization.
 
 mod discovery;
+mod identity;
 mod outages;
