@@ -12,6 +12,7 @@ use crate::inspect::explain::live::EndpointHealth;
 use crate::inspect::explain::request::ExplainRequest;
 use crate::inspect::graph::graph;
 use crate::kind::Kind;
+use crate::kind::authorization::pattern::CallerPattern;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::matching::RequestView;
 use crate::matching::conditions::{Conditions, PathCondition};
@@ -250,6 +251,7 @@ fn values(bytes: &[u8]) {
     round_trip::<Size>(text);
     round_trip::<Name>(text);
     round_trip::<Reference>(text);
+    round_trip::<CallerPattern>(text);
     round_trip::<Bind>(text);
     round_trip::<PathText>(text);
     round_trip::<HealthCheckPath>(text);

@@ -3,6 +3,7 @@
 use dashboard::graph::{self, ServicesQuery, ShowCalls};
 use mesh_report::report::{Counters, ReportRequest};
 use mesh_report::view::{Origin, Services, ViewError};
+use proxy_config::compiled::Caller;
 
 use crate::reports::Fetched;
 use crate::views::context::Context;
@@ -45,6 +46,12 @@ pub(super) fn build(
     let total = Counters::sum(reports().map(|report| &report.counters));
     let recent = Counters::sum(reports().map(|report| &report.recent));
     let mut observed: Vec<_> = reports().flat_map(|it| it.observed.clone()).collect();
+    // An Authorization for a Service that was deleted since could not be applied.
+    let config = &context.active.compiled.config;
+    observed.retain(|call| match call.service.parse() {
+        Ok(Caller::Service(name)) => config.services.get(&name).is_some(),
+        _ => false,
+    });
     observed.sort();
     observed.dedup_by(|next, kept| {
         let is_same = (&next.caller, &next.service) == (&kept.caller, &kept.service)
@@ -57,6 +64,6 @@ pub(super) fn build(
     Ok(Services {
         origin,
         observed,
-        ..graph::services(&context.active.compiled.config, &total, &recent, &query)
+        ..graph::services(config, &total, &recent, &query)
     })
 }

@@ -11,8 +11,8 @@ use crate::error::CommandError;
 /// A resource given as `Cluster api`, or as `Cluster/api` like in error messages.
 #[derive(Debug, clap::Args)]
 pub(super) struct Selector {
-    /// Resource kind (Listener, VirtualHost, Cluster, Secret, Plugin, Defaults or
-    /// RolloutPolicy; case-insensitive), or KIND/NAME
+    /// Resource kind (Listener, VirtualHost, Cluster, Service, Authorization, Segment, Secret,
+    /// Plugin, Defaults or RolloutPolicy; case-insensitive), or KIND/NAME
     pub(super) kind: Label,
     /// Resource name
     pub(super) name: Option<String>,
