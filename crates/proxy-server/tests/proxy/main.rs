@@ -43,6 +43,7 @@ mod retry_conditions;
 mod route_actions;
 mod route_drain;
 mod routing;
+mod service_port;
 mod subsets;
 mod tcp;
 mod tls;
