@@ -21,6 +21,7 @@ fn an_agents_certificate_is_rotated_saved_and_revoked() {
     agent.call_until("web", URL, 200);
 
     let web = agent.connect_as("web", agent.service_proxy());
+    assert_eq!(web.request("GET", URL, &[]).status, 200);
     let listed = mesh.skein(&["cert", "list", "--services", "-o", "json"]);
     let listed = listed.ok().json();
     let listed = listed["certificates"].as_array().unwrap().iter();
@@ -42,13 +43,13 @@ fn an_agents_certificate_is_rotated_saved_and_revoked() {
     mesh.nodes[index].start();
     let agent = &mesh.nodes[index];
     until("the agent is back", || agent.admin("/metrics").is_some());
-    let web = agent.connect_as("web", agent.service_proxy());
+    drop(agent.connect_as("web", agent.service_proxy()));
     assert_eq!(agent.metric(RENEWALS), 0.0);
 
     mesh.nodes[0].start();
-    until("api is back", || web.request("GET", URL, &[]).status == 200);
+    let agent = &mesh.nodes[index];
+    agent.call_until("web", URL, 200);
     mesh.nodes[0].skein(&["member", "remove", "n2"]).ok();
-    until("the server refuses the removed agent", || {
-        web.request("GET", URL, &[]).status == 503
-    });
+    agent.call_until("web", URL, 503);
+    assert_eq!(mesh.nodes[0].call("api", "GET", URL).status, 200);
 }
