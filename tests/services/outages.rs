@@ -32,8 +32,9 @@ fn calls_health_and_restarts_work_without_the_store() {
     a.fail_health_checks();
     mesh.wait_instances("api", 1);
     let responder = |mesh: &SecureMesh| mesh.nodes[near].call("web", "GET", URL).body;
+    let caller = mesh.nodes[near].connect_as("web", mesh.nodes[near].service_proxy());
     until("only the healthy instance responds", || {
-        (0..4).all(|_| responder(&mesh) == "b / 0\n")
+        (0..30).all(|_| caller.request("GET", URL, &[]).body == "b / 0\n")
     });
 
     mesh.nodes[far].stop();

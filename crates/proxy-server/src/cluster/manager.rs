@@ -221,7 +221,7 @@ impl ManagerThread {
                 };
                 managed.hold.update(&managed.cluster, &self.health);
                 managed.release_recovered(&before, &self.health);
-                if managed.cluster.probe.is_some() && !managed.is_up_to_date(&self.health) {
+                if managed.is_health_checked() && !managed.is_up_to_date(&self.health) {
                     self.queue.push(change.cluster.clone(), managed.priority());
                 }
             }
@@ -400,15 +400,20 @@ impl ManagedCluster {
         }
     }
 
+    /// A Service's cluster has no probe, because each instance's own node runs that.
+    fn is_health_checked(&self) -> bool {
+        self.cluster.probe.is_some() || self.cluster.service.is_some()
+    }
+
     fn fitness(&self, health: &HealthView) -> Availability {
         let ejected = |address| {
             let detector = self.detector.as_ref();
             detector.is_some_and(|detector| detector.is_ejected(address))
         };
         // Ignore the verdicts of a health check that has been removed: nothing would update them.
-        let availability = match &self.cluster.probe {
-            Some(_) => Availability::new(&self.cluster, health, ejected),
-            None => Availability::new(&self.cluster, &HealthView::default(), ejected),
+        let availability = match self.is_health_checked() {
+            true => Availability::new(&self.cluster, health, ejected),
+            false => Availability::new(&self.cluster, &HealthView::default(), ejected),
         };
         self.hold.apply(&self.cluster, availability)
     }
