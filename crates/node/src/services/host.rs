@@ -112,6 +112,7 @@ impl ServiceHost {
             table: self.instances.table(),
             listeners: self.catalog.listeners.clone(),
             registrations,
+            bound: None,
         };
         registrar.run()
     }

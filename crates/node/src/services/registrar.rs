@@ -28,6 +28,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The wait after every server has failed. It doubles while they keep failing.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
+/// How long instances get to return after a restart, before a node without any deletes its
+/// registrations.
+const RESUME_TIME: Duration = Duration::from_secs(3);
 /// The shortest time between two calls, so that instances which start together share one.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
@@ -40,6 +43,8 @@ pub(super) struct Registrar {
     pub(super) table: watch::Receiver<Table>,
     pub(super) listeners: watch::Receiver<Arc<ServiceListeners>>,
     pub(super) registrations: Arc<Registrations>,
+    /// Where the service port listens. It outlasts the closing of the port at shutdown.
+    pub(super) bound: Option<SocketAddr>,
 }
 
 /// What the store should hold, and where to report the outcome.
@@ -56,7 +61,7 @@ impl Registrar {
         // The last call, while its result holds.
         let mut accepted: Option<(RegisterRequest, RegisterResponse)> = None;
         let (mut has_registered, mut retry_delay) = (false, RETRY_DELAY);
-        let mut due = Instant::now();
+        let mut due = Instant::now() + RESUME_TIME;
         loop {
             let desired = self.desired();
             let is_due = Instant::now() >= due;
@@ -97,8 +102,11 @@ impl Registrar {
     }
 
     fn desired(&mut self) -> Desired {
-        let bound = self.listeners.borrow_and_update().service_port;
-        let via = bound.map(|bound| match bound.ip().is_unspecified() {
+        let listeners = Arc::clone(&self.listeners.borrow_and_update());
+        if listeners.service_port.is_some() || !listeners.errors.is_empty() {
+            self.bound = listeners.service_port;
+        }
+        let via = self.bound.map(|bound| match bound.ip().is_unspecified() {
             true => SocketAddr::new(self.advertised, bound.port()),
             false => bound,
         });
