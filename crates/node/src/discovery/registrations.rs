@@ -197,11 +197,6 @@ impl Registrations {
         self.state().registry.clone()
     }
 
-    /// The registrations of a service that are not used, each with the reason.
-    pub(crate) fn unused(&self, service: &ResourceName) -> Vec<String> {
-        self.registry().unused(service)
-    }
-
     /// Whether any service instance is registered in the name of `node`.
     pub(crate) fn has_instances_on(&self, node: &NodeName) -> bool {
         let registry = self.registry();

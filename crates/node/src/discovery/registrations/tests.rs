@@ -105,7 +105,7 @@ fn reports_when_an_invalid_registration_appears_or_disappears() {
     let DiscoveryTarget::Service(name) = service("web") else {
         unreachable!("it is a service");
     };
-    assert_eq!(registrations.unused(&name), [error]);
+    assert_eq!(registrations.registry().unused(&name), [error]);
     delete(&mut machine, "/skein/endpoints/default/web/2");
     assert!(errors_changed(&machine));
     assert_eq!(registrations.count(), (1, 0));
