@@ -3,3 +3,4 @@
 mod discovery;
 mod identity;
 mod outages;
+mod run;

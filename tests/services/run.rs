@@ -1,0 +1,119 @@
+//! `skein run` on real nodes: identities of processes, draining, and restarts.
+
+use std::io::{Read, Write};
+use std::net::Ipv4Addr;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::harness::{Caller, CommandOutput, Run, SecureMesh, Upstream, get, until};
+
+const CONFIG: &str = "\
+kind: Service\nname: api\n---\nkind: Service\nname: web\n---\nkind: Service\nname: batch\n---\n\
+kind: Authorization\nname: api\nservice: api\nallow: [{ from: [web] }]\n";
+const URL: &str = "http://api.skein/";
+
+fn status(caller: &Caller) -> u16 {
+    caller.request("GET", URL, &[]).status
+}
+
+#[test]
+fn each_process_has_the_identity_of_its_own_run() {
+    let mut mesh = SecureMesh::for_services(1);
+    mesh.apply(CONFIG);
+    let upstream = Upstream::start("api", (Ipv4Addr::LOCALHOST, 0));
+    let node = &mesh.nodes[0];
+    let _api = node.instance("api", upstream.address.port(), &[]);
+    node.call_until("web", URL, 200);
+
+    // Both belong to one user, and so does this process.
+    let proxy = node.service_proxy();
+    let (web, batch) = (
+        node.connect_as("web", proxy),
+        node.connect_as("batch", proxy),
+    );
+    assert_eq!((status(&web), status(&batch)), (200, 403));
+    let anonymous = get(proxy, "api.skein", URL).unwrap();
+    assert_eq!(anonymous.status, 403);
+    assert!(anonymous.body.contains("skein run"), "{}", anonymous.body);
+
+    let unknown = node.run(&["other", "--", "true"]).output().unwrap();
+    CommandOutput::from(unknown).exits(4);
+
+    // The instance returns without a restart of its command.
+    mesh.nodes[0].kill();
+    mesh.nodes[0].start();
+    let node = &mesh.nodes[0];
+    until("the node is back", || node.status().is_some());
+    node.call_until("web", URL, 200);
+
+    let mut web = node.connect_as("web", proxy);
+    assert_eq!(status(&web), 200);
+    mesh.apply("kind: Service\nname: web\nnodes: [elsewhere]\n");
+    let closed = web.stream.read(&mut [0]).map_err(|error| error.kind());
+    assert!(
+        matches!(closed, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)),
+        "{closed:?}"
+    );
+    let refused = node.run(&["web", "--", "true"]).output().unwrap();
+    CommandOutput::from(refused).exits(3);
+}
+
+#[test]
+fn instances_stop_without_a_failed_call() {
+    let mesh = SecureMesh::for_services(1);
+    mesh.apply(CONFIG);
+    let node = &mesh.nodes[0];
+    let mut first = Upstream::start("first", (Ipv4Addr::LOCALHOST, 0));
+    let second = Upstream::start("second", (Ipv4Addr::LOCALHOST, 0));
+    let mut draining = node.instance("api", first.address.port(), &[]);
+    let killed = node.instance("api", second.address.port(), &[]);
+    mesh.wait_instances("api", 2);
+
+    let web = node.connect_as("web", node.service_proxy());
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            until("the first instance serves", || first.requests() > 0);
+            draining.stop();
+            first.die();
+            is_done.store(true, Ordering::Relaxed);
+        });
+        until("the first instance has stopped", || {
+            // A POST is not repeated after it has been delivered.
+            let response = web.request("POST", URL, &["content-length: 0"]);
+            assert_eq!(response.status, 200, "{}", response.body);
+            is_done.load(Ordering::Relaxed)
+        });
+    });
+    mesh.wait_instances("api", 1);
+    drop(killed);
+    mesh.wait_instances("api", 0);
+}
+
+#[test]
+fn a_drain_waits_for_a_request_in_flight_on_a_unix_socket() {
+    let mesh = SecureMesh::for_services(1);
+    mesh.apply(CONFIG);
+    let node = &mesh.nodes[0];
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("api.sock");
+    let mut run = Run::start(node.run(&["api", "--unix", path.to_str().unwrap()]));
+    let listener = UnixListener::bind(&path).unwrap();
+    mesh.wait_instances("api", 1);
+
+    let web = node.connect_as("web", node.service_proxy());
+    std::thread::scope(|scope| {
+        let call = scope.spawn(|| status(&web));
+        // Probes connect without sending anything.
+        let mut connections = listener.incoming().map(Result::unwrap);
+        let has_request = |mut stream: &UnixStream| stream.read(&mut [0; 4096]).unwrap() > 0;
+        let mut request = connections.find(|stream| has_request(stream)).unwrap();
+        let stopping = scope.spawn(|| run.stop());
+        mesh.wait_instances("api", 0);
+        assert!(!stopping.is_finished());
+        request
+            .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+            .unwrap();
+        assert_eq!(call.join().unwrap(), 204);
+    });
+}
