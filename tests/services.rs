@@ -1,5 +1,6 @@
 //! The service mesh: instances, calls between services, identity and authorization.
 
+mod authz;
 mod discovery;
 mod identity;
 mod outages;
