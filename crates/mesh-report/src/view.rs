@@ -31,5 +31,5 @@ pub use explain::Explain;
 pub use graph::{GraphEdge, GraphLayer, GraphNode, Layer, TrafficGraph};
 pub use instances::{InstanceHealth, InstanceRow, Instances, ServiceInstances};
 pub use overview::{NodeRow, Overview, Problem, Sample, Severity};
-pub use services::{CallRow, RuleRow, ServiceRow, Services, Unmatched};
+pub use services::{CallRow, ObservedRow, RuleRow, ServiceRow, Services, Unmatched};
 pub use top::{Top, TopRow};

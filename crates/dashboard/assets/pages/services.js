@@ -73,7 +73,13 @@ function policies(rows) {
   return table(rows, (row) => row.name, [
     { title: "Service", cell: (row) => [focusLink(row.name), detail(row.protocol)] },
     { title: "Segments", cell: (row) => row.segments.join(", ") || format.NONE },
-    { title: "Rules", class: "wide", cell: (row) => (row.rules.length > 0 ? rules(row) : format.NONE) },
-    { title: "Other calls", cell: (row) => badge(...UNMATCHED[row.unmatched]) },
+    { title: "Rules", cell: (row) => (row.rules.length > 0 ? rules(row) : format.NONE) },
+    {
+      title: "Other calls",
+      cell: ({ unmatched, segments }) => [
+        badge(...UNMATCHED[unmatched]),
+        unmatched !== "denied" && segments.length > 0 && detail("unless they cross a segment"),
+      ],
+    },
   ]);
 }

@@ -5,7 +5,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::report::ObservedCall;
 use crate::view::common::{Health, Origin, Traffic};
 
 /// The services and their calls, with a drawing of the first of them. Lengths are CSS pixels.
@@ -25,7 +24,21 @@ pub struct Services {
     /// The number of services and calls that match the query but are over the limit.
     pub omitted: usize,
     /// The kinds of call that were allowed, whatever the other parameters are.
-    pub observed: Vec<ObservedCall>,
+    pub observed: Vec<ObservedRow>,
+}
+
+/// A kind of call that at least one node has allowed since it started.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ObservedRow {
+    /// The name of the caller.
+    pub caller: String,
+    /// The name of the service.
+    pub service: String,
+    /// `None` stands for any method, and for TCP.
+    pub method: Option<String>,
+    /// The first segment of the path. `/` is the root path alone, and `None` stands for any path.
+    pub path_prefix: Option<String>,
 }
 
 /// A service, or the edge.

@@ -2,7 +2,7 @@
 
 use dashboard::graph::{self, ServicesQuery, ShowCalls};
 use mesh_report::report::{Counters, ReportRequest};
-use mesh_report::view::{Origin, Services, ViewError};
+use mesh_report::view::{ObservedRow, Origin, Services, ViewError};
 use proxy_config::compiled::Caller;
 
 use crate::reports::Fetched;
@@ -45,22 +45,22 @@ pub(super) fn build(
     let reports = || fetched.reports.values();
     let total = Counters::sum(reports().map(|report| &report.counters));
     let recent = Counters::sum(reports().map(|report| &report.recent));
-    let mut observed: Vec<_> = reports().flat_map(|it| it.observed.clone()).collect();
-    // An Authorization for a Service that was deleted since could not be applied.
     let config = &context.active.compiled.config;
-    observed.retain(|call| match call.service.parse() {
+    let observed = reports().flat_map(|report| &report.observed);
+    // An Authorization for a Service that was deleted since could not be applied.
+    let observed = observed.filter(|call| match call.service.parse() {
         Ok(Caller::Service(name)) => config.services.get(&name).is_some(),
         _ => false,
     });
-    observed.sort();
-    observed.dedup_by(|next, kept| {
-        let is_same = (&next.caller, &next.service) == (&kept.caller, &kept.service)
-            && (&next.method, &next.path_prefix) == (&kept.method, &kept.path_prefix);
-        if is_same {
-            kept.count = kept.count.saturating_add(next.count);
-        }
-        is_same
+    let observed = observed.map(|call| ObservedRow {
+        caller: call.caller.to_string(),
+        service: call.service.to_string(),
+        method: call.method.clone(),
+        path_prefix: call.path_prefix.clone(),
     });
+    let mut observed: Vec<_> = observed.collect();
+    observed.sort();
+    observed.dedup();
     Ok(Services {
         origin,
         observed,

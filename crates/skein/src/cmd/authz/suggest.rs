@@ -2,8 +2,8 @@
 
 use std::io::{self, Write};
 
-use mesh_report::report::{self, OVERFLOW};
-use mesh_report::view::{MissingNode, Services, ViewName};
+use mesh_report::report::OVERFLOW;
+use mesh_report::view::{MissingNode, ObservedRow, Services, ViewName};
 use proxy_config::authorization::{ObservedCall, suggest};
 use proxy_config::compiled::Caller;
 use serde::Serialize;
@@ -73,7 +73,7 @@ impl MeshCommand for Suggest {
     }
 }
 
-fn parse(call: report::ObservedCall) -> Option<ObservedCall> {
+fn parse(call: ObservedRow) -> Option<ObservedCall> {
     let Ok(Caller::Service(service)) = call.service.parse() else {
         return None;
     };
