@@ -2,6 +2,7 @@
 
 mod authz;
 mod discovery;
+mod enforcement;
 mod identity;
 mod outages;
 mod run;
