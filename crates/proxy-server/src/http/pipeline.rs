@@ -24,7 +24,7 @@ use super::forward::outcome::Outcome;
 use super::forward::request::UpstreamRequest;
 use super::forward::upload::Upload;
 use super::forward::{choose_cluster, forward, upgrade};
-use super::reply::{LocalReply, ReplyReason};
+use super::reply::{LocalReply, OutboundError, ReplyReason};
 use super::request::client::{Client, unless_disconnected};
 use super::request::connection::ConnectionInfo;
 use super::request::context::{IncomingRequest, RequestContext};
@@ -277,7 +277,7 @@ fn reject_unidentified(
     head: &RequestHead,
     record: &mut RequestRecord<'_>,
 ) -> Box<LocalReply> {
-    let mut reply = LocalReply::error(ReplyReason::NoIdentity);
+    let mut reply = LocalReply::error(ReplyReason::Outbound(OutboundError::NoIdentity));
     reply.details = format!("{}: {reason}", reply.details).into();
     reply.body = format!("{}\n", reply.details).into();
     reply.set_framing();

@@ -17,7 +17,7 @@ use crate::protocol::message::RequestHead;
 use crate::stats::flags::ResponseFlag;
 use crate::stats::rejection::RejectReason;
 
-pub(crate) use reason::ReplyReason;
+pub(crate) use reason::{OutboundError, ReplyReason};
 
 /// Distinguishes an error status that a route is configured to send from an upstream's (RFC 9209).
 const DIRECT_RESPONSE_STATUS: &[u8] =

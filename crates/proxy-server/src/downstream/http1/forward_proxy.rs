@@ -13,7 +13,7 @@ use super::{Http1Connection, Next, close};
 use crate::context::Routing;
 use crate::downstream::linger::LINGER;
 use crate::http::pipeline;
-use crate::http::reply::ReplyReason;
+use crate::http::reply::{OutboundError, ReplyReason};
 use crate::http::request::record::RequestRecord;
 use crate::protocol::message::RequestHead;
 use crate::stats::counters::GaugeGuard;
@@ -94,7 +94,7 @@ impl Http1Connection {
                 let (reader, writer) = (&mut self.reader, &mut self.writer);
                 (pass_through.run(reader, writer, &mut self.timer, &mut record)).await
             }
-            _ => Err(ReplyReason::UnknownService),
+            _ => Err(ReplyReason::Outbound(OutboundError::UnknownService)),
         };
         let next = match relayed {
             Ok(()) => close::after_response(&record, true),

@@ -15,10 +15,10 @@ use proxy_config::compiled::HttpOptions;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use crate::http::reply::ReplyReason;
+use crate::http::reply::{OutboundError, ReplyReason};
 use crate::http::request::connection::ConnectionInfo;
 use crate::http::request::record::RequestRecord;
-use crate::net::io::{Reader, Stream, Writer};
+use crate::net::io::{Reader, Stream, Writer, reset};
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::outbound::egress::{Egress, EgressError};
 use crate::protocol::fields::FieldSink as _;
@@ -138,7 +138,7 @@ impl PassThrough<'_> {
         record.is_truncated = true;
         if record.flag != Some(ResponseFlag::UpstreamTermination) {
             // The origin must not take a truncated upload for a complete one.
-            crate::net::io::reset(origin_reader, origin_writer);
+            reset(origin_reader, origin_writer);
         }
         Ok(())
     }
@@ -146,10 +146,10 @@ impl PassThrough<'_> {
     async fn open(&self) -> Result<TcpStream, ReplyReason> {
         let resolving = self.egress.resolve(&self.origin.host, self.origin.port);
         let addresses = resolving.await.map_err(|error| match error {
-            EgressError::Unresolved => ReplyReason::UnresolvedHost,
-            EgressError::Prohibited => ReplyReason::ProhibitedHost,
+            EgressError::Unresolved => ReplyReason::Outbound(OutboundError::UnresolvedHost),
+            EgressError::Prohibited => ReplyReason::Outbound(OutboundError::ProhibitedHost),
         })?;
-        let mut reason = ReplyReason::UnresolvedHost;
+        let mut reason = ReplyReason::Outbound(OutboundError::UnresolvedHost);
         for address in addresses {
             reason = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => {

@@ -34,16 +34,8 @@ pub(crate) enum ReplyReason {
     Drained,
     /// No virtual host or route matches.
     NoRoute,
-    /// A local client is not a service.
-    NoIdentity,
-    /// The host of a call names no Service.
-    UnknownService,
-    /// An HTTP request names a TCP service.
-    TcpService,
-    /// A host outside the mesh has no address.
-    UnresolvedHost,
-    /// A host outside the mesh is this machine, or link-local.
-    ProhibitedHost,
+    /// A local caller's request goes nowhere.
+    Outbound(OutboundError),
     /// The route's rewrite or redirect produced an invalid path.
     InvalidRewrite,
     /// The request's deadline passed while a filter was waiting.
@@ -84,6 +76,21 @@ pub(crate) enum ReplyReason {
     UpgradeDeclined,
     /// The upstream did not respond in time.
     ResponseTimeout,
+}
+
+/// Why a request on the proxy port or a service's address goes nowhere.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OutboundError {
+    /// A local client is not a service.
+    NoIdentity,
+    /// The host of a call names no Service.
+    UnknownService,
+    /// An HTTP request names a TCP service.
+    TcpService,
+    /// A host outside the mesh has no address.
+    UnresolvedHost,
+    /// A host outside the mesh is this machine, or link-local.
+    ProhibitedHost,
 }
 
 /// How a [`ReplyReason`] is reported.
@@ -146,17 +153,7 @@ impl ReplyReason {
                 "the listener, route or cluster was removed, and the drain timeout expired"),
             Self::NoRoute => (404, NoRoute, "destination_not_found",
                 "no route matches"),
-            Self::NoIdentity => (403, FilterDenied, "http_request_denied",
-                "the caller has no service identity"),
-            Self::UnknownService => (404, NoRoute, "destination_not_found",
-                "no Service has this name (see skein services)"),
-            Self::TcpService => (404, NoRoute, "destination_not_found",
-                "this is a TCP service; dial its address or use CONNECT"),
-            Self::UnresolvedHost => (503, UpstreamConnectFailure, "dns_error",
-                "the host cannot be resolved"),
-            Self::ProhibitedHost => (403, FilterDenied, "destination_ip_prohibited",
-                "the proxy does not connect to local or link-local addresses; \
-                 add the host to no_proxy"),
+            Self::Outbound(error) => error.describe(),
             Self::InvalidRewrite => (500, NoRoute, "proxy_configuration_error",
                 "the route rewrites this path to an invalid one"),
             Self::FilterTimeout => (504, UpstreamTimeout, "proxy_internal_error",
@@ -198,6 +195,27 @@ impl ReplyReason {
         };
         let status = StatusCode::from_u16(status).expect("the table has only valid statuses");
         Description { status, flag, error_type, details }
+    }
+}
+
+impl OutboundError {
+    /// The status, flag, error type and details.
+    #[rustfmt::skip]
+    fn describe(self) -> (u16, ResponseFlag, &'static str, &'static str) {
+        use ResponseFlag::*;
+        match self {
+            Self::NoIdentity => (403, FilterDenied, "http_request_denied",
+                "the caller has no service identity"),
+            Self::UnknownService => (404, NoRoute, "destination_not_found",
+                "no Service has this name (see skein services)"),
+            Self::TcpService => (404, NoRoute, "destination_not_found",
+                "this is a TCP service; dial its address or use CONNECT"),
+            Self::UnresolvedHost => (503, UpstreamConnectFailure, "dns_error",
+                "the host cannot be resolved"),
+            Self::ProhibitedHost => (403, FilterDenied, "destination_ip_prohibited",
+                "the proxy does not connect to local or link-local addresses; \
+                 add the host to no_proxy"),
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proxy_config::compiled::{ResourceName, SERVICE_DOMAIN, ServiceProtocol, Services};
 
-use crate::http::reply::ReplyReason;
+use crate::http::reply::{OutboundError, ReplyReason};
 use crate::outbound::egress::Egress;
 
 /// A client that calls services from this machine.
@@ -40,8 +40,8 @@ impl LocalClient {
     pub(crate) fn no_route(&self, services: &Services, host: &str) -> ReplyReason {
         let host = self.service.as_ref().map_or(host, |service| &service.host);
         match services.by_host(host).map(|service| service.protocol) {
-            None => ReplyReason::UnknownService,
-            Some(ServiceProtocol::Tcp) => ReplyReason::TcpService,
+            None => ReplyReason::Outbound(OutboundError::UnknownService),
+            Some(ServiceProtocol::Tcp) => ReplyReason::Outbound(OutboundError::TcpService),
             Some(_) => ReplyReason::NoRoute,
         }
     }
