@@ -131,16 +131,19 @@ impl Shop {
             let process = self.start_instance(index)?;
             self.instances.push(Some(process));
         }
-        // The pairs of a listener's node and an instance that has responded through it.
-        let mut seen = BTreeSet::new();
+        // The instances that have responded, and the nodes whose listeners have reached one.
+        let (mut seen, mut edges) = (BTreeSet::new(), BTreeSet::new());
         let nodes = self.layout.nodes.len();
         let all_respond = async || {
-            for node in 0..nodes {
-                let page = self.page(node).await;
+            let pages = join_all((0..nodes).map(|node| self.page(node))).await;
+            for (node, page) in pages.iter().enumerate() {
                 let found = (0..INSTANCES.len()).filter(|it| page.contains(&self.title(*it)));
-                seen.extend(found.map(|instance| (node, instance)));
+                for instance in found {
+                    seen.insert(instance);
+                    edges.insert(node);
+                }
             }
-            seen.len() == nodes * INSTANCES.len()
+            seen.len() == INSTANCES.len() && edges.len() == nodes
         };
         steps
             .until("four services call each other", all_respond)

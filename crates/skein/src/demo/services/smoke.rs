@@ -2,6 +2,8 @@
 
 use std::cell::Cell;
 
+use futures_util::future::try_join_all;
+
 use super::shop::{SPARE_INSTANCE, Shop};
 use crate::demo::steps::Steps;
 use crate::error::CommandError;
@@ -14,19 +16,23 @@ const EXPECTED: [&str; 5] = [
     "200 hello from payments v1 on n3, called by spiffe://demo/ns/default/service/cart",
     "\n  GET http://payments.skein/cards: 403",
 ];
-/// With a fifth of the calls on the canary, so many make a wrong verdict less likely than 1e-9.
-const VISITS: usize = 100;
+const VISITS: usize = 30;
+/// The canary's share is a fifth, so it exceeds this by chance once in 30 million runs. That it gets
+/// calls at all is a condition of the shop's start.
+const ON_CANARY_MAX: usize = 19;
 
 /// Runs the checks on a shop that has started.
 pub(super) async fn run(shop: &mut Shop, steps: &mut Steps<'_, '_>) -> Result<(), CommandError> {
-    let mut on_canary = 0;
-    for node in (0..shop.layout().nodes.len()).cycle().take(VISITS) {
-        on_canary += usize::from(visit(shop, node).await?.contains("catalog v2"));
+    let mut pages = Vec::new();
+    while pages.len() < VISITS {
+        let nodes = 0..shop.layout().nodes.len();
+        pages.extend(try_join_all(nodes.map(|node| visit(shop, node))).await?);
     }
+    let on_canary = pages.iter().filter(|it| it.contains("catalog v2")).count();
     steps.done("each service knows its caller");
     steps.done("payments accepts cart and denies web");
     let share = format!("the canary gets {on_canary} of {VISITS} calls");
-    if !(1..VISITS / 2).contains(&on_canary) {
+    if on_canary > ON_CANARY_MAX {
         return Err(CommandError::failed(share));
     }
     steps.done(&share);
