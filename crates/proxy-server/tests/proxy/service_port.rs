@@ -93,8 +93,8 @@ impl Host {
         let target = DiscoveryTarget::LocalInstances(name.clone());
         let server = &self.proxy.server;
         server.set_discovered([(target, Arc::from([endpoint]))]);
-        let key = format!("default/local:{service}");
-        let has_endpoint = || server.metrics().availability(&[])[&key].endpoints == 1;
+        let keys = [format!("default/local:{service}")];
+        let has_endpoint = || server.metrics().availability(&keys)[&keys[0]].endpoints == 1;
         eventually("the instance's endpoint", has_endpoint).await;
         server.hosted_instances().add(name, "one", address)
     }

@@ -15,7 +15,7 @@ use super::peer::Peer;
 use crate::context::Worker;
 use crate::http::reply::LocalReply;
 use crate::http::request::connection::ConnectionInfo;
-use crate::http::request::record::RequestRecord;
+use crate::http::request::record::{DENIED_STATUS, RequestRecord};
 use crate::http::request::target::Target;
 use crate::protocol::fields::FieldSink as _;
 use crate::protocol::message::RequestHead;
@@ -23,8 +23,6 @@ use crate::stats::flags::ResponseFlag;
 
 /// The policy appears in access logs and spans as a filter of this name.
 const FILTER_NAME: &str = "authorization";
-/// RFC 9209, 2.3.17.
-const PROXY_STATUS: &[u8] = b"skein; error=http_request_denied";
 
 /// A call, as the policy sees it.
 #[derive(Debug)]
@@ -121,7 +119,7 @@ impl<'a> InboundCall<'a> {
         reply.flag = Some(ResponseFlag::FilterDenied);
         reply.details = format!("{summary}: {}", denial.reason).into();
         (reply.headers).add("content-type", b"text/plain; charset=utf-8");
-        reply.headers.add("proxy-status", PROXY_STATUS);
+        reply.headers.add("proxy-status", DENIED_STATUS);
         reply
     }
 

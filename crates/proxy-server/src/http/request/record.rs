@@ -89,6 +89,18 @@ impl RequestRecord<'_> {
     /// Records the headers of the upstream response that is being relayed.
     pub(crate) fn note_response(&mut self, worker: &Worker, headers: &HeaderMap) {
         self.response = worker.log.capture(headers, false);
+        let is_forbidden = self.status == 403 || self.grpc_status.is_some_and(|code| code != 0);
+        if is_forbidden && self.flag.is_none() && self.is_denial(headers) {
+            self.details = "denied by the instance's node (see skein authz check)".into();
+        }
+    }
+
+    /// Whether a response from a Service is the local reply of its node to a denied call.
+    fn is_denial(&self, headers: &HeaderMap) -> bool {
+        let upstream = self.upstream.as_ref();
+        let status = headers.get("proxy-status");
+        upstream.is_some_and(|upstream| upstream.cluster.service.is_some())
+            && status.is_some_and(|status| status.as_bytes() == DENIED_STATUS)
     }
 
     /// Records that the response is this local reply.
@@ -257,6 +269,9 @@ impl RequestRecord<'_> {
 
 /// The `details` that go with [`ResponseFlag::StreamDuration`].
 pub(crate) const MAX_STREAM_DURATION_EXPIRED: &str = "the route's max_stream_duration expired";
+
+/// The `Proxy-Status` of a call that the service port denies (RFC 9209, 2.3.17).
+pub(crate) const DENIED_STATUS: &[u8] = b"skein; error=http_request_denied";
 
 /// The index of a status's class in the response counters, from 0 for 1xx.
 pub(crate) fn status_class(status: u16) -> Option<usize> {

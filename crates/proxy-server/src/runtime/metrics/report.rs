@@ -37,7 +37,8 @@ impl ProxyMetrics {
         self.stats.failures.find(query)
     }
 
-    /// The endpoint counts of the clusters with these keys, or of all if there are no keys.
+    /// The endpoint counts of the clusters with these keys, or else of all but the local clusters
+    /// of Services.
     pub fn availability(&self, keys: &[String]) -> BTreeMap<String, Availability> {
         let health = self.sources().health.clone();
         let mut all = BTreeMap::new();
@@ -45,6 +46,9 @@ impl ProxyMetrics {
             let Some(endpoint_set) = shared.endpoint_set.newest() else {
                 continue;
             };
+            if keys.is_empty() && endpoint_set.configured.is_local() {
+                continue;
+            }
             let (endpoints, ejected) = (&endpoint_set.cluster.endpoints, ejections(shared));
             let healthy = endpoints.iter().filter(|endpoint| {
                 merged_health(&health, key, endpoint.address) != Health::Unhealthy
@@ -71,6 +75,10 @@ impl ProxyMetrics {
             let Some(endpoint_set) = shared.endpoint_set.newest() else {
                 continue;
             };
+            // A local cluster repeats instances that the Service's outbound cluster lists.
+            if request.clusters.is_empty() && endpoint_set.configured.is_local() {
+                continue;
+            }
             let (probed, mut ejected) = (verdicts.get(key), ejections(shared));
             let states = endpoint_set
                 .cluster
