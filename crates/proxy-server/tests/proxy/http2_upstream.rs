@@ -1,5 +1,6 @@
 //! HTTP/2 upstreams, with clients of both versions.
 
+mod services;
 mod sharing;
 mod transparency;
 
