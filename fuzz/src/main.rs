@@ -19,6 +19,7 @@ const CRATES: &[&[(&str, Target)]] = &[
     proxy_trace::fuzz::TARGETS,
     proxy_wasm::fuzz::TARGETS,
     rpc::fuzz::TARGETS,
+    service_local::fuzz::TARGETS,
     store_disk::fuzz::TARGETS,
     store_raft::fuzz::TARGETS,
     store_server::fuzz::TARGETS,
