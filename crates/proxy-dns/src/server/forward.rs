@@ -1,7 +1,7 @@
 //! Forwards queries for other zones, unchanged but for their ID, and without a cache.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,10 @@ use crate::settings::Settings;
 const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the servers from `/etc/resolv.conf` are cached.
 const SERVERS_TTL: Duration = Duration::from_secs(10);
+/// The stub listener of systemd-resolved.
+const RESOLVED_STUB: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
+/// The file in which systemd-resolved lists its own servers.
+const RESOLVED_SERVERS: &str = "/run/systemd/resolve/resolv.conf";
 
 #[derive(Debug)]
 pub(super) struct Forwarder {
@@ -67,11 +71,27 @@ impl Forwarder {
         {
             return servers.clone();
         }
-        let loading = tokio::task::spawn_blocking(|| Settings::from_system().servers);
+        let loading = tokio::task::spawn_blocking(system_servers);
         let servers = loading.await.unwrap_or_default();
         *cached() = Some((Instant::now(), servers.clone()));
         servers
     }
+}
+
+fn system_servers() -> Vec<SocketAddr> {
+    let resolved = std::fs::read_to_string(RESOLVED_SERVERS).ok();
+    bypass_stub(Settings::from_system().servers, resolved.as_deref())
+}
+
+/// Replaces systemd-resolved by the servers in its file `resolved`. It may have this server among
+/// its own, and would then send a forwarded query back.
+fn bypass_stub(mut servers: Vec<SocketAddr>, resolved: Option<&str>) -> Vec<SocketAddr> {
+    let is_stub = |server: &SocketAddr| server.ip() == RESOLVED_STUB;
+    if let Some(text) = resolved.filter(|_| servers.iter().any(is_stub)) {
+        servers.extend(Settings::parse(text, None).servers);
+    }
+    servers.retain(|server| !is_stub(server));
+    servers
 }
 
 /// Whether the next server may do better, by glibc's rule.
@@ -131,4 +151,19 @@ pub(super) async fn write_frame(stream: &mut TcpStream, message: &[u8]) -> io::R
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
     let frame = [&length.to_be_bytes(), message].concat();
     stream.write_all(&frame).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stub_of_systemd_resolved_is_replaced_by_its_servers() {
+        let server = |ip: [u8; 4]| SocketAddr::from((ip, 53));
+        let (stub, other) = (server([127, 0, 0, 53]), server([192, 0, 2, 1]));
+        let file = Some("nameserver 192.0.2.2\n");
+        assert_eq!(bypass_stub(vec![stub], file), [server([192, 0, 2, 2])]);
+        assert_eq!(bypass_stub(vec![other], file), [other]);
+        assert_eq!(bypass_stub(vec![stub, other], None), [other]);
+    }
 }
