@@ -123,9 +123,12 @@ impl Upstream {
         let unmeasured = Ewma::new(&measured, now.into_std());
         let endpoints = cluster.endpoints.iter().map(|endpoint| {
             let kept = existing.get(&endpoint.address);
-            // Its connections were verified for that host name or instance.
+            // Its connections were verified for that host name or instance. The path of a local
+            // instance's socket changes when its command listens again.
             let kept = kept.filter(|kept| {
-                kept.hostname == endpoint.hostname && kept.instance == endpoint.instance
+                kept.hostname == endpoint.hostname
+                    && kept.instance == endpoint.instance
+                    && kept.socket == endpoint.socket
             });
             let kept = kept.map(|kept| Rc::clone(kept));
             let new = || Endpoint::new(endpoint, unmeasured, shared.connect_backoffs.clone());
