@@ -139,7 +139,8 @@ impl Run {
 
         let signals = Signals::intercept(is_instance).map_err(failed_to_start)?;
         let mut command = exec::command(&self.command);
-        command.envs(environment::variables(accepted.proxy, |name| {
+        let own_hosts = environment::own_hosts();
+        command.envs(environment::variables(accepted.proxy, &own_hosts, |name| {
             std::env::var(name).ok()
         }));
         let child = Child::spawn(command, is_instance).map_err(failed_to_start)?;
