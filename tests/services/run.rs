@@ -112,8 +112,8 @@ fn a_drain_waits_for_a_request_in_flight_on_a_unix_socket() {
         mesh.wait_instances("api", 0);
         assert!(!stopping.is_finished());
         request
-            .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+            .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
             .unwrap();
-        assert_eq!(call.join().unwrap(), 204);
+        assert_eq!(call.join().unwrap(), 200);
     });
 }
