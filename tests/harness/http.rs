@@ -78,7 +78,7 @@ impl Connection {
         self.awaiting_response
     }
 
-    /// Reads one response, which must have a `content-length`.
+    /// Reads one response, which must have a `content-length` or the status 204.
     pub(crate) fn read_response(&mut self) -> io::Result<Response> {
         let mut head = String::new();
         self.awaiting_response = self.reader.fill_buf()?.is_empty();
@@ -96,6 +96,9 @@ impl Connection {
             head,
             body: String::new(),
         };
+        if status == 204 {
+            return Ok(response);
+        }
         let length = response.header("content-length");
         let length: usize = length
             .and_then(|length| length.parse().ok())
