@@ -206,7 +206,9 @@ impl Relay {
             async move {
                 connections.fetch_add(1, Ordering::Relaxed);
                 let mut far = TcpStream::connect(port).await.unwrap();
-                near.set_nodelay(true).and(far.set_nodelay(true)).unwrap();
+                near.set_nodelay(true)
+                    .and_then(|()| far.set_nodelay(true))
+                    .unwrap();
                 let (near, far) = (near.split(), far.split());
                 tokio::select! {
                     _ = pass(near.0, far.1, &is_silent) => {}
