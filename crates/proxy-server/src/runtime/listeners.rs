@@ -8,6 +8,7 @@ use proxy_filters::WorkerContext;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local, yield_now};
+use tokio::time::{Instant, timeout};
 
 use crate::context::{Routing, Snapshot, Worker, WorkerListener};
 use crate::downstream::drain::CloseCommand;
@@ -15,6 +16,10 @@ use crate::downstream::{accept, udp};
 use crate::http::forward::call::ClusterCalls;
 use crate::net::bind::{BindAddress, ListenSocket, Transport};
 use crate::runtime::command::Apply;
+
+/// At shutdown, local callers are refused this long before the deadline, so that the last calls can
+/// finish.
+const LAST_CALLS_TIME: Duration = Duration::from_secs(1);
 
 /// One worker's listeners.
 pub(crate) struct Listeners {
@@ -254,9 +259,37 @@ impl Listeners {
             .iter()
             .for_each(|draining| draining.listener.shorten_drain(drain_timeout));
         self.worker.in_flight.wake_all();
+        let started = Instant::now();
+        let is_outbound = |open: &mut OpenListener| open.listener.active().role.is_outbound();
+        let outbound: Vec<_> = self.open.extract_if(.., is_outbound).collect();
         self.close(|_| true, drain_timeout).await;
-        for draining in self.draining {
-            let _ = draining.task.await;
+        let mut sockets = Vec::new();
+        for open in outbound {
+            let address = open.address;
+            let kept = self.retire(open, drain_timeout, true).await;
+            sockets.extend(kept.map(|socket| (address, socket)));
         }
+        let mut tasks: Vec<_> = self.draining.drain(..).map(|it| it.task).collect();
+        // Local callers have no other node to turn to, so new listeners serve them for as long as
+        // the earlier connections keep this process alive.
+        if !sockets.is_empty() {
+            for (address, socket) in sockets {
+                self.open(address, socket);
+            }
+            let serving_time = drain_timeout.saturating_sub(LAST_CALLS_TIME);
+            let _ = timeout(serving_time, join_tasks(&mut tasks)).await;
+            let remaining = drain_timeout.saturating_sub(started.elapsed());
+            self.close(|_| true, remaining).await;
+            tasks.extend(self.draining.drain(..).map(|it| it.task));
+        }
+        join_tasks(&mut tasks).await;
+    }
+}
+
+/// Waits for the tasks. If this is cancelled, those that it has not seen end remain.
+async fn join_tasks(tasks: &mut Vec<JoinHandle<()>>) {
+    while let Some(task) = tasks.last_mut() {
+        let _ = task.await;
+        tasks.pop();
     }
 }
