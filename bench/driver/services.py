@@ -6,6 +6,7 @@ import math
 import os
 import pathlib
 import re
+import socket
 import subprocess
 import time
 from collections.abc import Callable
@@ -21,7 +22,6 @@ from .table import OURS, Figure, Section, medians
 
 PATH_PREFIX = "/v1"
 PATH = "/v1/items"
-PROXY_PORT = 7949
 # Requests per second, well below what two Envoys manage on two cores.
 FIXED_RATE = 1_000
 SERVICES = 50
@@ -63,7 +63,7 @@ class Node:
 
     def __init__(self, run: Run, stage: Stage, data: pathlib.Path, number: int, *subcommand: str) -> None:
         subnet = f"127.{100 + os.getpid() % 100}"
-        ip, self.proxy = f"{subnet}.0.{number}", f"{subnet}.{number}.1:{PROXY_PORT}"
+        ip, self.proxy = f"{subnet}.0.{number}", f"{subnet}.{number}.1:{_proxy_port(f'{subnet}.{number}.0')}"
         self.skein, self.data, self.socket = str(run.tools.skein), data, f"@skein-bench-{os.getpid()}-{number}"
         command = [self.skein, *subcommand, "--name", data.name, "--data-dir", data, "--advertise", ip,
                    "--proxy-ip", ip, "--workers", 1, "--service-range", f"{subnet}.{number}.0/24",
@@ -135,6 +135,16 @@ def measure_memory(run: Run) -> Section:
         figures.append(total.reach("≤ 0.05 × Envoy", 0.05, of="Envoy"))
         figures += [Figure(f"{field.upper()}: {part}", "MB", {OURS: memory[field]}) for part, memory in parts.items()]
     return Section(f"{SERVICES} services on one machine", ["Envoy"], figures)
+
+
+def _proxy_port(unused_ip: str) -> int:
+    """A node's proxy port, which is privileged if its user may bind such a port."""
+    with socket.socket() as probe:
+        try:
+            probe.bind((unused_ip, 949))
+        except PermissionError:
+            return 7949
+    return 949
 
 
 def _service(name: str) -> Json:

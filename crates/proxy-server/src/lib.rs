@@ -47,7 +47,7 @@ pub use net::bind::BindError;
 pub use net::clock::timestamp;
 pub use outbound::callers::{Callers, Identified};
 pub use outbound::egress::{Egress, EgressError};
-pub use outbound::options::{PROXY_PORT, ServiceOptions};
+pub use outbound::options::ServiceOptions;
 pub use outbound::range::{RangeError, ServiceRange};
 pub use runtime::listener_plan::ListenerOutcome;
 pub use runtime::liveness::{WorkerLiveness, WorkerState};

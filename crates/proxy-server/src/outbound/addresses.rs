@@ -3,6 +3,7 @@
 //! Applications cache DNS results, so an address must never move. It is a hash of the service's
 //! name, which also makes it the same on most nodes, or the next free one after that. The result of
 //! a collision depends on which service came first, so the assignments are saved.
+//! Which addresses are open is saved too, because callers keep dialling them after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -12,12 +13,16 @@ use sha1::{Digest as _, Sha1};
 
 use super::range::ServiceRange;
 
+/// Ends the line of an address that is open.
+const OPEN_MARK: &str = " open";
+
 /// The address of each service. No two are equal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServiceAddresses {
     range: ServiceRange,
     by_name: BTreeMap<ResourceName, Ipv4Addr>,
     taken: BTreeSet<Ipv4Addr>,
+    open: BTreeSet<ResourceName>,
 }
 
 impl ServiceAddresses {
@@ -28,22 +33,35 @@ impl ServiceAddresses {
             range,
             by_name: BTreeMap::new(),
             taken: BTreeSet::new(),
+            open: BTreeSet::new(),
         };
-        for (name, address) in text.lines().filter_map(parse_line) {
+        for line in text.lines() {
+            let marked = line.strip_suffix(OPEN_MARK);
+            let Some((name, address)) = parse_line(marked.unwrap_or(line)) else {
+                continue;
+            };
             if range.assignable().contains(&address.to_bits())
                 && !addresses.by_name.contains_key(&name)
                 && addresses.taken.insert(address)
             {
+                if marked.is_some() {
+                    addresses.open.insert(name.clone());
+                }
                 addresses.by_name.insert(name, address);
             }
         }
         addresses
     }
 
-    /// One line for each service: `ADDRESS NAMESPACE/NAME`.
+    /// One line for each service: `ADDRESS NAMESPACE/NAME`, and `open` if it is.
     pub(crate) fn to_text(&self) -> String {
         let line = |(name, address): (&ResourceName, &Ipv4Addr)| {
-            format!("{address} {}/{}\n", name.namespace, name.name)
+            let mark = if self.open.contains(name) {
+                OPEN_MARK
+            } else {
+                ""
+            };
+            format!("{address} {}/{}{mark}\n", name.namespace, name.name)
         };
         self.by_name.iter().map(line).collect()
     }
@@ -51,6 +69,16 @@ impl ServiceAddresses {
     /// The service's address; `None` if the range was full.
     pub(crate) fn get(&self, service: &ResourceName) -> Option<Ipv4Addr> {
         self.by_name.get(service).copied()
+    }
+
+    /// The services whose addresses callers may know.
+    pub(crate) fn open(&self) -> &BTreeSet<ResourceName> {
+        &self.open
+    }
+
+    /// Replaces those services. Returns whether they have changed.
+    pub(crate) fn set_open(&mut self, open: BTreeSet<ResourceName>) -> bool {
+        std::mem::replace(&mut self.open, open) != self.open
     }
 
     /// Frees the addresses of all services but these, and gives an address to those that have none.

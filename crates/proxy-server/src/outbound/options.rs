@@ -8,9 +8,6 @@ use super::callers::Callers;
 use super::egress::{Egress, SystemEgress};
 use super::range::ServiceRange;
 
-/// The default port of the HTTP proxy that local services call through.
-pub const PROXY_PORT: u16 = 7949;
-
 /// Where a node listens for service calls, while the config has a Service.
 #[derive(Clone)]
 pub struct ServiceOptions {
@@ -18,8 +15,8 @@ pub struct ServiceOptions {
     pub bind: Option<SocketAddr>,
     /// The loopback addresses of the proxy port and of the services.
     pub range: ServiceRange,
-    /// The port of the HTTP proxy, on the first address of `range`.
-    pub proxy_port: u16,
+    /// Whether the node has a DNS server. Without one, no service's address is bound.
+    pub has_dns: bool,
     /// Identifies local callers.
     pub callers: Arc<dyn Callers>,
     /// Resolves the hosts outside the mesh that callers reach through the proxy port.
@@ -27,12 +24,12 @@ pub struct ServiceOptions {
 }
 
 impl ServiceOptions {
-    /// Options with the default proxy port and the system's resolver.
+    /// Options for a node with a DNS server, which use the system's resolver.
     pub fn new(bind: Option<SocketAddr>, range: ServiceRange, callers: Arc<dyn Callers>) -> Self {
         Self {
             bind,
             range,
-            proxy_port: PROXY_PORT,
+            has_dns: true,
             callers,
             egress: Arc::new(SystemEgress::default()),
         }
@@ -44,7 +41,7 @@ impl fmt::Debug for ServiceOptions {
         f.debug_struct("ServiceOptions")
             .field("bind", &self.bind)
             .field("range", &self.range)
-            .field("proxy_port", &self.proxy_port)
+            .field("has_dns", &self.has_dns)
             .finish_non_exhaustive()
     }
 }

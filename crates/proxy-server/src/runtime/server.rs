@@ -10,6 +10,7 @@ mod services;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mesh_health::HealthView;
@@ -50,6 +51,7 @@ pub struct ProxyServer {
     metrics: ProxyMetrics,
     cluster_updates: ClusterUpdates,
     bound: Mutex<Bound>,
+    is_draining: AtomicBool,
     service_listeners: watch::Sender<Arc<ServiceListeners>>,
     outcomes: watch::Sender<Vec<ListenerOutcome>>,
 }
@@ -121,6 +123,7 @@ impl ProxyServer {
             span_exporter,
             filter_errors: watch::Sender::default(),
             bound: Mutex::new(bound),
+            is_draining: AtomicBool::new(false),
             service_listeners: watch::Sender::default(),
             outcomes: watch::Sender::default(),
         })
@@ -253,9 +256,9 @@ impl ProxyServer {
     }
 
     /// Closes all listeners, gives in-flight work `drain_timeout` to finish, stops the workers, and
-    /// exports their last spans.
+    /// exports their last spans. Local callers are served while that work lasts.
     pub async fn drain(&self, drain_timeout: Duration) {
-        self.stop_service_listeners();
+        self.is_draining.store(true, Ordering::Relaxed);
         let mut waits = Vec::new();
         for worker in &self.workers {
             let (done, finished) = oneshot::channel();
@@ -273,6 +276,7 @@ impl ProxyServer {
         for wait in waits {
             let _ = wait.await;
         }
+        self.service_listeners.send_replace(Arc::default());
         self.span_exporter.shut_down().await;
     }
 

@@ -12,8 +12,9 @@ pub struct ServiceListeners {
     pub service_port: Option<SocketAddr>,
     /// The HTTP proxy for local callers.
     pub proxy_port: Option<SocketAddr>,
-    /// The loopback address of each service that can be called there. A service is omitted if none
-    /// of its ports is bound, or if another process holds one and would receive its calls.
+    /// The loopback address of each service that can be called there. A service is omitted if it
+    /// has not been opened, if none of its ports is bound, or if another process holds one and
+    /// would receive its calls.
     pub addresses: BTreeMap<ResourceName, Ipv4Addr>,
     /// What could not be bound.
     pub errors: Vec<ServiceListenerError>,

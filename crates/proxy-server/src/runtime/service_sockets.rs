@@ -3,11 +3,14 @@
 //!
 //! The workers open, update and drain them like any other. They are bound after the declared ones,
 //! and one that cannot be bound fails no config.
+//!
+//! A service's address keeps other programs from binding its ports on `0.0.0.0`. So it is bound
+//! only on request, and a port that another program has is not tried again until the next request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,6 +29,11 @@ use crate::outbound::options::ServiceOptions;
 use crate::runtime::listener_plan::{BoundListener, NewSockets};
 use crate::runtime::service_listeners::{ServiceListenerError, ServiceListeners};
 
+/// The port of the HTTP proxy. It is privileged, so that no local user can take it and receive the
+/// calls of running commands while the node is stopped.
+const PROXY_PORT: u16 = 949;
+/// The port of the HTTP proxy on a node that may not bind [`PROXY_PORT`].
+const UNPRIVILEGED_PROXY_PORT: u16 = 7949;
 /// The limit of bound addresses, so that the ports of services cannot use up the file descriptors.
 const ADDRESSES_MAX: usize = 4096;
 /// The file in the data directory that holds the services' addresses.
@@ -40,7 +48,11 @@ pub(super) struct ServiceSockets {
     workers: usize,
     file: Option<PathBuf>,
     addresses: ServiceAddresses,
-    /// By requested address.
+    /// The services whose addresses are to be bound.
+    requested: BTreeSet<ResourceName>,
+    /// The ports of those addresses that another process had.
+    in_use: BTreeSet<SocketAddr>,
+    /// By configured address.
     bound: BTreeMap<SocketAddr, BoundListener>,
     status: Arc<ServiceListeners>,
 }
@@ -57,8 +69,11 @@ impl ServiceSockets {
     pub(super) fn new(options: ServiceOptions, workers: usize, data_dir: Option<&Path>) -> Self {
         let file = data_dir.map(|directory| directory.join(ADDRESSES_FILE));
         let saved = file.as_ref().and_then(|file| fs::read_to_string(file).ok());
+        let addresses = ServiceAddresses::from_text(options.range, &saved.unwrap_or_default());
         Self {
-            addresses: ServiceAddresses::from_text(options.range, &saved.unwrap_or_default()),
+            requested: addresses.open().clone(),
+            in_use: BTreeSet::new(),
+            addresses,
             options: Arc::new(options),
             workers,
             file,
@@ -75,6 +90,13 @@ impl ServiceSockets {
     /// The result of the last update.
     pub(super) fn status(&self) -> &Arc<ServiceListeners> {
         &self.status
+    }
+
+    /// Makes the next update bind the address of `service`, even if it was in use.
+    pub(super) fn request(&mut self, service: &ResourceName) {
+        let ip = self.addresses.get(service).map(IpAddr::V4);
+        self.in_use.retain(|address| Some(address.ip()) != ip);
+        self.requested.insert(service.clone());
     }
 
     /// The ports that a declared listener on `0.0.0.0` has to share with these listeners.
@@ -97,18 +119,25 @@ impl ServiceSockets {
         if !config.services.is_empty() {
             let names = config.services.values().map(|service| &service.name);
             let names: BTreeSet<_> = names.collect();
-            if self.addresses.assign(&names) {
-                self.save_addresses().await;
-            }
+            let has_assigned = self.addresses.assign(&names);
+            let has_dns = self.options.has_dns;
+            self.requested
+                .retain(|name| has_dns && names.contains(name));
+            let was_in_use = std::mem::take(&mut self.in_use);
             let mut update = Update {
                 sockets: self,
                 config,
                 declared,
+                was_in_use,
                 before: &mut before,
                 opened: &mut opened,
                 status: &mut status,
             };
             update.open_all();
+            let open = status.addresses.keys().cloned().collect();
+            if self.addresses.set_open(open) || has_assigned {
+                self.save_addresses().await;
+            }
         }
         log_new_errors(&self.status.errors, &status.errors);
         self.status = Arc::new(status);
@@ -135,6 +164,7 @@ struct Update<'a> {
     sockets: &'a mut ServiceSockets,
     config: &'a CompiledConfig,
     declared: &'a [BindAddress],
+    was_in_use: BTreeSet<SocketAddr>,
     /// The listeners that were bound, and that this pass has not asked for so far.
     before: &'a mut BTreeMap<SocketAddr, BoundListener>,
     opened: &'a mut NewSockets,
@@ -151,14 +181,24 @@ impl Update<'_> {
                 Err(error) => self.fail("the service port", describe(&error, "--service-bind")),
             }
         }
-        let address = SocketAddr::from((options.range.first(), options.proxy_port));
-        let listener = outbound_listener(address, config);
-        match self.open(address, &listener, self.outbound_role(None)) {
+        let address = |port: u16| SocketAddr::from((options.range.first(), port));
+        let (listener, role) = (
+            outbound_listener(address(PROXY_PORT), config),
+            self.outbound_role(None),
+        );
+        // Only a lack of privilege changes the port, so it is the same after a restart.
+        let mut opened = self.open(address(PROXY_PORT), &listener, role.clone());
+        if matches!(opened, Err(BindError::Denied(_))) {
+            opened = self.open(address(UNPRIVILEGED_PROXY_PORT), &listener, role);
+        }
+        match opened {
             Ok(bound) => self.status.proxy_port = Some(bound),
             Err(error) => self.fail("the proxy port", describe(&error, "--service-range")),
         }
         for service in config.services.values() {
-            self.open_service(service, &listener);
+            if self.sockets.requested.contains(&service.name) {
+                self.open_service(service, &listener);
+            }
         }
     }
 
@@ -182,10 +222,17 @@ impl Update<'_> {
                 self.fail(&purpose(), message);
                 break;
             }
-            match self.open(address, listener, role.clone()) {
+            let opened = match self.was_in_use.contains(&address) {
+                true => Err(BindError::InUse(address)),
+                false => self.open(address, listener, role.clone()),
+            };
+            match opened {
                 Ok(_) => is_bound = true,
                 Err(error) => {
-                    is_taken |= matches!(error, BindError::InUse(_));
+                    if matches!(error, BindError::InUse(_)) {
+                        is_taken = true;
+                        self.sockets.in_use.insert(address);
+                    }
                     self.fail(&purpose(), describe(&error, "the Service's `ports`"));
                 }
             }
@@ -300,7 +347,7 @@ fn log_new_errors(before: &[ServiceListenerError], now: &[ServiceListenerError])
     let known: BTreeSet<_> = before.iter().map(|it| (&it.purpose, &it.message)).collect();
     let mut errors = now.iter();
     if let Some(error) = errors.find(|it| !known.contains(&(&it.purpose, &it.message))) {
-        tracing::warn!(%error, errors = now.len(), "failed to listen for service calls; retrying");
+        tracing::warn!(%error, errors = now.len(), "failed to listen for service calls");
     }
 }
 

@@ -5,9 +5,9 @@ use sha1::{Digest as _, Sha1};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
 
-use crate::harness::{Backend, Client, eventually, read_head};
+use crate::harness::{Backend, Client, TIMEOUT, eventually, read_head};
 use crate::http2::{self, echo, fields, upstream};
-use crate::support::{Mesh, SERVICES, address_of, connect, expect, get, greeter};
+use crate::support::{Mesh, SERVICES, address_of, connect, expect, get, greeter, listeners};
 
 const WEB: &str = "spiffe://test.skein/ns/default/service/web";
 const WEBSOCKET_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -179,11 +179,33 @@ async fn a_client_without_an_identity_reaches_nothing() {
         assert_eq!((response.status, response.text()), (403, text));
         assert_eq!(response.header("connection"), ["close"]);
     }
-    let db_address = address_of(&mesh.caller, "db");
+    let db_address = address_of(&mesh.caller, "db").await;
     if let Ok(stream) = tokio::net::TcpStream::connect(db_address).await {
         assert!(Client::on(stream).is_closed().await);
     }
     let client = http2::Client::on(mesh.dial("api").await.stream).await;
     assert_eq!(client.get("/").await.status, 403);
     assert_eq!(api.seen().len(), 3);
+}
+
+#[tokio::test]
+async fn new_calls_are_served_while_a_stream_delays_the_shutdown() {
+    let (api, db) = (Backend::with_body("api").await, greeter().await);
+    let mut mesh = Mesh::start("").await;
+    mesh.register("api", &[&api]).await;
+    mesh.register("db", &[&db]).await;
+    let mut stream = mesh.dial("db").await;
+    expect(&mut stream, "hello ").await;
+    address_of(&mesh.caller, "api").await;
+    let service_port = listeners(&mesh.caller).service_port.unwrap();
+    let calls = async {
+        let is_closed = || std::net::TcpListener::bind(service_port).is_ok();
+        eventually("the drain to start", is_closed).await;
+        assert_eq!(mesh.get("http://api.skein/").await.text(), "api");
+        assert_eq!(get(&mut mesh.dial("api").await, "/").await.text(), "api");
+        drop(stream);
+    };
+    let draining = tokio::time::timeout(2 * TIMEOUT, mesh.caller.server.drain(6 * TIMEOUT));
+    let (drained, ()) = tokio::join!(draining, calls);
+    drained.expect("the drain ends with the stream");
 }

@@ -87,9 +87,10 @@ pub(crate) fn listeners(proxy: &TestProxy) -> Arc<ServiceListeners> {
     proxy.server.service_listeners().borrow().clone()
 }
 
-/// The address of `service` on this node.
-pub(crate) fn address_of(proxy: &TestProxy, service: &str) -> SocketAddr {
-    (listeners(proxy).address_of(&name(service)).unwrap(), PORT).into()
+/// The address of `service` on this node, which is opened as by a DNS query.
+pub(crate) async fn address_of(proxy: &TestProxy, service: &str) -> SocketAddr {
+    let ip = proxy.server.open_service_address(&name(service)).await;
+    (ip.unwrap(), PORT).into()
 }
 
 /// The caller's node, and the node that hosts all instances.
@@ -159,7 +160,7 @@ impl Mesh {
 
     /// A new connection to the address of `service`.
     pub(crate) async fn dial(&self, service: &str) -> Client {
-        Client::connect(address_of(&self.caller, service)).await
+        Client::connect(address_of(&self.caller, service).await).await
     }
 
     /// A connection to the proxy port after a successful `CONNECT`.

@@ -2,10 +2,12 @@
 //! those that could not be bound, and publishing their addresses.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use proxy_config::compiled::CompiledConfig;
+use proxy_config::compiled::{CompiledConfig, ResourceName};
 use tokio::sync::watch;
 
 use super::{Bound, ProxyServer};
@@ -21,20 +23,51 @@ impl ProxyServer {
         self.service_listeners.subscribe()
     }
 
-    /// Tries again to bind the listeners for service calls that have an error.
+    /// Binds the address of `service`, now and after a restart, and returns it if it can be called.
+    ///
+    /// This returns at once if the address is already bound, and otherwise waits for any
+    /// [`ProxyServer::apply`]. Like that, it must not be cancelled.
+    pub async fn open_service_address(&self, service: &ResourceName) -> Option<Ipv4Addr> {
+        let address = || self.service_listeners.borrow().address_of(service);
+        let exists = || {
+            self.metrics
+                .sources()
+                .config
+                .services
+                .get(service)
+                .is_some()
+        };
+        if address().is_none() && exists() {
+            let mut bound = self.bound.lock().await;
+            bound.services.as_mut()?.request(service);
+            self.update_service_listeners(&mut bound).await;
+        }
+        address()
+    }
+
+    /// Tries again to bind the listeners for service calls that have an error, except for a
+    /// service's address that was in use: its owner may only be restarting.
     pub async fn retry_service_listeners(&self) {
         if self.service_listeners.borrow().errors.is_empty() {
             return;
         }
         let mut bound = self.bound.lock().await;
+        self.update_service_listeners(&mut bound).await;
+    }
+
+    async fn update_service_listeners(&self, bound: &mut Bound) {
+        // Draining workers take no more commands.
+        if self.is_draining.load(Ordering::Relaxed) {
+            return;
+        }
         let config = self.metrics.sources().config.clone();
         let changes = bound.update_services(&config, &[]).await;
         if !changes.opened.is_empty() || !changes.close.is_empty() {
-            let (snapshot, filters) = (Arc::new(self.snapshot(&config, &bound)), Arc::default());
+            let (snapshot, filters) = (Arc::new(self.snapshot(&config, bound)), Arc::default());
             self.apply_to_workers(&snapshot, &filters, changes.opened, &changes.close, &[])
                 .await;
         }
-        self.finish_service_update(&bound);
+        self.finish_service_update(bound);
     }
 
     /// Releases the stored sockets that the workers have closed, and publishes the addresses.
@@ -47,11 +80,6 @@ impl ProxyServer {
                 std::mem::replace(known, services.status().clone()) != *known
             });
         }
-    }
-
-    /// Stops retrying at shutdown. The stored sockets remain for the next process.
-    pub(super) fn stop_service_listeners(&self) {
-        self.service_listeners.send_replace(Arc::default());
     }
 }
 
