@@ -1,7 +1,8 @@
 //! `skein run` on real nodes: identities of processes, draining, and restarts.
 
 use std::io::{Read, Write};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -116,4 +117,41 @@ fn a_drain_waits_for_a_request_in_flight_on_a_unix_socket() {
             .unwrap();
         assert_eq!(call.join().unwrap(), 200);
     });
+}
+
+#[test]
+fn an_instance_follows_the_socket_that_its_command_listens_on() {
+    let mesh = SecureMesh::for_services(1);
+    mesh.apply(CONFIG);
+    let node = &mesh.nodes[0];
+
+    // Of two commands that name one port, only the one that holds it is registered.
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let port = listener.local_addr().unwrap().port().to_string();
+    let _mistaken = Run::start(node.run(&["web", "--port", &port]));
+    let mut holder = node.run(&["batch", "--port", &port]);
+    holder.stdout(OwnedFd::from(listener));
+    let _holder = Run::start(holder);
+    mesh.wait_instances("batch", 1);
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("api.sock");
+    let _api = Run::start(node.run(&["api", "--unix", path.to_str().unwrap()]));
+    let web = node.connect_as("web", node.service_proxy());
+    for name in ["old", "new"] {
+        let listener = UnixListener::bind(&path).unwrap();
+        std::thread::spawn(move || {
+            let head = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 3\r\n\r\n";
+            for mut stream in listener.incoming().map_while(Result::ok) {
+                if stream.read(&mut [0; 4096]).is_ok_and(|length| length > 0) {
+                    let _ = write!(stream, "{head}{name}");
+                }
+            }
+        });
+        until(&format!("the {name} socket serves"), || {
+            node.call("web", "GET", URL).body == name
+        });
+        std::fs::remove_file(&path).unwrap();
+    }
+    assert_eq!(web.request("GET", "http://web.skein/", &[]).status, 503);
 }

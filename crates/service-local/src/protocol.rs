@@ -83,6 +83,8 @@ pub struct Instance {
     pub labels: BTreeMap<String, String>,
     /// The load-balancing weight.
     pub weight: u32,
+    /// Any process of the user may hold the port, not only the command and its descendants.
+    pub any_process: bool,
 }
 
 /// Where a command listens.
@@ -143,7 +145,7 @@ mod tests {
 
     #[test]
     fn the_encoding_is_stable() {
-        let text = r#"{"type":"open","namespace":"default","service":"api","instance":{"listen":{"port":80},"labels":{"a":"b"},"weight":1}}"#;
+        let text = r#"{"type":"open","namespace":"default","service":"api","instance":{"listen":{"port":80},"labels":{"a":"b"},"weight":1,"any_process":false}}"#;
         let message: RunMessage = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&message).unwrap(), text);
     }

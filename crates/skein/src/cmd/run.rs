@@ -49,6 +49,9 @@ pub(crate) struct Run {
     /// Loopback port that the command listens on; registers an instance once it is ready
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
+    /// Register the port even if another process of this user listens on it, as for `docker run -p`
+    #[arg(long, requires = "port")]
+    any_process: bool,
     /// Unix socket that the command listens on, instead of a port
     #[arg(long, value_name = "PATH")]
     unix: Option<PathBuf>,
@@ -194,6 +197,7 @@ impl Run {
                 listen,
                 labels: self.labels.iter().cloned().collect(),
                 weight: self.weight.unwrap_or(1),
+                any_process: self.any_process,
             }),
         })
     }

@@ -54,7 +54,7 @@ pub(super) fn validate(service: &ResourceName, instance: &Instance) -> Option<St
 impl Hosting<'_> {
     /// Hosts the instance until `stop` completes, and then drains it.
     pub(super) async fn run_until(self, stop: impl Future<Output = ()>) {
-        let mut owner = OwnerCheck::new(self.user.uid, self.peer);
+        let mut owner = OwnerCheck::new(self.user.uid, self.instance.any_process, self.peer);
         let mut hosted = None;
         tokio::select! {
             never = self.follow_listener(&mut owner, &mut hosted) => match never {},
@@ -101,6 +101,13 @@ impl Hosting<'_> {
             Listener::Foreign(uid) => {
                 *hosted = None;
                 return Some(format!("{listen}, which another user (uid {uid}) holds"));
+            }
+            Listener::OtherProcess => {
+                *hosted = None;
+                return Some(format!(
+                    "{listen}, which a process outside the command holds; stop that process, or \
+                     pass --any-process"
+                ));
             }
             Listener::Own(socket) if hosted.as_ref().is_none_or(|it| it.socket != socket) => {
                 *hosted = None;

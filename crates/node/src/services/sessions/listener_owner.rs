@@ -1,7 +1,8 @@
 //! Checks that the socket on which an instance is said to listen belongs to its user.
 //!
 //! Otherwise a user could publish another's loopback port, or take a port before its service does
-//! and receive that service's calls.
+//! and receive that service's calls. A port must also be held by the command, so that a copied port
+//! number does not publish another service of the same user.
 
 use std::fs::File;
 use std::io;
@@ -36,6 +37,8 @@ pub(super) enum Listener {
     Own(OwnSocket),
     /// A socket of this other user.
     Foreign(u32),
+    /// A socket of the same user, which the command does not hold.
+    OtherProcess,
     /// Nothing, or the check failed with this error.
     Absent(Option<String>),
 }
@@ -51,6 +54,8 @@ pub(super) struct OwnSocket {
 /// Repeats the check for one instance.
 pub(super) struct OwnerCheck<'a> {
     uid: u32,
+    /// Whether a port counts although the command does not hold it.
+    any_process: bool,
     peer: &'a Peer,
     /// The TCP listener that last passed.
     verified_inode: Option<u32>,
@@ -102,9 +107,10 @@ impl Drop for OwnerCheck<'_> {
 }
 
 impl<'a> OwnerCheck<'a> {
-    pub(super) fn new(uid: u32, peer: &'a Peer) -> Self {
+    pub(super) fn new(uid: u32, any_process: bool, peer: &'a Peer) -> Self {
         Self {
             uid,
+            any_process,
             peer,
             verified_inode: None,
             pinned: None,
@@ -129,11 +135,17 @@ impl<'a> OwnerCheck<'a> {
                 Ok(None) | Err(_) => continue,
             };
             // A command that root starts may switch to another user before it listens.
-            let is_own = owner.uid == self.uid
+            let is_same_user = owner.uid == self.uid;
+            let may_be_own = is_same_user || self.uid == 0;
+            let is_own = (is_same_user && self.any_process)
                 || self.verified_inode == Some(owner.inode)
-                || (self.uid == 0 && self.peer.holds_socket(owner.inode).await == Some(true));
+                || (may_be_own && self.peer.holds_socket(owner.inode).await == Some(true));
             if !is_own {
-                return Ok(Listener::Foreign(owner.uid));
+                return Ok(if is_same_user {
+                    Listener::OtherProcess
+                } else {
+                    Listener::Foreign(owner.uid)
+                });
             }
             self.verified_inode = Some(owner.inode);
             return Ok(Listener::Own(OwnSocket {
@@ -183,10 +195,14 @@ mod tests {
         let address = tcp.local_addr().unwrap();
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("socket");
-        let absent = OwnerCheck::new(uid, &peer)
+        let absent = OwnerCheck::new(uid, true, &peer)
             .check(&Listen::Unix(path.clone()))
             .await;
         assert!(matches!(absent, Listener::Absent(Some(_))), "{absent:?}");
+
+        let port = Listen::Port(address.port());
+        let unclaimed = OwnerCheck::new(uid, false, &peer).check(&port).await;
+        assert_eq!(unclaimed, Listener::OtherProcess);
 
         let _unix = std::os::unix::net::UnixListener::bind(&path).unwrap();
         let unix = Address::Unix(path.to_str().unwrap().into());
@@ -194,9 +210,9 @@ mod tests {
             (Listen::Port(address.port()), Address::Ip(address)),
             (Listen::Unix(path), unix),
         ] {
-            let own = OwnerCheck::new(uid, &peer).check(&listen).await;
+            let own = OwnerCheck::new(uid, true, &peer).check(&listen).await;
             assert!(matches!(own, Listener::Own(own) if own.address == expected));
-            let other = OwnerCheck::new(uid + 1, &peer).check(&listen).await;
+            let other = OwnerCheck::new(uid + 1, true, &peer).check(&listen).await;
             assert_eq!(other, Listener::Foreign(uid));
         }
     }
