@@ -24,4 +24,5 @@ mod registrar;
 pub(crate) mod registration;
 mod servers;
 pub(crate) mod sessions;
+mod static_owner;
 mod statics;

@@ -43,13 +43,22 @@ impl StaticCallers {
         loop {
             let users = self.users();
             let has_users = !users.is_empty();
-            let mut services = BTreeMap::new();
+            let mut services: BTreeMap<u32, Vec<ResourceName>> = BTreeMap::new();
             if has_users {
                 let look_up = move || (services_by_uid(users, &mut known_uids), known_uids);
                 (services, known_uids) = blocking::run(look_up).await;
             }
             grants.retain(|uid, grant: &mut Grant| {
-                (services.get(uid)).is_some_and(|all| *all == std::slice::from_ref(&grant.service))
+                let all = services.get(uid).map(Vec::as_slice).unwrap_or_default();
+                if all.len() > 1 {
+                    let service = &grant.service;
+                    tracing::warn!(
+                        %service,
+                        uid,
+                        "a user lost its service identity, because several Services name it"
+                    );
+                }
+                all == std::slice::from_ref(&grant.service)
             });
             let identities = (services.into_iter())
                 .map(|(uid, services)| (uid, identity(uid, &services, &mut grants)));
