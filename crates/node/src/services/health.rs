@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use mesh_gossip::{Liveness, Peers};
 use mesh_health::{ClusterMap, Health, ReceivedReport, Report, Reports, Verdict};
@@ -16,7 +17,7 @@ use proxy_server::ProxyServer;
 use tokio::sync::watch;
 
 use crate::discovery::health::HostedHealth;
-use crate::services::instances::{Phase, Table};
+use crate::services::instances::{Phase, RESUME_TIME, Table};
 
 /// The condition of each instance, by outbound cluster and endpoint address.
 pub(crate) type Conditions = ClusterMap<BTreeMap<SocketAddr, InstanceHealth>>;
@@ -30,6 +31,8 @@ pub(crate) struct HealthTracker {
     table: watch::Receiver<Table>,
     config: Arc<CompiledConfig>,
     hosts: Hosts,
+    /// Set while the instances of an earlier run may still return.
+    resuming_until: Option<Instant>,
     conditions: watch::Sender<Conditions>,
     reports: Reports,
     health: ClusterMap<BTreeMap<SocketAddr, Health>>,
@@ -46,6 +49,7 @@ impl HealthTracker {
             table,
             config: Arc::default(),
             hosts: Hosts::new(),
+            resuming_until: Some(Instant::now() + RESUME_TIME),
             conditions,
             reports: Reports::default(),
             health: ClusterMap::default(),
@@ -62,12 +66,12 @@ impl HealthTracker {
                 };
                 let condition = if instance.node == self.node {
                     let entry = table.get(&target.name).and_then(|it| it.get(&instance.id));
-                    let verdict = match entry.map(|entry| entry.phase) {
-                        Some(Phase::Healthy) => Verdict::Healthy,
-                        _ => Verdict::Unhealthy,
-                    };
-                    report.verdicts.insert(endpoint.address, verdict);
-                    condition_of(verdict)
+                    let phase = entry.map(|entry| entry.phase);
+                    let verdict = local_verdict(phase, self.resuming_until.is_some());
+                    if let Some(verdict) = verdict {
+                        report.verdicts.insert(endpoint.address, verdict);
+                    }
+                    verdict.map_or(InstanceHealth::Unknown, condition_of)
                 } else {
                     self.remote_condition(&key, instance, endpoint.address)
                 };
@@ -122,6 +126,7 @@ impl HostedHealth for HealthTracker {
         updated: Option<&[Arc<str>]>,
     ) {
         let has_table_changed = self.table.borrow_and_update().has_changed();
+        let resumed = self.resuming_until.take_if(|end| Instant::now() >= *end);
         let previous = std::mem::replace(&mut self.config, Arc::clone(config));
         if config.services.is_empty() && self.health.is_empty() {
             return;
@@ -134,7 +139,8 @@ impl HostedHealth for HealthTracker {
             stale.extend(self.reports.keys().cloned());
         }
         let hosts = hosts(peers);
-        match changed_reports(&self.hosts, &hosts).filter(|_| updated.is_some()) {
+        let is_incremental = updated.is_some() && resumed.is_none();
+        match changed_reports(&self.hosts, &hosts).filter(|_| is_incremental) {
             Some(keys) => stale.extend(keys),
             None => {
                 stale.extend(config.services.values().map(|it| it.outbound.key.clone()));
@@ -146,6 +152,17 @@ impl HostedHealth for HealthTracker {
             let cluster = proxy.cluster(&key);
             self.judge(key, cluster.as_deref());
         }
+    }
+}
+
+/// The verdict on an instance that is registered in this node's name; `phase` is `None` if the node
+/// does not run it. An instance that is about to return gets none, because a failure could reach
+/// callers after it already serves again.
+fn local_verdict(phase: Option<Phase>, is_resuming: bool) -> Option<Verdict> {
+    match phase {
+        Some(Phase::Healthy) => Some(Verdict::Healthy),
+        Some(Phase::Draining) => Some(Verdict::Unhealthy),
+        _ => (!is_resuming).then_some(Verdict::Unhealthy),
     }
 }
 
@@ -218,6 +235,16 @@ mod tests {
         let addresses = (1..).map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
         let conditions = addresses.zip(conditions.iter().copied()).collect();
         health(&conditions).into_values().collect()
+    }
+
+    #[test]
+    fn a_restarted_node_reports_no_failure_of_instances_that_may_return() {
+        for phase in [None, Some(Phase::Starting), Some(Phase::Unhealthy)] {
+            assert_eq!(local_verdict(phase, true), None);
+            assert_eq!(local_verdict(phase, false), Some(Verdict::Unhealthy));
+        }
+        let draining = local_verdict(Some(Phase::Draining), true);
+        assert_eq!(draining, Some(Verdict::Unhealthy));
     }
 
     #[test]

@@ -23,6 +23,8 @@ use crate::state::active_config::ActiveConfig;
 
 /// The most instances on one node.
 pub(super) const INSTANCES_MAX: usize = 1024;
+/// How long instances get to return after the node has restarted, before they count as gone.
+pub(super) const RESUME_TIME: Duration = Duration::from_secs(3);
 /// The most space that an instance's labels take, so that one instance cannot make the node's
 /// registration too large.
 const LABEL_BYTES_MAX: usize = 1024;

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::discovery::registrations::Registrations;
 use crate::identity::local::LocalIdentity;
-use crate::services::instances::{Entry, InstanceState, Phase, Table};
+use crate::services::instances::{Entry, InstanceState, Phase, RESUME_TIME, Table};
 use crate::services::registration::LEASE_TTL;
 use crate::services::servers::call_any;
 
@@ -28,9 +28,6 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The wait after every server has failed. It doubles while they keep failing.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
-/// How long instances get to return after a restart, before a node without any deletes its
-/// registrations.
-const RESUME_TIME: Duration = Duration::from_secs(3);
 /// The shortest time between two calls, so that instances which start together share one.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
