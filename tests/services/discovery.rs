@@ -81,7 +81,13 @@ fn a_service_on_an_agent_is_called_by_name_under_its_policy() {
     assert!(mesh.skein(&["services"]).ok().stdout.contains("1/1"));
     mesh.skein(&["services", "absent"]).exits(4);
 
+    let opened = || {
+        let listed = mesh.skein(&["services", "api", "-o", "json"]).ok().json();
+        listed["services"][0]["address"].clone()
+    };
+    assert_eq!(opened(), Value::Null, "no port is taken before a query");
     let address = address_of(server, "api.skein").expect("an address");
+    assert_eq!(opened(), address.to_string());
     let caller = server.connect_as("web", (address, 8000).into());
     assert_eq!(caller.http().get("api.skein", "/v1").unwrap().status, 200);
     let host = address_of(server, "api.default.instances.skein");

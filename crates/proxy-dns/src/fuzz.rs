@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use futures_util::future::BoxFuture;
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::RecordType;
 use proxy_config::compiled::ResourceName;
@@ -20,12 +21,18 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("dns_query", query),
 ];
 
-/// The services `api`, with three instances, and `large`, with 100.
+/// The services `api`, with three instances, `large`, with 100, and `closed`, whose address never
+/// opens.
 pub(crate) struct SampleZone;
 
 impl Zone for SampleZone {
     fn address(&self, service: &ResourceName) -> Option<Ipv4Addr> {
-        self.instances(service).map(|_| [127, 77, 0, 9].into())
+        let is_open = &*service.name != "closed" && self.instances(service).is_some();
+        is_open.then_some(Ipv4Addr::new(127, 77, 0, 9))
+    }
+
+    fn open<'a>(&'a self, _: &'a ResourceName) -> BoxFuture<'a, ()> {
+        Box::pin(std::future::ready(()))
     }
 
     fn instances(&self, service: &ResourceName) -> Option<Vec<InstanceRecord>> {
@@ -40,6 +47,7 @@ impl Zone for SampleZone {
         match (&*service.namespace, &*service.name) {
             ("default", "api") => Some(vec![on_port(8000), on_port(8001), without_port]),
             ("default", "large") => Some((8000..8100).map(on_port).collect()),
+            ("default", "closed") => Some(Vec::new()),
             _ => None,
         }
     }

@@ -26,7 +26,7 @@ use forward::{Forwarder, read_frame, write_frame};
 use query::{Action, Transport};
 pub use zone::{InstanceRecord, Zone};
 
-/// The most UDP queries that are being forwarded. Further ones get SERVFAIL.
+/// The most UDP queries that wait for another server or for an address. Further ones get SERVFAIL.
 const FORWARDS_MAX: usize = 256;
 /// The most TCP connections. Further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 64;
@@ -87,13 +87,17 @@ impl Server {
             let response = match query::handle(&buffer[..length], zone, Transport::Udp, client) {
                 Action::Ignore => continue,
                 Action::Respond(response) => response,
-                Action::Forward(query) if forwards.len() >= FORWARDS_MAX => {
+                Action::Forward(query) | Action::Open(query, _)
+                    if forwards.len() >= FORWARDS_MAX =>
+                {
                     query.error(ResponseCode::ServFail)
                 }
-                Action::Forward(query) => {
+                action => {
                     forwards.push(async move {
-                        let response = forwarder.forward(&query, Transport::Udp).await;
-                        self.send(&response, client).await;
+                        let response = perform(action, zone, forwarder, Transport::Udp).await;
+                        if let Some(response) = response {
+                            self.send(&response, client).await;
+                        }
                     });
                     continue;
                 }
@@ -125,6 +129,24 @@ impl Server {
     }
 }
 
+/// The response that `action` leads to, if any.
+async fn perform(
+    action: Action,
+    zone: &dyn Zone,
+    forwarder: &Forwarder,
+    transport: Transport,
+) -> Option<Vec<u8>> {
+    match action {
+        Action::Ignore => None,
+        Action::Respond(response) => Some(response),
+        Action::Forward(query) => Some(forwarder.forward(&query, transport).await),
+        Action::Open(query, service) => {
+            zone.open(&service).await;
+            Some(query::respond(&query.message, zone, transport, true))
+        }
+    }
+}
+
 async fn serve_connection(
     mut stream: TcpStream,
     client: SocketAddr,
@@ -133,10 +155,9 @@ async fn serve_connection(
 ) -> io::Result<()> {
     loop {
         let message = timeout(TCP_TIMEOUT, read_frame(&mut stream)).await??;
-        let response = match query::handle(&message, zone, Transport::Tcp, client) {
-            Action::Ignore => return stream.shutdown().await,
-            Action::Respond(response) => response,
-            Action::Forward(query) => forwarder.forward(&query, Transport::Tcp).await,
+        let action = query::handle(&message, zone, Transport::Tcp, client);
+        let Some(response) = perform(action, zone, forwarder, Transport::Tcp).await else {
+            return stream.shutdown().await;
         };
         timeout(TCP_TIMEOUT, write_frame(&mut stream, &response)).await??;
     }

@@ -151,7 +151,10 @@ fn service_options(options: &NodeOptions, sessions: &Sessions) -> Option<Service
     options.has_builtin_ca.then(|| {
         let (addresses, callers) = (&options.services, Arc::new(sessions.clone()));
         let bind = addresses.service_port(&options.addresses.gossip);
-        ServiceOptions::new(Some(bind), addresses.range, callers)
+        ServiceOptions {
+            has_dns: addresses.dns_address().is_some(),
+            ..ServiceOptions::new(Some(bind), addresses.range, callers)
+        }
     })
 }
 

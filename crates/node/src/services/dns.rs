@@ -1,9 +1,11 @@
 //! Runs the DNS server for `skein.` while the config has Services.
 
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use proxy_config::Address;
 use proxy_config::compiled::{Endpoint, ResourceName};
 use proxy_dns::server::{InstanceRecord, Server, Zone};
@@ -40,16 +42,21 @@ impl DnsTask {
                     self.error.send_replace(None);
                     match server.run(Arc::new(self.catalog), self.upstreams).await {}
                 }
-                Err(error) => self.report(&error),
+                // A retry would take the port from its owner as soon as that restarts.
+                Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                    self.report(&error, "free the port and restart the node");
+                    return std::future::pending().await;
+                }
+                Err(error) => self.report(&error, "grant CAP_NET_BIND_SERVICE"),
             }
             sleep(RETRY_DELAY).await;
         }
     }
 
-    fn report(&self, error: &std::io::Error) {
+    fn report(&self, error: &io::Error, remedy: &str) {
         let message = format!(
-            "failed to bind the DNS server to {}: {error}; grant CAP_NET_BIND_SERVICE, free the \
-             port, or set --service-dns to another address or `off`",
+            "failed to bind the DNS server to {}: {error}; {remedy}, or set --service-dns to \
+             another address or `off`",
             self.address
         );
         if self.error.send_replace(Some(message.clone())).as_ref() != Some(&message) {
@@ -61,6 +68,12 @@ impl DnsTask {
 impl Zone for Catalog {
     fn address(&self, service: &ResourceName) -> Option<Ipv4Addr> {
         self.listeners.borrow().address_of(service)
+    }
+
+    fn open<'a>(&'a self, service: &'a ResourceName) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.proxy.open_service_address(service).await;
+        })
     }
 
     fn instances(&self, service: &ResourceName) -> Option<Vec<InstanceRecord>> {

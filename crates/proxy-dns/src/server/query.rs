@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 
 use hickory_resolver::proto::op::{Edns, Header, Message, MessageType, OpCode, ResponseCode};
-use hickory_resolver::proto::rr::DNSClass;
+use hickory_resolver::proto::rr::{DNSClass, RecordType};
 use hickory_resolver::proto::serialize::binary::{BinDecodable as _, BinDecoder};
+use proxy_config::compiled::ResourceName;
 
 use super::zone::{self, Zone};
 use crate::message::EDNS_PAYLOAD_BYTES;
@@ -24,6 +25,8 @@ pub(crate) enum Action {
     Respond(Vec<u8>),
     /// It asks for a name outside the zone.
     Forward(Box<Query>),
+    /// It asks for the address of this service, which has to be opened before [`respond`].
+    Open(Box<Query>, ResourceName),
 }
 
 /// A query with one question.
@@ -60,25 +63,43 @@ pub(crate) fn handle(
         Ok(message) if message.queries.len() == 1 => message,
         _ => return reject(ResponseCode::FormErr),
     };
-    let is_local = client.ip().to_canonical().is_loopback();
+    if !client.ip().to_canonical().is_loopback() {
+        return Action::Respond(respond(&message, zone, transport, false));
+    }
+    let question = &message.queries[0];
+    let wants_address = question.query_type == RecordType::A;
+    let labels = zone::labels_in_zone(&question.name);
+    let bytes = bytes.to_vec();
+    let Some(labels) = labels else {
+        return Action::Forward(Box::new(Query { bytes, message }));
+    };
+    match zone::unopened_service(zone, &labels) {
+        Some(service) if wants_address => Action::Open(Box::new(Query { bytes, message }), service),
+        _ => Action::Respond(respond(&message, zone, transport, true)),
+    }
+}
+
+/// The response from the zone as it is, to a query with one question.
+pub(super) fn respond(
+    message: &Message,
+    zone: &dyn Zone,
+    transport: Transport,
+    is_local: bool,
+) -> Vec<u8> {
     let question = &message.queries[0];
     let mut response = match zone::labels_in_zone(&question.name) {
-        None if is_local => {
-            let bytes = bytes.to_vec();
-            return Action::Forward(Box::new(Query { bytes, message }));
-        }
-        Some(_) if message.version() > 0 => empty_response(&message, ResponseCode::BADVERS),
+        Some(_) if message.version() > 0 => empty_response(message, ResponseCode::BADVERS),
         Some(labels) if question.query_class == DNSClass::IN => {
-            authoritative_response(&message, &labels, zone)
+            authoritative_response(message, &labels, zone)
         }
-        _ => empty_response(&message, ResponseCode::Refused),
+        _ => empty_response(message, ResponseCode::Refused),
     };
     response.metadata.recursion_available = is_local;
     let limit = match transport {
         Transport::Udp => message.max_payload().min(EDNS_PAYLOAD_BYTES),
         Transport::Tcp => u16::MAX,
     };
-    Action::Respond(encode_within(response, limit.into()))
+    encode_within(response, limit.into())
 }
 
 fn empty_response(query: &Message, code: ResponseCode) -> Message {

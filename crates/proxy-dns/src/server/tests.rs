@@ -75,6 +75,16 @@ fn only_names_with_nothing_below_them_are_nxdomain() {
 }
 
 #[test]
+fn only_a_local_query_for_its_address_opens_a_service() {
+    let bytes = encoded("closed.skein.", RecordType::A);
+    let action = query::handle(&bytes, &SampleZone, Transport::Udp, LOCAL.parse().unwrap());
+    assert!(matches!(action, Action::Open(_, service) if &*service.name == "closed"));
+    let remote = respond(&bytes, Transport::Udp, "192.0.2.1:5000");
+    assert_eq!(remote.metadata.response_code, ResponseCode::NoError);
+    assert_eq!(ask("closed.skein.", RecordType::AAAA), Some(vec![]));
+}
+
+#[test]
 fn refuses_what_it_does_not_serve() {
     let code = |bytes: &[u8], client| {
         respond(bytes, Transport::Udp, client)

@@ -10,6 +10,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
+use futures_util::future::BoxFuture;
 use hickory_resolver::proto::rr::rdata::{SOA, SRV};
 use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
 use proxy_config::compiled::ResourceName;
@@ -24,8 +25,11 @@ const INSTANCES_MAX: usize = 200;
 
 /// What the node knows about services. Calls must not block.
 pub trait Zone: Send + Sync {
-    /// The loopback address of a service.
+    /// The loopback address of a service, if it is open.
     fn address(&self, service: &ResourceName) -> Option<Ipv4Addr>;
+
+    /// Tries to open the loopback address of a service, because a local client has asked for it.
+    fn open<'a>(&'a self, service: &'a ResourceName) -> BoxFuture<'a, ()>;
 
     /// The healthy instances of a service, or `None` if there is no such service.
     fn instances(&self, service: &ResourceName) -> Option<Vec<InstanceRecord>>;
@@ -79,8 +83,12 @@ pub(super) fn look_up(
 ) -> Option<Found> {
     let exists_if = |exists: bool| exists.then(Found::default);
     let loopback = |service, namespace| {
-        let address = zone.address(&resource_name(service, namespace))?;
-        Some(address_records(name, [address.into()], of))
+        let service = resource_name(service, namespace);
+        match zone.address(&service) {
+            Some(address) => Some(address_records(name, [address.into()], of)),
+            // A cached NXDOMAIN would also hide the address that an A query opens.
+            None => exists_if(zone.instances(&service).is_some()),
+        }
     };
     let instances = |service, namespace| {
         let mut instances = zone.instances(&resource_name(service, namespace))?;
@@ -119,6 +127,16 @@ pub(super) fn look_up(
         }
         _ => None,
     }
+}
+
+/// The service that `labels` name, if it exists and its loopback address is not open.
+pub(super) fn unopened_service(zone: &dyn Zone, labels: &[String]) -> Option<ResourceName> {
+    let service = match labels {
+        [service] => resource_name(service, DEFAULT_NAMESPACE),
+        [service, namespace] => resource_name(service, namespace),
+        _ => return None,
+    };
+    (zone.address(&service).is_none() && zone.instances(&service).is_some()).then_some(service)
 }
 
 fn resource_name(service: &str, namespace: &str) -> ResourceName {
