@@ -2,8 +2,8 @@
 //!
 //! The servers and clients themselves run in the test's process, so they need no other program.
 
-use std::io::{BufRead, BufReader};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::io::{BufRead, BufReader, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::process::{Child, Command, ExitStatus, Stdio};
 
@@ -14,7 +14,8 @@ use super::http::{Connection, Response};
 use super::mesh::{Mesh, Node};
 use super::{WAIT_TIMEOUT, skein, until, until_some};
 
-const PROXY_PORT: u16 = 7949;
+const PROXY_PORT: u16 = 949;
+const UNPRIVILEGED_PROXY_PORT: u16 = 7949;
 
 /// A `skein run` whose command only waits. It is killed when this is dropped.
 pub(crate) struct Run(Child);
@@ -44,7 +45,12 @@ impl Node {
     pub(crate) fn service_proxy(&self) -> SocketAddr {
         let (network, _) = self.flag("--service-range").split_once('/').expect("CIDR");
         let network: Ipv4Addr = network.parse().expect("an address");
-        (Ipv4Addr::from_bits(network.to_bits() + 1), PROXY_PORT).into()
+        // The node has this process's privileges, and nothing listens on the network address.
+        let port = match TcpListener::bind((network, PROXY_PORT)) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => UNPRIVILEGED_PROXY_PORT,
+            _ => PROXY_PORT,
+        };
+        (Ipv4Addr::from_bits(network.to_bits() + 1), port).into()
     }
 
     /// The address of its DNS server.
