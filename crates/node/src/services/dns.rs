@@ -71,9 +71,10 @@ impl Zone for Catalog {
     }
 
     fn open<'a>(&'a self, service: &'a ResourceName) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            self.proxy.open_service_address(service).await;
-        })
+        let (proxy, service) = (Arc::clone(&self.proxy), service.clone());
+        // In a task of its own, because it must not be cancelled.
+        let opening = tokio::spawn(async move { proxy.open_service_address(&service).await });
+        Box::pin(async move { drop(opening.await) })
     }
 
     fn instances(&self, service: &ResourceName) -> Option<Vec<InstanceRecord>> {
