@@ -76,7 +76,7 @@ impl Node {
     #[track_caller]
     pub(crate) fn instance(&self, service: &str, port: u16, flags: &[&str]) -> Run {
         let port = port.to_string();
-        Run::start(self.run(&[&[service, "--port", &port], flags].concat()))
+        Run::start(self.run(&[&[service, "--port", &port, "--any-process"], flags].concat()))
     }
 
     /// Connects to `address` as the service `caller`.

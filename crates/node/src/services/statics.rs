@@ -14,6 +14,7 @@ use crate::services::catalog::label_map;
 use crate::services::certificates::{CertificateKeeper, Hold};
 use crate::services::instances::{InstanceSpec, LocalInstance, LocalInstances};
 use crate::services::permission::LocalUser;
+use crate::services::static_owner::StaticOwner;
 use crate::state::active_config::ActiveConfig;
 
 /// The wait after an instance could not be added.
@@ -52,7 +53,7 @@ impl StaticInstances {
                 for spec in specs(service, &node) {
                     let sender = before.remove(&spec.address).unwrap_or_else(|| {
                         let (sender, definition) = watch::channel(spec.clone());
-                        tasks.spawn(self.clone().host(definition));
+                        tasks.spawn(self.clone().host(definition, active.clone()));
                         sender
                     });
                     let address = spec.address.clone();
@@ -69,22 +70,37 @@ impl StaticInstances {
         }
     }
 
-    /// Keeps one instance in the table until its definition is dropped.
-    async fn host(self, mut definition: watch::Receiver<InstanceSpec>) {
-        let service = definition.borrow().service.clone();
+    /// Keeps one instance in the table until its definition is dropped, except while another user
+    /// listens on its address.
+    async fn host(
+        self,
+        mut definition: watch::Receiver<InstanceSpec>,
+        active: watch::Receiver<Arc<ActiveConfig>>,
+    ) {
+        let InstanceSpec {
+            service, address, ..
+        } = definition.borrow().clone();
         let hold = self.certificates.hold(service.clone(), LocalUser::root());
-        let latest = definition.clone();
-        let instance = tokio::select! {
-            instance = self.add(&hold, &latest) => instance,
-            () = async { while definition.changed().await.is_ok() {} } => return,
+        let owner = StaticOwner {
+            service,
+            address,
+            active,
         };
-        while definition.changed().await.is_ok() {
-            let spec = definition.borrow_and_update().clone();
-            if let Err(error) = instance.update(spec) {
-                tracing::error!(%service, fault = %error, "failed to update a static instance");
+        let latest = definition.clone();
+        loop {
+            let add = async {
+                owner.released().await;
+                self.add(&hold, &latest).await
+            };
+            let instance = tokio::select! {
+                instance = add => instance,
+                () = async { while definition.changed().await.is_ok() {} } => return,
+            };
+            tokio::select! {
+                () = follow(&instance, &mut definition) => return,
+                () = owner.taken() => {}
             }
         }
-        drop(timeout(DRAIN_TIMEOUT, instance.drain()).await);
     }
 
     /// Waits for the certificate, and then until the instance can be added.
@@ -106,6 +122,18 @@ impl StaticInstances {
             sleep(RETRY_DELAY).await;
         }
     }
+}
+
+/// Applies changes of the definition, and drains the instance once that is dropped.
+async fn follow(instance: &LocalInstance, definition: &mut watch::Receiver<InstanceSpec>) {
+    while definition.changed().await.is_ok() {
+        let spec = definition.borrow_and_update().clone();
+        let service = spec.service.clone();
+        if let Err(error) = instance.update(spec) {
+            tracing::error!(%service, fault = %error, "failed to update a static instance");
+        }
+    }
+    drop(timeout(DRAIN_TIMEOUT, instance.drain()).await);
 }
 
 /// The static instances of `service` on `node`. Of two at one address, the later counts.
