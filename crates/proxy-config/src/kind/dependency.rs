@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::Kind;
 use crate::kind::resource::{Resource, ResourceId};
+use crate::value::address::Address;
 use crate::value::host::Authority;
 use crate::value::name::Reference;
 
@@ -84,4 +85,5 @@ pub(crate) struct Claim<'a> {
 pub(crate) enum ClaimKey {
     Port(u16),
     Domain(Authority),
+    Instance(Address),
 }

@@ -293,3 +293,41 @@ fn a_suggestion_groups_callers_and_allows_little_else() {
          deny pay api GET /v1",
     );
 }
+
+#[test]
+fn a_service_host_cannot_pass_its_callers_on_to_another_namespace() {
+    let host = |domain: &str, route: &str| {
+        diagnostics(&format!(
+            "{{kind: VirtualHost, namespace: ops, name: h, domains: [{domain}], routes: [{route}]}}"
+        ))
+    };
+    for route in [
+        "{to: {service: default/api}}",
+        "{to: {service: cron}, mirror: [{service: default/api}]}",
+    ] {
+        let errors = host("cron.ops.skein", route).unwrap_err();
+        assert!(errors.contains("in another namespace"), "{errors}");
+        host("cron.test", route).unwrap();
+    }
+    host("cron.ops.skein", "{to: {service: cron}}").unwrap();
+}
+
+#[test]
+fn two_namespaces_cannot_share_a_static_instance() {
+    for (address, namespace, node, is_valid) in [
+        ("unix:/run/a.sock", "ops", "", false),
+        ("127.0.0.1:81", "ops", ", node: n1", false),
+        ("10.0.0.1:81", "ops", ", node: n2", false),
+        ("127.0.0.1:81", "ops", ", node: n2", true),
+        ("127.0.0.1:81", "default", ", node: n1", true),
+    ] {
+        let result = diagnostics(&format!(
+            "{{kind: Service, name: a, instances: [{{address: '{address}', node: n1}}]}}\n---
+{{kind: Service, namespace: {namespace}, name: b, instances: [{{address: '{address}'{node}}}]}}"
+        ));
+        match result {
+            Ok(_) => assert!(is_valid, "{address} {namespace}{node}"),
+            Err(errors) => assert!(!is_valid && errors.contains("of Service/a"), "{errors}"),
+        }
+    }
+}

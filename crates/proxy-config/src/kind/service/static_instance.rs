@@ -6,10 +6,13 @@ use model::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::kind::Spec;
+use crate::kind::dependency::{Claim, ClaimKey};
+use crate::kind::resource::Resource;
 use crate::validation::Validator;
 use crate::value::address::Address;
 use crate::value::labels::Labels;
-use crate::value::selector::NodeSelector;
+use crate::value::selector::{NodeSelector, may_overlap};
 use crate::value::{default_one, is_one};
 
 const INSTANCES_MAX: usize = 1000;
@@ -94,6 +97,50 @@ impl StaticInstanceSpec {
             format_args!("more than {LABEL_BYTES_MAX} bytes; remove or shorten some"),
         );
         at.field("weight").nonzero(Some(*weight));
+    }
+
+    pub(super) fn claims(all: &[Self]) -> Vec<Claim<'_>> {
+        let claims = all.iter().enumerate().map(|(index, instance)| Claim {
+            key: ClaimKey::Instance(instance.address.clone()),
+            path: format!("instances[{index}].address"),
+            conflict: Box::new(move |service, other| instance.check_shared(service, other)),
+        });
+        claims.collect()
+    }
+
+    /// A second Service for an instance would let callers reach it under another namespace's
+    /// policy.
+    fn check_shared(&self, service: &Resource, other: &Resource) -> Option<String> {
+        let Spec::Service(spec) = &other.spec else {
+            return None;
+        };
+        let nodes = [service, other].map(|it| it.metadata.nodes.as_ref());
+        let is_shared = service.namespace() != other.namespace()
+            && spec.instances.iter().any(|it| self.collides(it, nodes));
+        is_shared.then(|| {
+            format!(
+                "`{}` may be an instance of {}, in another namespace; use another address, or \
+                 give each instance its `node`",
+                self.address,
+                other.id()
+            )
+        })
+    }
+
+    /// Whether both lead to the same listener. `nodes` has the selectors of their Services.
+    fn collides(&self, other: &Self, nodes: [Option<&NodeSelector>; 2]) -> bool {
+        if self.address != other.address {
+            return false;
+        }
+        let is_remote = matches!(&self.address, Address::Ip(address)
+            if !address.ip().to_canonical().is_loopback() && !address.ip().is_unspecified());
+        let named = |it: &Self| {
+            it.node
+                .clone()
+                .map(|node| NodeSelector::Names([node].into()))
+        };
+        let (ours, theirs) = (named(self), named(other));
+        is_remote || may_overlap(ours.as_ref().or(nodes[0]), theirs.as_ref().or(nodes[1]))
     }
 
     pub(super) fn compile(&self) -> StaticInstance {

@@ -5,8 +5,9 @@
 use std::collections::BTreeSet;
 
 use crate::diagnostic::Diagnostic;
-use crate::kind::Spec;
+use crate::kind::dependency::Dependency;
 use crate::kind::resource::Resource;
+use crate::kind::{Kind, Spec};
 use crate::value::host::{Authority, Domain};
 use crate::value::name::ResourceName;
 use crate::value::service_host::{is_service_pattern, service_of_host};
@@ -51,7 +52,24 @@ pub(crate) fn service_host_errors(resource: &Resource) -> Vec<Diagnostic> {
             errors.push(resource.diagnostic(&format!("domains[{index}]"), &text));
         }
     }
+    for service in targets(resource, Kind::Service) {
+        if service.target.name.namespace != *resource.namespace() {
+            let text = format!(
+                "{} is in another namespace, and would get these calls with their callers' \
+                 identities; let the callers use its own host",
+                service.target
+            );
+            errors.push(resource.diagnostic(&service.path, &text));
+        }
+    }
     errors
+}
+
+/// The resources of one kind that a virtual host routes or mirrors to.
+fn targets(resource: &Resource, kind: Kind) -> Vec<Dependency<'_>> {
+    let mut references = resource.spec.references(resource.namespace());
+    references.retain(|it| it.target.kind == kind && !it.path.contains("filters"));
+    references
 }
 
 fn check_domain(resource: &Resource, authority: &Authority) -> Option<String> {
