@@ -5,7 +5,9 @@ mod properties;
 use std::sync::Arc;
 
 use model::ConfigRevision;
-use proxy_config::authorization::{Call, CallRequest, Decision, ObservedCall, Policy, suggest};
+use proxy_config::authorization::{
+    Call, CallRequest, Decision, ObservedCall, Policy, suggest, unauthorized_routes,
+};
 use proxy_config::compiled::{Caller, ResourceName};
 use proxy_config::{
     EscapedSlashes, Kind, compile, normalize_path, parse_documents, validate_config,
@@ -330,4 +332,20 @@ fn two_namespaces_cannot_share_a_static_instance() {
             Err(errors) => assert!(!is_valid && errors.contains("of Service/a"), "{errors}"),
         }
     }
+}
+
+#[test]
+fn routes_and_mirrors_from_a_service_host_to_a_cluster_are_reported() {
+    let paths = |domain: &str| -> Vec<String> {
+        let host = format!(
+            "{{kind: VirtualHost, name: h, domains: [{domain}], routes: [
+              {{match: {{path: /a}}, to: {{service: api}}}}, {{to: old, mirror: [{{to: copy}}]}}]}}"
+        );
+        let warnings = unauthorized_routes(&parse_documents("in.yaml", &host).unwrap()[0]);
+        warnings.into_iter().map(|warning| warning.path).collect()
+    };
+    let reported = paths("api.skein");
+    assert_eq!(reported.len(), 2, "{reported:?}");
+    assert!(reported.iter().all(|path| path.starts_with("routes[1]")));
+    assert!(paths("api.test").is_empty());
 }

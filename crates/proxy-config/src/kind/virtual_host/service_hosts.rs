@@ -19,7 +19,7 @@ pub(crate) fn is_service_host(resource: &Resource) -> bool {
 }
 
 /// The Services that the domains of a virtual host name, whether or not they exist.
-pub(crate) fn routed_services(resource: &Resource) -> BTreeSet<ResourceName> {
+pub fn routed_services(resource: &Resource) -> BTreeSet<ResourceName> {
     domains(resource).iter().filter_map(service_of).collect()
 }
 
@@ -63,6 +63,24 @@ pub(crate) fn service_host_errors(resource: &Resource) -> Vec<Diagnostic> {
         }
     }
     errors
+}
+
+/// A warning for each route or mirror of a service host that leads to a Cluster. No service port
+/// receives those calls, so nothing authorizes them.
+pub fn unauthorized_routes(resource: &Resource) -> Vec<Diagnostic> {
+    if !is_service_host(resource) {
+        return Vec::new();
+    }
+    let warning = |cluster: &Dependency<'_>| {
+        let text = format!(
+            "no Authorization or Segment applies to the service calls that go to {}; to protect \
+             them, list its endpoints as static instances of a Service",
+            cluster.target
+        );
+        resource.diagnostic(&cluster.path, &text)
+    };
+    let clusters = targets(resource, Kind::Cluster);
+    clusters.iter().map(warning).collect()
 }
 
 /// The resources of one kind that a virtual host routes or mirrors to.

@@ -7,11 +7,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use model::{CONFIG_PREFIX, ConfigRevision};
-use proxy_config::authorization::{Call, CallRequest, Reason};
+use proxy_config::authorization::{
+    Call, CallRequest, Reason, routed_services, unauthorized_routes,
+};
 use proxy_config::compiled::{
     Caller, CompiledConfig, ResourceName, ServiceProtocol, TargetNode, UrlRules,
 };
-use proxy_config::{ConfigSet, Method, RequestPath, compile};
+use proxy_config::{Compiled, ConfigSet, Kind, Method, RequestPath, compile};
 use serde::Serialize;
 use store_api::etcdserverpb::RangeRequest;
 use store_client::prefix_end;
@@ -64,6 +66,8 @@ struct CheckReport {
     allowed: bool,
     decided_by: Explained,
     would_deny: Option<Explained>,
+    /// The routes on which calls to the service are not authorized at all.
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -84,7 +88,7 @@ pub(super) fn run_offline(remote: Remote<Check>) -> ExitCode {
         if !compiled.rejected.is_empty() {
             return Err(CommandError::invalid(&compiled.rejected));
         }
-        command.show(&compiled.config, namespace, output)
+        command.show(&compiled, namespace, output)
     })
 }
 
@@ -99,7 +103,7 @@ impl MeshCommand for Check {
         let stored = session.store().range(request).await?.kvs;
         let set = ConfigSet::from_pairs(stored.iter().map(|kv| (&kv.key, &kv.value, 0)));
         let compiled = compile(&set, &any_node(), None, ConfigRevision::default());
-        self.show(&compiled.config, session.namespace(), output)
+        self.show(&compiled, session.namespace(), output)
     }
 }
 
@@ -119,11 +123,11 @@ impl Check {
 
     fn show(
         &self,
-        config: &CompiledConfig,
+        compiled: &Compiled,
         namespace: Option<&str>,
         output: &mut Output<'_>,
     ) -> Result<(), CommandError> {
-        let report = self.decide(config, namespace)?;
+        let report = self.decide(compiled, namespace)?;
         output.show(&report)?;
         match report.allowed {
             true => Ok(()),
@@ -133,9 +137,10 @@ impl Check {
 
     fn decide(
         &self,
-        config: &CompiledConfig,
+        compiled: &Compiled,
         namespace: Option<&str>,
     ) -> Result<CheckReport, CommandError> {
+        let config = &*compiled.config;
         let caller = resolve(config, &self.caller, namespace)?;
         let Caller::Service(service) = resolve(config, &self.service, namespace)? else {
             return Err(CommandError::usage(
@@ -155,6 +160,10 @@ impl Check {
             request: (request.as_ref()).map(|(method, path)| CallRequest { method, path }),
         });
         let (method, path) = request.unzip();
+        let hosts = compiled.applied().of_kind(Kind::VirtualHost);
+        let hosts = hosts.filter(|host| routed_services(host).contains(&service));
+        let warnings = hosts.flat_map(|host| unauthorized_routes(host));
+        let warnings = warnings.map(|warning| warning.to_string()).collect();
         Ok(CheckReport {
             caller: caller.to_string(),
             service: service.to_string(),
@@ -163,6 +172,7 @@ impl Check {
             allowed: decision.is_allowed,
             decided_by: decision.reason.into(),
             would_deny: decision.would_deny.map(Explained::from),
+            warnings,
         })
     }
 
@@ -263,10 +273,13 @@ impl Report for CheckReport {
             self.caller, self.service
         )?;
         self.decided_by.write("reason", out)?;
-        match &self.would_deny {
-            Some(denial) => denial.write("a dry run would deny it", out),
-            None => Ok(()),
+        if let Some(denial) = &self.would_deny {
+            denial.write("a dry run would deny it", out)?;
         }
+        for warning in &self.warnings {
+            writeln!(out, "  warning: {warning}")?;
+        }
+        Ok(())
     }
 }
 
@@ -278,6 +291,11 @@ mod tests {
     use super::*;
     use crate::output::rendered;
 
+    const MIGRATION: &str = "
+{kind: Cluster, name: legacy, endpoints: [10.0.0.1:80]}
+---
+{kind: VirtualHost, name: old, domains: [payments.skein], routes: [{to: legacy}]}";
+
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
@@ -285,11 +303,12 @@ mod tests {
     }
 
     fn check(line: &str) -> Result<CheckReport, CommandError> {
-        let text = include_str!("../../../../../config-examples/authorization.yaml");
-        let set = parse_documents("", text).unwrap().into_iter().collect();
-        let config = compile(&set, &any_node(), None, ConfigRevision::default()).config;
+        let example = include_str!("../../../../../config-examples/authorization.yaml");
+        let text = format!("{example}---{MIGRATION}");
+        let set = parse_documents("", &text).unwrap().into_iter().collect();
+        let compiled = compile(&set, &any_node(), None, ConfigRevision::default());
         let line = Line::parse_from(["check"].into_iter().chain(line.split(' ')));
-        line.check.decide(&config, None)
+        line.check.decide(&compiled, None)
     }
 
     #[test]
@@ -313,6 +332,14 @@ mod tests {
         ] {
             assert_eq!(rendered(&check(line).unwrap()).0, expected);
         }
+    }
+
+    #[test]
+    fn warns_that_a_route_to_a_cluster_skips_the_denial() {
+        let report = check("web payments").unwrap();
+        assert!(!report.allowed);
+        let (text, _) = rendered(&report);
+        assert!(text.contains("warning: VirtualHost/old"), "{text}");
     }
 
     #[test]

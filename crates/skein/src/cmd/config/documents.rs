@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use control_api::v1;
 use node::secret_warning;
+use proxy_config::authorization::unauthorized_routes;
 use proxy_config::resource::Spec;
 use proxy_config::{
     DEFAULT_NAMESPACE, Diagnostic, INPUT_BYTES_MAX, Name, Resource, SourceMap, decode_text,
@@ -65,6 +66,11 @@ impl Documents {
             .map(|warning| DiagnosticLine::from_text(warning.to_string()))
             .collect();
         lines.extend(self.uncertified_domains());
+        for mut warning in self.resources.iter().flat_map(unauthorized_routes) {
+            // It points at the resource; `locate_lines` finds the field.
+            warning.location = None;
+            lines.push(DiagnosticLine::from_text(warning.to_string()));
+        }
         self.locate_lines(&mut lines);
         lines
     }
