@@ -177,6 +177,10 @@ impl ConfigAdmission {
         reject_any(&plugins::admission::check_chunk_writes(image, &ops, config))?;
         if let Some(after) = &after {
             reject_any(&plugins::admission::check_config(image, &before, after))?;
+            // A rollback restores a config that the listeners have served before.
+            if !delivery.is_rollback() {
+                reject_any(&after.hosts_exposed_since(&before))?;
+            }
         }
         Ok(Branch {
             ops,

@@ -119,6 +119,20 @@ impl Validated {
         warnings
     }
 
+    /// An error for each host under `.skein` that would move to the edge listeners, because the
+    /// last Service of `older` is gone. Only admission checks this: a node may skip versions, and
+    /// must accept any config that is valid by itself.
+    pub fn hosts_exposed_since(&self, older: &Self) -> Vec<Diagnostic> {
+        if self.resources().has_services() || !older.resources().has_services() {
+            return Vec::new();
+        }
+        let text = "without any Service, the edge listeners would serve this host; delete it before \
+                    the last Service";
+        let hosts = self.linked.service_hosts();
+        let hosts = hosts.filter_map(|id| self.resources().resource(id));
+        hosts.map(|host| host.diagnostic("domains", text)).collect()
+    }
+
     /// The resources.
     pub fn resources(&self) -> &ConfigSet {
         &self.linked.applied
