@@ -82,7 +82,7 @@ pub struct ServiceSpec {
     /// Default: `{ tcp: true }`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<Box<HealthCheckSpec>>,
-    /// The allowed HTTP upgrades, unless a VirtualHost routes the calls.
+    /// The allowed HTTP upgrades of calls from other services, unless their route lists its own.
     ///
     /// Default: `[websocket]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

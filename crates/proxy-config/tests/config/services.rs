@@ -186,6 +186,33 @@ fn a_target_names_a_service_of_the_right_protocol() {
 }
 
 #[test]
+fn a_route_under_skein_keeps_the_upgrades_of_its_service_and_has_no_timeout() {
+    let hosts = [
+        "{kind: VirtualHost, name: calls, domains: [api.skein], routes: [
+          {match: {path_prefix: /own}, to: {service: api}, timeout: 2s, upgrades: [chat]},
+          {to: {service: api}}]}",
+        "{kind: VirtualHost, name: site, domains: [example.com], routes: [{to: {service: api}}]}",
+    ];
+    // The timeout in seconds, and whether WebSocket and `chat` are allowed.
+    let settings = |compiled: &Compiled, host: &str, index: usize| {
+        let mut hosts = compiled.config.virtual_hosts.values();
+        let host = hosts.find(|it| *it.name().name == *host).unwrap();
+        let route = host.route_at(index).unwrap();
+        let allows = |name| route.upgrades.protocol(name).is_some();
+        let timeout = route.limits.timeout.map(|it| it.as_secs());
+        (timeout, allows("websocket"), allows("chat"))
+    };
+    let first = compiled(&documents(&[API, hosts[0], hosts[1]]));
+    assert_eq!(settings(&first, "calls", 0), (Some(2), false, true));
+    assert_eq!(settings(&first, "calls", 1), (None, true, false));
+    assert_eq!(settings(&first, "site", 0), (Some(15), false, false));
+
+    let changed = "{kind: Service, name: api, upgrades: [chat]}";
+    let second = next(&documents(&[changed, hosts[0], hosts[1]]), &first);
+    assert_eq!(settings(&second, "calls", 1), (None, false, true));
+}
+
+#[test]
 fn a_cluster_named_service_keeps_its_weight() {
     let needs_0_2 = |to: &str| {
         let text = format!("{{kind: Listener, name: l, bind: ':1', protocol: tcp, to: {to}}}");

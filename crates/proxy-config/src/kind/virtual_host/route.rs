@@ -14,9 +14,11 @@ use crate::kind::context::CompileContext;
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::Dependency;
 use crate::kind::filter::{FilterList, FilterSpec, RouteFilters, RouteKey};
+use crate::kind::service::{Service, ServiceSpec};
 use crate::kind::split::{RouteSubset, Targets, Traffic};
 use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::mirror::{Mirror, MirrorSpec};
+use crate::kind::virtual_host::service_hosts::is_service_host;
 use crate::matching::spec::MatchSpec;
 use crate::policy::direct_response::RespondSpec;
 use crate::policy::hash::{HashPolicy, HashSpec};
@@ -87,7 +89,8 @@ pub struct RouteSpec {
     /// each such wait has the same limit. `0s` disables it. The built-in default ends at the
     /// response head, after which `idle_timeout` applies.
     ///
-    /// Default: `route_timeout` of Defaults, or else `15s` for the response head.
+    /// Default: `route_timeout` of Defaults, or else `15s` for the response head. From a host under
+    /// `.skein` to a Service, none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Time>,
     /// Aborts a request that has had no traffic in either direction for this long. `0s` disables
@@ -125,7 +128,7 @@ pub struct RouteSpec {
     /// upgrade, and `idle_timeout` after it. If not listed, WebSocket gets a 403, CONNECT gets a
     /// 405, and other upgrades are not forwarded.
     ///
-    /// Default: none.
+    /// Default: none. From a host under `.skein` to a Service, those of that Service.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub upgrades: Box<[UpgradeName]>,
     /// The hash key for clusters that use `ring_hash` or `maglev`. Requests with the same key go to
@@ -328,11 +331,11 @@ impl<'a> RouteCompiler<'a> {
             rewrite,
             redirect,
             respond,
-            timeout,
-            idle_timeout,
-            max_stream_duration,
-            grpc_timeout_max,
-            max_request_body,
+            timeout: _,
+            idle_timeout: _,
+            max_stream_duration: _,
+            grpc_timeout_max: _,
+            max_request_body: _,
             retry,
             upgrades,
             hash,
@@ -340,23 +343,13 @@ impl<'a> RouteCompiler<'a> {
             subset,
             headers,
         } = spec;
-        let inherited = &self.defaults.inherited;
-        let limits = RouteLimits {
-            timeout: timeout.map_or(inherited.route_timeout, Time::as_limit),
-            timeout_ends_at_head: timeout.is_none() && !inherited.is_route_timeout_set,
-            idle_timeout: idle_timeout.map(|time| time.0),
-            max_stream_duration: max_stream_duration.map(|time| time.0),
-            grpc_timeout_max: grpc_timeout_max.map(|time| time.0),
-            body: max_request_body.map_or(inherited.max_request_body, Size::as_limit),
-        };
-        if *self.previous_limits != limits {
-            self.previous_limits = Arc::new(limits);
-        }
         let action = match (redirect, respond) {
             (Some(redirect), _) => Action::Redirect(Box::new(redirect.compile(matches))),
             (None, Some(respond)) => Action::Respond(respond.compile()),
             (None, None) => Action::Forward(to.as_ref()?.compile(subset, self.context)?),
         };
+        let service = self.called_service(&action);
+        let limits = self.limits(spec, service.is_some());
         let mirrors = mirror.iter().map(|spec| spec.compile(self.context));
         Some(Route {
             virtual_host: self.context.resource.name(),
@@ -367,12 +360,15 @@ impl<'a> RouteCompiler<'a> {
                 Some(spec) => Arc::new(spec.compile(matches)),
                 None => self.no_rewrite.clone(),
             },
-            limits: self.previous_limits.clone(),
+            limits,
             retry: match retry {
                 Some(spec) => Arc::new(spec.compile(PolicySource::Route)),
-                None => inherited.retry.clone(),
+                None => self.defaults.inherited.retry.clone(),
             },
-            upgrades: Upgrades::new(upgrades),
+            upgrades: match service {
+                Some(service) if upgrades.is_empty() => service.upgrades.clone(),
+                _ => Upgrades::new(upgrades),
+            },
             hash: hash.iter().filter_map(HashSpec::compile).collect(),
             mirror: mirrors.collect::<Option<_>>()?,
             headers: self.headers(headers),
@@ -382,6 +378,33 @@ impl<'a> RouteCompiler<'a> {
                 skip_filters,
             )?,
         })
+    }
+
+    /// The Service that a route of a host under `.skein` forwards to first. Such a route starts
+    /// from that Service's default route, so that adding a split breaks no call that worked.
+    fn called_service(&self, action: &Action) -> Option<Arc<Service>> {
+        let mut targets = action.split()?.targets.iter();
+        let target = targets.find_map(|target| target.cluster.service.as_ref())?;
+        let service = self.context.outputs.get::<ServiceSpec>(&target.name);
+        service.filter(|_| is_service_host(self.context.resource))
+    }
+
+    fn limits(&mut self, spec: &RouteSpec, is_service_call: bool) -> Arc<RouteLimits> {
+        let inherited = &self.defaults.inherited;
+        let default_timeout = inherited.route_timeout.filter(|_| !is_service_call);
+        let is_built_in = spec.timeout.is_none() && !inherited.is_route_timeout_set;
+        let limits = RouteLimits {
+            timeout: spec.timeout.map_or(default_timeout, Time::as_limit),
+            timeout_ends_at_head: is_built_in && !is_service_call,
+            idle_timeout: spec.idle_timeout.map(|time| time.0),
+            max_stream_duration: spec.max_stream_duration.map(|time| time.0),
+            grpc_timeout_max: spec.grpc_timeout_max.map(|time| time.0),
+            body: (spec.max_request_body).map_or(inherited.max_request_body, Size::as_limit),
+        };
+        if *self.previous_limits != limits {
+            self.previous_limits = Arc::new(limits);
+        }
+        self.previous_limits.clone()
     }
 
     fn headers(&self, spec: &HeadersSpec) -> [Arc<HeaderChanges>; 2] {
