@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use calls::{CallTraffic, ObservedCall};
 pub use certificate::CertificateUse;
-pub use counters::{Counters, EndpointTraffic, Flow, FlowKey, OVERFLOW};
+pub use counters::{Counters, EndpointTraffic, Flow, FlowKey, OVERFLOW, SERVICE_PORT};
 pub use endpoints::{Availability, Ejection, EndpointState, Health};
 pub use failure::{Failure, FailureQuery};
 pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};

@@ -78,7 +78,7 @@ impl CallTraffic {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Counters;
+    use crate::report::{Counters, Flow, SERVICE_PORT};
 
     fn reading(pairs: &[(&str, u64, u64)]) -> Counters {
         let call = |&(caller, requests, denied): &(&str, u64, u64)| CallTraffic {
@@ -96,6 +96,19 @@ mod tests {
             calls: pairs.iter().map(call).collect(),
             ..Counters::default()
         }
+    }
+
+    #[test]
+    fn a_call_counts_once_in_the_first_hops() {
+        let mut counters = Counters::default();
+        for (listener, requests) in [("edge", 1), ("_service-calls", 5), (SERVICE_PORT, 6)] {
+            let mut flow = Flow::default();
+            flow.key.listener = listener.into();
+            flow.traffic.requests = requests;
+            counters.total.add(&flow.traffic);
+            counters.flows.push(flow);
+        }
+        assert_eq!(counters.first_hops().requests, 6);
     }
 
     #[test]

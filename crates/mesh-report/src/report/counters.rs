@@ -11,6 +11,8 @@ use super::traffic::{Traffic, is_default};
 /// The virtual host and route of the flow that counts the traffic beyond a node's limit of flows.
 /// No name starts with `_`.
 pub const OVERFLOW: &str = "_other";
+/// The listener of the flows that count the second hop of calls between services.
+pub const SERVICE_PORT: &str = "_service-port";
 
 /// The traffic of a span of time. Only flows and endpoints with traffic are listed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,6 +163,16 @@ impl Counters {
             }
         }
         groups
+    }
+
+    /// The total without the second hop of calls between services, so that each call counts once
+    /// in the sum of all nodes.
+    pub fn first_hops(&self) -> Traffic {
+        let flows = self.flows.iter();
+        let second_hops = flows.filter(|flow| *flow.key.listener == *SERVICE_PORT);
+        second_hops.fold(self.total, |total, flow| {
+            total.combine(&flow.traffic, u64::saturating_sub)
+        })
     }
 
     /// Converts a count in this span to a rate.

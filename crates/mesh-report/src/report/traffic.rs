@@ -66,7 +66,7 @@ impl Traffic {
         (count as f64 / self.requests.max(1) as f64).min(1.0)
     }
 
-    fn combine(&self, other: &Self, operation: impl Fn(u64, u64) -> u64) -> Self {
+    pub(super) fn combine(&self, other: &Self, operation: impl Fn(u64, u64) -> u64) -> Self {
         let bucket = |index: usize| operation(self.latency.0[index], other.latency.0[index]);
         Self {
             requests: operation(self.requests, other.requests),

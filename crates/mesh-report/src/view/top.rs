@@ -16,7 +16,7 @@ pub struct Top {
     pub origin: Origin,
     /// The kind of the rows.
     pub by: String,
-    /// The traffic of all listeners.
+    /// The traffic of all listeners. For the whole mesh, a call between services counts once.
     pub total: Traffic,
     /// The objects that have traffic, in descending order.
     pub rows: Vec<TopRow>,

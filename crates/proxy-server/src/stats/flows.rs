@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use mesh_report::report::{
-    Counters, Flow, FlowKey, LATENCY_BOUNDS_MICROS, Latency, OVERFLOW, Traffic,
+    Counters, Flow, FlowKey, LATENCY_BOUNDS_MICROS, Latency, OVERFLOW, SERVICE_PORT, Traffic,
 };
 use proxy_config::compiled::Route;
 
@@ -39,7 +39,7 @@ pub(crate) struct FlowParts<'a> {
 impl FlowParts<'_> {
     pub(crate) fn key(&self) -> FlowKey {
         let label = |route: &Arc<Route>| {
-            let name = route.name.clone();
+            let name = route.name.clone().or_else(|| self.called_service());
             name.unwrap_or_else(|| route.index.to_string().into())
         };
         FlowKey {
@@ -48,6 +48,18 @@ impl FlowParts<'_> {
             route: self.route.map(label),
             cluster: self.cluster.cloned(),
         }
+    }
+
+    /// Names the one route of the service port after the Service whose local cluster it led to.
+    fn called_service(&self) -> Option<Arc<str>> {
+        if **self.listener != *SERVICE_PORT {
+            return None;
+        }
+        let Some(cluster) = self.cluster else {
+            return Some("rejected".into());
+        };
+        let name = cluster.strip_prefix("default/").unwrap_or(cluster);
+        Some(name.replacen("local:", "", 1).into())
     }
 
     fn addresses(&self) -> Addresses {

@@ -306,6 +306,13 @@ async fn denied_calls_do_not_reach_the_instance_and_are_reported_with_their_rule
         .iter()
         .find(|it| it.caller.as_deref() == Some("batch"));
     assert!(failure.unwrap().details.contains("Authorization/api"));
+    let has_flow = |route| {
+        let flows = metrics.counters().flows;
+        flows
+            .iter()
+            .any(|it| it.key.route.as_deref() == Some(route))
+    };
+    eventually("named flows", || has_flow("api") && has_flow("rejected")).await;
     let [observed] = &metrics.observed_calls()[..] else {
         panic!()
     };
