@@ -20,7 +20,7 @@ use crate::kind::cluster::instance::{ServiceProtocol, ServiceTarget};
 use crate::kind::cluster::{Cluster, ClusterSpec};
 use crate::kind::context::CompileContext;
 use crate::kind::defaults::CompiledDefaults;
-use crate::kind::dependency::Dependency;
+use crate::kind::dependency::{Claim, Dependency};
 use crate::kind::resource::Metadata;
 use crate::policy::balance::{Balance, SlowStartSpec};
 use crate::policy::health_check::{CheckedCluster, HealthCheck, HealthCheckSpec};
@@ -203,6 +203,10 @@ impl ResourceKind for ServiceSpec {
 
     fn references(&self, _: &Arc<str>) -> Vec<Dependency<'_>> {
         Vec::new()
+    }
+
+    fn claims(&self) -> Vec<Claim<'_>> {
+        StaticInstanceSpec::claims(&self.instances)
     }
 
     fn compile(&self, context: &CompileContext<'_>) -> Option<Service> {
