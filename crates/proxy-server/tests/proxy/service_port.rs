@@ -67,10 +67,11 @@ impl Host {
         let range = format!("127.{second}.{third}.0/24").parse().unwrap();
         let options = ProxyOptions {
             service_certificates: own.clone(),
-            services: Some(ServiceOptions {
-                proxy_port: 0,
-                ..ServiceOptions::new(Some(port), range, Arc::new(NoLocalCallers))
-            }),
+            services: Some(ServiceOptions::new(
+                Some(port),
+                range,
+                Arc::new(NoLocalCallers),
+            )),
             ..ProxyOptions::default()
         };
         let proxy = TestProxy::start_with(options, &with_policy(policy)).await;

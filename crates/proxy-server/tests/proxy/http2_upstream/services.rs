@@ -78,10 +78,7 @@ impl Nodes {
         let host = ProxyOptions {
             workers: 1,
             service_certificates: host_certificates.clone(),
-            services: Some(ServiceOptions {
-                proxy_port: 0,
-                ..ServiceOptions::new(Some(service_port), range, callers)
-            }),
+            services: Some(ServiceOptions::new(Some(service_port), range, callers)),
             ..ProxyOptions::default()
         };
         let caller = ProxyOptions {
