@@ -3,7 +3,8 @@
 //!
 //! Endpoints are replaced by upstreams that respond with their cluster's name. All certificate
 //! files and Secrets are replaced by one certificate that covers every name in the example. Service
-//! discovery, DNS and health checks need a mesh, so the workspace's `tests/` cover those.
+//! discovery, DNS, health checks and calls to Services need a mesh, so the workspace's `tests/`
+//! cover those.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -345,6 +346,16 @@ async fn check_tcp_or_udp(listener: &Value) {
     );
 }
 
+fn is_for_service_calls(host: &Value) -> bool {
+    let mut domains = host["domains"].as_array().unwrap().iter();
+    domains.all(|domain| domain.as_str().unwrap().ends_with(".skein"))
+}
+
+fn routes_only_to_services(host: &Value) -> bool {
+    let mut routes = host["routes"].as_array().unwrap().iter();
+    routes.all(|route| route["to"]["service"].is_string() || route["to"][0]["service"].is_string())
+}
+
 #[tokio::test]
 async fn every_example_meets_its_expectations() {
     let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../config-examples");
@@ -363,6 +374,13 @@ async fn every_example_meets_its_expectations() {
             .of_kind("VirtualHost")
             .filter(|host| !is_tunnel(host))
         {
+            if is_for_service_calls(host) {
+                continue;
+            }
+            if routes_only_to_services(host) {
+                covered.extend(example.listeners(host).map(address));
+                continue;
+            }
             let expected = host["expect"].as_array();
             let expected = expected.unwrap_or_else(|| panic!("{name}: add `expect` to {host}"));
             for listener in example.listeners(host) {
