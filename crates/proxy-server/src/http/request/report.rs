@@ -41,7 +41,7 @@ pub(crate) fn report(
     }
 }
 
-/// How a finished request counts, and whether it was a tunnel, whose duration is no latency.
+/// The outcome of a finished request, and whether it was a tunnel, which has no latency sample.
 #[inline]
 pub(crate) fn classify(record: &RequestRecord<'_>, head: &RequestHead) -> (OutcomeClass, bool) {
     // HTTP/2 accepts an upgrade with 200 (RFC 8441, 5).

@@ -106,7 +106,7 @@ impl Child {
             } else if signal == Signal::SIGTSTP {
                 Pid::this()
             } else {
-                // Whoever sent SIGSTOP to the command will continue only the command.
+                // The sender of SIGSTOP will send SIGCONT only to the command.
                 return;
             };
             signals::take_default_action(target, Signal::SIGTSTP);

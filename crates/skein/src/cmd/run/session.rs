@@ -51,7 +51,7 @@ impl Drain {
     }
 }
 
-/// Why there is no session.
+/// An error from opening a session.
 #[derive(Debug, thiserror::Error)]
 enum SessionError {
     #[error(
