@@ -1,0 +1,1 @@
+//! Translates Skein's config to Envoy's resources.
