@@ -1,1 +1,5 @@
 //! Translates Skein's config to Envoy's resources.
+
+mod resource;
+
+pub use resource::{Reference, Resource, ResourceType, Resources};
