@@ -15,6 +15,7 @@ mod harness;
 mod identity;
 mod inspect;
 mod membership;
+mod migration;
 mod process;
 mod proxy;
 mod security;

@@ -16,12 +16,13 @@
 //! | `pipeline` | parse, link and compile |
 //! | `registration` | endpoints that register themselves in the store |
 //! | `inspect` | `skein explain` and `skein graph` |
-//! | [`access_log`], [`authorization`], [`compiled`], [`resource`] | re-exports for other crates |
+//! | [`access_log`], [`authorization`], [`compiled`], [`document`], [`resource`] | re-exports for other crates |
 
 pub mod access_log;
 pub mod authorization;
 pub mod compiled;
 mod diagnostic;
+pub mod document;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod inspect;

@@ -26,6 +26,7 @@ use crate::cmd::identity::gossip::GossipCommand;
 use crate::cmd::identity::login::{Login, Logout};
 use crate::cmd::identity::registry::IdentityCommand;
 use crate::cmd::identity::token::TokenCommand;
+use crate::cmd::import::ImportCommand;
 use crate::cmd::inspect::doctor::DoctorCommand;
 use crate::cmd::inspect::endpoints::EndpointsCommand;
 use crate::cmd::inspect::errors::ErrorsCommand;
@@ -147,6 +148,8 @@ pub(crate) enum Command {
     Run(Run),
     #[command(subcommand)]
     Authz(AuthzCommand),
+    #[command(subcommand)]
+    Import(ImportCommand),
     Keygen(Keygen),
     #[command(subcommand)]
     Hash(HashCommand),
@@ -206,6 +209,7 @@ impl Command {
             Self::Register(command) => command.run(),
             Self::Run(command) => command.run(),
             Self::Keygen(command) => run_local(Format::Text, |output| command.run(output)),
+            Self::Import(command) => command.run(),
             Self::Hash(command) => command.run(),
             Self::Completions(command) => {
                 run_local(Format::Text, |output| command.run(Cli::command(), output))

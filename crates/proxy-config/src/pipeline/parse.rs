@@ -79,9 +79,17 @@ pub fn parse_sources<'a>(
     }
 }
 
+/// Parses the YAML or JSON documents of one input, whatever they describe.
+///
+/// # Errors
+/// A syntax error, or an input that exceeds a limit.
+pub fn parse_trees(source: &str, text: &str) -> Result<Vec<Node>, Vec<Diagnostic>> {
+    parse_yaml(text).map_err(|error| vec![Reader::lenient(source).syntax(source, &error)])
+}
+
 fn read_source(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     let reader = Reader::lenient(source);
-    let documents = parse_yaml(text).map_err(|error| vec![reader.syntax(source, &error)])?;
+    let documents = parse_trees(source, text)?;
     let (mut resources, mut errors) = (Vec::new(), Vec::new());
     for (index, document) in documents.into_iter().enumerate() {
         match reader.read(document, &format!("{source}: document {}", index + 1)) {

@@ -15,32 +15,38 @@ const NODES_MAX: usize = 2_000_000;
 
 /// A line and a column, counted from 1; (0, 0) if unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Position {
-    pub(crate) line: usize,
-    pub(crate) column: usize,
+pub struct Position {
+    /// The line.
+    pub line: usize,
+    /// The column, in characters.
+    pub column: usize,
 }
 
 /// One value.
 #[derive(Debug, Clone)]
-pub(crate) struct Node {
-    pub(crate) value: Value,
-    pub(crate) position: Position,
+pub struct Node {
+    /// The content.
+    pub value: Value,
+    /// Where the value starts.
+    pub position: Position,
     /// Set when decoding finds an error here. Later passes ignore the node.
     pub(crate) is_skipped: Cell<bool>,
 }
 
 /// What a node holds.
 #[derive(Debug, Clone)]
-pub(crate) enum Value {
+pub enum Value {
     /// A scalar, whose type is determined by the field that it is decoded into.
     Scalar(Box<str>, Style),
+    /// A list.
     List(Vec<Node>),
+    /// A map, in the order of the input.
     Map(Vec<Entry>),
 }
 
 /// How a scalar was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Style {
+pub enum Style {
     /// Unquoted YAML: a string, number, boolean or null, as the field requires. In a string field,
     /// `no` is the string `no`.
     Plain,
@@ -52,10 +58,13 @@ pub(crate) enum Style {
 
 /// One field of a map.
 #[derive(Debug, Clone)]
-pub(crate) struct Entry {
-    pub(crate) key: Box<str>,
-    pub(crate) position: Position,
-    pub(crate) node: Node,
+pub struct Entry {
+    /// The key.
+    pub key: Box<str>,
+    /// Where the key starts.
+    pub position: Position,
+    /// The value.
+    pub node: Node,
 }
 
 /// The input is not a valid document.
@@ -101,7 +110,7 @@ impl Node {
     }
 
     /// Whether this is YAML's or JSON's null.
-    pub(crate) fn is_null(&self) -> bool {
+    pub fn is_null(&self) -> bool {
         match &self.value {
             Value::Scalar(text, Style::Plain | Style::Bare) => {
                 matches!(&**text, "" | "~" | "null" | "Null" | "NULL")

@@ -145,10 +145,8 @@ impl Inputs {
         self.inputs.iter().any(|path| is_stdin(path))
     }
 
-    /// Reads all documents and rejects duplicates. If `namespace` is given, it replaces the
-    /// namespace `default`, whether explicit or implied.
-    pub(crate) fn load(&self, namespace: Option<&str>) -> Result<Documents, CommandError> {
-        let namespace = namespace.map(parse_namespace).transpose()?;
+    /// Reads the name and text of each input.
+    pub(crate) fn read_texts(&self) -> Result<Vec<(String, String)>, CommandError> {
         if self.inputs.iter().filter(|path| is_stdin(path)).count() > 1 {
             return Err(CommandError::usage(
                 "-f - may be given once: standard input can be read only once",
@@ -162,6 +160,30 @@ impl Inputs {
         for path in files {
             texts.push((path.display().to_string(), read(&path)?));
         }
+        Ok(texts)
+    }
+
+    /// Reads all documents and rejects duplicates. If `namespace` is given, it replaces the
+    /// namespace `default`, whether explicit or implied.
+    pub(crate) fn load(&self, namespace: Option<&str>) -> Result<Documents, CommandError> {
+        self.load_unless_empty(namespace, |_| false)
+    }
+
+    /// Like [`load`](Self::load), but accepts the output of an import that found nothing to convert.
+    pub(super) fn load_for_validation(
+        &self,
+        namespace: Option<&str>,
+    ) -> Result<Documents, CommandError> {
+        self.load_unless_empty(namespace, |text| text.trim() == import::NO_RESOURCES)
+    }
+
+    fn load_unless_empty(
+        &self,
+        namespace: Option<&str>,
+        may_be_empty: fn(&str) -> bool,
+    ) -> Result<Documents, CommandError> {
+        let namespace = namespace.map(parse_namespace).transpose()?;
+        let texts = self.read_texts()?;
         let sources = texts.iter().map(|(source, text)| (&**source, &**text));
         let mut resources =
             parse_sources(sources).map_err(|diagnostics| CommandError::invalid(&diagnostics))?;
@@ -176,7 +198,8 @@ impl Inputs {
             .iter()
             .filter(|(source, _)| is_stdin(Path::new(source)));
         let stdin_is_empty = piped.clone().any(|(_, text)| text.trim().is_empty());
-        if resources.is_empty() || stdin_is_empty {
+        let is_expected = texts.iter().all(|(_, text)| may_be_empty(text));
+        if (resources.is_empty() && !is_expected) || stdin_is_empty {
             let all = texts
                 .iter()
                 .filter(|(source, _)| !stdin_is_empty || is_stdin(Path::new(source)));

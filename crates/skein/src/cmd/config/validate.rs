@@ -59,7 +59,7 @@ struct ValidateReport {
 impl Validate {
     /// Validates the documents as a complete config.
     pub(crate) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let loaded = self.inputs.load(self.namespace.as_deref())?;
+        let loaded = self.inputs.load_for_validation(self.namespace.as_deref())?;
         let set: ConfigSet = loaded.resources.iter().cloned().collect();
         let validated = validate_config(&set).map_err(|mut diagnostics| {
             // Link errors point at the resource. Clear that, so that `locate` finds the field.

@@ -1,0 +1,63 @@
+//! A field that was not carried over as it is, and how much that matters.
+
+use std::fmt;
+
+use proxy_config::Location;
+
+/// What a difference affects, from the least to the most serious.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Impact {
+    /// Statistics, logs, traces or administration.
+    Telemetry,
+    /// Tuning, limits or caching. Requests still reach the same upstreams.
+    Behavior,
+    /// Where requests go, or whether they succeed.
+    Routing,
+    /// Who is let in, or how traffic is protected.
+    Security,
+}
+
+impl Impact {
+    /// Whether the user must accept this explicitly.
+    pub fn is_blocking(self) -> bool {
+        self >= Self::Routing
+    }
+
+    /// The name in reports.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Telemetry => "telemetry",
+            Self::Behavior => "behavior",
+            Self::Routing => "routing",
+            Self::Security => "security",
+        }
+    }
+}
+
+/// One difference between the input and the result.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Finding {
+    /// Where the field is.
+    pub location: Location,
+    /// The field's path in its document, such as `spec.http[0].fault`; empty for a whole document.
+    pub path: String,
+    /// What it affects.
+    pub impact: Impact,
+    /// What will be different, and what to do about it.
+    pub consequence: String,
+}
+
+/// Envoy's paths have a dozen steps. The line identifies the field, so the last ones are enough.
+const STEPS_SHOWN: usize = 2;
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Location { file, line, .. } = &self.location;
+        write!(f, "{file}:{line}: {}: ", self.impact.as_str())?;
+        let cut = self.path.rmatch_indices('.').nth(STEPS_SHOWN - 1);
+        match &self.path[cut.map_or(0, |(dot, _)| dot + 1)..] {
+            "" => f.write_str(&self.consequence),
+            field => write!(f, "{field}: {}", self.consequence),
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! The parsed input files, with a record of which values were read and what was found in them.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+
+use proxy_config::document::{Node, Position, Value, parse_trees};
+use proxy_config::{Diagnostic, Location};
+
+use crate::finding::{Finding, Impact};
+
+const UNRECOGNISED: &str = "this field is not recognised here, so its effect is lost; check its \
+                            spelling, or set up the equivalent by hand";
+
+/// The values of all inputs. A value is identified by its index.
+#[derive(Debug, Default)]
+pub(crate) struct Source {
+    pub(crate) slots: Vec<Slot>,
+    pub(crate) documents: Vec<usize>,
+    findings: RefCell<Vec<Finding>>,
+    errors: RefCell<Vec<Diagnostic>>,
+}
+
+/// One value of an input.
+#[derive(Debug)]
+pub(crate) struct Slot {
+    /// For a value in a map, the location of its key.
+    pub(crate) location: Location,
+    pub(crate) parent: Option<usize>,
+    pub(crate) step: Step,
+    pub(crate) content: Content,
+    progress: Cell<Progress>,
+}
+
+/// How a value is reached from its parent.
+#[derive(Debug)]
+pub(crate) enum Step {
+    Document,
+    Key(Box<str>),
+    Index(usize),
+}
+
+#[derive(Debug)]
+pub(crate) enum Content {
+    Null,
+    Scalar(Box<str>),
+    List(Vec<usize>),
+    Map(Vec<usize>),
+}
+
+/// How far a converter has dealt with a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Progress {
+    Unread,
+    /// Its parts are accounted for one by one.
+    Entered,
+    /// It was carried over or reported, with everything in it.
+    Done,
+}
+
+impl Source {
+    /// Parses inputs, given as pairs of name and text.
+    pub(crate) fn parse(inputs: &[(&str, &str)]) -> Result<Self, Vec<Diagnostic>> {
+        let mut source = Self::default();
+        let mut errors = Vec::new();
+        for (name, text) in inputs {
+            let file = Arc::from(*name);
+            match parse_trees(name, text) {
+                Ok(trees) => {
+                    for tree in trees {
+                        let location = location(&file, tree.position);
+                        let id = source.insert(tree, location, None, Step::Document);
+                        source.documents.push(id);
+                    }
+                }
+                Err(found) => errors.extend(found),
+            }
+        }
+        if errors.is_empty() {
+            Ok(source)
+        } else {
+            Err(errors)
+        }
+    }
+
+    fn insert(&mut self, node: Node, at: Location, parent: Option<usize>, step: Step) -> usize {
+        let (id, file) = (self.slots.len(), at.file.clone());
+        self.slots.push(Slot {
+            location: at,
+            parent,
+            step,
+            content: Content::Null,
+            progress: Cell::new(Progress::Unread),
+        });
+        if node.is_null() {
+            return id;
+        }
+        let mut child = |node: Node, position: Position, step: Step| {
+            self.insert(node, location(&file, position), Some(id), step)
+        };
+        let content = match node.value {
+            Value::Scalar(text, _) => Content::Scalar(text),
+            Value::List(items) => {
+                let items = items.into_iter().enumerate().map(|(index, item)| {
+                    let position = item.position;
+                    child(item, position, Step::Index(index))
+                });
+                Content::List(items.collect())
+            }
+            Value::Map(entries) => {
+                let entries = entries.into_iter();
+                let entries = entries.map(|it| child(it.node, it.position, Step::Key(it.key)));
+                Content::Map(entries.collect())
+            }
+        };
+        self.slots[id].content = content;
+        id
+    }
+
+    /// Records progress on a value, which also enters the values around it.
+    pub(crate) fn advance(&self, id: usize, progress: Progress) {
+        let slot = &self.slots[id];
+        let before = slot.progress.replace(slot.progress.get().max(progress));
+        if let (Progress::Unread, Some(parent)) = (before, slot.parent) {
+            self.advance(parent, Progress::Entered);
+        }
+    }
+
+    /// The path of a value in its document.
+    pub(crate) fn path(&self, id: usize) -> String {
+        let slot = &self.slots[id];
+        let outer = slot.parent.map(|it| self.path(it)).unwrap_or_default();
+        match &slot.step {
+            Step::Document => outer,
+            Step::Key(key) if outer.is_empty() => key.to_string(),
+            Step::Key(key) => format!("{outer}.{key}"),
+            Step::Index(index) => format!("{outer}[{index}]"),
+        }
+    }
+
+    pub(crate) fn report(&self, id: usize, impact: Impact, consequence: &str) {
+        self.findings.borrow_mut().push(Finding {
+            location: self.slots[id].location.clone(),
+            path: self.path(id),
+            impact,
+            consequence: consequence.to_owned(),
+        });
+    }
+
+    /// Records that the input itself is wrong. `text` has the form `problem; remedy`.
+    pub(crate) fn reject(&self, id: usize, text: &str) {
+        let (message, remedy) = text.split_once("; ").unwrap_or((text, ""));
+        let location = Some(self.slots[id].location.clone());
+        let mut errors = self.errors.borrow_mut();
+        if errors.last().is_none_or(|last| last.location != location) {
+            errors.push(Diagnostic {
+                resource: String::new(),
+                path: self.path(id),
+                message: message.to_owned(),
+                remedy: remedy.to_owned(),
+                location,
+            });
+        }
+    }
+
+    /// All findings, including one for each field that no converter has read.
+    pub(crate) fn finish(self) -> Result<Vec<Finding>, Vec<Diagnostic>> {
+        self.documents.iter().for_each(|id| self.report_unread(*id));
+        match self.errors.into_inner() {
+            errors if errors.is_empty() => Ok(self.findings.into_inner()),
+            errors => Err(errors),
+        }
+    }
+
+    fn report_unread(&self, id: usize) {
+        let slot = &self.slots[id];
+        match (slot.progress.get(), &slot.content) {
+            (Progress::Done, _) | (_, Content::Null) => {}
+            // Unlike an empty map, an empty list is the same as an absent one.
+            (_, Content::List(items)) if items.is_empty() => {}
+            (Progress::Entered, Content::List(parts) | Content::Map(parts)) => {
+                parts.iter().for_each(|part| self.report_unread(*part));
+            }
+            _ => self.report(id, Impact::Routing, UNRECOGNISED),
+        }
+    }
+}
+
+fn location(file: &Arc<str>, position: Position) -> Location {
+    Location {
+        file: file.clone(),
+        line: position.line,
+        column: position.column,
+    }
+}

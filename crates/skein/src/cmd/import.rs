@@ -1,0 +1,40 @@
+//! `skein import`: brings config and data from other products.
+
+mod config;
+
+use std::process::ExitCode;
+
+use import::Product;
+
+use self::config::ImportConfig;
+
+/// Convert the config of Envoy, Istio or the Gateway API, or copy etcd's data
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ImportCommand {
+    /// Convert Envoy bootstrap files and xDS resource lists to Skein config
+    #[command(after_help = "\
+Examples:
+  skein import envoy envoy.yaml > skein.yaml
+  skein import envoy lds.yaml cds.yaml --cluster-endpoint api=10.0.0.5:8080 > skein.yaml")]
+    Envoy(ImportConfig),
+    /// Convert Istio resources to Skein config
+    #[command(after_help = "\
+Example:
+  skein import istio manifests/ > skein.yaml")]
+    Istio(ImportConfig),
+    /// Convert Gateway API resources to Skein config
+    #[command(after_help = "\
+Example:
+  skein import gateway-api gateway.yaml routes.yaml > skein.yaml")]
+    GatewayApi(ImportConfig),
+}
+
+impl ImportCommand {
+    pub(crate) fn run(self) -> ExitCode {
+        match self {
+            Self::Envoy(command) => command.run(Product::Envoy),
+            Self::Istio(command) => command.run(Product::Istio),
+            Self::GatewayApi(command) => command.run(Product::GatewayApi),
+        }
+    }
+}

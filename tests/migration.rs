@@ -1,0 +1,3 @@
+//! Moving in from other products, and serving their proxies: imports, exports and xDS.
+
+mod import_command;
