@@ -258,7 +258,7 @@ routes:
                 "deny": [{"nonsense": 1}]}),
         ]);
         assert!(text.contains("- authorize: { allow: [] }"), "{text}");
-        assert!(text.contains("deny: [{ from: [\"*\", edge] }]"), "{text}");
+        assert!(text.contains("deny: [{ from: [\"*\"] }]"), "{text}");
     }
 
     #[test]

@@ -111,7 +111,7 @@ fn repair_resource(resource: &mut Value, kind: &str, path: &str) -> (Impact, &'s
             (Impact::Routing, "the host responds with 503")
         }
         ("Authorization", field) if !SCOPE.contains(&field) => {
-            replace_rules("deny", json!([{"from": ["*", "edge"]}]));
+            replace_rules("deny", json!([{"from": ["*"]}]));
             (Impact::Security, "it denies every call")
         }
         _ => (Impact::Routing, ""),
