@@ -24,7 +24,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::syntax::decode::keyword::Keyword;
 use crate::validation::Validator;
-use condition::{LogConditions, Outcome};
+use condition::{LogConditionSpec, LogConditions, Outcome};
 use fields::{JsonField, LogFields};
 use format::{LogFormat, Template};
 use operator::Operator;
@@ -233,6 +233,11 @@ pub enum Layout {
 }
 
 impl AccessLog {
+    /// The conditions of which an exchange must meet one; `None` logs all.
+    pub fn conditions(&self) -> Option<&[LogConditionSpec]> {
+        self.conditions.as_ref().map(LogConditions::as_slice)
+    }
+
     /// Whether a request or connection is logged. `draw` returns a random number below
     /// [`Percent::WHOLE`](crate::compiled::Percent::WHOLE), and is called only for sampling.
     pub fn selects(&self, outcome: &Outcome<'_>, draw: impl FnMut() -> u32) -> bool {

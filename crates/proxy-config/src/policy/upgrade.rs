@@ -16,6 +16,11 @@ pub struct Upgrades {
 }
 
 impl Upgrades {
+    /// The allowed protocols, in lower case.
+    pub fn protocols(&self) -> impl Iterator<Item = &str> {
+        self.protocols.iter().map(|name| &**name)
+    }
+
     pub(crate) fn new(names: &[UpgradeName]) -> Self {
         let protocols = names.iter().map(UpgradeName::as_str);
         let protocols = protocols.filter(|name| *name != CONNECT);

@@ -13,6 +13,16 @@ use super::{ValueError, text_form};
 pub struct Network(IpNet);
 
 impl Network {
+    /// The first address of the range.
+    pub fn first_address(&self) -> IpAddr {
+        self.0.network()
+    }
+
+    /// The number of leading bits that its addresses share.
+    pub fn prefix_len(&self) -> u8 {
+        self.0.prefix_len()
+    }
+
     /// Whether the range contains an address. An IPv4-mapped IPv6 address counts as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())
@@ -70,6 +80,11 @@ text_form!(
 pub struct NetworkSet(Box<[Network]>);
 
 impl NetworkSet {
+    /// The ranges, in ascending order.
+    pub fn networks(&self) -> &[Network] {
+        &self.0
+    }
+
     pub(crate) fn new(networks: &[Network]) -> Self {
         let mut sorted = networks.to_vec();
         sorted.sort_by_key(|range| (range.0.network(), range.0.prefix_len()));

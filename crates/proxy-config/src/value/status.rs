@@ -18,6 +18,13 @@ pub(crate) const STATUSES: RangeInclusive<u16> = 200..=599;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StatusRange(pub(crate) RangeInclusive<u16>);
 
+impl StatusRange {
+    /// The statuses.
+    pub fn statuses(&self) -> &RangeInclusive<u16> {
+        &self.0
+    }
+}
+
 impl FromStr for StatusRange {
     type Err = ValueError;
 

@@ -190,6 +190,11 @@ pub struct Compress {
 }
 
 impl Compress {
+    /// The content types that are compressed.
+    pub fn content_types(&self) -> &[MediaRange] {
+        &self.content_types
+    }
+
     /// Whether responses with this `Content-Type` header are compressed.
     pub fn compresses_type(&self, content_type: &[u8]) -> bool {
         let mut parts = content_type.split(|byte| *byte == b';');

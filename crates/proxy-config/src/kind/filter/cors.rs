@@ -195,6 +195,16 @@ pub struct Cors {
 }
 
 impl Cors {
+    /// The entries of `origins`.
+    pub fn origins(&self) -> &[AllowedOrigin] {
+        &self.origins
+    }
+
+    /// The entries of `origin_regex`.
+    pub fn origin_patterns(&self) -> &[Pattern] {
+        &self.origin_regex
+    }
+
     /// Whether the value of an `Origin` header is allowed.
     pub fn allows_origin(&self, origin: &str) -> bool {
         self.origins.iter().any(|allowed| allowed.matches(origin))

@@ -89,6 +89,10 @@ pub struct LogConditionSpec {
 }
 
 impl LogConditions {
+    pub(super) fn as_slice(&self) -> &[LogConditionSpec] {
+        &self.0
+    }
+
     pub(super) fn validate(&self, at: Validator<'_>) {
         at.max_entries(self.0.len(), ENTRIES_MAX, "combine conditions");
         for (index, condition) in self.0.iter().enumerate() {

@@ -89,6 +89,20 @@ enum Piece {
 }
 
 impl Substitution {
+    /// The expression to search for.
+    pub fn pattern(&self) -> &str {
+        &self.pattern.text
+    }
+
+    /// The replacement, as it is written in the config.
+    pub fn replacement(&self) -> String {
+        let text = |piece: &Piece| match piece {
+            Piece::Text(text) => text.to_string(),
+            Piece::Group(group) => format!("\\{group}"),
+        };
+        self.parts.iter().map(text).collect()
+    }
+
     /// Parses the replacement `text`, in which `\1` is the first group and `\0` the whole match.
     pub(crate) fn new(pattern: &SearchPattern, text: &str) -> Result<Self, String> {
         if text.len() > SUBSTITUTION_BYTES_MAX {
@@ -254,6 +268,12 @@ struct Capture {
 }
 
 impl TemplateChange {
+    /// Pairs of literal text and the index of the template's segment that follows it.
+    pub fn parts(&self) -> impl Iterator<Item = (&str, Option<usize>)> {
+        let parts = self.parts.iter();
+        parts.map(|(text, capture)| (&**text, capture.map(|capture| capture.segment)))
+    }
+
     /// Resolves the variables of `text` against the template `from`. The error is the first unknown
     /// variable.
     pub(crate) fn new<'a>(text: &'a TemplateText, from: &PathTemplate) -> Result<Self, &'a str> {

@@ -8,6 +8,11 @@ use crate::value::http::HeaderName;
 pub struct HeaderPatterns(Box<[Box<str>]>);
 
 impl HeaderPatterns {
+    /// The names and prefixes.
+    pub fn iter(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|pattern| &**pattern)
+    }
+
     /// The configured `names`, and those that are `always` included.
     pub(super) fn new(names: &[HeaderName], always: &[&str]) -> Self {
         let names = names.iter().map(HeaderName::as_str);
