@@ -78,7 +78,7 @@ impl CallTraffic {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{Counters, Flow, SERVICE_PORT};
+    use crate::report::{Counters, Flow, Recorder, SERVICE_PORT};
 
     fn reading(pairs: &[(&str, u64, u64)]) -> Counters {
         let call = |&(caller, requests, denied): &(&str, u64, u64)| CallTraffic {
@@ -109,6 +109,9 @@ mod tests {
             counters.flows.push(flow);
         }
         assert_eq!(counters.first_hops().requests, 6);
+        let mut recorder = Recorder::default();
+        recorder.record(0, counters);
+        assert_eq!(recorder.timeline()[0].traffic.requests, 6);
     }
 
     #[test]

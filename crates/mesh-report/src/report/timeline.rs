@@ -45,7 +45,8 @@ impl Recorder {
         let time_ms = nearest_point(time_ms);
         // The wall clock may have been set back.
         self.points.retain(|point| point.time_ms <= time_ms);
-        let traffic = interval.total;
+        // The points of all nodes are added up.
+        let traffic = interval.first_hops();
         match self.points.back_mut().filter(|it| it.time_ms == time_ms) {
             Some(point) => point.traffic.add(&traffic),
             None => self.points.push_back(Point { time_ms, traffic }),

@@ -31,6 +31,7 @@ pub(super) struct Snapshot {
     pub(super) topology: Topology,
     /// The recent traffic of each node that reported.
     pub(super) nodes: BTreeMap<NodeName, Counters>,
+    /// The traffic of all nodes, in which a call between services counts once.
     pub(super) total: Traffic,
     pub(super) history: Vec<Sample>,
     /// Sorted by cluster and address.
@@ -83,7 +84,7 @@ impl Snapshot {
             origin,
             topology: topology.clone(),
             nodes: nodes.collect(),
-            total: rates(&traffic.total, traffic.span_ms),
+            total: rates(&traffic.first_hops(), traffic.span_ms),
             history: merge::samples(&points),
             endpoints,
             graph: Arc::new(graph),

@@ -74,21 +74,11 @@ pub(super) fn top(snapshot: &Snapshot, parameters: &Parameters) -> Result<Top, V
         by: parameters.text("by").unwrap_or("route").to_owned(),
         total: match node {
             Some(node) => snapshot.traffic_of(node).unwrap_or_default(),
-            None => mesh_total(snapshot),
+            None => snapshot.total,
         },
         rows,
         omitted,
     })
-}
-
-/// The traffic of all nodes, in which a call between services counts once.
-fn mesh_total(snapshot: &Snapshot) -> Traffic {
-    let (mut total, mut span_ms) = (mesh_report::report::Traffic::default(), 0);
-    for counters in snapshot.nodes.values() {
-        total.add(&counters.first_hops());
-        span_ms = counters.span_ms.max(span_ms);
-    }
-    rates(&total, span_ms)
 }
 
 fn node_rows(snapshot: &Snapshot, only: Option<&str>) -> Vec<TopRow> {
