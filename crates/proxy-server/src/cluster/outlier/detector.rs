@@ -163,9 +163,15 @@ impl OutlierDetector {
         let contains = |list: &[(SocketAddr, Ejection)], target: SocketAddr| {
             list.iter().any(|(address, _)| *address == target)
         };
+        // Instances and Unix sockets have a synthetic address, which would tell the reader nothing.
+        let label = |address: SocketAddr| {
+            let endpoint = cluster.endpoints.iter().find(|it| it.address == address);
+            endpoint.map_or_else(|| address.to_string(), |endpoint| endpoint.label())
+        };
         for (address, ejection) in &current.active {
             if !contains(&before.active, *address) {
                 let (cluster, why) = (&cluster.key, ejection.kind.as_str());
+                let address = label(*address);
                 tracing::warn!(%cluster, %address, why, "outlier detection ejected an endpoint");
             }
         }
@@ -173,7 +179,7 @@ impl OutlierDetector {
             if !contains(&current.active, *address) {
                 tracing::info!(
                     cluster = %cluster.key,
-                    %address,
+                    address = %label(*address),
                     "an ejected endpoint returned to rotation"
                 );
             }
