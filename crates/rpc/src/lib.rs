@@ -25,7 +25,7 @@ pub use memory::backlog::{TrackedResponseBody, tracked};
 pub use memory::budget::Reservation;
 pub use methods::{answers_stream, asks_stream, both_stream, buffer_request, unary};
 pub use metrics::{CallMetrics, MethodInfo};
-pub use serve::{Port, serve};
+pub use serve::{Port, client_address, serve};
 pub use service::{
     Answering, Call, Handler, InProcess, MessageLimits, Revoked, Service, Services, method,
     no_such_method, reject,

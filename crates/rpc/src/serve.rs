@@ -54,6 +54,16 @@ const REVOCATION_GRACE: Duration = Duration::from_secs(1);
 /// The default limit of concurrent calls per connection.
 const CALLS_MAX: u32 = 200;
 
+tokio::task_local! {
+    /// The client of the connection whose call is being handled.
+    static CLIENT: SocketAddr;
+}
+
+/// The address of the client whose call is being handled; `None` for an in-process call.
+pub fn client_address() -> Option<SocketAddr> {
+    CLIENT.try_with(|client| *client).ok()
+}
+
 /// The settings and counters of a port.
 #[derive(Clone)]
 pub struct Port {
@@ -150,8 +160,9 @@ struct Accepted {
 impl Accepted {
     /// Serves the connection, and reports the client if it had to be disconnected.
     async fn run(self, stream: TcpStream) {
+        let serving = CLIENT.scope(self.client, self.serve_connection(stream));
         let abuse = tokio::select! {
-            ended = CONNECTION.scope(self.budget.clone(), self.serve_connection(stream)) => match ended {
+            ended = CONNECTION.scope(self.budget.clone(), serving) => match ended {
                 Ok(()) | Err(CloseReason::Lost) => return,
                 Err(CloseReason::Malformed) => return self.mismatches.record(),
                 Err(CloseReason::RapidReset) => "cancels calls too fast",
