@@ -78,6 +78,11 @@ impl<'a> Field<'a> {
         parts.find(|part| part.key().is_some_and(|key| is_spelling_of(key, name)))
     }
 
+    /// The parts of a list or map, which do not count as read.
+    pub(crate) fn peek_parts(self) -> Vec<Self> {
+        self.parts().collect()
+    }
+
     /// The text of a scalar, which does not count as read.
     pub(crate) fn peek_text(self) -> Option<&'a str> {
         match &self.slot().content {
