@@ -90,10 +90,15 @@ impl Drop for Shell {
 
 #[test]
 fn every_command_of_the_tutorial_works() {
+    follow(TUTORIAL, 5);
+}
+
+/// Runs the commands of a page, which must show the output of at least `outputs` of its blocks.
+pub(crate) fn follow(page: &str, outputs: usize) {
     let subnet = Subnet::claim();
     let [a, b, c, _] = subnet.ip(0).octets();
-    let steps = steps(&TUTORIAL.replace("127.0.0.", &format!("{a}.{b}.{c}.")));
-    assert!(steps.iter().filter(|step| step.output.is_some()).count() >= 5);
+    let steps = steps(&page.replace("127.0.0.", &format!("{a}.{b}.{c}.")));
+    assert!(steps.iter().filter(|step| step.output.is_some()).count() >= outputs);
 
     let mut shell = Shell::start();
     assert_eq!(
