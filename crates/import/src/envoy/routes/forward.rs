@@ -1,0 +1,138 @@
+//! The settings of a route that forwards: timeouts, upgrades, hashing and limits.
+
+use std::time::Duration;
+
+use proxy_config::UpgradeName;
+use serde_json::{Value, json};
+
+use super::retry;
+use super::scope::HostScope;
+use crate::envoy::filters::Effects;
+use crate::envoy::read::Read;
+use crate::envoy::settings::{check_field, drop_enabled, duration, is_on, text, without_defaults};
+use crate::{Field, Impact, value};
+
+/// Envoy's default. Skein's has the same length, but ends at the response head.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
+
+pub(super) fn settings(
+    action: Field<'_>,
+    scope: &HostScope<'_, '_>,
+    effects: &Effects<'_>,
+) -> Value {
+    account_for_action(action);
+    let manager = scope.site.manager;
+    let stream = duration(action, "max_stream_duration.max_stream_duration")
+        .or_else(|| duration(manager, "common_http_protocol_options.max_stream_duration"));
+    let hashes = action.list("hash_policy").into_iter().filter_map(hash);
+    without_defaults(json!({
+        "timeout": value::duration(duration(action, "timeout").unwrap_or(TIMEOUT_DEFAULT)),
+        "idle_timeout": action.time_of("idle_timeout"),
+        "max_stream_duration": stream.filter(|it| !it.is_zero()).map(value::duration),
+        "grpc_timeout_max": grpc_timeout_max(action).map(value::duration),
+        "max_request_body": effects.max_request_body.map(value::size),
+        "retry": retry::convert(action, scope.host.field),
+        "upgrades": upgrades(manager, action),
+        "hash": hashes.collect::<Vec<_>>(),
+    }))
+}
+
+fn grpc_timeout_max(action: Field<'_>) -> Option<Duration> {
+    let offsets = [
+        "grpc_timeout_offset",
+        "max_stream_duration.grpc_timeout_header_offset",
+    ];
+    let why = "a call's `grpc-timeout` applies in full";
+    drop_enabled(action, &offsets, Impact::Behavior, why);
+    let Some(old) = action.get("max_grpc_timeout") else {
+        return duration(action, "max_stream_duration.grpc_timeout_header_max");
+    };
+    if duration(action, "timeout") != Some(Duration::ZERO) {
+        let why = "a call without a deadline ends at the route's `timeout`; set `timeout: 0s` for \
+                   long streams";
+        old.differs(Impact::Behavior, why);
+    }
+    old.duration()
+}
+
+/// The manager's upgrades, as the route changes them.
+fn upgrades(manager: Field<'_>, action: Field<'_>) -> Vec<String> {
+    let mut allowed = Vec::new();
+    let configs = manager.list("upgrade_configs").into_iter();
+    for config in configs.chain(action.list("upgrade_configs")) {
+        let name = text(config, "upgrade_type").unwrap_or_default();
+        let name = name.to_ascii_lowercase();
+        let is_enabled = config.flag_of("enabled") != Some(false);
+        allowed.retain(|earlier| *earlier != name);
+        let why = "the upgrade is disabled, because it cannot have filters of its own; give it a \
+                   route with `filters`";
+        if drop_enabled(config, &["filters"], Impact::Security, why) || !is_enabled {
+            continue;
+        }
+        if name.parse::<UpgradeName>().is_err() {
+            config.dropped(Impact::Routing, "Skein does not forward this upgrade");
+        } else if name != "connect" {
+            allowed.push(name);
+        } else if let Some(connect) = config.get("connect_config") {
+            let why = "only the CONNECT method opens a tunnel, and a PROXY header needs \
+                       `proxy_protocol` on the Cluster";
+            drop_enabled(
+                connect,
+                &["allow_post", "proxy_protocol_config"],
+                Impact::Routing,
+                why,
+            );
+            allowed.push(name);
+        }
+    }
+    allowed
+}
+
+fn hash(policy: Field<'_>) -> Option<Value> {
+    let why = "the whole value is hashed, so requests that share only a part of it reach different \
+               endpoints; send that part in a header of its own";
+    drop_enabled(policy, &["header.regex_rewrite"], Impact::Routing, why);
+    let why = "the generated cookie has no such attributes; let the upstream set the cookie";
+    drop_enabled(policy, &["cookie.attributes"], Impact::Behavior, why);
+    let cookie = policy.get("cookie").map(|cookie| {
+        let ttl = cookie.time_of("ttl");
+        let path = text(cookie, "path").filter(|_| ttl.is_some());
+        without_defaults(json!({"name": text(cookie, "name"), "ttl": ttl, "path": path}))
+    });
+    let header = text(policy, "header.header_name");
+    let hash = without_defaults(json!({
+        "header": header.map(|name| if name == ":authority" { "host" } else { name }),
+        "cookie": cookie,
+        "source_ip": is_on(policy, "connection_properties.source_ip"),
+        "query_parameter": text(policy, "query_parameter.name"),
+        "terminal": is_on(policy, "terminal"),
+    }));
+    if check_field("hash", &json!([hash])).is_err() {
+        let why = "Skein cannot hash this, so such requests are not kept on one endpoint; hash a \
+                   header, a cookie, a query parameter or the client's address";
+        policy.dropped(Impact::Routing, why);
+        return None;
+    }
+    Some(hash)
+}
+
+fn account_for_action(action: Field<'_>) {
+    // A rate limit filter is what uses `rate_limits`, and it is reported itself. Skein accepts no
+    // early data.
+    action.same_all(&["rate_limits", "include_vh_rate_limits", "early_data_policy"]);
+    let why = "all routes share the cluster's `limits`";
+    drop_enabled(action, &["priority"], Impact::Behavior, why);
+    let why = "`idle_timeout` also limits how long a response waits for the client";
+    drop_enabled(action, &["flush_timeout"], Impact::Behavior, why);
+    let why = "the client receives the upstream's redirect, which Skein does not follow";
+    let redirects = ["internal_redirect_policy", "max_internal_redirects"];
+    drop_enabled(action, &redirects, Impact::Routing, why);
+    if let Some(mode) = action.get("internal_redirect_action")
+        && matches!(
+            mode.keyword().as_deref(),
+            Some("HANDLE_INTERNAL_REDIRECT" | "1")
+        )
+    {
+        mode.differs(Impact::Routing, why);
+    }
+}
