@@ -1,0 +1,410 @@
+//! The HTTP connection manager, apart from its routes and filters.
+
+use proxy_config::HeaderText;
+use serde_json::{Value, json};
+
+use crate::envoy::context::Context;
+use crate::envoy::extension::Extension;
+use crate::envoy::http_options::{self, Side};
+use crate::envoy::read::{Lost, Read, compact, extend, lost, parses};
+use crate::envoy::{access_log, tracing};
+use crate::field::Field;
+use crate::finding::Impact::{Behavior, Routing, Security, Telemetry};
+
+pub(super) struct Manager<'a> {
+    pub(super) field: Field<'a>,
+    pub(super) trusted_hops: u64,
+    pub(super) is_http1_only: bool,
+    /// The `x_forwarded_client_cert`, unless it is the default.
+    pub(super) forwards_client_cert: Option<&'static str>,
+    escaped_slashes: Option<&'static str>,
+    timeouts: Value,
+}
+
+impl<'a> Manager<'a> {
+    /// `checks_peer` is whether the chain has rules on the address of the connection.
+    pub(super) fn of(
+        field: Field<'a>,
+        checks_peer: bool,
+        cx: &mut Context<'a, '_>,
+    ) -> Result<Self, Lost> {
+        let trusted_hops = trusted_hops(field, checks_peer)?;
+        let codec = field.keyword_of("codec_type");
+        if matches!(codec.as_deref(), Some("HTTP1" | "HTTP2")) {
+            field.drop_each(
+                &["codec_type"],
+                Behavior,
+                "both HTTP/1.1 and HTTP/2 are accepted",
+            );
+        }
+        if field.lacks_support(
+            &["early_header_mutation_extensions"],
+            Security,
+            "headers cannot be changed before routing, so the chain's connections are refused; use `headers`",
+        ) {
+            return Err(Lost);
+        }
+        request_settings(field);
+        other_settings(field);
+        access_log::convert(field, cx);
+        if let Some(config) = field.get("tracing") {
+            tracing::convert(config, cx);
+        }
+        Ok(Self {
+            field,
+            trusted_hops,
+            is_http1_only: codec.as_deref() == Some("HTTP1"),
+            forwards_client_cert: client_cert_header(field),
+            escaped_slashes: escaped_slashes(field),
+            timeouts: timeouts(field),
+        })
+    }
+
+    /// Whether the two trust and reject the same in requests.
+    pub(super) fn trusts_like(&self, other: &Self) -> bool {
+        self.trusted_hops == other.trusted_hops
+            && self.forwards_client_cert == other.forwards_client_cert
+            && self.escaped_slashes == other.escaped_slashes
+    }
+
+    /// The fields of a Listener on `port`.
+    pub(super) fn settings(&self, port: u64) -> Value {
+        let mut settings = json!({
+            "trusted_hops": (self.trusted_hops > 0).then_some(self.trusted_hops),
+            "escaped_slashes": self.escaped_slashes,
+        });
+        extend(&mut settings, self.timeouts.clone());
+        extend(&mut settings, json!({ "headers": self.headers(port) }));
+        settings
+    }
+
+    /// The headers that the manager itself adds.
+    fn headers(&self, port: u64) -> Value {
+        let field = self.field;
+        let text = |name| {
+            let text = field
+                .text_of(name)
+                .filter(|it| !it.is_empty() && parses::<HeaderText>(it));
+            text.map(|it| it.replace('%', "%%"))
+        };
+        let is_on = |name| field.flag_of(name) == Some(true);
+        let via = compact(json!({ "via": text("via") }));
+        let server = text("server_name");
+        let (overwritten, if_absent) =
+            match field.keyword_of("server_header_transformation").as_deref() {
+                Some("PASS_THROUGH") => (None, None),
+                Some("APPEND_IF_ABSENT") => (None, server),
+                _ => (server, None),
+            };
+        let forwarded_port = is_on("append_x_forwarded_port").then(|| port.to_string());
+        let port_edit = if self.trusted_hops > 0 {
+            "add_if_absent"
+        } else {
+            "set"
+        };
+        let request_id =
+            is_on("always_set_request_id_in_response").then_some("%REQ(x-request-id)%");
+        compact(json!({
+            "request": compact(json!({ port_edit: compact(json!({ "x-forwarded-port": forwarded_port })), "add": via })),
+            "response": compact(json!({
+                "set": compact(json!({ "server": overwritten, "x-request-id": request_id })),
+                "add": via,
+                "add_if_absent": compact(json!({ "server": if_absent })),
+            })),
+        }))
+    }
+}
+
+/// The number of entries of `x-forwarded-for` that Envoy trusts.
+fn trusted_hops(manager: Field<'_>, checks_peer: bool) -> Result<u64, Lost> {
+    let uses_peer = manager.flag_of("use_remote_address") == Some(true);
+    let mut configured = manager.number_of("xff_num_trusted_hops").unwrap_or(0);
+    for field in manager.list("original_ip_detection_extensions") {
+        let extension = Extension::of(field);
+        let config = extension
+            .config
+            .filter(|it| extension.is("XffConfig", "xff") && !it.has("xff_trusted_cidrs"));
+        let consequence = "the client's address can only come from a number of hops in \
+                           x-forwarded-for, so the chain's connections are refused; use that";
+        let config = config.ok_or_else(|| lost(field, Security, consequence))?;
+        config.same_all(&["skip_xff_append"]);
+        configured = config.number_of("xff_num_trusted_hops").unwrap_or(0);
+    }
+    // Without `use_remote_address`, Envoy takes the last entry for the client.
+    let hops = configured.saturating_add(u64::from(!uses_peer));
+    let needs_peer = checks_peer || mentions(manager, &["direct_remote_ip", "source_ip"]);
+    if hops == 1 && !uses_peer && needs_peer && !mentions(manager, &["remote_ip"]) {
+        manager.differs(
+            Behavior,
+            "rules check the address of the connection, so x-forwarded-for and x-forwarded-proto \
+             from clients are not trusted",
+        );
+        return Ok(0);
+    }
+    if hops > 0 && checks_peer {
+        let consequence = "a Listener that trusts x-forwarded-for cannot check the address of the \
+                           connection, so the chain's connections are refused; use a firewall";
+        return Err(lost(manager, Security, consequence));
+    }
+    if !uses_peer {
+        manager.differs(
+            Behavior,
+            "without `use_remote_address` Envoy trusts x-forwarded-for, as `trusted_hops` does, but \
+             Skein also appends to it; remove `trusted_hops` if clients connect directly",
+        );
+    }
+    Ok(hops)
+}
+
+/// Whether an address range below `field` has one of these names.
+fn mentions(field: Field<'_>, names: &[&str]) -> bool {
+    let is_range = |name: &&str| field.peek(name).is_some_and(|it| it.has("address_prefix"));
+    names.iter().any(is_range)
+        || field
+            .peek_parts()
+            .into_iter()
+            .any(|part| mentions(part, names))
+}
+
+fn escaped_slashes(manager: Field<'_>) -> Option<&'static str> {
+    let name = "path_with_escaped_slashes_action";
+    match manager.keyword_of(name).as_deref() {
+        Some("REJECT_REQUEST") => None,
+        Some("UNESCAPE_AND_FORWARD") => Some("decode"),
+        Some("UNESCAPE_AND_REDIRECT") => {
+            manager.drop_each(
+                &[name],
+                Behavior,
+                "the decoded path is served without a redirect",
+            );
+            Some("decode")
+        }
+        None | Some("KEEP_UNCHANGED" | "IMPLEMENTATION_SPECIFIC_DEFAULT") => Some("keep"),
+        Some(_) => {
+            manager.drop_each(
+                &[name],
+                Routing,
+                "unknown action, so such paths are rejected",
+            );
+            None
+        }
+    }
+}
+
+fn client_cert_header(manager: Field<'_>) -> Option<&'static str> {
+    manager.drop_all(&[
+        (
+            "set_current_client_cert_details",
+            Behavior,
+            "x-forwarded-client-cert has a fixed set of fields",
+        ),
+        (
+            "forward_client_cert_matcher",
+            Routing,
+            "x-forwarded-client-cert is handled alike for all requests",
+        ),
+    ]);
+    let field = manager.get("forward_client_cert_details")?;
+    match field.keyword()?.as_str() {
+        "FORWARD_ONLY" => Some("forward"),
+        "APPEND_FORWARD" => Some("append"),
+        "SANITIZE_SET" => Some("set"),
+        "ALWAYS_FORWARD_ONLY" => {
+            field.differs(
+                Routing,
+                "the header is removed unless the client has a verified certificate",
+            );
+            Some("forward")
+        }
+        _ => None,
+    }
+}
+
+fn timeouts(manager: Field<'_>) -> Value {
+    let common = manager.get("common_http_protocol_options");
+    if let Some(common) = common {
+        common.same_all(&["max_response_headers_kb"]);
+        common.drop_each(
+            &[
+                "max_connection_duration",
+                "max_connection_duration_jitter",
+                "max_requests_per_connection",
+            ],
+            Behavior,
+            "a client's connection stays open until it is idle",
+        );
+        common.drop_all(&[(
+            "max_headers_count",
+            Behavior,
+            "a request may have 100 header fields",
+        )]);
+        let name = "headers_with_underscores_action";
+        if common.keyword_of(name).is_some_and(|it| it != "ALLOW") {
+            let consequence = "only names with `_` that imitate a header which Skein or the config \
+                               sets or removes are dropped; others are forwarded";
+            common.drop_each(&[name], Behavior, consequence);
+        }
+    }
+    if let Some(options) = manager.get("http_protocol_options") {
+        http_options::http1(options, Side::Downstream);
+    }
+    let idle = common.and_then(|it| it.timeout_of("idle_timeout"));
+    json!({
+        "idle_timeout": idle.or_else(|| manager.timeout_of("idle_timeout")),
+        "head_timeout": manager.timeout_of("request_headers_timeout"),
+        "stream_idle_timeout": manager.timeout_of("stream_idle_timeout"),
+        "request_timeout": manager.nonzero_time_of("request_timeout"),
+        "connection_keepalive": manager.get("http2_protocol_options").and_then(http_options::http2),
+    })
+}
+
+/// Settings for how requests are read and changed.
+fn request_settings(manager: Field<'_>) {
+    let flags = [
+        (
+            "preserve_external_request_id",
+            false,
+            "a client's x-request-id is always kept",
+        ),
+        (
+            "normalize_path",
+            false,
+            "paths are always normalized before they are matched",
+        ),
+        (
+            "merge_slashes",
+            false,
+            "routes always match the path with merged slashes",
+        ),
+        (
+            "merge_slashes",
+            true,
+            "routes match the merged path, but upstreams get repeated slashes",
+        ),
+        (
+            "skip_xff_append",
+            true,
+            "the peer's address is always appended to x-forwarded-for",
+        ),
+        (
+            "generate_request_id",
+            false,
+            "a request without x-request-id always gets one",
+        ),
+        (
+            "add_user_agent",
+            true,
+            "no user-agent or x-envoy-downstream-service-cluster is added",
+        ),
+        (
+            "proxy_100_continue",
+            true,
+            "Skein sends 100 Continue unless the Cluster has `forward_expect`",
+        ),
+        (
+            "strip_any_host_port",
+            true,
+            "routes ignore the port, but upstreams get it in Host",
+        ),
+        (
+            "strip_matching_host_port",
+            true,
+            "routes ignore the port, but upstreams get it in Host",
+        ),
+        (
+            "strip_trailing_host_dot",
+            true,
+            "upstreams get the host as the client wrote it",
+        ),
+        (
+            "append_local_overload",
+            true,
+            "x-envoy-local-overloaded is not sent",
+        ),
+        (
+            "represent_ipv4_remote_address_as_ipv4_mapped_ipv6",
+            true,
+            "IPv4 addresses keep their form",
+        ),
+    ];
+    for (name, when, consequence) in flags {
+        manager.drop_flag(name, when, Behavior, consequence);
+    }
+    manager.drop_all(&[
+        (
+            "request_id_extension",
+            Behavior,
+            "request ids are random UUIDs",
+        ),
+        (
+            "internal_address_config",
+            Behavior,
+            "Skein obeys no x-envoy headers, and forwards them from all clients",
+        ),
+        (
+            "path_normalization_options",
+            Behavior,
+            "paths are normalized by Skein's own rules",
+        ),
+        (
+            "typed_header_validation_config",
+            Behavior,
+            "requests are validated by Skein's own rules",
+        ),
+        (
+            "stream_error_on_invalid_http_message",
+            Behavior,
+            "invalid requests are handled by Skein's own rules",
+        ),
+        (
+            "max_request_headers_kb",
+            Behavior,
+            "the limit is mesh-wide; set `max_head_size` in Defaults",
+        ),
+    ]);
+    manager.drop_each(
+        &["scheme_header_transformation", "forward_proto_config"],
+        Routing,
+        "upstreams get the scheme that the client used; set x-forwarded-proto in `headers`",
+    );
+}
+
+fn other_settings(manager: Field<'_>) {
+    manager.same_all(&[
+        "stat_prefix",
+        "add_proxy_protocol_connection_state",
+        "http1_safe_max_connection_duration",
+    ]);
+    manager.drop_each(
+        &[
+            "drain_timeout",
+            "drain_timeout_jitter",
+            "delayed_close_timeout",
+            "stream_flush_timeout",
+        ],
+        Behavior,
+        "connections drain for the `drain_timeout` of Defaults (30s)",
+    );
+    manager.drop_all(&[
+        ("http3_protocol_options", Behavior, "HTTP/3 is not served"),
+        (
+            "proxy_status_config",
+            Telemetry,
+            "local replies have Skein's own proxy-status header",
+        ),
+    ]);
+    if let Some(replies) = manager.get("local_reply_config") {
+        let mappers = replies.list("mappers");
+        if mappers
+            .iter()
+            .any(|mapper| mapper.has("status_code") || mapper.has("headers_to_add"))
+        {
+            replies.dropped(
+                Routing,
+                "local replies keep their own statuses, headers and bodies",
+            );
+        } else {
+            replies.dropped(Behavior, "local replies have Skein's own plain-text bodies");
+        }
+    }
+}
