@@ -30,7 +30,8 @@ use super::header_edits::{Edits, Side};
 use super::matchers::conditions::Conditions;
 use super::read::{Lost, Read, lost};
 use super::settings::{is_on, number};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// The most routes that one route becomes because its requests need different tokens.
 const PARTS_MAX: usize = 256;

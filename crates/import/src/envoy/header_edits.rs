@@ -7,7 +7,8 @@ use proxy_config::{HeaderName, HeaderTemplate};
 use serde_json::{Value, json};
 
 use super::settings::{check_field, drop_enabled, is_on, text, without_defaults};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {

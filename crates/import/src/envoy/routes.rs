@@ -21,7 +21,8 @@ use super::filters::{Downstream, HttpFilters, Placement};
 use super::header_edits::{Edits, Side};
 use super::read::Read;
 use super::settings::{drop_enabled, is_on, without_defaults};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// One HTTP connection manager.
 pub(super) struct Site<'a> {

@@ -6,7 +6,8 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// The string at `path`. As in protobuf, an empty one is absent.
 pub(super) fn text<'a>(parent: Field<'a>, path: &str) -> Option<&'a str> {

@@ -8,7 +8,9 @@ use crate::envoy::read::{Read, extend};
 use crate::envoy::settings::{
     check_field, drop_enabled, number, runtime_flag, texts, unique, without_defaults,
 };
-use crate::{Field, Impact, value};
+use crate::field::Field;
+use crate::finding::Impact;
+use crate::value;
 
 /// Envoy's default, in bytes.
 const MIN_SIZE_DEFAULT: u64 = 30;

@@ -12,7 +12,9 @@ use crate::envoy::read::Read;
 use crate::envoy::settings::{
     check_field, enabled, runtime_percent, text, texts, unique, without_defaults,
 };
-use crate::{Field, Impact, value};
+use crate::field::Field;
+use crate::finding::Impact;
+use crate::value;
 
 /// Browsers allow these whatever a preflight response lists, but Skein checks its own list.
 const SAFELISTED_METHODS: [&str; 3] = ["GET", "HEAD", "POST"];

@@ -8,7 +8,8 @@ use crate::envoy::read::{Lost, Read, lost};
 use crate::envoy::settings::{
     drop_enabled, enabled, inline_text, is_on, text, texts, without_defaults,
 };
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 pub(super) fn basic_auth(config: Field<'_>, own: Option<Field<'_>>) -> Result<Filter, Lost> {
     config.same_all(&["emit_dynamic_metadata"]);

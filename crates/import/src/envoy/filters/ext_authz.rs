@@ -12,7 +12,9 @@ use crate::envoy::settings::{
     drop_enabled, duration, enabled, is_on, number, runtime_flag, runtime_percent, status, text,
     unique, without_defaults,
 };
-use crate::{Field, Impact, value};
+use crate::field::Field;
+use crate::finding::Impact;
+use crate::value;
 
 /// Envoy's default. Skein's is longer.
 const TIMEOUT_DEFAULT: Duration = Duration::from_millis(200);

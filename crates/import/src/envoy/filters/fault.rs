@@ -10,7 +10,8 @@ use crate::envoy::read::Read;
 use crate::envoy::settings::{
     drop_enabled, drop_runtime_keys, number, partial_percent, percent, without_defaults,
 };
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 pub(super) fn convert(config: Field<'_>) -> Option<Filter> {
     account_for(config);

@@ -4,7 +4,8 @@ use proxy_config::Name;
 use serde_json::{Value, json};
 
 use crate::envoy::settings::{check_field, without_defaults};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// What filters need to know of the listener.
 #[derive(Debug, Clone, Copy, Default)]

@@ -14,7 +14,8 @@ use crate::envoy::matchers::route_match::{Alternatives, RouteMatch};
 use crate::envoy::matchers::text::Test;
 use crate::envoy::read::Read;
 use crate::envoy::settings::{drop_enabled, is_on, text};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 pub(super) use self::provider::Payload;
 

@@ -10,7 +10,8 @@ use crate::envoy::matchers::route_match::Alternatives;
 use crate::envoy::matchers::text::Test;
 use crate::envoy::read::{Lost, Read, lost};
 use crate::envoy::settings::{drop_enabled, is_on, runtime_flag, runtime_percent, text};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// Filters whose absence lets no request through that they would stop.
 const OMITTED: [(&[&str], Impact, &str); 8] = [

@@ -3,7 +3,8 @@
 use crate::envoy::extension::Extension;
 use crate::envoy::read::Read;
 use crate::envoy::settings::is_on;
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// One level's `typed_per_filter_config`.
 #[derive(Default)]

@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use super::filter::Filter;
 use crate::envoy::settings::unique;
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// The chains of one host's routes.
 type Chains = Vec<Vec<Filter>>;

@@ -11,7 +11,8 @@ pub(super) use self::inputs::Inputs;
 use super::filter::Filter;
 use crate::envoy::matchers::expr::{Expr, Rounding, Rule};
 use crate::envoy::read::Read;
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// The enforced filter and the one for a dry run, as far as the config has them.
 pub(super) fn convert(config: Field<'_>, inputs: &Inputs) -> Vec<Filter> {

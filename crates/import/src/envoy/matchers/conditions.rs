@@ -28,7 +28,7 @@ pub(crate) struct Header {
 
 /// Has at most one condition for each field that Skein allows only once.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Conditions(Vec<Condition>);
+pub(crate) struct Conditions(pub(super) Vec<Condition>);
 
 impl Header {
     pub(crate) fn new(name: &str, test: Test) -> Self {

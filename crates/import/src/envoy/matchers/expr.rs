@@ -234,3 +234,109 @@ fn either(one: &Condition, other: &Condition) -> Option<Condition> {
         _ => one.or(other),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+    use crate::envoy::matchers::conditions::Header;
+    use crate::envoy::matchers::text::Test;
+
+    struct Request {
+        path: &'static str,
+        method: String,
+        header: Option<&'static str>,
+        client: String,
+        /// What an unsupported condition would say.
+        unknown: bool,
+    }
+
+    impl Request {
+        fn meets(&self, condition: &Condition) -> bool {
+            match condition {
+                // Only alternatives of prefixes occur, and compiling them would be slow.
+                Condition::Path(path) => (path.regex().split('|'))
+                    .any(|prefix| self.path.starts_with(prefix.trim_end_matches(".*"))),
+                Condition::Methods(methods) => methods.contains(&self.method),
+                Condition::ClientIps(clients) => clients.contains(&self.client),
+                Condition::Header(Header { test, invert, .. }) => match self.header {
+                    Some(value) => test.matches(value) != *invert,
+                    None => *test == Test::Present && *invert,
+                },
+                _ => unreachable!(),
+            }
+        }
+
+        fn satisfies(&self, expr: &Expr) -> bool {
+            match expr {
+                Expr::All(parts) => parts.iter().all(|part| self.satisfies(part)),
+                Expr::Any(parts) => parts.iter().any(|part| self.satisfies(part)),
+                Expr::Not(inner) => !self.satisfies(inner),
+                Expr::Is(condition) => self.meets(condition),
+                Expr::Within(bound) => self.unknown && self.satisfies(bound),
+            }
+        }
+
+        fn matches(&self, rules: &Rules) -> bool {
+            rules.list.iter().any(|rule| {
+                rule.conditions.0.iter().all(|it| self.meets(it))
+                    && !rule.unless.as_ref().is_some_and(|it| self.meets(it))
+            })
+        }
+    }
+
+    fn expressions() -> impl Strategy<Value = Expr> {
+        let list = |text: &str| text.split(' ').map(str::to_owned).collect();
+        let header = |test| Header::new("x", test);
+        let conditions = [
+            Condition::Path(Path::Prefix("/a".into())),
+            Condition::Path(Path::Prefix("/ab".into())),
+            Condition::Path(Path::Prefix("/c".into())),
+            Condition::Methods(list("GET")),
+            Condition::Methods(list("GET PUT")),
+            Condition::ClientIps(list("1")),
+            Condition::ClientIps(list("2")),
+            Condition::Header(header(Test::Present)),
+            Condition::Header(header(Test::Exact("1".into()))),
+            Condition::Header(header(Test::Exact("2".into())).inverted()),
+        ];
+        let mut leaves: Vec<_> = conditions.into_iter().map(Expr::Is).collect();
+        leaves.push(Expr::Within(Box::new(leaves[0].clone())));
+        proptest::sample::select(leaves).prop_recursive(4, 16, 3, |inner| {
+            let parts = proptest::collection::vec(inner.clone(), 0..4);
+            prop_oneof![
+                parts.clone().prop_map(Expr::All),
+                parts.prop_map(Expr::any),
+                inner.prop_map(|expr| expr.negated_if(true)),
+            ]
+        })
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: RngSeed::Fixed(35),
+            failure_persistence: None,
+            ..ProptestConfig::with_cases(500)
+        })]
+
+        #[test]
+        fn rules_are_exact_or_err_only_in_the_chosen_direction(expr in expressions()) {
+            let (narrow, wide) = (expr.rules(Rounding::Narrower), expr.rules(Rounding::Wider));
+            for index in 0..4 * 3 * 4 * 3 * 2 {
+                let request = Request {
+                    path: ["/", "/a", "/ab", "/c"][index % 4],
+                    method: ["GET", "PUT", "POST"][index / 4 % 3].to_owned(),
+                    header: [None, Some("1"), Some("2"), Some("3")][index / 12 % 4],
+                    client: (index / 48 % 3).to_string(),
+                    unknown: index >= 144,
+                };
+                let expected = request.satisfies(&expr);
+                let (least, most) = (request.matches(&narrow), request.matches(&wide));
+                prop_assert!(least == expected || (!least && !narrow.is_exact), "{narrow:?}");
+                prop_assert!(most == expected || (most && !wide.is_exact), "{wide:?}");
+            }
+        }
+    }
+}

@@ -7,7 +7,8 @@ use super::expr::Expr;
 use super::path::Path;
 use super::text::{Test, integer_range, regex};
 use crate::envoy::settings::{is_on, text};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 const UNSUPPORTED: &str = "Skein cannot evaluate this condition; use `path` conditions instead of \
     `:path`, a list of methods, and regular expressions of at most 1024 bytes without Unicode \

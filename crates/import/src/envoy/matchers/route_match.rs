@@ -10,7 +10,8 @@ use super::text::{Test, escape, regex};
 use super::uri_template::UriTemplate;
 use crate::envoy::extension::Extension;
 use crate::envoy::settings::{check_field, drop_enabled, runtime_percent, text};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// What remains of "any method except…", since a route can only list methods.
 const KNOWN_METHODS: &str = "GET HEAD POST PUT PATCH DELETE OPTIONS TRACE";

@@ -4,8 +4,8 @@ use proxy_config::Pattern;
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::literal::{Extractor, Seq};
 
-use crate::Field;
 use crate::envoy::settings::is_on;
+use crate::field::Field;
 
 /// A condition on a value.
 #[derive(Debug, Clone, PartialEq, Eq)]

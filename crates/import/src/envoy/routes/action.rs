@@ -12,7 +12,8 @@ use crate::envoy::matchers::conditions::Conditions;
 use crate::envoy::matchers::route_match::Matched;
 use crate::envoy::read::{Lost, extend, lost};
 use crate::envoy::settings::{check_route, is_on, without_defaults};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 pub(super) struct Action<'a> {
     field: Field<'a>,

@@ -5,7 +5,8 @@ use std::collections::HashSet;
 use proxy_config::Authority;
 
 use crate::envoy::settings::{is_on, unique};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// Hands out each domain of a route configuration once.
 pub(super) struct Domains {

@@ -10,7 +10,9 @@ use super::scope::HostScope;
 use crate::envoy::filters::Effects;
 use crate::envoy::read::Read;
 use crate::envoy::settings::{check_field, drop_enabled, duration, is_on, text, without_defaults};
-use crate::{Field, Impact, value};
+use crate::field::Field;
+use crate::finding::Impact;
+use crate::value;
 
 /// Envoy's default. Skein's has the same length, but ends at the response head.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);

@@ -14,7 +14,8 @@ use crate::envoy::matchers::conditions::{Condition, Conditions, Header};
 use crate::envoy::matchers::text::Test;
 use crate::envoy::read::{Read, extend};
 use crate::envoy::settings::{drop_enabled, text, without_defaults};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 pub(super) struct Host<'a> {
     pub(super) origin: Field<'a>,

@@ -7,7 +7,8 @@ use crate::envoy::matchers::path::Path;
 use crate::envoy::matchers::route_match::Matched;
 use crate::envoy::read::{Lost, Read, extend};
 use crate::envoy::settings::{drop_enabled, inline_text, is_on, number, text, without_defaults};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// The statuses of `RedirectResponseCode`, in its order.
 const REDIRECT_CODES: [(&str, u16); 5] = [

@@ -12,7 +12,9 @@ use crate::envoy::read::Read;
 use crate::envoy::settings::{
     check_field, drop_enabled, duration, is_on, number, text, unique, without_defaults,
 };
-use crate::{Field, Impact, value};
+use crate::field::Field;
+use crate::finding::Impact;
+use crate::value;
 
 const RETRIES_MAX: u64 = 10;
 /// Envoy's default for the longest wait that a response may ask for.

@@ -7,7 +7,8 @@ use crate::envoy::matchers::path::Path;
 use crate::envoy::matchers::route_match::Matched;
 use crate::envoy::read::{Lost, Read, extend, lost};
 use crate::envoy::settings::{drop_enabled, enabled, is_on, text, without_defaults};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// The `rewrite` of a route that matches `route_path`.
 pub(super) fn request(

@@ -14,7 +14,8 @@ use crate::envoy::matchers::path::Overlap;
 use crate::envoy::matchers::route_match::RouteMatch;
 use crate::envoy::read::Read;
 use crate::envoy::settings::drop_enabled;
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// A Skein route, before its filters and edits are moved to the levels that they share.
 pub(super) struct Route<'a> {

@@ -1,8 +1,8 @@
 //! The settings that a route inherits from its virtual host, route configuration and manager.
 
-use crate::Field;
 use crate::envoy::filters::{Effects, HttpFilters, Overrides};
 use crate::envoy::header_edits::{Edits, NetEdits, Side};
+use crate::field::Field;
 
 /// What a route configuration, a virtual host and a route all have.
 pub(super) struct Level<'a> {

@@ -13,7 +13,8 @@ use crate::envoy::settings::{
     drop_enabled, drop_runtime_keys, enabled, is_on, number, partial_percent, runtime_percent,
     text, without_defaults,
 };
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// The most routes that one route becomes when headers choose its clusters.
 const VARIANTS_MAX: usize = 64;

@@ -10,7 +10,9 @@ use crate::envoy::read::{Lost, Read, lost};
 use crate::envoy::settings::{
     drop_enabled, duration, inline_text, is_on, number, text, texts, without_defaults,
 };
-use crate::{Field, Impact, value};
+use crate::field::Field;
+use crate::finding::Impact;
+use crate::value;
 
 /// The `clock_skew` of both products, in seconds.
 const CLOCK_SKEW_DEFAULT: u64 = 60;

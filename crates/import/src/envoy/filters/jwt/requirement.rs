@@ -6,7 +6,8 @@ use super::provider::{Provider, Providers};
 use crate::envoy::filters::filter::Filter;
 use crate::envoy::read::{Lost, Read, extend, lost};
 use crate::envoy::settings::{text, texts, unique, without_defaults};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// The providers of which one must verify the token.
 #[derive(Default)]

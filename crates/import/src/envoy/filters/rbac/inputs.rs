@@ -11,7 +11,8 @@ use crate::envoy::matchers::conditions::Condition;
 use crate::envoy::matchers::expr::Expr;
 use crate::envoy::matchers::text::Test;
 use crate::envoy::settings::{check_field, is_on, number, text};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// What a filter can see where it runs.
 #[derive(Clone)]

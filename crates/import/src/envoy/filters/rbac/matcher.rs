@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 
 use super::inputs::Inputs;
-use crate::Field;
 use crate::envoy::extension::Extension;
 use crate::envoy::matchers::conditions::Header;
 use crate::envoy::matchers::expr::Expr;
@@ -11,6 +10,7 @@ use crate::envoy::matchers::header;
 use crate::envoy::matchers::text::Test;
 use crate::envoy::read::Read;
 use crate::envoy::settings::{enabled, text};
+use crate::field::Field;
 
 /// The most branches of one matcher. Each may nest the expression one level deeper.
 const BRANCHES_MAX: usize = 128;

@@ -9,7 +9,8 @@ use crate::envoy::matchers::text::Test;
 use crate::envoy::matchers::uri_template::UriTemplate;
 use crate::envoy::read::Read;
 use crate::envoy::settings::{drop_enabled, number, text};
-use crate::{Field, Impact};
+use crate::field::Field;
+use crate::finding::Impact;
 
 /// The requests that the rules allow.
 pub(super) fn allowed(rules: Field<'_>, inputs: &Inputs) -> Expr {

@@ -1,0 +1,269 @@
+//! Envoy's HTTP filters: where they are placed, and that what is not converted fails closed.
+
+use serde_json::{Value, json};
+
+use crate::envoy_fixtures::Imported;
+use crate::envoy_routes::{REST, each, import_manager, route_config};
+
+const PROVIDER: &str = "issuer: a, remote_jwks: { http_uri: { uri: 'https://id.test/keys' } }";
+const ENFORCED: &str = "filter_enabled: { default_value: { numerator: 100 } }, \
+                        filter_enforced: { default_value: { numerator: 100 } }";
+
+/// A filter that is named after its kind.
+fn filter(kind: &str, fields: &str) -> String {
+    format!(
+        "{{ name: {kind}, typed_config: {} }}",
+        message(kind, fields)
+    )
+}
+
+fn message(kind: &str, fields: &str) -> String {
+    format!(
+        "{{ '@type': type.googleapis.com/envoy.extensions.filters.http.{kind}.v3.X, {fields} }}"
+    )
+}
+
+/// A route for `path` that overrides a filter.
+fn overriding(path: &str, kind: &str, fields: &str) -> String {
+    format!(
+        "match: {{ path: {path} }}, route: {{ cluster: a }}, \
+         typed_per_filter_config: {{ {kind}: {} }}",
+        message(kind, fields)
+    )
+}
+
+fn import_filters(filters: &[String], routes: &[&str]) -> Imported {
+    let filters = filters.join(", ");
+    import_manager(&format!(
+        "http_filters: [{filters}], {}",
+        route_config(routes, "")
+    ))
+}
+
+fn import_filter(kind: &str, fields: &str) -> Imported {
+    import_filters(&[filter(kind, fields)], &[REST])
+}
+
+fn listener_filters(imported: &Imported) -> Value {
+    imported.only("Listener")["filters"].clone()
+}
+
+fn rbac(action: &str, permission: &str, principal: &str) -> String {
+    format!(
+        "rules: {{ action: {action}, policies: {{ p: {{ permissions: [{permission}], \
+         principals: [{principal}] }} }} }}"
+    )
+}
+
+#[test]
+fn a_protecting_filter_that_is_not_converted_denies_requests() {
+    let jwt = |provider: &str| {
+        format!(
+            "providers: {{ p: {{ {provider} }} }}, \
+             rules: [{{ match: {{ prefix: / }}, requires: {{ provider_name: p }} }}]"
+        )
+    };
+    let secret = r#"local_jwks: { inline_string: '{"keys":[{"kty":"oct","k":"hunter2"}]}' }"#;
+    for (kind, fields) in [
+        ("lua", "inline_code: x".to_owned()),
+        ("oauth2", "config: {}".to_owned()),
+        ("wasm", "config: { root_id: a }".to_owned()),
+        ("unheard_of", String::new()),
+        (
+            "csrf",
+            "filter_enabled: { default_value: { numerator: 100 } }".to_owned(),
+        ),
+        ("ratelimit", "failure_mode_deny: true".to_owned()),
+        ("basic_auth", "users: { filename: /etc/users }".to_owned()),
+        (
+            "basic_auth",
+            "users: { inline_string: 'ann:hunter2' }".to_owned(),
+        ),
+        ("ext_authz", "include_peer_certificate: true".to_owned()),
+        ("jwt_authn", jwt("local_jwks: { filename: /etc/keys }")),
+        ("jwt_authn", jwt(secret)),
+        (
+            "jwt_authn",
+            jwt(&format!("{PROVIDER}, subjects: {{ prefix: a }}")),
+        ),
+    ] {
+        let imported = import_filter(kind, &fields).blocked_by("security");
+        let filters = listener_filters(&imported);
+        assert_eq!(
+            filters[0]["authorize"],
+            json!({"allow": []}),
+            "{kind}: {fields}"
+        );
+        assert!(!format!("{:?}", imported.0).contains("hunter2"), "{kind}");
+    }
+}
+
+#[test]
+fn a_filter_without_effect_on_routing_or_security_does_not_block() {
+    for (kind, fields) in [
+        ("cache", "typed_config: {}"),
+        ("grpc_stats", "emit_filter_state: true"),
+        (
+            "csrf",
+            "filter_enabled: { default_value: { numerator: 0 } }",
+        ),
+        (
+            "local_ratelimit",
+            "token_bucket: { max_tokens: 1, fill_interval: 1s }",
+        ),
+        ("fault", "abort: { http_status: 503 }"),
+        ("rbac", "rules: { action: LOG }"),
+        ("router", "start_child_span: true"),
+    ] {
+        let imported = import_filter(kind, fields)
+            .complete()
+            .reports("http_filters[0]");
+        assert_eq!(listener_filters(&imported), Value::Null, "{kind}");
+    }
+}
+
+#[test]
+fn an_unknown_condition_allows_less_and_denies_more() {
+    let admin = "{ url_path: { path: { exact: /admin } } }";
+    let unknown = "{ filter_state: { key: a } }";
+    for principal in [unknown.to_owned(), format!("{{ not_id: {unknown} }}")] {
+        for (action, expected) in [
+            ("ALLOW", json!({"allow": []})),
+            ("DENY", json!({"deny": [{"path": "/admin"}]})),
+        ] {
+            let imported = import_filter("rbac", &rbac(action, admin, &principal));
+            let filters = listener_filters(&imported.blocked_by("principals[0]"));
+            assert_eq!(
+                filters,
+                json!([{"authorize": expected}]),
+                "{action} {principal}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_rule_on_the_peer_does_not_trust_x_forwarded_for() {
+    let peer = "{ direct_remote_ip: { address_prefix: 10.0.0.0, prefix_len: 8 } }";
+    let filter = filter("rbac", &rbac("ALLOW", "{ any: true }", peer));
+    let config = route_config(&[REST], "");
+    let imported = import_manager(&format!("http_filters: [{filter}], {config}")).complete();
+    let allowed = json!([{"client_ips": ["10.0.0.0/8"]}]);
+    assert_eq!(
+        listener_filters(&imported)[0]["authorize"]["allow"],
+        allowed
+    );
+
+    let fields = format!("xff_num_trusted_hops: 1, http_filters: [{filter}], {config}");
+    let listener = import_manager(&fields).only("Listener");
+    let trusts_header = listener["trusted_hops"].as_u64() > Some(0);
+    assert!(!trusts_header || listener["filters"][0]["authorize"]["allow"] == json!([]));
+}
+
+#[test]
+fn a_route_that_replaces_a_filter_keeps_the_order_and_the_shared_rate_limit() {
+    let bucket = format!("token_bucket: {{ max_tokens: 5, fill_interval: 1s }}, {ENFORCED}");
+    let filters = [
+        filter(
+            "rbac",
+            &rbac("DENY", "{ header: { name: x } }", "{ any: true }"),
+        ),
+        filter(
+            "fault",
+            "abort: { http_status: 500, percentage: { numerator: 1 } }",
+        ),
+        filter("local_ratelimit", &bucket),
+    ];
+    let own = overriding("/own", "rbac", "rbac: { rules: {} }");
+    let off = overriding("/off", "local_ratelimit", "stat_prefix: a");
+    let imported = import_filters(&filters, &[&own, &off, REST]).complete();
+    // `authorize` by itself would also skip a filter for the listener's connections.
+    let skipped = json!([["listener-authorize-1", "fault"], ["rate_limit"], null]);
+    assert_eq!(each(&imported, "skip_filters"), skipped);
+    let fault = &listener_filters(&imported)[1];
+    assert_eq!(
+        each(&imported, "filters")[0],
+        json!([{"authorize": {"allow": []}}, fault])
+    );
+    imported.reports("share its bucket");
+}
+
+#[test]
+fn jwt_rules_divide_a_route_or_else_apply_to_all_of_it() {
+    let rules = |first: &str| {
+        let jwt = format!(
+            "providers: {{ p: {{ {PROVIDER} }} }}, rules: [{{ match: {{ {first} }} }}, \
+             {{ match: {{ prefix: /api }}, requires: {{ provider_name: p }} }}]"
+        );
+        let route = "match: { prefix: /api }, route: { cluster: a }";
+        let routes = [route, "match: { path: /api }, route: { cluster: b }"];
+        import_filters(&[filter("jwt_authn", &jwt)], &routes)
+    };
+    let imported = rules("path: /api/status").complete();
+    let matches = json!([{"path": "/api/status"}, {"path_regex": "/api.*"}, {"path": "/api"}]);
+    assert_eq!(each(&imported, "match"), matches);
+    assert_eq!(
+        each(&imported, "skip_filters"),
+        json!([["jwt"], null, null])
+    );
+
+    let imported = rules("safe_regex: { regex: '.*[.]css' }").blocked_by("rules[0]");
+    assert_eq!(each(&imported, "skip_filters"), json!([null, null]));
+    assert_eq!(listener_filters(&imported)[0]["jwt"]["issuer"], "a");
+}
+
+#[test]
+fn any_origin_does_not_get_credentials() {
+    let policy = "allow_origin_string_match: [{ prefix: '*' }], allow_credentials: true";
+    let route = overriding("/", "cors", policy);
+    let imported = import_filters(&[filter("cors", "")], &[&route]).blocked_by("credentials");
+    let cors = &listener_filters(&imported)[0]["cors"];
+    assert_eq!(
+        (&cors["origins"], &cors["credentials"]),
+        (&json!(["*"]), &Value::Null)
+    );
+}
+
+#[test]
+fn a_grpc_authorization_service_gets_a_routes_context() {
+    let service = "grpc_service: { google_grpc: { target_uri: 'authz.test:9000', stat_prefix: a } }, \
+                   with_request_body: { max_request_bytes: 1024 }, transport_api_version: V3";
+    let settings = "check_settings: { context_extensions: { area: a }, \
+                    disable_request_body_buffering: true }";
+    let route = overriding("/", "ext_authz", settings);
+    let imported = import_filters(&[filter("ext_authz", service)], &[&route]).complete();
+    let authz = &listener_filters(&imported)[0]["ext_authz"];
+    assert_eq!(authz["context_extensions"], json!({"area": "a"}));
+    assert_eq!(
+        (&authz["timeout"], &authz["body"]),
+        (&json!("200ms"), &Value::Null)
+    );
+}
+
+#[test]
+fn compressors_become_one_filter() {
+    let compressor = |library: &str, fields: &str| {
+        let config = format!("{{ '@type': type.googleapis.com/v3.{library}, {fields} }}");
+        filter(
+            "compressor",
+            &format!("compressor_library: {{ typed_config: {config} }}"),
+        )
+    };
+    let filters = [compressor("Brotli", "quality: 11"), compressor("Gzip", "")];
+    let imported = import_filters(&filters, &[REST]).complete();
+    let compress = json!({"encodings": ["br", "gzip"], "min_size": "30B", "levels": {"br": 6}});
+    assert_eq!(listener_filters(&imported), json!([{"compress": compress}]));
+}
+
+#[test]
+fn an_api_key_is_hashed_and_a_route_admits_only_its_clients() {
+    let keys = "credentials: [{ key: example-key, client: a }, { key: other, client: b }], \
+                key_sources: [{ header: x-key }]";
+    let route = overriding("/", "api_key_auth", "allowed_clients: [a]");
+    let imported = import_filters(&[filter("api_key_auth", keys)], &[&route]).complete();
+    let hash = "sha256:c018c41c1afaf2c0b66c64f97d0ee135657b699ad260f299234cd40a5d625e0e";
+    assert_eq!(
+        listener_filters(&imported)[0]["api_key"]["keys"],
+        json!({"a": hash})
+    );
+}
