@@ -84,3 +84,19 @@ pub mod authpb {
 pub mod skeinpb {
     include!("generated/skeinpb.rs");
 }
+
+/// Importing another store's data.
+#[allow(
+    missing_docs,
+    unused_qualifications,
+    unreachable_pub,
+    clippy::all,
+    clippy::cast_lossless,
+    clippy::large_futures,
+    clippy::too_many_lines,
+    clippy::use_self,
+    reason = "generated code; the .proto file is the reference"
+)]
+pub mod importpb {
+    include!("generated/importpb.rs");
+}

@@ -38,6 +38,7 @@ const CRATES: &[ProtoCrate] = &[
             "v3lockpb.proto",
             "v3electionpb.proto",
             "skeinpb.proto",
+            "importpb.proto",
         ],
         ordered_maps: false,
         descriptors: true,
