@@ -56,6 +56,7 @@ pub(super) fn convert<'a>(site: &Site<'a>, cx: &mut Context<'a, '_>) -> Routed<'
     // Without routes, the manager stands in for an empty route configuration.
     let config = site.route_config.unwrap_or(site.manager);
     account_for_config(config);
+    forward::account_for_manager(site.manager);
     let mut internal_headers = Edits::default();
     internal_headers.remove_all(Side::Request, &config.list("internal_only_headers"));
     let scope = Scope {

@@ -10,9 +10,17 @@ use crate::envoy::settings::{is_on, text};
 use crate::field::Field;
 use crate::finding::Impact;
 
-const UNSUPPORTED: &str = "Skein cannot evaluate this condition; use `path` conditions instead of \
-    `:path`, a list of methods, and regular expressions of at most 1024 bytes without Unicode \
-    classes";
+const UNSUPPORTED: &str = "Skein cannot evaluate this condition; use a path condition for `:path`, \
+    a list for methods, `client_ips` or `identities` for what Envoy reports about the client, and \
+    regular expressions of at most 1024 bytes without Unicode classes";
+
+/// Envoy sets these before it matches. Skein would match what the client claims.
+const SET_BY_ENVOY: [&str; 4] = [
+    "x-envoy-internal",
+    "x-envoy-external-address",
+    "x-forwarded-for",
+    "x-forwarded-client-cert",
+];
 
 /// Reads a matcher. An unsupported one is reported with `impact`.
 pub(crate) fn read(matcher: Field<'_>, impact: Impact) -> Expr {
@@ -71,6 +79,7 @@ pub(crate) fn expr_of(mut header: Header) -> Expr {
         ":path" => return target(header.test).negated_if(header.invert),
         ":authority" => header.name = "host".to_owned(),
         ":scheme" => header.name = "x-forwarded-proto".to_owned(),
+        name if SET_BY_ENVOY.contains(&name) => return Expr::unknown(),
         _ => {}
     }
     match header.name.parse::<HeaderName>() {

@@ -16,6 +16,7 @@ use crate::value;
 
 /// Envoy's default. Skein's has the same length, but ends at the response head.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
+const MANAGER_STREAM_DURATION: &str = "common_http_protocol_options.max_stream_duration";
 
 pub(super) fn settings(
     action: Field<'_>,
@@ -25,7 +26,7 @@ pub(super) fn settings(
     account_for_action(action);
     let manager = scope.site.manager;
     let stream = duration(action, "max_stream_duration.max_stream_duration")
-        .or_else(|| duration(manager, "common_http_protocol_options.max_stream_duration"));
+        .or_else(|| duration(manager, MANAGER_STREAM_DURATION));
     let hashes = action.list("hash_policy").into_iter().filter_map(hash);
     without_defaults(json!({
         "timeout": value::duration(duration(action, "timeout").unwrap_or(TIMEOUT_DEFAULT)),
@@ -37,6 +38,12 @@ pub(super) fn settings(
         "upgrades": upgrades(manager, action),
         "hash": hashes.collect::<Vec<_>>(),
     }))
+}
+
+/// Accounts for the manager's settings for routes, which may have no route to apply to.
+pub(super) fn account_for_manager(manager: Field<'_>) {
+    upgrades(manager, manager);
+    duration(manager, MANAGER_STREAM_DURATION);
 }
 
 fn grpc_timeout_max(action: Field<'_>) -> Option<Duration> {
