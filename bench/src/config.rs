@@ -209,13 +209,13 @@ fn route_to(cluster: &str) -> Value {
     })
 }
 
-fn put_resource(resource: &Value) -> PutRequest {
+pub(crate) fn put_resource(resource: &Value) -> PutRequest {
     let text = |field: &str| resource[field].as_str().unwrap_or_default();
     let key = format!("/skein/config/default/{}/{}", text("kind"), text("name"));
     put_request(key, resource.to_string())
 }
 
-fn put_request(key: String, value: String) -> PutRequest {
+pub(crate) fn put_request(key: String, value: String) -> PutRequest {
     PutRequest {
         key: Bytes::from(key),
         value: Bytes::from(value),
@@ -223,7 +223,7 @@ fn put_request(key: String, value: String) -> PutRequest {
     }
 }
 
-async fn write(store: &Channel, request: PutRequest) -> anyhow::Result<()> {
+pub(crate) async fn write(store: &Channel, request: PutRequest) -> anyhow::Result<()> {
     KvClient::new(store.clone()).put(request).await?;
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! The load generator behind `bench/run`, for measurements that Python is too slow or too coarse
 //! for.
 //!
-//! It uses only etcd's API, so etcd and Skein receive identical requests. Each subcommand is one
-//! measurement and prints one JSON object. It never starts the system under test.
+//! It reaches a store only through etcd's API, so etcd and Skein receive identical requests. Each
+//! subcommand is one measurement and prints one JSON object. It never starts the system under test.
 
 mod abuse;
 mod config;
@@ -17,6 +17,7 @@ mod requests;
 mod stats;
 mod store;
 mod watch;
+mod xds;
 
 use std::io::Write;
 
@@ -56,6 +57,8 @@ enum Command {
     Handshakes(handshakes::Arguments),
     /// Holds thousands of stalled connections, watchers and unread streams
     Abuse(abuse::Arguments),
+    /// Changes an endpoint, and reports when each of many xDS clients receives it
+    Xds(xds::Arguments),
 }
 
 /// Single-threaded, to leave the cores to the system under test.
@@ -73,6 +76,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Requests(arguments) => requests::run(&arguments)?,
         Command::Handshakes(arguments) => handshakes::run(arguments).await?,
         Command::Abuse(arguments) => abuse::run(arguments).await?,
+        Command::Xds(arguments) => xds::run(arguments).await?,
     };
     writeln!(std::io::stdout(), "{results}")?;
     Ok(())
