@@ -1,12 +1,15 @@
 //! `skein import`: brings config and data from other products.
 
 mod config;
+mod etcd;
 
 use std::process::ExitCode;
 
 use import::Product;
 
 use self::config::ImportConfig;
+use self::etcd::Etcd;
+use crate::client::runner::Remote;
 
 /// Convert the config of Envoy, Istio or the Gateway API, or copy etcd's data
 #[derive(Debug, clap::Subcommand)]
@@ -27,6 +30,7 @@ Example:
 Example:
   skein import gateway-api gateway.yaml routes.yaml > skein.yaml")]
     GatewayApi(ImportConfig),
+    Etcd(Box<Remote<Etcd>>),
 }
 
 impl ImportCommand {
@@ -35,6 +39,7 @@ impl ImportCommand {
             Self::Envoy(command) => command.run(Product::Envoy),
             Self::Istio(command) => command.run(Product::Istio),
             Self::GatewayApi(command) => command.run(Product::GatewayApi),
+            Self::Etcd(command) => command.run(),
         }
     }
 }
