@@ -3,6 +3,7 @@
 //!
 //! It uses protox, so `protoc` is not required.
 
+mod envoy;
 mod service;
 
 use std::collections::BTreeMap;
@@ -68,13 +69,16 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
             return Err(format!("unknown arguments {other:?}; the only flag is `--check`").into());
         }
     };
-    let mut problems = Vec::new();
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let crates = workspace.join("crates");
+    let mut outputs = vec![("xds-resources", envoy::generate(&workspace)?)];
     for target in CRATES {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../../crates")
-            .join(target.name);
-        let generated = generate(target, &directory.join("proto"))?;
-        let output_dir = directory.join("src/generated");
+        let protos = crates.join(target.name).join("proto");
+        outputs.push((target.name, generate(target, &protos)?));
+    }
+    let mut problems = Vec::new();
+    for (name, generated) in outputs {
+        let output_dir = crates.join(name).join("src/generated");
         if check {
             problems.extend(differences(&output_dir, &generated)?);
         } else {

@@ -1,0 +1,175 @@
+//! The action of a route.
+
+mod retry;
+mod rewrite;
+
+use proxy_config::Conditions;
+use proxy_config::compiled::{
+    Action, Balance, DirectResponse, HashOn, HashPolicy, Mirror, Route, Split, SplitTarget,
+};
+use serde_json::{Value, json};
+
+use crate::context::{Context, Place, Refusal};
+use crate::filter::Filters;
+use crate::headers;
+use crate::json::{duration, flag, fraction, merged, subset_metadata, unless_empty};
+use crate::matching::header_name;
+pub(crate) use retry::GRPC_CONDITIONS;
+
+/// The fields of a `Route`, other than its name and match.
+pub(crate) fn translate(
+    route: &Route,
+    conditions: &Conditions,
+    mut filters: Filters,
+    at: &Place,
+    cx: &mut Context<'_>,
+) -> Result<Value, Refusal> {
+    let Route {
+        virtual_host: _,
+        index: _,
+        name: _,
+        filters: _,
+        // See `forward`.
+        rewrite: _,
+        retry: _,
+        hash: _,
+        mirror: _,
+        action,
+        limits,
+        upgrades,
+        headers: [_, own_headers],
+    } = route;
+    let mut mutations = headers::mutations(own_headers)?;
+    let action = match action {
+        Action::Forward(split) => json!({"route": forward(route, split, conditions, at, cx)?}),
+        Action::Redirect(redirect) => {
+            json!({"redirect": rewrite::redirect(redirect, &conditions.path)?})
+        }
+        Action::Respond(response) => respond(response, &mut mutations),
+    };
+    if let (Some(bytes), Some(_)) = (limits.body, route.action.split()) {
+        if !upgrades.is_empty() {
+            let reason = "Envoy cannot limit the body on a route that allows upgrades";
+            return Err(Refusal::new("max_request_body", reason));
+        }
+        let consequence = "Envoy buffers each request to enforce this, so requests do not stream";
+        cx.differs(at.field("max_request_body"), consequence);
+        filters.limit_body(bytes, cx);
+    }
+    let filters = json!({"typed_per_filter_config": unless_empty(filters.config)});
+    Ok(merged(merged(action, mutations), filters))
+}
+
+/// The fields of a `Route` that refuses its requests.
+pub(crate) fn refusing(status: u16, text: &str) -> Value {
+    json!({"direct_response": {"status": status, "body": {"inline_string": format!("{text}\n")}}})
+}
+
+fn respond(response: &DirectResponse, mutations: &mut Value) -> Value {
+    let DirectResponse {
+        status,
+        body,
+        headers,
+    } = response;
+    if let Value::Array(additions) = &mut mutations["response_headers_to_add"] {
+        let own = headers.iter().map(|(name, value)| {
+            let header = headers::literal(name, value);
+            json!({"header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"})
+        });
+        additions.splice(..0, own);
+    }
+    let body = (!body.is_empty()).then(|| json!({"inline_string": String::from_utf8_lossy(body)}));
+    json!({"direct_response": {"status": status, "body": body}})
+}
+
+/// A `RouteAction`.
+fn forward(
+    route: &Route,
+    split: &Split,
+    conditions: &Conditions,
+    at: &Place,
+    cx: &mut Context<'_>,
+) -> Result<Value, Refusal> {
+    let target = targets(split, |target| {
+        let changes = &target.cluster.headers;
+        let is_empty = changes.request.is_empty() && changes.response.is_empty();
+        (!is_empty).then(|| headers::mutations(changes)).transpose()
+    })?;
+    let mut targets = split.targets.iter();
+    let hash = match targets.any(|it| it.cluster.balance == Balance::IpHash) {
+        true => json!([{"connection_properties": {"source_ip": true}}]),
+        false => route.hash.iter().map(hash_policy).collect(),
+    };
+    let mirrors = route.mirror.iter().filter_map(|it| mirror(it, at, cx));
+    let upgrades = route.upgrades.protocols();
+    let policies = json!({
+        "hash_policy": hash,
+        "request_mirror_policies": mirrors.collect::<Value>(),
+        "upgrade_configs": upgrades.map(|name| json!({"upgrade_type": name})).collect::<Value>(),
+    });
+    let action = merged(target, rewrite::rewrite(&route.rewrite, &conditions.path)?);
+    let action = merged(action, retry::fields(&route.limits, &route.retry)?);
+    Ok(merged(action, policies))
+}
+
+/// `cluster` or `weighted_clusters`, as HTTP routes and TCP proxies have them. `extra` gives further
+/// fields for a weighted cluster.
+pub(crate) fn targets(
+    split: &Split,
+    extra: impl Fn(&SplitTarget) -> Result<Option<Value>, Refusal>,
+) -> Result<Value, Refusal> {
+    let (mut clusters, mut previous) = (Vec::new(), 0);
+    for target in &split.targets {
+        let SplitTarget {
+            cumulative_weight,
+            cluster,
+            subset,
+        } = target;
+        if cluster.service.is_some() {
+            return Err(Refusal::service("to"));
+        }
+        let (subset, extra) = (subset.as_ref().map(subset_metadata), extra(target)?);
+        if split.targets.len() == 1 && extra.is_none() {
+            return Ok(json!({"cluster": &*cluster.key, "metadata_match": subset}));
+        }
+        let weight = cumulative_weight - previous;
+        let entry = json!({"name": &*cluster.key, "weight": weight, "metadata_match": subset});
+        clusters.push(merged(entry, extra.unwrap_or_default()));
+        previous = *cumulative_weight;
+    }
+    Ok(json!({"weighted_clusters": {"clusters": clusters}}))
+}
+
+pub(crate) fn hash_policy(policy: &HashPolicy) -> Value {
+    let HashPolicy { on, terminal } = policy;
+    let source = match on {
+        HashOn::Header(name) => json!({"header": {"header_name": header_name(name)}}),
+        HashOn::Cookie { name, new } => json!({"cookie": {
+            "name": name,
+            "ttl": new.as_ref().map(|cookie| duration(cookie.ttl)),
+            "path": new.as_ref().map(|cookie| &cookie.path),
+        }}),
+        HashOn::SourceIp => json!({"connection_properties": {"source_ip": true}}),
+        HashOn::QueryParameter(name) => json!({"query_parameter": {"name": name}}),
+    };
+    merged(source, json!({"terminal": flag(*terminal)}))
+}
+
+fn mirror(mirror: &Mirror, at: &Place, cx: &mut Context<'_>) -> Option<Value> {
+    let Mirror {
+        cluster,
+        percent,
+        keep_host,
+    } = mirror;
+    // Envoy would send the copies without the cluster's edits, which may remove credentials.
+    if cluster.service.is_some() || !cluster.headers.request.is_empty() {
+        let consequence = "Envoy sends no copies to a Service, or to a cluster that edits headers";
+        cx.differs(at.field("mirror"), consequence);
+        return None;
+    }
+    Some(json!({
+        "cluster": &*cluster.key,
+        "runtime_fraction": {"default_value": fraction(*percent)},
+        "disable_shadow_host_suffix_append": flag(*keep_host),
+    }))
+}

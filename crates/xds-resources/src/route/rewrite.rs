@@ -1,0 +1,91 @@
+//! Rewrites and redirects.
+
+use proxy_config::PathCondition;
+use proxy_config::compiled::{HostChange, PathChange, Redirect, Rewrite};
+use serde_json::{Value, json};
+
+use crate::context::Refusal;
+use crate::json::{flag, merged};
+use crate::matching::template_regex;
+use crate::regex;
+
+/// The rewrite fields of a `RouteAction`, for a route that matches `matched`.
+pub(super) fn rewrite(rewrite: &Rewrite, matched: &PathCondition) -> Result<Value, Refusal> {
+    let Rewrite { path, host } = rewrite;
+    let host = match host {
+        HostChange::Keep => json!({}),
+        HostChange::Fixed(host) => json!({"host_rewrite_literal": host}),
+        HostChange::FromHeader(name) => json!({"host_rewrite_header": name.as_str()}),
+        HostChange::FromEndpoint => json!({"auto_host_rewrite": true}),
+    };
+    let path = substitution(path, matched, "rewrite")?;
+    Ok(merged(host, json!({"regex_rewrite": path})))
+}
+
+/// A `RedirectAction`.
+pub(super) fn redirect(redirect: &Redirect, matched: &PathCondition) -> Result<Value, Refusal> {
+    let Redirect {
+        status,
+        scheme,
+        host,
+        port,
+        path,
+        strip_query,
+    } = redirect;
+    let host = host.as_deref().map(|host| match host.rsplit_once(':') {
+        Some((name, own)) if port.is_some() && !own.ends_with(']') => name,
+        _ => host,
+    });
+    Ok(json!({
+        "response_code": match status {
+            302 => "FOUND",
+            303 => "SEE_OTHER",
+            307 => "TEMPORARY_REDIRECT",
+            308 => "PERMANENT_REDIRECT",
+            _ => "MOVED_PERMANENTLY",
+        },
+        "scheme_redirect": scheme,
+        "host_redirect": host,
+        "port_redirect": port,
+        "regex_rewrite": substitution(path, matched, "redirect")?,
+        "strip_query": flag(*strip_query),
+    }))
+}
+
+/// A `RegexMatchAndSubstitute`. Envoy's `prefix_rewrite` would double or drop slashes.
+fn substitution(
+    change: &PathChange,
+    matched: &PathCondition,
+    field: &'static str,
+) -> Result<Option<Value>, Refusal> {
+    let (pattern, text) = match (change, matched) {
+        (PathChange::Keep, _) => return Ok(None),
+        (PathChange::Whole(path), _) => ("^.+$".to_owned(), path.to_string()),
+        (PathChange::Prefix { from, to }, _) => {
+            let slash = if to.ends_with('/') { "/?" } else { "" };
+            (format!("^{}{slash}", regex::escape(from)), to.to_string())
+        }
+        (PathChange::Regex(change), _) => {
+            regex::checked(change.pattern(), field)?;
+            (change.pattern().to_owned(), change.replacement())
+        }
+        (PathChange::Template(change), PathCondition::Template(template)) => {
+            let mut text = String::new();
+            for (literal, segment) in change.parts() {
+                text.push_str(literal);
+                if let Some(segment) = segment {
+                    let up_to_it = template.as_str().split('/').skip(1).take(segment + 1);
+                    let group = up_to_it.filter(|it| it.starts_with('{')).count();
+                    text.push_str(&format!("\\{group}"));
+                }
+            }
+            (format!("^{}$", template_regex(template)), text)
+        }
+        (PathChange::Template(_), _) => {
+            return Err(Refusal::new(field, "the route has no `path_template`"));
+        }
+    };
+    Ok(Some(
+        json!({"pattern": {"regex": pattern}, "substitution": text}),
+    ))
+}

@@ -1,0 +1,234 @@
+//! Route configurations (RDS): the virtual hosts of one listener.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use proxy_config::compiled::{Action, HttpListener, Listener, Route};
+use proxy_config::{Authority, Conditions, Domain, Kind, VirtualHost};
+use serde_json::{Value, json};
+
+use crate::context::{Context, Place, Refusal};
+use crate::filter::{Filters, Level};
+use crate::json::{flag, merged, unless_empty};
+use crate::{headers, matching, route};
+
+/// The headers that the proxy sets, whose lookalikes a client must not send.
+const PROXY_HEADERS: [&str; 4] = [
+    "x-forwarded-for",
+    "x-forwarded-proto",
+    "x-forwarded-client-cert",
+    "x-request-id",
+];
+
+/// The limit of a route's `respond.body`. Envoy's default is 4 KiB.
+const DIRECT_RESPONSE_BYTES_MAX: u32 = 16 * 1024;
+
+const NOT_SERVED: &str = "Envoy cannot serve this route";
+
+/// What the virtual hosts of a listener share.
+pub(crate) struct RouteConfig<'a> {
+    /// The fields of the `RouteConfiguration`, other than its name and virtual hosts.
+    pub(crate) fields: Value,
+    pub(crate) ports: Ports,
+    http: &'a HttpListener,
+    filters: Filters,
+}
+
+impl<'a> RouteConfig<'a> {
+    pub(crate) fn new(
+        listener: &Listener,
+        http: &'a HttpListener,
+        cx: &mut Context<'_>,
+    ) -> Result<Self, Refusal> {
+        let ports = Ports::new(listener.bind.port(), &http.router.virtual_hosts());
+        let mut mutations = headers::mutations(&http.headers)?;
+        if let Value::Array(removed) = &mut mutations["request_headers_to_remove"] {
+            removed.push(json!("proxy-authorization"));
+            for name in PROXY_HEADERS {
+                removed.extend(headers::lookalikes(name)?.into_iter().map(Value::from));
+            }
+        }
+        let filters = Filters::new(&http.filters, Level::Listener, cx);
+        let fields = json!({
+            "ignore_port_in_host_matching": flag(ports.claimed.is_empty()),
+            "most_specific_header_mutations_wins": true,
+            "max_direct_response_body_size_bytes": DIRECT_RESPONSE_BYTES_MAX,
+            "typed_per_filter_config": unless_empty(filters.config.clone()),
+        });
+        Ok(Self {
+            fields: merged(fields, mutations),
+            ports,
+            http,
+            filters,
+        })
+    }
+
+    /// A `VirtualHost`; null if Envoy can match none of its domains.
+    pub(crate) fn host(&self, host: &VirtualHost, cx: &mut Context<'_>) -> Value {
+        let at = Place::new(Kind::VirtualHost, host.name());
+        let domains = self.ports.domains(host, &at, cx);
+        if domains.is_empty() {
+            return Value::Null;
+        }
+        let identity = json!({"name": host.name().to_string(), "domains": domains});
+        let fields = self.host_fields(host, &at, cx).unwrap_or_else(|refusal| {
+            cx.report(at.refusal(&refusal, "Envoy responds 503 for the whole host"));
+            let all = json!({"match": {"prefix": "/"}});
+            json!({"routes": [merged(all, route::refusing(503, NOT_SERVED))]})
+        });
+        merged(identity, fields)
+    }
+
+    fn host_fields(
+        &self,
+        host: &VirtualHost,
+        at: &Place,
+        cx: &mut Context<'_>,
+    ) -> Result<Value, Refusal> {
+        let first = host
+            .route_at(0)
+            .map(|it| headers::mutations(&it.headers[0]));
+        let mutations = first.transpose()?.unwrap_or_default();
+        let filters = Filters::new(host.own_filters(), Level::Host, cx);
+        let mut routes = Vec::new();
+        // Envoy matches CONNECT separately, so no earlier route could keep it from a later one.
+        let mut is_connect_shadowed = false;
+        for (conditions, route) in host.routes() {
+            let at = at.field(format_args!("routes[{}]", route.index));
+            let translated = self.route(conditions, route, &filters, &at, cx);
+            routes.extend(query_guard(conditions, route));
+            let matches_root = conditions.path.matches("/");
+            if route.upgrades.connect() {
+                let can_connect = matches_root && !is_connect_shadowed;
+                match connect_route(&translated, conditions).filter(|_| can_connect) {
+                    Some(tunnel) => routes.push(tunnel),
+                    None => {
+                        let reason =
+                            "Envoy serves CONNECT only on the first route that matches `/`";
+                        let refusal = Refusal::new("upgrades", reason);
+                        cx.report(at.refusal(&refusal, "it responds 404 to CONNECT"));
+                    }
+                }
+            }
+            is_connect_shadowed |= matches_root;
+            routes.push(translated);
+        }
+        let fields = json!({
+            "routes": routes,
+            "typed_per_filter_config": unless_empty(filters.config),
+        });
+        Ok(merged(fields, mutations))
+    }
+
+    /// A route that cannot be served keeps its place, so that its requests reach no later one.
+    fn route(
+        &self,
+        conditions: &Conditions,
+        route: &Route,
+        host_filters: &Filters,
+        at: &Place,
+        cx: &mut Context<'_>,
+    ) -> Value {
+        let levels = [&self.http.headers, &*route.headers[0], &*route.headers[1]];
+        headers::report_edited_sources(&levels, at, cx);
+        let matches = matching::route_match(conditions);
+        // A missing filter is reported where it is defined.
+        let filters = Filters::of_route(&route.filters, [&self.filters, host_filters], cx);
+        let action = match (&matches, filters) {
+            (Err(refusal), _) => Err(refusal.clone()),
+            (Ok(_), None) => Ok(route::refusing(503, NOT_SERVED)),
+            (Ok(_), Some(filters)) => route::translate(route, conditions, filters, at, cx),
+        };
+        let action = action.unwrap_or_else(|refusal| {
+            let effect = match matches {
+                Ok(_) => "Envoy responds 503 on this route",
+                Err(_) => "Envoy responds 503 to every request that might match this route",
+            };
+            cx.report(at.refusal(&refusal, effect));
+            route::refusing(503, NOT_SERVED)
+        });
+        let matches = matches.unwrap_or_else(|_| matching::wider_route_match(conditions));
+        merged(
+            json!({"name": route.name.as_deref(), "match": matches}),
+            action,
+        )
+    }
+}
+
+/// Envoy does not decode the query, so `?%61dmin` would get past a route for `?admin`. If that route
+/// protects something, this one precedes it and rejects such spellings.
+fn query_guard(conditions: &Conditions, route: &Route) -> Option<Value> {
+    let protects = !route.filters.own.is_empty() || !matches!(route.action, Action::Forward(_));
+    if conditions.query.is_empty() || !protects {
+        return None;
+    }
+    let mut matches = matching::wider_route_match(conditions);
+    let headers = matches["headers"].as_array_mut()?;
+    headers.push(matching::ambiguous_query(&conditions.query));
+    let action = route::refusing(400, "the query has an ambiguous escape");
+    Some(merged(json!({"match": matches}), action))
+}
+
+/// A copy of a forwarding route that tunnels CONNECT requests.
+fn connect_route(route: &Value, conditions: &Conditions) -> Option<Value> {
+    let mut tunnel = route.clone();
+    tunnel["match"] = json!({"connect_matcher": {}, "headers": route["match"]["headers"]});
+    let action = tunnel.get_mut("route")?;
+    action["upgrade_configs"] = json!([{"upgrade_type": "CONNECT", "connect_config": {}}]);
+    action["regex_rewrite"] = Value::Null;
+    conditions.query.is_empty().then_some(tunnel)
+}
+
+/// The ports in a listener's domains.
+///
+/// In Skein a domain without a port matches any port. Envoy does that only if it ignores all ports,
+/// so as soon as one domain has a port, the others are listed with each port that is in use.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Ports {
+    /// The domains that have a port.
+    claimed: BTreeSet<String>,
+    /// Their ports, and the listener's.
+    known: BTreeSet<u16>,
+}
+
+impl Ports {
+    fn new(own: u16, hosts: &[&Arc<VirtualHost>]) -> Self {
+        let mut ports = Self::default();
+        for authority in hosts.iter().flat_map(|host| host.domains()) {
+            if let Some(port) = authority.port {
+                ports.claimed.insert(authority.to_string());
+                ports.known.extend([port, own]);
+            }
+        }
+        ports
+    }
+
+    fn domains(&self, host: &VirtualHost, at: &Place, cx: &mut Context<'_>) -> Vec<String> {
+        let mut domains = Vec::new();
+        for authority in host.domains() {
+            let Authority { domain, port } = authority;
+            if matches!(domain, Domain::Prefix(_)) && port.is_some() {
+                let reason = format!("Envoy cannot match `{authority}`, which has `*` inside");
+                let refusal = Refusal::new("domains", reason);
+                cx.report(at.refusal(&refusal, "it does not serve that domain"));
+                continue;
+            }
+            domains.push(authority.to_string());
+            if port.is_some() || self.claimed.is_empty() {
+                continue;
+            }
+            match domain {
+                Domain::Exact(_) => domains.push(format!("{domain}:*")),
+                Domain::Suffix(_) => {
+                    let consequence = "because other domains have a port, Envoy matches a wildcard \
+                                       only with those ports, the listener's, or none";
+                    cx.differs(at.field("domains"), consequence);
+                }
+                Domain::Prefix(_) | Domain::Any => continue,
+            }
+            let with_port = self.known.iter().map(|port| format!("{domain}:{port}"));
+            domains.extend(with_port.filter(|it| !self.claimed.contains(it)));
+        }
+        domains
+    }
+}
