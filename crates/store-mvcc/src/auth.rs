@@ -281,6 +281,25 @@ impl Auth {
         }
     }
 
+    /// Adds the users and roles of `other`, as one change.
+    pub(crate) fn add_all(&mut self, other: &Self) {
+        if other.users.is_empty() && other.roles.is_empty() {
+            return;
+        }
+        self.revision += 1;
+        for (name, role) in other.roles() {
+            self.put_role(name, role.clone());
+        }
+        for (name, user) in other.users() {
+            // A deleted user with the same name may have had tokens.
+            let user = User {
+                tokens_from: self.revision,
+                ..user.clone()
+            };
+            self.put_user(name, user);
+        }
+    }
+
     pub(crate) fn resident_bytes(&self) -> u64 {
         self.bytes
     }

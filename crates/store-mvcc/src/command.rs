@@ -1,6 +1,7 @@
 //! Commands, transactions and proposals. They mirror etcd's requests.
 
 pub(crate) mod history;
+pub(crate) mod import;
 pub(crate) mod response;
 pub(crate) mod validate;
 pub(crate) mod write_set;
@@ -10,6 +11,7 @@ use model::{CONFIG_PREFIX, ConfigRevision, Version};
 
 use crate::auth::{AuthOp, Caller};
 use crate::command::history::HistoryOp;
+use crate::command::import::ImportOp;
 use crate::key_range::KeyRange;
 
 /// A command with its caller and the config revision that it was validated against.
@@ -55,6 +57,8 @@ pub enum Command {
     Tick(TickOp),
     /// Changes users or roles, or enables or disables auth. Creates no revision.
     Auth(AuthOp),
+    /// A step of an import of another store's data.
+    Import(ImportOp),
 }
 
 /// Sets the cluster version, above which features are not used. Members raise it automatically, and
@@ -369,7 +373,8 @@ impl Command {
             | Self::Revoke { .. }
             | Self::KeepAlive(_)
             | Self::Tick(_)
-            | Self::Auth(_) => false,
+            | Self::Auth(_)
+            | Self::Import(_) => false,
         }
     }
 
@@ -385,6 +390,7 @@ impl Command {
             | Self::KeepAlive(_)
             | Self::Tick(_)
             | Self::Auth(_) => Version::FIRST,
+            Self::Import(_) => ImportOp::SINCE,
             // Older members must stop when the cluster version passes theirs.
             Self::SetClusterVersion(op) => op.version,
         }
@@ -403,6 +409,7 @@ impl Command {
             Self::KeepAlive(_) => "a keep-alive",
             Self::Tick(_) => "a lease clock tick",
             Self::Auth(_) => "a change to users and roles",
+            Self::Import(_) => "an import",
         }
     }
 }

@@ -5,6 +5,7 @@
 //! | `versions/NUMBER` | The leader's note about the version, which is opaque here |
 //! | `previous/NUMBER/RESOURCE` | The resource before that version; empty if it did not exist |
 //! | `span` | The config revisions that the versions account for |
+//! | `import` | The session that finished the latest import, which replaced the store's history |
 //!
 //! The config at an earlier revision is the current one with the later versions undone.
 //!
@@ -23,6 +24,7 @@ const PREFIX: &str = "/skein/internal/history/";
 const NOTES: &str = "/skein/internal/history/versions/";
 const PREVIOUS: &str = "/skein/internal/history/previous/";
 pub(crate) const SPAN_KEY: &str = "/skein/internal/history/span";
+pub(crate) const IMPORT_KEY: &str = "/skein/internal/history/import";
 
 /// The first key after those below [`INTERNAL_PREFIX`].
 const INTERNAL_END: &[u8] = b"/skein/internal0";

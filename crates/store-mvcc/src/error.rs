@@ -71,6 +71,47 @@ pub enum CommandError {
         /// The current cluster version.
         now: Version,
     },
+    /// An unfinished import holds back writes, and reads of the keys that it may add.
+    #[error(
+        "an import from etcd is in progress; try again after its cut-over, or cancel it with \
+         `skein import etcd --abort`"
+    )]
+    Importing,
+    /// A step of an import was rejected.
+    #[error(transparent)]
+    Import(#[from] ImportError),
+}
+
+/// The reason a step of an import was rejected. Keys and names in it are escaped.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ImportError {
+    /// The store has this key.
+    #[error(
+        "the store already has keys outside /skein/, such as `{0}`; delete them, or import into \
+         a new mesh"
+    )]
+    NotEmpty(String),
+    /// The session does not own the import.
+    #[error("the import was aborted, finished or taken over by another importer")]
+    SessionEnded,
+    /// The import cannot be resumed from this source.
+    #[error(
+        "the unfinished import is from another etcd cluster; cancel it with \
+         `skein import etcd --abort`"
+    )]
+    OtherSource,
+    /// The store has this lease, role or user.
+    #[error("{0} exists in both stores; cancel the import, and remove it from one of them")]
+    Exists(String),
+    /// The step is malformed, or does not fit the copy.
+    #[error("the import cannot continue: {0}; cancel it with `skein import etcd --abort`")]
+    Invalid(String),
+}
+
+impl ImportError {
+    pub(crate) fn invalid(problem: impl Into<String>) -> Self {
+        Self::Invalid(problem.into())
+    }
 }
 
 /// The requested revision has been compacted.

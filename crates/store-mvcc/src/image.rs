@@ -15,6 +15,7 @@ pub(crate) mod delta;
 pub(crate) mod edit;
 pub(crate) mod growth;
 pub(crate) mod historical;
+pub(crate) mod import;
 mod leases;
 pub(crate) mod query;
 
@@ -29,6 +30,7 @@ use crate::changes::Changes;
 use crate::command::RangeOp;
 use crate::command::response::RangeResult;
 use crate::error::{CommandError, Compacted};
+use crate::image::import::Import;
 use crate::key_range::{KeyRange, RangeEnd};
 use crate::key_value::{KeyValue, SharedKeyValue};
 use crate::lease::Leases;
@@ -58,6 +60,7 @@ pub struct Image {
     pub(crate) history: Vector<Arc<Changes>>,
     pub(crate) leases: Leases,
     pub(crate) auth: Auth,
+    pub(crate) import: Option<Arc<Import>>,
 }
 
 /// The revisions, cluster version and lease clock of an [`Image`].
@@ -127,6 +130,7 @@ impl Default for Image {
             history: Vector::new(),
             leases: Leases::default(),
             auth: Auth::default(),
+            import: None,
         }
     }
 }
@@ -164,10 +168,11 @@ impl Image {
         self.meta
     }
 
-    /// The estimated memory used by keys, history, leases and users, in bytes. It is maintained
-    /// incrementally and is the same on every node.
+    /// The estimated memory used by keys, history, leases, users and an unfinished import, in
+    /// bytes. It is maintained incrementally and is the same on every node.
     pub fn resident_bytes(&self) -> u64 {
-        self.resident_bytes + self.leases.resident_bytes() + self.auth.resident_bytes()
+        let imported = self.import().map_or(0, |it| it.copy().resident_bytes());
+        self.resident_bytes + self.leases.resident_bytes() + self.auth.resident_bytes() + imported
     }
 
     /// The part of [`Image::resident_bytes`] that live keys use.
@@ -218,9 +223,11 @@ impl Image {
     /// since.
     ///
     /// # Errors
-    /// The revision is compacted or in the future, or the key is empty.
+    /// The revision is compacted or in the future, the key is empty, or an import will
+    /// change the range.
     pub fn range(&self, op: &RangeOp) -> Result<RangeResult, CommandError> {
         op.validate()?;
+        self.check_readable(&op.range)?;
         if op.revision <= 0 || op.revision == self.meta.revision {
             return Ok(query::run(op, self.live(&op.range)));
         }

@@ -22,6 +22,9 @@ pub use auth::{
 };
 pub use changes::{Changes, KeyEvent};
 pub use command::history::{HistoryOp, VersionOp};
+pub use command::import::{
+    ImportOp, ImportStep, ImportedChanges, ImportedLease, ImportedRole, ImportedUser,
+};
 pub use command::response::{
     DeleteResult, GrantResult, KeepAliveResult, Outcome, PutResult, RangeResult, Response,
     TickResult, TxnResult,
@@ -31,10 +34,11 @@ pub use command::{
     Command, Compare, CompareResult, CompareTarget, DeleteOp, GrantOp, KeepAliveOp, Op, Proposal,
     PutOp, RangeOp, SetVersionOp, SortOrder, SortTarget, TickOp, TxnOp, touches_config,
 };
-pub use error::{CommandError, Compacted, RebuildError};
+pub use error::{CommandError, Compacted, ImportError, RebuildError};
 pub use image::builder::ImageBuilder;
 pub use image::cost::SCAN_BUDGET;
 pub use image::delta::Delta;
+pub use image::import::{FinishedImport, Import, ImportMeta};
 pub use image::{AgreedVersion, Image, ImageMeta};
 pub use key_range::{KeyRange, RangeEnd};
 pub use key_value::{KeyValue, KeyValueId, SharedKeyValue};

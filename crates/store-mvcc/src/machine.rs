@@ -1,7 +1,8 @@
 //! The state machine, which applies commands to an image.
 //!
-//! A proposal is checked in this order: permissions, config guard, validation, current state. A
-//! rejected command changes nothing, and no command blocks or fails halfway.
+//! A proposal is checked in this order: permissions, an unfinished import, config guard,
+//! validation, current state. A rejected command changes nothing, and no command blocks or fails
+//! halfway.
 
 mod authorize;
 pub(crate) mod cluster_version;
@@ -67,7 +68,8 @@ impl Machine {
         let Proposal {
             command, caller, ..
         } = proposal;
-        Ok(self.image.check_command(caller, command)?)
+        self.image.check_command(caller, command)?;
+        self.image.check_writable(caller, command)
     }
 
     fn check_guard(&self, proposal: &Proposal) -> Result<(), CommandError> {
@@ -93,6 +95,7 @@ impl Image {
     /// # Errors
     /// The same as when it is applied, except for the config guard.
     pub fn read_txn(&self, txn: &TxnOp) -> Result<TxnResult, CommandError> {
+        self.check_readable_txn(txn)?;
         // A local read need not agree with a 0.1 member, so its compares always skip the history.
         self.clone().execute_txn(txn, Some(&HistoryOp::default()))
     }
@@ -120,7 +123,7 @@ impl Image {
             }
             Command::Txn(op) => self.execute_txn(op, history).map(Response::Txn),
             Command::Compact { revision } => {
-                self.compact(*revision)?;
+                self.compact_newest(*revision)?;
                 Ok(Response::Compact)
             }
             Command::SetClusterVersion(op) => {
@@ -134,6 +137,10 @@ impl Image {
             Command::Auth(op) => {
                 self.auth.change(op)?;
                 Ok(Response::Auth)
+            }
+            Command::Import(op) => {
+                self.apply_import(op)?;
+                Ok(Response::Import)
             }
         }
     }

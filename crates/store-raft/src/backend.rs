@@ -1,7 +1,8 @@
 //! Writes the applied state to the backend, and rebuilds the state from it.
 //!
 //! The backend is off the commit path: it never delays a commit, is never ahead of the durable log,
-//! and is never the only copy.
+//! and is never the only copy. It rests during an import, which a restart reads from the snapshot
+//! and the log, and is rebuilt after the cut-over.
 
 pub(crate) mod auth;
 pub(crate) mod leases;
@@ -107,7 +108,7 @@ impl BackendTask {
 
     /// Queues `state`, which must be durable in the log, unless the backend already has it.
     async fn catch_up(&mut self, state: State) {
-        if !self.is_behind(&state) {
+        if !self.is_behind(&state) || state.image.import().is_some() {
             return;
         }
         let backend = self.backend.clone();
@@ -180,7 +181,11 @@ impl BatchWindow {
 /// Queues the delta between two states, or a full rebuild if `to` does not derive from `from`.
 fn write(backend: &Backend, from: Option<BackendState>, to: State) -> BackendState {
     let applied = applied_bytes(&to);
-    let pages = match from.filter(|from| from.state.generation == to.generation) {
+    let is_ancestor = |BackendState { state, .. }: &BackendState| {
+        state.generation == to.generation
+            && state.image.finished_import() == to.image.finished_import()
+    };
+    let pages = match from.filter(is_ancestor) {
         Some(BackendState { state, mut pages }) => {
             let delta = to.image.delta_since(&state.image);
             let leases = pages.update(&state.image, &to.image);

@@ -15,10 +15,12 @@ use store_mvcc::{
 
 pub(crate) mod auth;
 mod envelope;
+pub(crate) mod import;
 pub(crate) mod leases;
 
 pub use auth::{permission_from_pb, permission_to_pb};
 pub use envelope::{attach, detach};
+pub use import::{import_meta_to_pb, import_step_from_pb};
 
 /// An error from converting a request or a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -59,6 +61,7 @@ pub fn proposal_to_pb(proposal: &Proposal) -> pb::Proposal {
         Command::KeepAlive(op) => Encoded::LeaseKeepAlive(leases::keep_alive_to_pb(op)),
         Command::Tick(op) => Encoded::LeaseTick(leases::tick_to_pb(*op)),
         Command::Auth(op) => Encoded::Auth(auth::change_to_pb(op)),
+        Command::Import(op) => Encoded::Put(import::step_to_put(op)),
     };
     let mut encoded = pb::Proposal {
         command: Some(command),
@@ -76,7 +79,10 @@ pub fn proposal_from_pb(mut proposal: pb::Proposal) -> Result<Proposal, ConvertE
     use pb::proposal::Command as Encoded;
     let history = detach(&mut proposal)?.map(envelope::history_from_pb);
     let command = match proposal.command.ok_or(ConvertError::Unknown("command"))? {
-        Encoded::Put(request) => Command::Put(put_from_pb(request)),
+        Encoded::Put(request) => match import::step_from_put(&request)? {
+            Some(op) => Command::Import(op),
+            None => Command::Put(put_from_pb(request)),
+        },
         Encoded::DeleteRange(request) => Command::Delete(delete_from_pb(request)),
         Encoded::Txn(request) => Command::Txn(txn_from_pb(request)?),
         Encoded::Compaction(request) => Command::Compact {

@@ -259,7 +259,10 @@ impl StateMachine {
             if let Command::Tick(op) = &mut proposal.command {
                 *op = op.in_term(term);
             }
-            if let Command::Compact { revision } = &proposal.command {
+            // During an import a compaction applies to the copy, which has no watchers.
+            if let Command::Compact { revision } = &proposal.command
+                && self.machine.image().import().is_none()
+            {
                 let uncompacted = &self.published.uncompacted;
                 uncompacted.keep(self.machine.image(), *revision);
             }

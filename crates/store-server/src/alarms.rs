@@ -11,7 +11,9 @@ use model::Version;
 use store_api::errors;
 use store_api::etcdserverpb::{AlarmMember, AlarmType};
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, DeleteOp, Image, KeyRange, Op, PutOp, RangeEnd, TxnOp};
+use store_mvcc::{
+    Caller, Command, DeleteOp, Image, ImportStep, KeyRange, Op, PutOp, RangeEnd, TxnOp,
+};
 use tonic::Status;
 
 use crate::request::response::auth_error;
@@ -116,12 +118,13 @@ fn uses_data(command: &Command) -> bool {
     matches!(
         command,
         Put(_) | Delete(_) | Txn(_) | Compact { .. } | Grant(_) | Revoke { .. }
-    )
+    ) || adds_data(command)
 }
 
 fn adds_data(command: &Command) -> bool {
     match command {
         Command::Txn(txn) => has_put(txn),
+        Command::Import(op) => op.step != ImportStep::Abort,
         _ => matches!(command, Command::Put(_) | Command::Grant(_)),
     }
 }

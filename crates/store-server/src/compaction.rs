@@ -35,7 +35,17 @@ pub(crate) struct HistoryStats {
 }
 
 impl HistoryStats {
+    /// During an import, the figures are those of its copy, to which compactions then apply.
     fn of(image: &Image) -> Self {
+        if let Some(import) = image.import() {
+            let copy = import.copy();
+            return Self {
+                revision: import.meta().revision,
+                // Only the copy's history can be reclaimed.
+                live_bytes: image.resident_bytes() - copy.history_bytes(),
+                ..Self::of(copy)
+            };
+        }
         Self {
             revision: image.revision(),
             compact_revision: image.compact_revision(),
@@ -147,7 +157,7 @@ pub(crate) async fn run(store: Store, limits: Limits, mut shutdown: Shutdown) {
             () = shutdown.requested() => return,
         }
         // Every node samples, so that a new leader knows the ages of revisions.
-        policy.observe(started.elapsed(), store.image().revision());
+        policy.observe(started.elapsed(), HistoryStats::of(&store.image()).revision);
         while store.status().role == Role::Leader
             && let Some(revision) =
                 policy.next_target(started.elapsed(), HistoryStats::of(&store.image()))

@@ -45,6 +45,7 @@ pub use request::deadline::LeaderDeadline;
 pub use request::response::{CommandResponse, WriteOutcome, auth_error};
 pub use server::StoreServer;
 pub use services::forward::{DataKeyStore, ForwardService, NodeDescription};
+pub use services::import::import_warning;
 pub use watch::hub::WatchHub;
 pub use write::Writer;
 pub use write::admission::{Admission, AdmissionError, Admitted};

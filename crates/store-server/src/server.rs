@@ -45,6 +45,7 @@ use crate::services::cluster::ClusterService;
 use crate::services::election::ElectionService;
 use crate::services::forward::{DataKeyStore, ForwardService, NodeDescription};
 use crate::services::health::HealthService;
+use crate::services::import::ImportService;
 use crate::services::kv::KvService;
 use crate::services::lease::LeaseService;
 use crate::services::lock::LockService;
@@ -245,6 +246,7 @@ impl StoreServer {
         let services = node_services
             .with(KvServer::new(kv).with_limits(limits))
             .with(self.watch())
+            .with(self.import().into_server())
             .with(ClusterServer::new(self.cluster()))
             .with(MaintenanceServer::new(maintenance))
             .with(HealthService::new(
@@ -270,6 +272,14 @@ impl StoreServer {
             headers: self.headers.clone(),
             limits: self.limits.clone(),
             removal: self.removal.clone(),
+        }
+    }
+
+    fn import(&self) -> ImportService {
+        ImportService {
+            writer: self.writer.clone(),
+            reader: self.reader.clone(),
+            limits: self.limits.clone(),
         }
     }
 

@@ -265,6 +265,9 @@ impl Writer {
         command: Command,
         context: Option<ChangeContext>,
     ) -> Result<WriteOutcome, WriteError> {
+        // Apply checks this too. Here it keeps retries out of the log and the admission queue.
+        let writable = self.local_image().check_writable(&caller, &command);
+        writable.map_err(|error| WriteError::Final(command_error(&error)))?;
         let outcome = if context.is_none() && internal::is_own_write(&caller, &command) {
             self.propose_internal(command).await?
         } else {
@@ -310,6 +313,9 @@ impl Writer {
             ..
         } = &*self.inner;
         let command = lease_clock.stamp(command, &store.image(), limits);
+        if matches!(command, Command::Import(_)) {
+            versions.initialize().await;
+        }
         versions
             .check_command(&command)
             .map_err(WriteError::Final)?;

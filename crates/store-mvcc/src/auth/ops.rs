@@ -122,7 +122,7 @@ impl Auth {
             AuthOp::AddRole { name } => self.add_role(name),
             AuthOp::DeleteRole { name } => self.delete_role(name),
             AuthOp::GrantPermission { role, permission } => {
-                check_range(&permission.range)?;
+                permission.check_range()?;
                 let mut changed = self.role_to_change(role)?;
                 changed.set(permission.clone());
                 self.replace_role(role, changed);
@@ -264,11 +264,14 @@ impl Auth {
     }
 }
 
-/// Rejects an empty key or an empty range.
-fn check_range(range: &KeyRange) -> Result<(), AuthError> {
-    let empty = matches!(range.end(), RangeEnd::Before(end) if end <= range.start());
-    if range.start().is_empty() || empty {
-        return Err(AuthError::InvalidManagement);
+impl Permission {
+    /// Rejects an empty key or an empty range.
+    pub(crate) fn check_range(&self) -> Result<(), AuthError> {
+        let range = &self.range;
+        let empty = matches!(range.end(), RangeEnd::Before(end) if end <= range.start());
+        if range.start().is_empty() || empty {
+            return Err(AuthError::InvalidManagement);
+        }
+        Ok(())
     }
-    Ok(())
 }

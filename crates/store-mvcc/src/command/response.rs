@@ -41,6 +41,8 @@ pub enum Response {
     Tick(TickResult),
     /// A change to users and roles.
     Auth,
+    /// A step of an import.
+    Import,
 }
 
 /// The result of a range.

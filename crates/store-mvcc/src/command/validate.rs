@@ -26,7 +26,8 @@ impl Command {
             | Self::Revoke { .. }
             | Self::KeepAlive(_)
             | Self::Tick(_)
-            | Self::Auth(_) => Ok(()),
+            | Self::Auth(_)
+            | Self::Import(_) => Ok(()),
         }
     }
 }

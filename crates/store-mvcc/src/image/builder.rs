@@ -28,6 +28,16 @@ impl Image {
         self.live.values().chain(replaced).filter(in_base)
     }
 
+    /// Adds a version that is older than the history, of a key that does not exist.
+    pub(crate) fn insert_base(&mut self, kv: SharedKeyValue) {
+        self.resident_bytes += kv.resident_bytes();
+        self.live_bytes += kv.resident_bytes();
+        if kv.lease != 0 {
+            self.leases.attach(kv.lease, &kv.key);
+        }
+        self.live.insert(kv.key.clone(), kv);
+    }
+
     /// The versions in the history, in write order.
     fn written(&self) -> impl Iterator<Item = &SharedKeyValue> {
         let changes = self.history.iter().flat_map(|changes| &changes.events);
@@ -162,17 +172,25 @@ impl ImageBuilder {
     ///
     /// # Errors
     /// Revisions or leases are missing.
-    pub fn finish(mut self) -> Result<Image, RebuildError> {
+    pub fn finish(self) -> Result<Image, RebuildError> {
+        let image = self.finish_revisions()?;
+        if image.compact_revision() > image.revision() {
+            let revision = image.compact_revision();
+            return Err(RebuildError::Missing { revision });
+        }
+        match image.leases.missing() {
+            Some(id) => Err(RebuildError::Lease { id }),
+            None => Ok(image),
+        }
+    }
+
+    /// Like [`Self::finish`], without the checks that the copy of an import need not pass yet.
+    pub(crate) fn finish_revisions(mut self) -> Result<Image, RebuildError> {
         self.close_revision();
-        let complete = self.image.meta.revision == self.meta.revision
-            && self.meta.compact_revision <= self.meta.revision;
-        if !complete {
+        if self.image.meta.revision != self.meta.revision {
             return Err(RebuildError::Missing {
                 revision: self.image.meta.revision + 1,
             });
-        }
-        if let Some(id) = self.image.leases.missing() {
-            return Err(RebuildError::Lease { id });
         }
         self.image.meta = self.meta;
         Ok(self.image)
@@ -183,12 +201,7 @@ impl ImageBuilder {
         if history_began || kv.is_tombstone() || self.image.get(&kv.key).is_some() {
             return false;
         }
-        self.image.resident_bytes += kv.resident_bytes();
-        self.image.live_bytes += kv.resident_bytes();
-        if kv.lease != 0 {
-            self.image.leases.attach(kv.lease, &kv.key);
-        }
-        self.image.live.insert(kv.key.clone(), kv);
+        self.image.insert_base(kv);
         true
     }
 
@@ -200,7 +213,8 @@ impl ImageBuilder {
 }
 
 impl PartialEq for Image {
-    /// Compares the metadata, all current and past versions, the leases and the auth state.
+    /// Compares the metadata, all current and past versions, the leases, the auth state and an
+    /// unfinished import.
     fn eq(&self, other: &Self) -> bool {
         self.meta == other.meta
             && self.resident_bytes == other.resident_bytes
@@ -211,6 +225,7 @@ impl PartialEq for Image {
             && self.history == other.history
             && self.leases == other.leases
             && self.auth == other.auth
+            && self.import == other.import
     }
 }
 

@@ -26,6 +26,12 @@ impl Image {
                 revision: self.meta.revision,
             });
         }
+        self.discard_history(to);
+        Ok(())
+    }
+
+    /// Compacts to `to`, which may be the compact revision already, or in the future.
+    pub(crate) fn discard_history(&mut self, to: i64) {
         self.meta.compact_revision = to;
         while self
             .history
@@ -53,7 +59,6 @@ impl Image {
                 .for_each(|change| change.prev = None);
             self.history.set(0, Arc::new(first));
         }
-        Ok(())
     }
 
     /// Drops the versions that `changes` replaced, and its tombstone and milestone index entries.

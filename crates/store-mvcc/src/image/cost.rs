@@ -4,6 +4,7 @@
 
 use crate::command::{Command, Op, RangeOp, TxnOp};
 use crate::image::Image;
+use crate::image::import::Import;
 use crate::key_range::{KeyRange, RangeEnd};
 use crate::lease::Lease;
 
@@ -40,7 +41,8 @@ impl Image {
             Command::Delete(delete) => self.charge_keys(budget, &delete.range),
             Command::Txn(txn) => self.charge_txn(budget, txn),
             Command::Compact { revision } => {
-                let changes = self.history.iter();
+                let compacted = self.import().map_or(self, Import::copy);
+                let changes = compacted.history.iter();
                 let removed = changes.take_while(|changes| changes.revision <= *revision);
                 charge(budget, removed.flat_map(|changes| &changes.events))
             }
@@ -53,6 +55,8 @@ impl Image {
                 let keys = |lease: &Lease| self.lease_keys(lease.id).map(Some);
                 charge(budget, due.flat_map(|lease| keys(lease).chain([None])))
             }
+            // A step is a large batch, or merges or frees the whole copy.
+            Command::Import(_) => None,
             Command::Put(_)
             | Command::SetClusterVersion(_)
             | Command::Grant(_)

@@ -18,7 +18,8 @@ pub struct Delta {
 }
 
 impl Image {
-    /// What changed since `older`, an earlier state of this same store.
+    /// What changed since `older`, an earlier state of this same store with the same
+    /// [`Image::finished_import`].
     pub fn delta_since(&self, older: &Self) -> Delta {
         let (mut added, removed) = if self.compact_revision() <= older.revision() {
             (

@@ -48,6 +48,23 @@ impl<'a> Edit<'a> {
         }
     }
 
+    /// Continues the newest revision, which must be in the history and must not change config.
+    pub(crate) fn reopen(image: &'a mut Image) -> Self {
+        let newest = image.history.pop_back();
+        let newest = newest.expect("the newest revision is in the history");
+        image.resident_bytes -= newest.resident_bytes();
+        image.meta.revision -= 1;
+        Self {
+            events: Arc::unwrap_or_clone(newest).events,
+            ..Self::begin(image)
+        }
+    }
+
+    /// The current version of `key`, which may be from this revision.
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&SharedKeyValue> {
+        self.image.get(key)
+    }
+
     fn changes_config(&self) -> bool {
         let in_config = |change: &KeyEvent| change.kv.key.starts_with(CONFIG_PREFIX.as_bytes());
         self.is_version || self.events.iter().any(in_config)
@@ -198,7 +215,7 @@ impl<'a> Edit<'a> {
         self.events.push(KeyEvent { kv, prev });
     }
 
-    fn next_sub(&self) -> u32 {
+    pub(crate) fn next_sub(&self) -> u32 {
         u32::try_from(self.events.len()).expect("a revision has fewer than 2^32 events")
     }
 }

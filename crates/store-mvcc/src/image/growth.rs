@@ -16,6 +16,7 @@ impl Image {
             Command::Txn(txn) => self.txn_growth(txn) > 0,
             Command::Grant(_) => true,
             Command::Auth(op) => op.could_grow(),
+            Command::Import(op) => op.could_grow(),
             Command::Delete(_)
             | Command::Compact { .. }
             | Command::SetClusterVersion(_)

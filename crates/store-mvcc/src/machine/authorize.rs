@@ -30,9 +30,10 @@ impl Image {
             Command::Txn(txn) => self.check_txn(&privileges, txn),
             Command::Revoke { lease } => self.check_lease_writes(&privileges, *lease),
             Command::Grant(_) | Command::KeepAlive(_) | Command::Tick(_) => Ok(()),
-            Command::Compact { .. } | Command::SetClusterVersion(_) | Command::Auth(_) => {
-                privileges.require_all()
-            }
+            Command::Compact { .. }
+            | Command::SetClusterVersion(_)
+            | Command::Auth(_)
+            | Command::Import(_) => privileges.require_all(),
         }
     }
 

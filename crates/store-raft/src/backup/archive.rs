@@ -135,7 +135,8 @@ impl Store {
 }
 
 impl PendingArchive {
-    /// An archive of `image`, the state of `node` at log entry `index`.
+    /// An archive of `image`, the state of `node` at log entry `index`. An unfinished import is
+    /// left out, so that a restored store accepts writes.
     pub fn new(
         image: Image,
         index: u64,
@@ -143,6 +144,7 @@ impl PendingArchive {
         node: NodeId,
         taken: SystemTime,
     ) -> Self {
+        let image = image.with_import(None);
         let taken = taken.duration_since(UNIX_EPOCH).unwrap_or_default();
         let agreed = image.meta().version;
         let meta = pb::ArchiveMeta {

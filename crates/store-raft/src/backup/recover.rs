@@ -134,7 +134,7 @@ impl SurvivingState {
         }
     }
 
-    /// The state with the whole log applied.
+    /// The state with the whole log applied, without an unfinished import.
     pub fn image(&self) -> &Image {
         &self.image
     }
@@ -191,7 +191,8 @@ fn read(data: &DataDir, mesh_id: MeshId) -> Result<SurvivingState, StartError> {
     let (voters, learners) = members(&state.membership);
     Ok(SurvivingState {
         data: data.clone(),
-        image: state.image,
+        // The new mesh has to write its own identities, which an import would refuse.
+        image: state.image.with_import(None),
         node_id: data.identity().node_id,
         mesh_id,
         last,

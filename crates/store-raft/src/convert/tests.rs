@@ -2,8 +2,9 @@
 
 use prost::Message;
 use store_mvcc::{
-    Access, Auth, AuthOp, Caller, GrantOp, KeepAliveOp, Lease, PasswordHash, Permission, Role,
-    TickOp, TokenKey, User,
+    Access, Auth, AuthOp, Caller, GrantOp, ImportOp, ImportStep, ImportedChanges, ImportedLease,
+    ImportedRole, ImportedUser, KeepAliveOp, Lease, PasswordHash, Permission, Role, TickOp,
+    TokenKey, User,
 };
 
 use super::leases::{leases_from_pb, leases_to_pb};
@@ -94,6 +95,61 @@ fn every_change_of_users() -> impl Iterator<Item = AuthOp> {
     .into_iter()
 }
 
+fn every_import_step() -> impl Iterator<Item = Command> {
+    let (source_id, base_revision) = (u64::MAX, 9);
+    let kv = KeyValue {
+        key: "k".into(),
+        value: "v".into(),
+        create_revision: 2,
+        mod_revision: 3,
+        version: 4,
+        lease: 5,
+        sub: 0,
+    };
+    let tombstone = KeyValue {
+        key: "k".into(),
+        mod_revision: 4,
+        ..KeyValue::default()
+    };
+    let (id, ttl, remaining) = (-1, 60, 7);
+    let role = ImportedRole {
+        name: "r".to_owned(),
+        permissions: vec![Permission {
+            access: Access::Write,
+            range: KeyRange::prefix("a"),
+        }],
+    };
+    let user = ImportedUser {
+        name: "u".to_owned(),
+        roles: vec!["r".to_owned()],
+    };
+    let steps = [
+        ImportStep::Begin {
+            source_id,
+            base_revision,
+        },
+        ImportStep::Resume { source_id },
+        ImportStep::Keys(vec![kv.clone()]),
+        ImportStep::Changes(ImportedChanges {
+            after: 2,
+            events: vec![kv, tombstone],
+            through: 3,
+        }),
+        ImportStep::Leases {
+            leases: vec![ImportedLease { id, ttl, remaining }],
+            removed: vec![8],
+        },
+        ImportStep::Accounts {
+            roles: vec![role],
+            users: vec![user],
+        },
+        ImportStep::Finish { revision: 12 },
+        ImportStep::Abort,
+    ];
+    let command = |step| Command::Import(ImportOp { session: 6, step });
+    steps.into_iter().map(command)
+}
+
 #[test]
 fn proposals_round_trip() {
     let commands = [
@@ -123,7 +179,8 @@ fn proposals_round_trip() {
     ];
     let commands = commands
         .into_iter()
-        .chain(every_change_of_users().map(Command::Auth));
+        .chain(every_change_of_users().map(Command::Auth))
+        .chain(every_import_step());
     let user = Caller::User {
         name: "u".to_owned(),
         revision: 9,

@@ -1,7 +1,7 @@
 //! The contents of a snapshot: an image as length-delimited protobuf records.
 //!
 //! The same bytes are stored in snapshots and archives, and are the input of the corruption
-//! check's digest.
+//! check's digest. During an import, a row with its position and the records of its copy follow.
 
 use std::convert::Infallible;
 use std::io::{self, Write};
@@ -11,10 +11,12 @@ use model::ConfigRevision;
 use prost::Message;
 use prost::encoding::decode_varint;
 use store_api::skeinpb as pb;
-use store_mvcc::{AgreedVersion, Auth, Image, ImageBuilder, ImageMeta, Lease};
+use store_api::skeinpb::snapshot_record::Kind;
+use store_mvcc::{AgreedVersion, Auth, Image, ImageBuilder, ImageMeta, Import, ImportMeta, Lease};
 
 use crate::convert;
 use crate::convert::auth::{auth_from_pb, auth_to_pb};
+use crate::convert::import::{meta_from_row, meta_to_row};
 use crate::convert::leases::{LEASES_PER_PAGE, leases_from_pb, leases_to_pb};
 
 pub(crate) fn image_meta_to_pb(meta: ImageMeta) -> pb::ImageMeta {
@@ -73,38 +75,65 @@ fn each_record<E>(
     image: &Image,
     mut visit: impl FnMut(pb::SnapshotRecord) -> Result<(), E>,
 ) -> Result<(), E> {
-    use pb::snapshot_record::Kind;
+    let import = image.import().into_iter().flat_map(|import| {
+        let position = Kind::Row(meta_to_row(import.meta()));
+        std::iter::once(position).chain(records_of(import.copy()))
+    });
+    let mut records = records_of(image).chain(import);
+    records.try_for_each(|kind| visit(pb::SnapshotRecord { kind: Some(kind) }))
+}
+
+fn records_of(image: &Image) -> impl Iterator<Item = Kind> {
     let head = Kind::Image(image_meta_to_pb(image.meta()));
     let kvs = image
         .key_values()
         .map(|kv| Kind::Row(convert::stored_kv_to_pb(kv)));
-    let leases: Vec<Lease> = image.leases().copied().collect();
-    let leases = leases
-        .chunks(LEASES_PER_PAGE)
-        .map(|page| Kind::Leases(leases_to_pb(page, &[])));
+    let mut leases = image.leases().copied();
+    let leases = std::iter::from_fn(move || {
+        let page: Vec<Lease> = leases.by_ref().take(LEASES_PER_PAGE).collect();
+        (!page.is_empty()).then(|| Kind::Leases(leases_to_pb(&page, &[])))
+    });
     // Most stores have no users.
     let auth = (*image.auth() != Auth::default()).then(|| Kind::Auth(auth_to_pb(image.auth())));
     let head = std::iter::once(head).chain(auth);
-    let mut records = head.chain(leases).chain(kvs);
-    records.try_for_each(|kind| visit(pb::SnapshotRecord { kind: Some(kind) }))
+    head.chain(leases).chain(kvs)
 }
 
 /// Decodes the output of [`write_records`], however it is split into blocks.
 pub(crate) fn read_records(blocks: impl Iterator<Item = io::Result<Bytes>>) -> io::Result<Image> {
-    use pb::snapshot_record::Kind;
     let mut records = Records {
         blocks,
         buffer: BytesMut::new(),
     };
+    let (builder, import) = read_image(&mut records)?;
+    let image = builder.finish().map_err(corrupt)?;
+    let Some(meta) = import else {
+        return Ok(image);
+    };
+    let (copy, None) = read_image(&mut records)? else {
+        return Err(corrupt("duplicate import"));
+    };
+    let import = Import::rebuild(meta, copy).map_err(corrupt)?;
+    Ok(image.with_import(Some(import)))
+}
+
+/// Reads one image, up to the end or to the position of an import.
+fn read_image(
+    records: &mut Records<impl Iterator<Item = io::Result<Bytes>>>,
+) -> io::Result<(ImageBuilder, Option<ImportMeta>)> {
     let Some(Kind::Image(meta)) = records.next()? else {
         return Err(corrupt("the first record is not the image metadata"));
     };
     let mut builder = ImageBuilder::new(image_meta_from_pb(meta).map_err(corrupt)?);
     while let Some(kind) = records.next()? {
         match kind {
-            Kind::Row(kv) => builder
-                .push(convert::stored_kv_from_pb(kv).map_err(corrupt)?)
-                .map_err(corrupt)?,
+            Kind::Row(row) => {
+                if let Some(import) = meta_from_row(&row).map_err(corrupt)? {
+                    return Ok((builder, Some(import)));
+                }
+                let kv = convert::stored_kv_from_pb(row).map_err(corrupt)?;
+                builder.push(kv).map_err(corrupt)?;
+            }
             Kind::Leases(page) => {
                 for lease in leases_from_pb(&page).map_err(corrupt)? {
                     builder.push_lease(lease).map_err(corrupt)?;
@@ -114,7 +143,7 @@ pub(crate) fn read_records(blocks: impl Iterator<Item = io::Result<Bytes>>) -> i
             Kind::Image(_) => return Err(corrupt("duplicate image metadata")),
         }
     }
-    builder.finish().map_err(corrupt)
+    Ok((builder, None))
 }
 
 pub(super) fn corrupt(reason: impl ToString) -> io::Error {
@@ -131,7 +160,7 @@ struct Records<B> {
 }
 
 impl<B: Iterator<Item = io::Result<Bytes>>> Records<B> {
-    fn next(&mut self) -> io::Result<Option<pb::snapshot_record::Kind>> {
+    fn next(&mut self) -> io::Result<Option<Kind>> {
         let length = loop {
             if let Some(length) = self.take_length()? {
                 break length;

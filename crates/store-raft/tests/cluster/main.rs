@@ -22,6 +22,8 @@ mod files;
 #[cfg(test)]
 mod harness;
 #[cfg(test)]
+mod import;
+#[cfg(test)]
 mod joint_consensus;
 #[cfg(test)]
 mod latency;

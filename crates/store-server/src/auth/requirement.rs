@@ -55,6 +55,7 @@ pub(super) fn requirement_for(path: &str) -> Requirement {
         | "/etcdserverpb.Maintenance/HashKV"
         | "/etcdserverpb.Maintenance/Snapshot" => Requirement::Root,
         "/skein.v1.Config/RotateDataKey" => Requirement::RootLinearizable,
+        _ if path.starts_with("/importpb.Import/") => Requirement::RootLinearizable,
         "/skein.v1.Mesh/Explain" | "/skein.v1.Mesh/Graph" => Requirement::ReadConfig,
         // A write also needs write permission, which the service checks.
         _ if path.starts_with("/skein.change.v1.") => Requirement::ReadConfig,

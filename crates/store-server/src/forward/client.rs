@@ -27,7 +27,7 @@ use crate::forward::sender::{ProposalSender, SendError};
 use crate::limits::FORWARD_RESPONSE_BYTES_MAX;
 use crate::request::context::ChangeContext;
 use crate::request::error::WriteError;
-use crate::request::response::{CommandResponse, WriteOutcome};
+use crate::request::response::{CommandResponse, WriteOutcome, is_importing};
 
 /// The metadata key for the caller's mesh id (16 hex digits), sent with every call between nodes.
 pub(crate) const MESH_KEY: &str = "skein-mesh-id";
@@ -251,7 +251,7 @@ pub(crate) fn outcome_from_reply(reply: pb::ProposeReply) -> Result<WriteOutcome
 fn write_error(failure: &pb::Failure) -> WriteError {
     let status = status_of(failure);
     match failure.proposed() {
-        failure::Proposed::No if status.code() == Code::Unavailable => {
+        failure::Proposed::No if status.code() == Code::Unavailable && !is_importing(&status) => {
             WriteError::NotLeader(leader_of(failure))
         }
         failure::Proposed::No => WriteError::Final(Proposed::No.mark(status)),

@@ -66,6 +66,8 @@ impl LeaseClock {
     /// Decides what to do now. `term` is `None` unless this node is the leader.
     fn next_action(&self, term: Option<u64>, image: &Image, now: Instant) -> Action {
         let mut stopwatch = self.lock();
+        // No lease expires during an import.
+        let term = term.filter(|_| image.import().is_none());
         let Some((term, first)) = term.zip(image.first_lease_to_expire()) else {
             stopwatch.stop();
             return Action::Wait(IDLE_INTERVAL);

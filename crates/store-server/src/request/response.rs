@@ -6,8 +6,10 @@
 use model::ConfigRevision;
 use store_api::errors;
 use store_api::etcdserverpb as pb;
+use store_api::verdict::Proposed;
 use store_mvcc::{
-    AuthError, CommandError, DeleteResult, GrantResult, PutResult, RangeResult, Response, TxnResult,
+    AuthError, CommandError, DeleteResult, GrantResult, ImportError, PutResult, RangeResult,
+    Response, TxnResult,
 };
 use store_raft::convert;
 use tonic::Status;
@@ -66,6 +68,8 @@ impl CommandResponse {
             Response::Revoke => Self::Revoke(pb::LeaseRevokeResponse::default()),
             Response::KeepAlive(result) => Self::KeepAlive(result.ttls),
             Response::Auth => Self::Auth,
+            // Between nodes, a step of an import has the form of a put.
+            Response::Import => Self::Put(pb::PutResponse::default()),
             Response::Range(_) | Response::Tick(_) => return None,
         })
     }
@@ -202,10 +206,21 @@ pub(crate) fn command_error(error: &CommandError) -> Status {
         CommandError::FutureRevision { .. } => errors::future_revision(),
         CommandError::DuplicateKey => errors::duplicate_key(),
         CommandError::TooManyOps { .. } => errors::too_many_ops(),
-        CommandError::ConfigGuardMismatch { .. } | CommandError::VersionConflict { .. } => {
+        CommandError::ConfigGuardMismatch { .. }
+        | CommandError::VersionConflict { .. }
+        | CommandError::Import(ImportError::SessionEnded) => {
             Status::aborted(format!("skein: {error}"))
         }
+        CommandError::Importing => {
+            Proposed::No.mark(Status::unavailable(format!("skein: {error}")))
+        }
+        CommandError::Import(_) => Status::failed_precondition(format!("skein: {error}")),
     }
+}
+
+/// Whether `status` reports an unfinished import, which a retry on another node would meet too.
+pub(crate) fn is_importing(status: &Status) -> bool {
+    status.message() == command_error(&CommandError::Importing).message()
 }
 
 /// etcd's error for a denied call or an invalid change of users or roles.

@@ -8,7 +8,7 @@ use store_raft::convert;
 use tonic::{Request, Response, Status};
 
 use crate::auth::guard::caller_of;
-use crate::request::response::auth_error;
+use crate::request::response::{auth_error, command_error};
 use crate::services::wait_queue::{WaitQueues, WaitRequest, holder, queue_range};
 use crate::watch::batch::WatchFilter;
 
@@ -91,6 +91,8 @@ impl Election for ElectionService {
         let queue = queue_range(&request.into_inner().name);
         let authorized = image.auth().check_read(&caller, &queue);
         authorized.map_err(auth_error)?;
+        let readable = image.check_readable(&queue);
+        readable.map_err(|error| command_error(&error))?;
         let leader = holder(&image, &queue);
         let leader = leader.ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(Response::new(pb::LeaderResponse {

@@ -11,7 +11,7 @@ use lifecycle::Shutdown;
 use store_api::errors;
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::lease_server::Lease;
-use store_mvcc::{Caller, Command, GrantOp};
+use store_mvcc::{Caller, Command, CommandError, GrantOp, Image};
 use tonic::{Request, Response, Status, Streaming};
 
 use self::renewals::{Renewal, Renewals};
@@ -20,7 +20,7 @@ use crate::limits::Limits;
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
 use crate::request::header::HeaderBuilder;
-use crate::request::response::{CommandResponse, auth_error, unexpected_response};
+use crate::request::response::{CommandResponse, auth_error, command_error, unexpected_response};
 use crate::write::Writer;
 
 /// The most keep-alives of one stream that are renewed and acknowledged together. A stream gets one
@@ -143,6 +143,9 @@ impl Lease for LeaseService {
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let (request, caller, leader_deadline) = self.split_request(request);
         let image = self.reader.linearizable(leader_deadline).await?;
+        if image.lease(request.id).is_none() {
+            check_no_import(&image)?;
+        }
         let mut response = pb::LeaseTimeToLiveResponse {
             header: Some(self.headers.at(image.revision())),
             id: request.id,
@@ -170,11 +173,20 @@ impl Lease for LeaseService {
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let (_, _, leader_deadline) = self.split_request(request);
         let image = self.reader.linearizable(leader_deadline).await?;
+        check_no_import(&image)?;
         let leases = image.leases().map(|lease| pb::LeaseStatus { id: lease.id });
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: Some(self.headers.at(image.revision())),
             leases: leases.collect(),
         }))
+    }
+}
+
+/// Fails during an import, so that no client takes a lease for expired that is about to be added.
+fn check_no_import(image: &Image) -> Result<(), Status> {
+    match image.import() {
+        Some(_) => Err(command_error(&CommandError::Importing)),
+        None => Ok(()),
     }
 }
 
@@ -241,6 +253,17 @@ impl KeepAliveStream {
         let authorized = self.reader.local().auth().check_user(&self.caller);
         authorized.map_err(auth_error)?;
         let renewal = self.renewals.keep_alive(&ids).await?;
+        if renewal.ttls().contains(&0) {
+            // The cut-over may also have followed the renewal.
+            let image = self.reader.local();
+            check_no_import(&image)?;
+            if image
+                .finished_import()
+                .is_some_and(|it| it.revision > renewal.revision())
+            {
+                return Err(command_error(&CommandError::Importing));
+            }
+        }
         Ok(RenewedBatch {
             header: self.headers.at(renewal.revision()),
             ids,

@@ -215,6 +215,8 @@ async fn every_method_requires_authentication() {
         "UserGrantRole UserRevokeRole RoleAdd RoleGet RoleList RoleDelete RoleGrantPermission",
         "RoleRevokePermission MemberAdd MemberRemove MemberUpdate MemberPromote Defragment Hash",
         "HashKV Snapshot MoveLeader Downgrade Compact",
+        // The `Import` service.
+        "Status Write ReadKeys ReadLeases",
         // These are denied because of their keys.
         "Lock Campaign Leader",
     ];

@@ -22,6 +22,8 @@ mod gateway;
 #[cfg(test)]
 mod harness;
 #[cfg(test)]
+mod import;
+#[cfg(test)]
 mod joining;
 #[cfg(test)]
 mod leases;
