@@ -135,6 +135,7 @@ impl StatusHandle {
             .stop_reason()
             .or_else(|| store_server::state_error(&store.store()?))
             .or_else(|| sources.membership.borrow().error.clone())
+            .or_else(|| store_server::import_warning(&store.store()?))
             .or_else(|| sources.identity.as_ref()?.warning())
             .or_else(|| sources.certificates.warning())
             .or_else(|| sources.info.feed.as_ref()?.borrow().error.clone())
