@@ -63,6 +63,7 @@ pub(super) fn convert<'a>(bootstrap: Field<'a>, input: &Input<'a>, cx: &mut Cont
         runtime.list("layers").into_iter().for_each(runtime_layer);
     }
     process_settings(bootstrap);
+    telemetry_settings(bootstrap);
 }
 
 fn dynamic_resources<'a>(dynamic: Field<'a>, input: &Input<'a>, cx: &mut Context<'a, '_>) {
@@ -188,25 +189,6 @@ fn process_settings(bootstrap: Field<'_>) {
     ]);
     bootstrap.drop_each(
         &[
-            "stats_sinks",
-            "stats_config",
-            "stats_flush_interval",
-            "stats_flush_on_admin",
-            "stats_eviction_interval",
-            "deferred_stat_options",
-            "enable_dispatcher_stats",
-            "stats_server_version_override",
-        ],
-        Telemetry,
-        "statistics are not pushed or renamed; scrape /metrics on the admin port",
-    );
-    bootstrap.drop_each(
-        &["application_log_config", "perf_tracing_file_path"],
-        Telemetry,
-        "the node's own log is set by its flags",
-    );
-    bootstrap.drop_each(
-        &[
             "use_tcp_for_dns_lookups",
             "dns_resolution_config",
             "typed_dns_resolver_config",
@@ -235,5 +217,27 @@ fn process_settings(bootstrap: Field<'_>) {
         ],
         Behavior,
         "this tunes the Envoy process, and has no counterpart",
+    );
+}
+
+fn telemetry_settings(bootstrap: Field<'_>) {
+    bootstrap.drop_each(
+        &[
+            "stats_sinks",
+            "stats_config",
+            "stats_flush_interval",
+            "stats_flush_on_admin",
+            "stats_eviction_interval",
+            "deferred_stat_options",
+            "enable_dispatcher_stats",
+            "stats_server_version_override",
+        ],
+        Telemetry,
+        "statistics are not pushed or renamed; scrape /metrics on the admin port",
+    );
+    bootstrap.drop_each(
+        &["application_log_config", "perf_tracing_file_path"],
+        Telemetry,
+        "the node's own log is set by its flags",
     );
 }

@@ -101,6 +101,7 @@ fn convert<'a>(name: &'a str, field: Field<'a>, cx: &mut Context<'a, '_>) {
         }),
     );
     other_settings(field);
+    connection_tuning(field);
     cx.output.add(field, cluster);
 }
 
@@ -237,6 +238,9 @@ fn other_settings(cluster: Field<'_>) {
         Telemetry,
         "every cluster has the same metrics, under its name",
     );
+}
+
+fn connection_tuning(cluster: Field<'_>) {
     cluster.drop_each(
         &[
             "per_connection_buffer_limit_bytes",

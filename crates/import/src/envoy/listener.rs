@@ -194,7 +194,7 @@ fn other_settings(listener: Field<'_>) {
         "continue_on_listener_filters_timeout",
         true,
         Routing,
-        "a client that sends nothing is disconnected; use a `tcp` listener if the server speaks first",
+        "a client that sends nothing is disconnected; use `protocol: tcp` if servers speak first",
     );
     listener.drop_each(
         &[

@@ -6,6 +6,8 @@
 mod material;
 mod validation;
 
+use std::net::IpAddr;
+
 use proxy_config::{AlpnName, SubjectName};
 use serde_json::{Value, json};
 
@@ -61,8 +63,8 @@ impl<'a> Transport<'a> {
             }
             _ => {
                 let consequence = format!(
-                    "the transport {:?} is not supported, so no connection is made with it; use TLS \
-                     over TCP",
+                    "the transport {:?} is not supported, so no connection is made with it; use \
+                     TLS over TCP",
                     extension.label()
                 );
                 Err(lost(socket, Security, &consequence))
@@ -265,17 +267,7 @@ pub(super) fn upstream<'a>(
         Behavior,
         "session resumption cannot be configured",
     )]);
-    let mut sni = context
-        .text_of("sni")
-        .filter(|name| !name.is_empty() && !auto_sni);
-    if sni.is_some_and(|name| !parses::<SubjectName>(name) || parses::<std::net::IpAddr>(name)) {
-        context.drop_each(
-            &["sni"],
-            Routing,
-            "not a host name, so the endpoint's name is sent",
-        );
-        sni = None;
-    }
+    let sni = server_name(context).filter(|_| !auto_sni);
     let Common {
         certificates,
         validation,
@@ -321,4 +313,14 @@ pub(super) fn upstream<'a>(
         "alpn": alpn,
     }));
     Ok(if tls.is_null() { json!({}) } else { tls })
+}
+
+fn server_name(context: Field<'_>) -> Option<&str> {
+    let field = context.get("sni")?;
+    let name = field.text().filter(|name| !name.is_empty())?;
+    if !parses::<SubjectName>(name) || parses::<IpAddr>(name) {
+        field.dropped(Routing, "not a host name, so the endpoint's name is sent");
+        return None;
+    }
+    Some(name)
 }

@@ -103,10 +103,11 @@ fn parameters(config: Field<'_>, policy: &str) -> Value {
         Behavior,
         "zones are ignored; set `prefer_zone` to keep traffic in the node's zone",
     )]);
+    let hashing = config.get("consistent_hashing_lb_config").unwrap_or(config);
     let ring_size = config.number_of("minimum_ring_size");
     json!({
         "minimum_ring_size": ring_size.map(|it| it.clamp(1, RING_SIZE_MAX)),
-        "hash_balance_factor": balance_factor(config, policy).or_else(|| balance_factor(config.get("consistent_hashing_lb_config")?, policy)),
+        "hash_balance_factor": balance_factor(hashing, policy),
         "slow_start": config.get("slow_start_config").and_then(slow_start),
     })
 }

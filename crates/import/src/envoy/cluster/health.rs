@@ -214,6 +214,36 @@ pub(super) fn outlier(outlier: Field<'_>) -> Value {
         is_enforced("success_rate", 100),
         is_enforced("failure_percentage", 0),
     );
+    let by_gateway = is_enforced("consecutive_gateway_failure", 0);
+    let local = or_off("consecutive_local_origin_failure");
+    let volume = when(by_percentage, "failure_percentage_request_volume");
+    unsupported_detection(outlier);
+    let settings = compact(json!({
+        "consecutive_5xx": or_off("consecutive_5xx"),
+        "consecutive_gateway_failure": by_gateway.then_some(gateway),
+        "split_external_local_origin_errors": splits.then_some(true),
+        "consecutive_local_origin_failure": local.filter(|_| splits),
+        "success_rate": (!by_rate).then_some(false),
+        "success_rate_minimum_hosts": when(by_rate, "success_rate_minimum_hosts"),
+        "success_rate_request_volume": when(by_rate, "success_rate_request_volume"),
+        "success_rate_stdev_factor": when(by_rate, "success_rate_stdev_factor"),
+        "failure_percentage_threshold": by_percentage.then_some(threshold),
+        "failure_percentage_minimum_hosts": when(by_percentage, "failure_percentage_minimum_hosts"),
+        "failure_percentage_request_volume": volume,
+        "interval": outlier.nonzero_time_of("interval"),
+        "base_ejection_time": outlier.nonzero_time_of("base_ejection_time"),
+        "max_ejection_time": outlier.nonzero_time_of("max_ejection_time"),
+        "max_ejection_time_jitter": outlier.nonzero_time_of("max_ejection_time_jitter"),
+        "max_ejection_percent": number("max_ejection_percent"),
+    }));
+    if settings.is_null() {
+        json!({})
+    } else {
+        settings
+    }
+}
+
+fn unsupported_detection(outlier: Field<'_>) {
     outlier.drop_each(
         &[
             "enforcing_local_origin_success_rate",
@@ -235,27 +265,4 @@ pub(super) fn outlier(outlier: Field<'_>) -> Value {
         Behavior,
         "an ejection lasts its full time",
     );
-    let settings = compact(json!({
-        "consecutive_5xx": or_off("consecutive_5xx"),
-        "consecutive_gateway_failure": is_enforced("consecutive_gateway_failure", 0).then_some(gateway),
-        "split_external_local_origin_errors": splits.then_some(true),
-        "consecutive_local_origin_failure": or_off("consecutive_local_origin_failure").filter(|_| splits),
-        "success_rate": (!by_rate).then_some(false),
-        "success_rate_minimum_hosts": when(by_rate, "success_rate_minimum_hosts"),
-        "success_rate_request_volume": when(by_rate, "success_rate_request_volume"),
-        "success_rate_stdev_factor": when(by_rate, "success_rate_stdev_factor"),
-        "failure_percentage_threshold": by_percentage.then_some(threshold),
-        "failure_percentage_minimum_hosts": when(by_percentage, "failure_percentage_minimum_hosts"),
-        "failure_percentage_request_volume": when(by_percentage, "failure_percentage_request_volume"),
-        "interval": outlier.nonzero_time_of("interval"),
-        "base_ejection_time": outlier.nonzero_time_of("base_ejection_time"),
-        "max_ejection_time": outlier.nonzero_time_of("max_ejection_time"),
-        "max_ejection_time_jitter": outlier.nonzero_time_of("max_ejection_time_jitter"),
-        "max_ejection_percent": number("max_ejection_percent"),
-    }));
-    if settings.is_null() {
-        json!({})
-    } else {
-        settings
-    }
 }

@@ -21,7 +21,7 @@ pub(super) struct Protocol {
 }
 
 impl Protocol {
-    /// Reads `HttpProtocolOptions`, and the same fields in the cluster itself, where they used to be.
+    /// Reads `HttpProtocolOptions`, and its deprecated counterparts in the cluster itself.
     pub(super) fn of(cluster: Field<'_>) -> Self {
         let limit = cluster
             .number_of("max_requests_per_connection")
@@ -147,19 +147,21 @@ impl Protocol {
                 "set `max_stream_duration` on the routes instead",
             ),
         ]);
+        let headers = common.number_of("max_headers_count");
+        let requests = common.number_of("max_requests_per_connection");
         let head_size = common.number_of("max_response_headers_kb");
         extend(
             &mut self.general,
             json!({
                 "idle_timeout": common.timeout_of("idle_timeout"),
-                "max_response_headers": common.number_of("max_headers_count").map(|it| it.clamp(1, 10_000)),
+                "max_response_headers": headers.map(|it| it.clamp(1, 10_000)),
                 "max_response_head_size": head_size.map(|it| value::size(it.clamp(1, 1024) << 10)),
             }),
         );
         extend(
             &mut self.connections,
             json!({
-                "max_requests_per_connection": common.number_of("max_requests_per_connection").filter(|it| *it > 0),
+                "max_requests_per_connection": requests.filter(|it| *it > 0),
                 "max_connection_duration": common.nonzero_time_of("max_connection_duration"),
             }),
         );

@@ -40,7 +40,8 @@ impl<'a> Manager<'a> {
         if field.lacks_support(
             &["early_header_mutation_extensions"],
             Security,
-            "headers cannot be changed before routing, so the chain's connections are refused; use `headers`",
+            "headers cannot be changed before routing, so the chain's connections are refused; \
+             use `headers`",
         ) {
             return Err(Lost);
         }
@@ -97,6 +98,7 @@ impl<'a> Manager<'a> {
                 _ => (server, None),
             };
         let forwarded_port = is_on("append_x_forwarded_port").then(|| port.to_string());
+        let port_header = compact(json!({ "x-forwarded-port": forwarded_port }));
         let port_edit = if self.trusted_hops > 0 {
             "add_if_absent"
         } else {
@@ -105,7 +107,7 @@ impl<'a> Manager<'a> {
         let request_id =
             is_on("always_set_request_id_in_response").then_some("%REQ(x-request-id)%");
         compact(json!({
-            "request": compact(json!({ port_edit: compact(json!({ "x-forwarded-port": forwarded_port })), "add": via })),
+            "request": compact(json!({ port_edit: port_header, "add": via })),
             "response": compact(json!({
                 "set": compact(json!({ "server": overwritten, "x-request-id": request_id })),
                 "add": via,
@@ -149,8 +151,8 @@ fn trusted_hops(manager: Field<'_>, checks_peer: bool) -> Result<u64, Lost> {
     if !uses_peer {
         manager.differs(
             Behavior,
-            "without `use_remote_address` Envoy trusts x-forwarded-for, as `trusted_hops` does, but \
-             Skein also appends to it; remove `trusted_hops` if clients connect directly",
+            "without `use_remote_address` Envoy trusts x-forwarded-for, so `trusted_hops` is set, \
+             and Skein also appends to it; remove the setting if clients connect directly",
         );
     }
     Ok(hops)
@@ -258,76 +260,78 @@ fn timeouts(manager: Field<'_>) -> Value {
     })
 }
 
+/// The flags that Skein does not follow if they have the given value, and the consequence.
+const FIXED_FLAGS: &[(&str, bool, &str)] = &[
+    (
+        "preserve_external_request_id",
+        false,
+        "a client's x-request-id is always kept",
+    ),
+    (
+        "normalize_path",
+        false,
+        "paths are always normalized before they are matched",
+    ),
+    (
+        "merge_slashes",
+        false,
+        "routes always match the path with merged slashes",
+    ),
+    (
+        "merge_slashes",
+        true,
+        "routes match the merged path, but upstreams get repeated slashes",
+    ),
+    (
+        "skip_xff_append",
+        true,
+        "the peer's address is always appended to x-forwarded-for",
+    ),
+    (
+        "generate_request_id",
+        false,
+        "a request without x-request-id always gets one",
+    ),
+    (
+        "add_user_agent",
+        true,
+        "no user-agent or x-envoy-downstream-service-cluster is added",
+    ),
+    (
+        "proxy_100_continue",
+        true,
+        "Skein sends 100 Continue unless the Cluster has `forward_expect`",
+    ),
+    (
+        "strip_any_host_port",
+        true,
+        "routes ignore the port, but upstreams get it in Host",
+    ),
+    (
+        "strip_matching_host_port",
+        true,
+        "routes ignore the port, but upstreams get it in Host",
+    ),
+    (
+        "strip_trailing_host_dot",
+        true,
+        "upstreams get the host as the client wrote it",
+    ),
+    (
+        "append_local_overload",
+        true,
+        "x-envoy-local-overloaded is not sent",
+    ),
+    (
+        "represent_ipv4_remote_address_as_ipv4_mapped_ipv6",
+        true,
+        "IPv4 addresses keep their form",
+    ),
+];
+
 /// Settings for how requests are read and changed.
 fn request_settings(manager: Field<'_>) {
-    let flags = [
-        (
-            "preserve_external_request_id",
-            false,
-            "a client's x-request-id is always kept",
-        ),
-        (
-            "normalize_path",
-            false,
-            "paths are always normalized before they are matched",
-        ),
-        (
-            "merge_slashes",
-            false,
-            "routes always match the path with merged slashes",
-        ),
-        (
-            "merge_slashes",
-            true,
-            "routes match the merged path, but upstreams get repeated slashes",
-        ),
-        (
-            "skip_xff_append",
-            true,
-            "the peer's address is always appended to x-forwarded-for",
-        ),
-        (
-            "generate_request_id",
-            false,
-            "a request without x-request-id always gets one",
-        ),
-        (
-            "add_user_agent",
-            true,
-            "no user-agent or x-envoy-downstream-service-cluster is added",
-        ),
-        (
-            "proxy_100_continue",
-            true,
-            "Skein sends 100 Continue unless the Cluster has `forward_expect`",
-        ),
-        (
-            "strip_any_host_port",
-            true,
-            "routes ignore the port, but upstreams get it in Host",
-        ),
-        (
-            "strip_matching_host_port",
-            true,
-            "routes ignore the port, but upstreams get it in Host",
-        ),
-        (
-            "strip_trailing_host_dot",
-            true,
-            "upstreams get the host as the client wrote it",
-        ),
-        (
-            "append_local_overload",
-            true,
-            "x-envoy-local-overloaded is not sent",
-        ),
-        (
-            "represent_ipv4_remote_address_as_ipv4_mapped_ipv6",
-            true,
-            "IPv4 addresses keep their form",
-        ),
-    ];
-    for (name, when, consequence) in flags {
+    for &(name, when, consequence) in FIXED_FLAGS {
         manager.drop_flag(name, when, Behavior, consequence);
     }
     manager.drop_all(&[

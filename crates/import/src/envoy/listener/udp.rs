@@ -67,10 +67,9 @@ pub(super) fn convert<'a>(listener: Field<'a>, cx: &mut Context<'a, '_>) -> Resu
         .into_iter()
         .for_each(hash_policy);
     access_log::convert(proxy, cx);
+    let idle_timeout = proxy.time_of("idle_timeout");
     let to = cluster(proxy)?;
-    Ok(
-        json!({ "protocol": "udp", "to": cx.cluster(to), "idle_timeout": proxy.time_of("idle_timeout") }),
-    )
+    Ok(json!({ "protocol": "udp", "to": cx.cluster(to), "idle_timeout": idle_timeout }))
 }
 
 fn cluster(proxy: Field<'_>) -> Result<Field<'_>, Lost> {

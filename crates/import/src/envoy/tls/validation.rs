@@ -108,8 +108,8 @@ impl Validation {
                 Some(name) => push_new(&mut self.names, name),
                 None => matcher.dropped(
                     Routing,
-                    "only exact hosts, addresses and URIs, and prefixes of URIs, can be matched, so \
-                     these peers are rejected; list their names",
+                    "only exact hosts, addresses and URIs, and prefixes of URIs, can be matched, \
+                     so these peers are rejected; list their names",
                 ),
             }
         }
