@@ -3,4 +3,10 @@
 // Test helpers also fail by panicking.
 #![allow(clippy::unwrap_used)]
 
+mod envoy_clusters;
+mod envoy_filters;
+mod envoy_fixtures;
+mod envoy_inputs;
+mod envoy_listeners;
+mod envoy_routes;
 mod support;
