@@ -9,6 +9,7 @@ use proxy_config::resource::LogConditionSpec;
 use serde_json::{Map, Value, json};
 
 use crate::context::{Context, Place};
+use crate::headers::HOST_NAME_VARIABLE;
 use crate::json::{extension, fraction};
 
 /// The response flags that Envoy has under the same name.
@@ -152,7 +153,7 @@ impl Writer {
             StandardField::Client => "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT",
             StandardField::Peer => "DOWNSTREAM_DIRECT_REMOTE_ADDRESS",
             StandardField::RequestedServerName => "REQUESTED_SERVER_NAME",
-            StandardField::VirtualHost => "VIRTUAL_HOST_NAME",
+            StandardField::VirtualHost => HOST_NAME_VARIABLE,
             StandardField::RouteName => "ROUTE_NAME",
             StandardField::Cluster => "UPSTREAM_CLUSTER",
             StandardField::Upstream => "UPSTREAM_HOST",

@@ -11,6 +11,14 @@ use crate::json::flag;
 /// The most separators in a name whose lookalikes are listed. Each one doubles their number.
 const SEPARATORS_MAX: usize = 8;
 
+/// Envoy has no `%VIRTUAL_HOST_NAME%`. This variable reads the name from [`host_metadata`].
+pub(crate) const HOST_NAME_VARIABLE: &str = "METADATA(VIRTUAL_HOST:skein:name)";
+
+/// The `metadata` of a virtual host.
+pub(crate) fn host_metadata(name: &str) -> Value {
+    json!({"filter_metadata": {"skein": {"name": name}}})
+}
+
 /// The fields that route configurations, virtual hosts, routes and weighted clusters share.
 pub(crate) fn mutations(changes: &HeaderChanges) -> Result<Value, Refusal> {
     let HeaderChanges { request, response } = changes;
@@ -26,6 +34,30 @@ pub(crate) fn mutations(changes: &HeaderChanges) -> Result<Value, Refusal> {
         "response_headers_to_remove": removals(response),
         "response_headers_to_add": response.iter().filter_map(addition).collect::<Value>(),
     }))
+}
+
+/// The mutations of two levels as those of one, where all removals come before all additions.
+pub(crate) fn combined(first: &HeaderChanges, then: &HeaderChanges) -> HeaderChanges {
+    let combine = |first: &[HeaderChange], then: &[HeaderChange]| {
+        let removed = removals(then);
+        let kept = first
+            .iter()
+            .filter(|it| !removed.contains(it.name().as_str()));
+        kept.chain(then).cloned().collect()
+    };
+    HeaderChanges {
+        request: combine(&first.request, &then.request),
+        response: combine(&first.response, &then.response),
+    }
+}
+
+/// Whether both edit the same header, so that their order matters.
+pub(crate) fn overlap(one: &HeaderChanges, other: &HeaderChanges) -> bool {
+    let share = |one: &[HeaderChange], other: &[HeaderChange]| {
+        one.iter()
+            .any(|own| other.iter().any(|it| it.name() == own.name()))
+    };
+    share(&one.request, &other.request) || share(&one.response, &other.response)
 }
 
 /// Reports values that read a request header which one of `levels` edits.
@@ -85,6 +117,15 @@ fn addition(change: &HeaderChange) -> Option<Value> {
         HeaderChange::AddIfAbsent(..) => "ADD_IF_ABSENT",
     };
     let value = template(change)?;
+    // Every second part is a variable.
+    let parts = value
+        .split('%')
+        .enumerate()
+        .map(|(index, part)| match part {
+            "VIRTUAL_HOST_NAME" if index % 2 == 1 => HOST_NAME_VARIABLE,
+            _ => part,
+        });
+    let value = parts.collect::<Vec<_>>().join("%");
     Some(json!({
         "header": {"key": change.name().as_str(), "value": value},
         "append_action": action,

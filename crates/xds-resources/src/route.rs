@@ -5,7 +5,8 @@ mod rewrite;
 
 use proxy_config::Conditions;
 use proxy_config::compiled::{
-    Action, Balance, DirectResponse, HashOn, HashPolicy, Mirror, Route, Split, SplitTarget,
+    Action, Balance, DirectResponse, HashOn, HashPolicy, HeaderChanges, Mirror, Route, Split,
+    SplitTarget,
 };
 use serde_json::{Value, json};
 
@@ -16,10 +17,12 @@ use crate::json::{duration, flag, fraction, merged, subset_metadata, unless_empt
 use crate::matching::header_name;
 pub(crate) use retry::GRPC_CONDITIONS;
 
-/// The fields of a `Route`, other than its name and match.
+/// The fields of a `Route`, other than its name and match. `levels` are the header mutations of the
+/// listener, the virtual host and the route.
 pub(crate) fn translate(
     route: &Route,
     conditions: &Conditions,
+    levels: &[&HeaderChanges],
     mut filters: Filters,
     at: &Place,
     cx: &mut Context<'_>,
@@ -39,9 +42,15 @@ pub(crate) fn translate(
         upgrades,
         headers: [_, own_headers],
     } = route;
-    let mut mutations = headers::mutations(own_headers)?;
+    let mut mutations = match action.split().and_then(common_headers) {
+        Some(of_clusters) => headers::mutations(&headers::combined(own_headers, of_clusters))?,
+        None => headers::mutations(own_headers)?,
+    };
     let action = match action {
-        Action::Forward(split) => json!({"route": forward(route, split, conditions, at, cx)?}),
+        Action::Forward(split) => {
+            let policies = forward(route, split, conditions, at, cx)?;
+            json!({"route": merged(http_targets(split, levels)?, policies)})
+        }
         Action::Redirect(redirect) => {
             json!({"redirect": rewrite::redirect(redirect, &conditions.path)?})
         }
@@ -82,7 +91,31 @@ fn respond(response: &DirectResponse, mutations: &mut Value) -> Value {
     json!({"direct_response": {"status": status, "body": body}})
 }
 
-/// A `RouteAction`.
+/// The header mutations of the clusters, if they all have the same.
+fn common_headers(split: &Split) -> Option<&HeaderChanges> {
+    let mut all = split.targets.iter().map(|target| &target.cluster.headers);
+    let first = all.next()?;
+    all.all(|other| other == first).then_some(first)
+}
+
+/// Skein applies a cluster's header mutations last, and Envoy those of a weighted cluster first.
+fn http_targets(split: &Split, levels: &[&HeaderChanges]) -> Result<Value, Refusal> {
+    let are_on_route = common_headers(split).is_some();
+    targets(split, |target| {
+        let own = &target.cluster.headers;
+        if are_on_route {
+            Ok(None)
+        } else if levels.iter().any(|level| headers::overlap(level, own)) {
+            let reason = "one of the clusters edits a header that is also edited before it, and \
+                          Envoy would reverse the order";
+            Err(Refusal::new("to", reason))
+        } else {
+            headers::mutations(own).map(Some)
+        }
+    })
+}
+
+/// A `RouteAction` without its target.
 fn forward(
     route: &Route,
     split: &Split,
@@ -90,24 +123,22 @@ fn forward(
     at: &Place,
     cx: &mut Context<'_>,
 ) -> Result<Value, Refusal> {
-    let target = targets(split, |target| {
-        let changes = &target.cluster.headers;
-        let is_empty = changes.request.is_empty() && changes.response.is_empty();
-        (!is_empty).then(|| headers::mutations(changes)).transpose()
-    })?;
     let mut targets = split.targets.iter();
     let hash = match targets.any(|it| it.cluster.balance == Balance::IpHash) {
         true => json!([{"connection_properties": {"source_ip": true}}]),
         false => route.hash.iter().map(hash_policy).collect(),
     };
-    let mirrors = route.mirror.iter().filter_map(|it| mirror(it, at, cx));
+    let mirrors = route
+        .mirror
+        .iter()
+        .filter_map(|it| mirror(it, split, at, cx));
     let upgrades = route.upgrades.protocols();
     let policies = json!({
         "hash_policy": hash,
         "request_mirror_policies": mirrors.collect::<Value>(),
         "upgrade_configs": upgrades.map(|name| json!({"upgrade_type": name})).collect::<Value>(),
     });
-    let action = merged(target, rewrite::rewrite(&route.rewrite, &conditions.path)?);
+    let action = rewrite::rewrite(&route.rewrite, &conditions.path)?;
     let action = merged(action, retry::fields(&route.limits, &route.retry)?);
     Ok(merged(action, policies))
 }
@@ -155,15 +186,18 @@ pub(crate) fn hash_policy(policy: &HashPolicy) -> Value {
     merged(source, json!({"terminal": flag(*terminal)}))
 }
 
-fn mirror(mirror: &Mirror, at: &Place, cx: &mut Context<'_>) -> Option<Value> {
+fn mirror(mirror: &Mirror, split: &Split, at: &Place, cx: &mut Context<'_>) -> Option<Value> {
     let Mirror {
         cluster,
         percent,
         keep_host,
     } = mirror;
-    // Envoy would send the copies without the cluster's edits, which may remove credentials.
-    if cluster.service.is_some() || !cluster.headers.request.is_empty() {
-        let consequence = "Envoy sends no copies to a Service, or to a cluster that edits headers";
+    // Envoy copies the request as the route's cluster gets it, and edits may involve credentials.
+    let mut targets = split.targets.iter();
+    let has_same_edits = targets.all(|it| it.cluster.headers.request == cluster.headers.request);
+    if cluster.service.is_some() || !has_same_edits {
+        let consequence = "Envoy sends no copies to a Service, or to a cluster that edits request \
+                           headers differently than the route's";
         cx.differs(at.field("mirror"), consequence);
         return None;
     }

@@ -43,7 +43,7 @@ impl<'a> RouteConfig<'a> {
         let ports = Ports::new(listener.bind.port(), &http.router.virtual_hosts());
         let mut mutations = headers::mutations(&http.headers)?;
         if let Value::Array(removed) = &mut mutations["request_headers_to_remove"] {
-            removed.push(json!("proxy-authorization"));
+            removed.extend(["proxy-authorization", "x-envoy-external-address"].map(Value::from));
             for name in PROXY_HEADERS {
                 removed.extend(headers::lookalikes(name)?.into_iter().map(Value::from));
             }
@@ -70,7 +70,9 @@ impl<'a> RouteConfig<'a> {
         if domains.is_empty() {
             return Value::Null;
         }
-        let identity = json!({"name": host.name().to_string(), "domains": domains});
+        let name = host.name().to_string();
+        let metadata = headers::host_metadata(&name);
+        let identity = json!({"name": name, "domains": domains, "metadata": metadata});
         let fields = self.host_fields(host, &at, cx).unwrap_or_else(|refusal| {
             cx.report(at.refusal(&refusal, "Envoy responds 503 for the whole host"));
             let all = json!({"match": {"prefix": "/"}});
@@ -137,7 +139,7 @@ impl<'a> RouteConfig<'a> {
         let action = match (&matches, filters) {
             (Err(refusal), _) => Err(refusal.clone()),
             (Ok(_), None) => Ok(route::refusing(503, NOT_SERVED)),
-            (Ok(_), Some(filters)) => route::translate(route, conditions, filters, at, cx),
+            (Ok(_), Some(filters)) => route::translate(route, conditions, &levels, filters, at, cx),
         };
         let action = action.unwrap_or_else(|refusal| {
             let effect = match matches {

@@ -192,6 +192,26 @@ fn a_missing_protection_refuses_only_the_routes_that_need_it() {
 }
 
 #[test]
+fn header_edits_that_envoy_would_reorder_refuse_their_route() {
+    let stripped = WEB.replace(
+        "web",
+        "stripped, headers: { request: { remove: [x-token] } }",
+    );
+    let set = "headers: { request: { set: { x-token: a } } }";
+    let fields = format!(
+        "routes: [{{ match: {{ path: /a }}, to: stripped, {set} }}, \
+         {{ match: {{ path: /b }}, to: {{ web: 1, stripped: 1 }} }}, \
+         {{ to: {{ web: 1, stripped: 1 }}, {set} }}]"
+    );
+    let translation = translate(
+        Flavor::Envoy,
+        &[EDGE, WEB, &stripped, &host("shop", &fields)],
+    );
+    assert_eq!(forwarding(&translation), [true, true, false]);
+    assert_eq!(refused(&translation), ["VirtualHost/shop routes[2].to"]);
+}
+
+#[test]
 fn a_listener_that_cannot_be_protected_is_left_out() {
     let listeners = [
         "protocol: udp, to: web, filters: [{ authorize: { allow: [{ client_ips: [10.0.0.1] }] } }]",
