@@ -1,4 +1,5 @@
 //! Moving in from other products, and serving their proxies: imports, exports and xDS.
 
 mod etcd;
+mod export_command;
 mod import_command;

@@ -18,6 +18,7 @@ use crate::cmd::cert::CertCommand;
 use crate::cmd::completions::Completions;
 use crate::cmd::config::ConfigCommand;
 use crate::cmd::config::apply::Apply;
+use crate::cmd::export::ExportCommand;
 use crate::cmd::hash::HashCommand;
 use crate::cmd::identity::ca::CaCommand;
 use crate::cmd::identity::context::ContextCommand;
@@ -150,6 +151,8 @@ pub(crate) enum Command {
     Authz(AuthzCommand),
     #[command(subcommand)]
     Import(ImportCommand),
+    #[command(subcommand)]
+    Export(ExportCommand),
     Keygen(Keygen),
     #[command(subcommand)]
     Hash(HashCommand),
@@ -210,6 +213,7 @@ impl Command {
             Self::Run(command) => command.run(),
             Self::Keygen(command) => run_local(Format::Text, |output| command.run(output)),
             Self::Import(command) => command.run(),
+            Self::Export(command) => command.run(),
             Self::Hash(command) => command.run(),
             Self::Completions(command) => {
                 run_local(Format::Text, |output| command.run(Cli::command(), output))
