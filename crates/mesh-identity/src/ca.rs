@@ -162,7 +162,24 @@ impl CaRecord {
         subject: Subject<'_>,
         now: u64,
     ) -> Result<Certificate, CaError> {
-        let leaf = template::Leaf {
+        let leaf = self.leaf(subject, self.certificate_ttl_seconds);
+        template::sign_leaf(&leaf, keys.get(root)?, now)
+    }
+
+    /// Issues a certificate with its own lifetime, for a client that cannot renew it.
+    pub fn issue_with_ttl(
+        &self,
+        keys: &CaKeys,
+        subject: Subject<'_>,
+        ttl: Duration,
+        now: u64,
+    ) -> Result<Certificate, CaError> {
+        let leaf = self.leaf(subject, ttl.as_secs());
+        template::sign_leaf(&leaf, keys.get(self.active.fingerprint())?, now)
+    }
+
+    fn leaf<'a>(&self, subject: Subject<'a>, ttl_seconds: u64) -> template::Leaf<'a> {
+        template::Leaf {
             id: SpiffeId {
                 trust_domain: self.trust_domain.clone(),
                 role: subject.role,
@@ -170,9 +187,8 @@ impl CaRecord {
             },
             public_key: subject.public_key,
             hosts: subject.hosts,
-            ttl_seconds: self.certificate_ttl_seconds,
-        };
-        template::sign_leaf(&leaf, keys.get(root)?, now)
+            ttl_seconds,
+        }
     }
 
     /// Issues a service certificate under the active root.

@@ -39,11 +39,19 @@ pub enum Role {
     Admin,
     /// A login with read access.
     Viewer,
+    /// An Envoy or a gRPC client, which may use only the xDS port.
+    Xds,
 }
 
 impl Role {
     /// All roles.
-    pub const ALL: [Self; 4] = [Self::Server, Self::Agent, Self::Admin, Self::Viewer];
+    pub const ALL: [Self; 5] = [
+        Self::Server,
+        Self::Agent,
+        Self::Admin,
+        Self::Viewer,
+        Self::Xds,
+    ];
 
     /// The name in SPIFFE ids, records and flags.
     pub fn as_str(self) -> &'static str {
@@ -52,10 +60,11 @@ impl Role {
             Self::Agent => "agent",
             Self::Admin => "admin",
             Self::Viewer => "viewer",
+            Self::Xds => "xds",
         }
     }
 
-    /// Whether this is the role of a node rather than of a login.
+    /// Whether this is the role of a node rather than of a login or an xDS client.
     pub fn is_node(self) -> bool {
         matches!(self, Self::Server | Self::Agent)
     }
@@ -75,6 +84,7 @@ impl From<Role> for api::Role {
             Role::Agent => Self::Agent,
             Role::Admin => Self::Admin,
             Role::Viewer => Self::Viewer,
+            Role::Xds => Self::Xds,
         }
     }
 }

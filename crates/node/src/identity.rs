@@ -3,7 +3,7 @@
 //! Every node keeps its own credentials (`local`, `keeper`) and guards its ports (`verifier`,
 //! `guard`). Every server also runs the CA: `founding` creates it, `enrollment` and `service` serve
 //! it, and the leader finishes each `removal` and `key_rotation`. `adoption` brings it to a
-//! mesh that was started without it.
+//! mesh that was started without it, and `xds` issues the identities of xDS clients.
 
 pub(crate) mod adoption;
 pub(crate) mod authority;
@@ -26,3 +26,4 @@ mod subscription;
 mod tokens;
 mod users;
 pub(crate) mod verifier;
+mod xds;

@@ -274,6 +274,38 @@ pub struct IdentityInfo {
     #[prost(string, tag = "8")]
     pub token_id: ::prost::alloc::string::String,
 }
+/// Requests an identity with the role `ROLE_XDS`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateXdsIdentityRequest {
+    /// The name that `nodes` selectors match.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The labels that `nodes` selectors match.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The client's ECDSA P-256 key, as a DER SubjectPublicKeyInfo.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub public_key: ::prost::bytes::Bytes,
+    /// The lifetime of the certificate. 0 is one year.
+    #[prost(uint64, tag = "4")]
+    pub ttl_seconds: u64,
+}
+/// The new identity of an xDS client.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateXdsIdentityResponse {
+    /// The identity.
+    #[prost(message, optional, tag = "1")]
+    pub identity: ::core::option::Option<IdentityInfo>,
+    /// Its certificate, as PEM, without a chain.
+    #[prost(string, tag = "2")]
+    pub certificate: ::prost::alloc::string::String,
+    /// The trust document.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub trust: ::prost::bytes::Bytes,
+}
 /// Requests all identities.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListIdentitiesRequest {}
@@ -428,6 +460,8 @@ pub enum Role {
     Admin = 3,
     /// A login with read access.
     Viewer = 4,
+    /// An Envoy or a gRPC client, which may use only the xDS port.
+    Xds = 5,
 }
 impl Role {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -441,6 +475,7 @@ impl Role {
             Self::Agent => "ROLE_AGENT",
             Self::Admin => "ROLE_ADMIN",
             Self::Viewer => "ROLE_VIEWER",
+            Self::Xds => "ROLE_XDS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -451,6 +486,7 @@ impl Role {
             "ROLE_AGENT" => Some(Self::Agent),
             "ROLE_ADMIN" => Some(Self::Admin),
             "ROLE_VIEWER" => Some(Self::Viewer),
+            "ROLE_XDS" => Some(Self::Xds),
             _ => None,
         }
     }
@@ -822,7 +858,18 @@ pub mod identity_server {
         ) -> impl Future<
             Output = Result<tonic::Response<super::RevokeTokenResponse>, tonic::Status>,
         > + Send;
-        /// Lists servers, agents and logins.
+        /// Creates the identity of an xDS client, with a long-lived certificate. Repeating it with the same
+        /// key creates no second identity.
+        fn create_xds_identity(
+            &self,
+            request: tonic::Request<super::CreateXdsIdentityRequest>,
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CreateXdsIdentityResponse>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// Lists servers, agents, logins and xDS clients.
         fn list_identities(
             &self,
             request: tonic::Request<super::ListIdentitiesRequest>,
@@ -928,6 +975,15 @@ pub mod identity_server {
                         call,
                         limits,
                         move |request| async move { inner.revoke_token(request).await },
+                    )
+                }
+                "CreateXdsIdentity" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move {
+                            inner.create_xds_identity(request).await
+                        },
                     )
                 }
                 "ListIdentities" => {
@@ -1168,7 +1224,35 @@ pub mod identity_client {
                 .insert(GrpcMethod::new("skein.identity.v1.Identity", "RevokeToken"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists servers, agents and logins.
+        /// Creates the identity of an xDS client, with a long-lived certificate. Repeating it with the same
+        /// key creates no second identity.
+        pub async fn create_xds_identity(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateXdsIdentityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateXdsIdentityResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.identity.v1.Identity/CreateXdsIdentity",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("skein.identity.v1.Identity", "CreateXdsIdentity"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists servers, agents, logins and xDS clients.
         pub async fn list_identities(
             &mut self,
             request: impl tonic::IntoRequest<super::ListIdentitiesRequest>,

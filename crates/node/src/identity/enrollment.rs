@@ -27,8 +27,6 @@ const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A server without a quorum may have missed a rotation. It renews only after this delay, in which
 /// the client also asks other servers.
 const STALE_RENEWAL_DELAY: Duration = Duration::from_millis(700);
-/// The number of servers, agents and logins in a mesh.
-const IDENTITIES_MAX: usize = 10_000;
 
 /// Reads the configs that nodes run as of an image: two during a staged roll-out. It blocks.
 pub(crate) type ServedConfigs = Arc<dyn Fn(&Image) -> Vec<ConfigSet> + Send + Sync>;
@@ -90,10 +88,7 @@ impl EnrollmentService {
             None => {
                 tokens::check_usable(&token.value, now)?;
                 self.check_name(image, &token.value, &applicant.name)?;
-                if identities.len() >= IDENTITIES_MAX {
-                    let message = format!("the mesh has {IDENTITIES_MAX} identities; remove some");
-                    return Err(errors::error(Code::FailedPrecondition, message));
-                }
+                stored::check_capacity(&identities)?;
                 let mut identity = applicant.record(&token.value, &identities, now)?;
                 identity.node_id = (identity.node_id)
                     .and_then(|node_id| authority.unclaimed_node_id(image, node_id));
@@ -190,6 +185,11 @@ impl Enrollment for EnrollmentService {
         if !(identity.public_key).verifies(Proof::Renew(id), &request.signature) {
             let message = "the request is not signed with the identity's key";
             return Err(errors::error(Code::Unauthenticated, message));
+        }
+        if identity.role == Role::Xds {
+            // Otherwise a leaked bootstrap would outlive its certificate.
+            let message = "an xDS identity cannot be renewed; run `skein xds bootstrap` again";
+            return Err(errors::error(Code::PermissionDenied, message));
         }
         if !self.authority.server.store().status().quorum {
             tokio::time::sleep(STALE_RENEWAL_DELAY).await;

@@ -203,7 +203,7 @@ fn revocation(image: &Image, identity: &Versioned<IdentityRecord>) -> Result<Cha
         .put(record_key::REMOVALS, &removals.value, None);
     match value.role {
         Role::Agent => Ok(ca_state::request_gossip_rotation(image, change)?.change),
-        Role::Server | Role::Admin | Role::Viewer => Ok(change),
+        Role::Server | Role::Admin | Role::Viewer | Role::Xds => Ok(change),
     }
 }
 

@@ -18,6 +18,7 @@ use crate::identity::ca_state::{self, RotationRequest};
 use crate::identity::subscription::Subscription;
 use crate::identity::tokens::{self, NewToken};
 use crate::identity::verifier::MeshCaller;
+use crate::identity::xds::NewXdsIdentity;
 use crate::identity::{errors, removal, stored, users};
 use crate::records::Change;
 
@@ -142,6 +143,20 @@ impl Identity for IdentityService {
         Ok(Response::new(api::RevokeTokenResponse { info }))
     }
 
+    async fn create_xds_identity(
+        &self,
+        request: Request<api::CreateXdsIdentityRequest>,
+    ) -> Result<Response<api::CreateXdsIdentityResponse>, Status> {
+        let new = NewXdsIdentity::parse(request.into_inner())?;
+        let prepare = |image: &Image| {
+            check_adopted(image)?;
+            new.prepare(&self.authority, image)
+        };
+        let response = self.authority.transact(prepare).await?;
+        tracing::info!(name = %new.name, "created an xDS identity");
+        Ok(Response::new(response))
+    }
+
     async fn list_identities(
         &self,
         _: Request<api::ListIdentitiesRequest>,
@@ -203,7 +218,7 @@ impl Identity for IdentityService {
 }
 
 fn grant_of(request: api::CreateTokenRequest) -> Result<TokenGrant, Status> {
-    let role = Role::from_api(request.role());
+    let role = Role::from_api(request.role()).filter(|role| *role != Role::Xds);
     let role =
         role.ok_or_else(|| errors::invalid("unknown role; use server, agent, admin or viewer"))?;
     tokens::validate_labels(role, &request.labels)?;

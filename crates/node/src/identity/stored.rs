@@ -3,9 +3,13 @@
 use mesh_identity::{IdentityId, IdentityRecord, TokenId, TokenRecord, record_key};
 use serde::de::DeserializeOwned;
 use store_mvcc::Image;
+use tonic::{Code, Status};
 
+use crate::identity::errors;
 use crate::records::{self, Change, Record};
 
+/// The number of servers, agents, logins and xDS identities in a mesh.
+const IDENTITIES_MAX: usize = 10_000;
 /// Rewritten whenever an identity is added, so that concurrent joins cannot take the same name.
 const LAST_JOIN: &str = "identity/last-join";
 /// The prefix of the servers whose removal has been requested. Each value is the time of the
@@ -56,6 +60,15 @@ pub(crate) fn departure_key(id: IdentityId) -> String {
 pub(crate) fn departures(image: &Image) -> impl Iterator<Item = IdentityId> + use<> {
     let keys = records::list(image, DEPARTURES).into_keys();
     keys.filter_map(|key| key[DEPARTURES.len()..].parse().ok())
+}
+
+/// Fails if the mesh can take no further identity.
+pub(crate) fn check_capacity(identities: &[IdentityRecord]) -> Result<(), Status> {
+    if identities.len() >= IDENTITIES_MAX {
+        let message = format!("the mesh has {IDENTITIES_MAX} identities; remove some");
+        return Err(errors::error(Code::FailedPrecondition, message));
+    }
+    Ok(())
 }
 
 /// Adds `identity` to `change`, which then fails if another has been added since `image`.

@@ -89,7 +89,7 @@ impl Applicant {
                 hosts.retain(|host| !taken.contains(&canonical(host)));
                 (addresses.client, addresses.peer) = (None, None);
             }
-            Role::Admin | Role::Viewer => (hosts, addresses) = Default::default(),
+            Role::Admin | Role::Viewer | Role::Xds => (hosts, addresses) = Default::default(),
         }
         Ok(IdentityRecord {
             id: IdentityId::generate(),

@@ -17,16 +17,22 @@ pub(crate) struct AdminPortGuard {
 impl AdminPortGuard {
     fn admits(&self, peer: &PeerCertificate) -> bool {
         match self.verifier.verify(peer) {
-            Verdict::Registered(caller) => caller.role() != Role::Agent,
+            Verdict::Registered(caller) => may_read(caller.role()),
             Verdict::ListedServer => true,
             Verdict::Rejected => false,
             // Agents have no pinned keys, and a server needs monitoring most when its store has
             // failed. Both rely on the CA and the list of removals.
             Verdict::Unknown(id) => {
-                self.verifier.registry().is_none()
-                    && (id.role != Role::Agent || id.id == self.own_id)
+                self.verifier.registry().is_none() && (may_read(id.role) || id.id == self.own_id)
             }
         }
+    }
+}
+
+fn may_read(role: Role) -> bool {
+    match role {
+        Role::Server | Role::Admin | Role::Viewer => true,
+        Role::Agent | Role::Xds => false,
     }
 }
 

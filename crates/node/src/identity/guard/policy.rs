@@ -97,7 +97,7 @@ pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Ro
         // The store serves its pages without checking tokens.
         return match principal {
             Principal::Anonymous | Principal::Token => Err(Denial::NoCredentials),
-            Principal::Mesh(Role::Agent) => Err(Denial::Role(Role::Agent)),
+            Principal::Mesh(role @ (Role::Agent | Role::Xds)) => Err(Denial::Role(role)),
             Principal::Mesh(_) | Principal::FileCertificate => Ok(Route::Store),
         };
     };
@@ -147,6 +147,18 @@ mod tests {
         let passes = |it| open_route(operation).is_some() || route(it, operation).is_ok();
         let passing = principals.into_iter().filter(|(_, it)| passes(*it));
         passing.map(|(initial, _)| initial).collect()
+    }
+
+    #[test]
+    fn an_xds_client_reaches_nothing() {
+        for path in [
+            "/metrics",
+            "/etcdserverpb.KV/Range",
+            "/skein.v1.Mesh/Status",
+        ] {
+            let result = route(Principal::Mesh(Role::Xds), Operation::at(path));
+            assert_eq!(result, Err(Denial::Role(Role::Xds)), "{path}");
+        }
     }
 
     #[test]

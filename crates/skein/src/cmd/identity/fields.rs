@@ -13,6 +13,7 @@ pub(super) fn role_name(role: Role) -> &'static str {
         Role::Agent => "agent",
         Role::Admin => "admin",
         Role::Viewer => "viewer",
+        Role::Xds => "xds",
         Role::Unspecified => "unknown",
     }
 }

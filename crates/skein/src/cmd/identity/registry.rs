@@ -30,7 +30,7 @@ impl IdentityCommand {
     }
 }
 
-/// List the servers, agents and logins that have access
+/// List the servers, agents, logins and xDS clients that have access
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -45,7 +45,7 @@ impl MeshCommand for List {
     }
 }
 
-/// Revoke a login, which locks it out within seconds
+/// Revoke a login or an xDS identity, which locks it out within seconds
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -89,7 +89,8 @@ fn find_login(mut all: Vec<IdentityInfo>, wanted: &str) -> Result<IdentityInfo, 
     } else {
         all.retain(|identity| identity.name == wanted);
     }
-    let is_login = |identity: &IdentityInfo| matches!(identity.role(), Role::Admin | Role::Viewer);
+    let is_login =
+        |identity: &IdentityInfo| matches!(identity.role(), Role::Admin | Role::Viewer | Role::Xds);
     let (mut logins, nodes): (Vec<_>, Vec<_>) = all.into_iter().partition(is_login);
     match (logins.len(), nodes.first()) {
         (1, _) => Ok(logins.remove(0)),
