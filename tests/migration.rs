@@ -3,3 +3,5 @@
 mod etcd;
 mod export_command;
 mod import_command;
+mod xds_client;
+mod xds_port;

@@ -15,6 +15,7 @@ const PATHS = {
   history: "M2 8a6 6 0 1 0 1.8-4.3L2 5.5M2 2.5v3h3M8 5v3l2 1.5",
   rollouts: "M2 14v-3.5h4V6.5h4v-4h4V14z",
   certificates: "M8 1.75l5.25 2V8c0 3-2.25 5.25-5.25 6.25C5 13.25 2.75 11 2.75 8V3.75zM6 8l1.5 1.5L10 6.5",
+  xds: "M1.5 6.5h3v3h-3zM4.5 8H14M8 8V3h6M8 8v5h6",
   explain: "M7 2a5 5 0 1 0 0 10A5 5 0 1 0 7 2M10.75 10.75L14 14",
   doctor: "M1.5 8h3l2-5l3 10l2-5h3",
   ok: `${CIRCLE}M5.5 8.25l1.75 1.75l3.25-3.75`,

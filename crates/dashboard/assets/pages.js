@@ -14,16 +14,17 @@ import { overview } from "./pages/overview.js";
 import { rollouts } from "./pages/rollouts.js";
 import { services } from "./pages/services.js";
 import { top } from "./pages/top.js";
+import { xds } from "./pages/xds.js";
 
 /** @type {Record<string, import("./page.js").Page<any>>} */
 export const PAGES = {
   overview, graph, top, endpoints, errors, events, config, history, version, diff, rollouts, certificates, explain,
-  doctor, services,
+  doctor, services, xds,
 };
 
 /** @type {{ title: string, pages: IconName[] }[]} */
 export const NAVIGATION = [
   { title: "Mesh", pages: ["overview", "events", "certificates", "doctor"] },
   { title: "Traffic", pages: ["graph", "services", "top", "endpoints", "errors"] },
-  { title: "Changes", pages: ["config", "history", "rollouts", "explain"] },
+  { title: "Changes", pages: ["config", "history", "rollouts", "xds", "explain"] },
 ];

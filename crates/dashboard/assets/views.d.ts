@@ -66,6 +66,17 @@ export interface Doctor extends View {
   outcome: string;
   findings: { check: string; outcome: string; node: string | null; message: string; remedy: string | null }[];
 }
+export interface Xds extends View {
+  servers: { node: string; address: string; authentication: string; config_revision: number; clients: number }[];
+  clients: {
+    node: string; state: string; id: string; identity: string | null; expires_ms: number | null; address: string;
+    kind: string; protocol: string; connected_ms: number; config_revision: number | null;
+    nacks: { resource_type: string; config_revision: number; message: string }[];
+  }[];
+  omitted: number;
+  unsupported: { kind: string; resource: string; path: string; consequence: string; refuses: boolean }[];
+}
+
 export interface Certificates extends View {
   certificates: {
     kind: string; name: string; issuer: string; state: string; health: Health; used_by: string[];

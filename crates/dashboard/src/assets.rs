@@ -48,6 +48,7 @@ const FILES: &[(&str, &str)] = embed![
     "pages/services.js",
     "pages/source.js",
     "pages/top.js",
+    "pages/xds.js",
     "poller.js",
     "router.js",
     "shell.js",

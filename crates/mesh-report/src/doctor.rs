@@ -1,10 +1,12 @@
 //! The checks of `skein doctor`. Each yields one finding per problem, or one that it passed.
 
+mod xds;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::report::{StoreVitals, Vitals};
-use crate::view::{CertificateRow, Finding, Health, Outcome};
+use crate::view::{CertificateRow, Finding, Health, Outcome, Xds};
 
 /// A clock offset that makes logs and events misleading.
 const CLOCK_WARNING_MS: u64 = 1_000;
@@ -35,6 +37,8 @@ pub struct Facts {
     pub nodes: Vec<NodeFacts>,
     /// Every certificate.
     pub certificates: Vec<CertificateRow>,
+    /// The xDS ports and their clients.
+    pub xds: Xds,
 }
 
 /// What is known about one node.
@@ -93,6 +97,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         links,
         certificates,
         services,
+        xds::check,
     ];
     let findings = checks.iter().flat_map(|check| check(facts));
     findings.collect()
@@ -389,6 +394,7 @@ mod tests {
         };
         Facts {
             measured_from: "n1".to_owned(),
+            xds: Xds::default(),
             has_quorum: true,
             voters: 3,
             failure_tolerance: 1,

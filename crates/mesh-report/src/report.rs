@@ -12,6 +12,7 @@ mod tests;
 mod timeline;
 mod traffic;
 mod vitals;
+mod xds;
 
 use std::collections::BTreeMap;
 
@@ -26,6 +27,7 @@ pub use failure::{Failure, FailureQuery};
 pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};
 pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Traffic};
 pub use vitals::{StoreVitals, Vitals};
+pub use xds::{XdsAuthentication, XdsClient, XdsNack, XdsReport, XdsUnsupported};
 
 use crate::event::Event;
 
@@ -58,6 +60,8 @@ pub struct ReportRequest {
     pub failures: Option<FailureQuery>,
     /// Selects [`Report::observed`].
     pub observed: bool,
+    /// Selects [`Report::xds`].
+    pub xds: bool,
 }
 
 /// What a node reports. Parts that were not requested are empty.
@@ -96,6 +100,9 @@ pub struct Report {
     /// What keeps services from working on the node. Selected with the certificates.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub service_problems: Vec<String>,
+    /// The xDS port, if the node has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub xds: Option<XdsReport>,
 }
 
 impl Report {

@@ -16,6 +16,7 @@ mod instances;
 mod overview;
 mod services;
 mod top;
+mod xds;
 
 pub use certificates::{CertificateRow, Certificates};
 pub use changes::{
@@ -33,3 +34,4 @@ pub use instances::{InstanceHealth, InstanceRow, Instances, ServiceInstances};
 pub use overview::{NodeRow, Overview, Problem, Sample, Severity};
 pub use services::{CallRow, ObservedRow, RuleRow, ServiceRow, Services, Unmatched};
 pub use top::{Top, TopRow};
+pub use xds::{Xds, XdsClientRow, XdsClientState, XdsServer};

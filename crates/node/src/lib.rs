@@ -29,6 +29,7 @@
 //! | `views` | Reports merged with status, config and history, for the dashboard and the CLI |
 //! | `events`, `vitals` | What a node reports for `skein events` and `skein doctor` |
 //! | `rollouts` | Advancing, steering and reverting roll-outs |
+//! | `xds` | Serving the config to Envoys and gRPC clients |
 //! | `api` | The client, peer and admin ports |
 //! | `runtime` | Startup, wiring, restarts and shutdown |
 
@@ -62,6 +63,7 @@ mod state;
 mod status;
 mod views;
 mod vitals;
+mod xds;
 
 pub use identity::founding::{FoundingError, FoundingOptions, found_mesh};
 pub use identity::local::IdentityError;

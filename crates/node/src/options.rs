@@ -14,7 +14,7 @@ use store_raft::{CORRUPTION_CHECK_INTERVAL, Timings};
 use store_server::{LEASE_TTL_MIN, Limits, QUOTA_BYTES, REQUEST_BYTES, TXN_OPS};
 use tls::PemSource;
 
-use crate::options::addresses::Addresses;
+use crate::options::addresses::{Addresses, PortAddresses};
 use crate::options::services::ServiceAddresses;
 
 /// How long in-flight requests get at shutdown. With the rest of the shutdown, this stays below the
@@ -88,6 +88,10 @@ pub struct NodeOptions {
     pub peer_tls: TlsFiles,
     /// The certificates of the admin port.
     pub admin_tls: TlsFiles,
+    /// The xDS port, if enabled.
+    pub xds: Option<PortAddresses>,
+    /// The certificates of the xDS port, which replace those of the built-in CA.
+    pub xds_tls: TlsFiles,
     /// Scheduled snapshots, if enabled.
     pub snapshots: Option<SnapshotSchedule>,
 }
@@ -140,6 +144,12 @@ const ADMIN_TLS: TlsFlags = TlsFlags {
     trusted_ca: "--admin-trusted-ca-file",
 };
 
+const XDS_TLS: TlsFlags = TlsFlags {
+    cert: "--xds-cert-file",
+    key: "--xds-key-file",
+    trusted_ca: "--xds-trusted-ca-file",
+};
+
 impl TlsFiles {
     /// Whether any of the files is set.
     pub(crate) fn is_configured(&self) -> bool {
@@ -161,6 +171,18 @@ impl TlsFiles {
             (Some(missing), Some(given)) => Err(OptionsError::IncompleteTls { given, missing }),
             _ => Ok(()),
         }
+    }
+
+    /// Validates the files of a port that always uses mutual TLS.
+    fn validate_mutual(&self, flags: TlsFlags) -> Result<(), OptionsError> {
+        self.validate(flags)?;
+        if self.cert.is_some() && self.trusted_ca.is_none() {
+            return Err(OptionsError::IncompleteTls {
+                given: flags.cert,
+                missing: flags.trusted_ca,
+            });
+        }
+        Ok(())
     }
 
     fn files(&self, flags: TlsFlags) -> Option<tls::TlsFiles> {
@@ -304,12 +326,14 @@ impl NodeOptions {
             snapshots: None,
             peer_tls: TlsFiles::default(),
             admin_tls: TlsFiles::default(),
+            xds: None,
+            xds_tls: TlsFiles::default(),
         }
     }
 
     /// Validates the options, individually and in combination.
     pub fn validate(&self) -> Result<(), OptionsError> {
-        for (port, addresses) in self.addresses.by_name() {
+        for (port, addresses) in self.ports() {
             if addresses.advertise.host().is_wildcard() {
                 let address = addresses.advertise.clone();
                 return Err(OptionsError::Wildcard { port, address });
@@ -327,14 +351,8 @@ impl NodeOptions {
         }
         self.admin_tls.validate(ADMIN_TLS)?;
         self.client_tls.validate(CLIENT_TLS)?;
-        self.peer_tls.validate(PEER_TLS)?;
-        if self.peer_tls.cert.is_some() && self.peer_tls.trusted_ca.is_none() {
-            // Peers always use mutual TLS.
-            return Err(OptionsError::IncompleteTls {
-                given: PEER_TLS.cert,
-                missing: PEER_TLS.trusted_ca,
-            });
-        }
+        self.peer_tls.validate_mutual(PEER_TLS)?;
+        self.xds_tls.validate_mutual(XDS_TLS)?;
         if !(1..=BOOTSTRAP_EXPECT_MAX).contains(&self.bootstrap_expect) {
             return Err(OptionsError::BootstrapExpect(self.bootstrap_expect));
         }
@@ -371,6 +389,12 @@ impl NodeOptions {
         }
     }
 
+    /// Each enabled port, with the name used in its flags.
+    pub(crate) fn ports(&self) -> impl Iterator<Item = (&'static str, &PortAddresses)> {
+        let xds = self.xds.as_ref().map(|port| ("xds", port));
+        self.addresses.by_name().into_iter().chain(xds)
+    }
+
     /// Whether clients connect with TLS.
     pub(crate) fn is_client_tls(&self) -> bool {
         self.has_builtin_ca || self.client_tls.is_configured()
@@ -391,6 +415,11 @@ impl NodeOptions {
         self.admin_tls.files(ADMIN_TLS)
     }
 
+    /// The xDS port's TLS files, if it is enabled and has any.
+    pub(crate) fn xds_files(&self) -> Option<tls::TlsFiles> {
+        self.xds_tls.files(XDS_TLS).filter(|_| self.xds.is_some())
+    }
+
     /// Whether non-loopback admin clients may read more than `/ready` and `/metrics`.
     pub(crate) fn trusts_remote_admin_clients(&self) -> bool {
         self.insecure || self.admin_tls.trusted_ca.is_some()
@@ -399,22 +428,16 @@ impl NodeOptions {
     fn validate_plaintext(&self) -> Result<(), OptionsError> {
         let client_remedy = "set --client-cert-file and --client-key-file, ";
         let peer_remedy = "set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, ";
+        let xds_remedy = "set --xds-cert-file, --xds-key-file and --xds-trusted-ca-file, ";
+        let Addresses { client, peer, .. } = &self.addresses;
         let plain = [
-            (
-                "client-addr",
-                &self.addresses.client,
-                client_remedy,
-                self.client_tls.is_configured(),
-            ),
-            (
-                "peer-addr",
-                &self.addresses.peer,
-                peer_remedy,
-                self.peer_tls.is_configured(),
-            ),
+            ("client-addr", Some(client), client_remedy, &self.client_tls),
+            ("peer-addr", Some(peer), peer_remedy, &self.peer_tls),
+            ("xds-addr", self.xds.as_ref(), xds_remedy, &self.xds_tls),
         ];
-        for (flag, port, remedy, is_tls) in plain {
-            if let Some(address) = port.exposed().filter(|_| !is_tls) {
+        for (flag, port, remedy, tls) in plain {
+            let exposed = port.and_then(PortAddresses::exposed);
+            if let Some(address) = exposed.filter(|_| !tls.is_configured()) {
                 return Err(OptionsError::Plaintext {
                     flag,
                     address: address.clone(),

@@ -14,5 +14,5 @@ pub(crate) mod wire;
 
 pub(crate) use attachment::attach_to_servers;
 pub(crate) use local::{LocalReports, ReportPart};
-pub(crate) use reporters::{Fetched, Reporters};
+pub(crate) use reporters::{Fetched, Reporters, XDS_ROLE};
 pub(crate) use traffic_log::TrafficLog;

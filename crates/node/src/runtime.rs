@@ -17,6 +17,7 @@ mod restart;
 mod shutdown;
 mod store;
 mod tasks;
+mod xds;
 
 use std::time::Duration;
 

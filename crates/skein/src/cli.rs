@@ -52,6 +52,7 @@ use crate::cmd::register::Register;
 use crate::cmd::rollout::RolloutCommand;
 use crate::cmd::run::Run;
 use crate::cmd::secret::SecretCommand;
+use crate::cmd::xds::XdsCommand;
 use crate::demo::Demo;
 use crate::demo::upstream::Upstream;
 use crate::error::CommandError;
@@ -153,6 +154,8 @@ pub(crate) enum Command {
     Import(ImportCommand),
     #[command(subcommand)]
     Export(ExportCommand),
+    #[command(subcommand)]
+    Xds(XdsCommand),
     Keygen(Keygen),
     #[command(subcommand)]
     Hash(HashCommand),
@@ -211,6 +214,7 @@ impl Command {
             Self::Explain(command) => command.run(),
             Self::Register(command) => command.run(),
             Self::Run(command) => command.run(),
+            Self::Xds(command) => command.run(),
             Self::Keygen(command) => run_local(Format::Text, |output| command.run(output)),
             Self::Import(command) => command.run(),
             Self::Export(command) => command.run(),

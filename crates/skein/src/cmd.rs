@@ -25,3 +25,4 @@ pub(crate) mod register;
 pub(crate) mod rollout;
 pub(crate) mod run;
 pub(crate) mod secret;
+pub(crate) mod xds;

@@ -40,11 +40,13 @@ pub enum ViewName {
     Explain,
     /// The calls between services, and their policy.
     Services,
+    /// The xDS ports and their clients.
+    Xds,
 }
 
 impl ViewName {
     /// Every view.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Overview,
         Self::Graph,
         Self::Endpoints,
@@ -61,6 +63,7 @@ impl ViewName {
         Self::Rollouts,
         Self::Explain,
         Self::Services,
+        Self::Xds,
     ];
 
     /// The name in URLs.
@@ -82,6 +85,7 @@ impl ViewName {
             Self::Rollouts => "rollouts",
             Self::Explain => "explain",
             Self::Services => "services",
+            Self::Xds => "xds",
         }
     }
 }

@@ -98,6 +98,19 @@ impl LocalCertificates {
         self.0.records.borrow().clone()
     }
 
+    pub(crate) fn watch_records(&self) -> watch::Receiver<Arc<RecordSet>> {
+        self.0.records.subscribe()
+    }
+
+    /// The chain and the private key of a certificate, in PEM, if it is issued and can be unsealed.
+    pub(crate) fn open(&self, id: &CertificateId) -> Option<(String, Arc<str>)> {
+        let set = self.records();
+        let record = ISSUED.get(&set, id)?;
+        let issued: Issued = record.decode()?;
+        let key = record.open(&self.0.keys, &ISSUED.key(id)).ok()?;
+        Some((issued.certificate.chain, key))
+    }
+
     pub(super) fn unusable(&self) -> usize {
         self.0.unusable.load(Ordering::Relaxed)
     }

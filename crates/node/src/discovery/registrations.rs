@@ -217,6 +217,11 @@ impl Registrations {
         self.registry().errors().take(limit).cloned().collect()
     }
 
+    /// Notifies when the endpoints of any service change.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changed.subscribe()
+    }
+
     /// Notifies when the result of [`Self::errors`] may have changed.
     pub(crate) fn watch_errors(&self) -> watch::Receiver<()> {
         self.errors_changed.subscribe()

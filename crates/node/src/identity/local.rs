@@ -146,6 +146,12 @@ impl LocalIdentity {
         *self.0.removed.borrow()
     }
 
+    /// Waits until the mesh has removed this node's identity.
+    pub(crate) async fn removed(&self) {
+        // `self` keeps the sender alive.
+        let _ = self.0.removed.subscribe().wait_for(|it| *it).await;
+    }
+
     /// The first problem that needs an operator's attention, if any.
     pub(crate) fn warning(&self) -> Option<String> {
         if self.is_removed() {
@@ -165,7 +171,7 @@ impl LocalIdentity {
         self.0.credentials.borrow().clone()
     }
 
-    pub(super) fn watch_credentials(&self) -> watch::Receiver<Credentials> {
+    pub(crate) fn watch_credentials(&self) -> watch::Receiver<Credentials> {
         self.0.credentials.subscribe()
     }
 

@@ -25,8 +25,8 @@ pub(crate) fn addresses(options: &NodeOptions) -> Addresses {
 
 /// The hosts that a server's certificate must cover.
 pub(crate) fn hosts(options: &NodeOptions) -> Vec<String> {
-    let ports = options.addresses.by_name();
-    let mut hosts: Vec<_> = ports.map(|(_, it)| it.advertise.host().to_string()).into();
+    let ports = options.ports();
+    let mut hosts = Vec::from_iter(ports.map(|(_, it)| it.advertise.host().to_string()));
     hosts.sort_unstable();
     hosts.dedup();
     hosts

@@ -25,6 +25,8 @@ pub(crate) struct Certificates {
     pub(crate) client: Option<Acceptor>,
     pub(crate) peer: Option<Acceptor>,
     pub(crate) admin: Option<Acceptor>,
+    /// Only from files: the xDS port has its own use of the built-in CA.
+    pub(crate) xds: Option<Acceptor>,
     dialer: Option<Dialer>,
 }
 
@@ -38,11 +40,14 @@ impl Certificates {
         let peer = peer.map(|files| Credentials::load_for_peers(files, &host));
         let admin = options.admin_files();
         let admin = admin.map(|files| Credentials::load(files, PortKind::Clients));
+        let xds = options.xds_files();
+        let xds = xds.map(|files| Credentials::load(files, PortKind::Clients));
         let (client, peer) = (client.transpose()?, peer.transpose()?);
         Ok(Self {
             client: client.map(Acceptor::files),
             peer: peer.clone().map(Acceptor::files),
             admin: admin.transpose()?.map(Acceptor::files),
+            xds: xds.transpose()?.map(Acceptor::files),
             dialer: peer.map(Dialer::peers),
         })
     }
@@ -55,6 +60,7 @@ impl Certificates {
             client: Some(Acceptor::for_clients(mesh.clone(), files(self.client))),
             peer: Some(Acceptor::for_peers(mesh.clone(), files(self.peer))),
             admin: Some(Acceptor::for_clients(mesh.clone(), files(self.admin)).with_plaintext()),
+            xds: self.xds,
             dialer: Some(Dialer::mesh(mesh, check).logging_failures()),
         }
     }
@@ -78,6 +84,7 @@ impl Certificates {
             client: both.client.map(keep_plaintext),
             peer: both.peer.map(keep_plaintext),
             admin: both.admin,
+            xds: both.xds,
             dialer: both
                 .dialer
                 .map(|it| it.with_fallback(previous, is_adopting)),
@@ -95,6 +102,7 @@ impl Certificates {
             let task = match port {
                 "client" => "client certificates",
                 "admin" => "admin certificates",
+                "xds" => "xDS certificates",
                 _ => "peer certificates",
             };
             tasks.spawn(task, Arc::clone(credentials).watch_files());
@@ -122,6 +130,7 @@ impl Certificates {
             ("client", &self.client),
             ("peer", &self.peer),
             ("admin", &self.admin),
+            ("xds", &self.xds),
         ];
         ports
             .into_iter()

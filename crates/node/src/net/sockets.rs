@@ -10,7 +10,8 @@ use model::HostPort;
 use socket_store::{Endpoint, Transport};
 use tokio::net::TcpListener;
 
-use crate::options::addresses::{Addresses, PortAddresses};
+use crate::options::NodeOptions;
+use crate::options::addresses::PortAddresses;
 
 /// The flags of the ports whose sockets survive a restart under systemd. The peer port is not one
 /// of them, because a refused connection is how followers learn quickly that their leader has died.
@@ -60,13 +61,16 @@ pub(crate) struct Sockets {
     pub(crate) client: Vec<TcpListener>,
     pub(crate) peer: Vec<TcpListener>,
     pub(crate) admin: Vec<TcpListener>,
+    /// Empty without `--xds-addr`.
+    pub(crate) xds: Vec<TcpListener>,
     pub(crate) gossip_bind: SocketAddr,
     pub(crate) gossip_advertise: SocketAddr,
 }
 
 impl Sockets {
-    /// Binds the client, peer and admin ports.
-    pub(crate) async fn bind(addresses: &Addresses) -> Result<Self, AddressError> {
+    /// Binds the client, peer, admin and xDS ports.
+    pub(crate) async fn bind(options: &NodeOptions) -> Result<Self, AddressError> {
+        let addresses = &options.addresses;
         let gossip = &addresses.gossip;
         let gossip_bind = resolve("gossip-addr", &gossip.listen[0]).await?[0];
         let advertised = resolve("advertise-gossip-addr", &gossip.advertise).await?;
@@ -83,7 +87,7 @@ impl Sockets {
                  --advertise-gossip-addr"
             );
         }
-        for (port, addresses) in addresses.by_name() {
+        for (port, addresses) in options.ports() {
             if addresses.exposed().is_some() && addresses.advertise.host().is_loopback() {
                 let address = &addresses.advertise;
                 tracing::warn!(
@@ -97,6 +101,10 @@ impl Sockets {
             client: bind_port("client-addr", &addresses.client).await?,
             peer: bind_port("peer-addr", &addresses.peer).await?,
             admin: bind_port("admin-addr", &addresses.admin).await?,
+            xds: match &options.xds {
+                Some(port) => bind_port("xds-addr", port).await?,
+                None => Vec::new(),
+            },
             gossip_bind,
             gossip_advertise,
         })

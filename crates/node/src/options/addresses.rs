@@ -65,6 +65,22 @@ impl PortAddresses {
     }
 }
 
+impl PortFlags {
+    /// The addresses of a port that is off by default; `None` unless it listens. `host` is what the
+    /// node advertises in place of a wildcard.
+    pub fn complete_optional(self, host: impl FnOnce() -> Host) -> Option<PortAddresses> {
+        let first = exposed(&self.listen).or_else(|| self.listen.first())?;
+        let derive = || match first.host().is_wildcard() {
+            true => host().with_port(first.port()),
+            false => first.clone(),
+        };
+        Some(PortAddresses {
+            advertise: self.advertise.unwrap_or_else(derive),
+            listen: self.listen,
+        })
+    }
+}
+
 fn exposed(listen: &[HostPort]) -> Option<&HostPort> {
     listen.iter().find(|it| !it.host().is_loopback())
 }
@@ -156,6 +172,18 @@ mod tests {
             advertised(AddressFlags { peer, ..flags })[0],
             "n1.example:1"
         );
+    }
+
+    #[test]
+    fn an_optional_port_advertises_a_reachable_address() {
+        let advertised = |flags: PortFlags| {
+            let port = flags.complete_optional(|| "n1.example".parse().unwrap());
+            port.map(|it| it.advertise.to_string())
+        };
+        assert_eq!(advertised(PortFlags::default()), None);
+        assert_eq!(advertised(listen("127.0.0.1:1")).unwrap(), "127.0.0.1:1");
+        let both = listen("127.0.0.1:1,0.0.0.0:2");
+        assert_eq!(advertised(both).unwrap(), "n1.example:2");
     }
 
     #[test]

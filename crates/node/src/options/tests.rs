@@ -8,6 +8,16 @@ fn options() -> NodeOptions {
 }
 
 #[test]
+fn the_xds_port_needs_mutual_tls_off_loopback() {
+    let mut options = NodeOptions::new("n1".parse().unwrap());
+    options.xds = Some(PortAddresses::at("192.0.2.1:18000".parse().unwrap()));
+    let error = options.validate().unwrap_err().to_string();
+    assert!(error.contains("--xds-trusted-ca-file"), "{error}");
+    options.has_builtin_ca = true;
+    assert_eq!(options.validate(), Ok(()));
+}
+
+#[test]
 fn the_defaults_are_valid() {
     assert_eq!(options().validate(), Ok(()));
 }

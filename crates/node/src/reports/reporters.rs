@@ -25,6 +25,9 @@ use crate::blocking;
 use crate::state::info::NodeInfo;
 use crate::state::store::StoreHandle;
 
+/// The role that a server with an xDS port gossips.
+pub(crate) const XDS_ROLE: &str = "xds";
+
 /// How long one node has to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The calls that one fetch has in flight. Further nodes wait for their turn.
@@ -121,6 +124,23 @@ impl Reporters {
             sources.entry(name.clone()).or_insert_with(source);
         }
         self.fetch(sources, request).await
+    }
+
+    /// Asks the servers that have an xDS port about it. Without any, this costs no call.
+    pub(crate) async fn xds(&self) -> Fetched {
+        let peers = self.peers.borrow().clone();
+        let peers = peers.iter().filter(|peer| !peer.foreign);
+        let others = peers
+            .map(|peer| &peer.metadata.identity)
+            .filter(|identity| identity.roles.iter().any(|role| role == XDS_ROLE));
+        let mut names = Vec::from_iter(others.map(|identity| identity.name.clone()));
+        let options = &self.info.options;
+        names.extend(options.xds.as_ref().map(|_| options.name.clone()));
+        let request = ReportRequest {
+            xds: true,
+            ..ReportRequest::default()
+        };
+        self.named(&names, &request).await
     }
 
     /// The nodes of the mesh. One that gossip knows to be gone is not called, so that it does not

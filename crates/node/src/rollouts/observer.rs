@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use control_api::v1;
 use mesh_gossip::{Liveness, Peers};
-use mesh_report::report::{Report, ReportRequest};
+use mesh_report::report::{Report, ReportRequest, XdsReport};
 use model::{ConfigRevision, NodeId, NodeName};
 use proxy_config::ConfigSet;
 use rollout::{Endpoints, Node, Rollout};
@@ -81,6 +81,7 @@ impl Observer {
             counters: true,
             availability: true,
             vitals: true,
+            xds: true,
             ..ReportRequest::default()
         };
         let names = Vec::from_iter(requested.iter().cloned());
@@ -92,8 +93,8 @@ impl Observer {
         }
     }
 
-    /// The live nodes to fetch reports from. Restarted ones come first, because only a report shows
-    /// whether they crashed, and then those that the change affects.
+    /// The live nodes to fetch reports from. Servers and restarted nodes come first, because only a
+    /// report shows an xDS client's NACK or a crash, and then those that the change affects.
     fn choose(&self, nodes: &[Gossiped], rollout: &Rollout) -> BTreeSet<NodeName> {
         let audience = rollout.audience();
         let stage = rollout.stages.get(rollout.stage);
@@ -106,6 +107,7 @@ impl Observer {
             let is_affected = selectors.iter().any(|selector| selector.selects(&it.node));
             let was_sampled = track.is_some_and(|track| track.last.is_some());
             let is_wanted = [
+                it.status.role() != v1::Role::Agent,
                 has_restarted,
                 is_affected,
                 in_stage.contains(name),
@@ -205,7 +207,8 @@ impl Track {
             let (healthy, total) = (it.healthy, it.endpoints);
             (cluster.clone(), Endpoints { healthy, total })
         });
-        let summary = self.summary(node, versions.staged);
+        let mut summary = self.summary(node, versions.staged);
+        (summary.refused).extend(report.xds.iter().flat_map(xds_refusals));
         let observed = rollout::Report {
             has_applied,
             failure: summary.failure.or_else(|| failure.map(str::to_owned)),
@@ -280,6 +283,23 @@ fn gossiped(sources: &Sources, version: u64) -> Vec<Gossiped> {
         }
     }
     nodes.into_values().collect()
+}
+
+/// What a node's xDS clients reject or cannot be served. A NACK is identified by its error and not
+/// by its client, so one from before the roll-out stays known when clients reconnect.
+fn xds_refusals(xds: &XdsReport) -> impl Iterator<Item = (String, String)> {
+    let nacks = xds.clients.iter().flat_map(|client| {
+        client.nacks.iter().map(|nack| {
+            let checksum = crc32fast::hash(nack.message.as_bytes());
+            let name = format!("an xDS {} update ({checksum:08x})", nack.resource_type);
+            (name, format!("NACK from {}: {}", client.id, nack.message))
+        })
+    });
+    let unsupported = xds.unsupported.iter().filter(|it| it.refuses);
+    nacks.chain(unsupported.map(|it| {
+        let name = format!("{} for {} clients", it.location(), it.kind);
+        (name, it.consequence.clone())
+    }))
 }
 
 /// Why the node refuses the mesh's config as a whole, if it does.

@@ -56,6 +56,9 @@ pub(super) fn adjust_options(options: &mut NodeOptions) {
         None => {}
     }
     options.labels = labels;
+    if options.xds.take().is_some() {
+        tracing::warn!("--xds-addr is ignored: only a server has the whole config");
+    }
     if options.snapshots.take().is_some() {
         tracing::warn!("scheduled snapshots are disabled: an agent has no store");
     }

@@ -11,7 +11,7 @@ use crate::membership::rejoin;
 use crate::runtime::data_dir::RejoinCause;
 use crate::runtime::error::RunError;
 use crate::runtime::node::{Exit, Node, Startup};
-use crate::runtime::{shutdown, store, tasks};
+use crate::runtime::{shutdown, store, tasks, xds};
 use crate::state::phase::Phase;
 use crate::state::store::StoreState;
 
@@ -19,16 +19,17 @@ use crate::state::store::StoreState;
 /// drained unless a restart follows.
 pub(super) async fn run(
     node: &Node,
-    startup: Startup,
+    mut startup: Startup,
     signal: Pin<&mut impl Future<Output = std::io::Result<&'static str>>>,
 ) -> Result<Exit, RunError> {
+    let (stop, stopped) = ShutdownTrigger::new();
+    let _xds_threads = xds::start(node, &mut startup, &stopped)?;
     let Startup {
         sockets,
         api,
         status,
         outputs,
     } = startup;
-    let (stop, stopped) = ShutdownTrigger::new();
     let (ports, servers) = api.serve(sockets, &node.tasks, &node.mesh_executor, &stopped);
     let membership = outputs.membership.subscribe();
     tasks::start(node, status, outputs);

@@ -114,7 +114,7 @@ impl Node {
             certificates = identity.certificates(certificates);
         }
         // Bind first, so that a port in use fails the start before any traffic is accepted.
-        let sockets = Sockets::bind(&options.addresses).await?;
+        let sockets = Sockets::bind(&options).await?;
         let previously_applied = handover.as_ref().map(|it| it.applied);
         let data_plane = match handover {
             Some(handover) => handover.data_plane,

@@ -8,6 +8,7 @@ use proxy_config::Diagnostic;
 use proxy_server::ListenerOutcome;
 
 use crate::membership::bootstrap;
+use crate::reports::XDS_ROLE;
 use crate::state::info::NodeInfo;
 
 /// The role that an agent gossips in place of `store`.
@@ -41,6 +42,9 @@ pub(crate) fn identity(info: &NodeInfo, gossip_addr: SocketAddr) -> Identity {
     identity.named_addrs.client = if_name(client);
     identity.named_addrs.peer = if_name(peer);
     identity.named_addrs.admin = if_name(admin);
+    if options.xds.is_some() {
+        identity.roles.push(XDS_ROLE.to_owned());
+    }
     if info.is_agent() {
         identity.roles = vec![AGENT_ROLE.to_owned(), "proxy".to_owned()];
         (identity.client_addr, identity.named_addrs.client) = (None, None);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use control_api::v1;
 use mesh_report::doctor::{Facts, NodeFacts, Probe, examine};
 use mesh_report::report::ReportRequest;
-use mesh_report::view::{Doctor, Origin};
+use mesh_report::view::{Doctor, Origin, Xds};
 
 use crate::reports::{Fetched, Reporters};
 use crate::views::certificates;
@@ -55,7 +55,7 @@ pub(super) async fn measure(reporters: &Reporters) -> Measurements {
     }
 }
 
-pub(super) fn build(context: &Context, measurements: &Measurements) -> Doctor {
+pub(super) fn build(context: &Context, measurements: &Measurements, xds: Xds) -> Doctor {
     let status = &context.status;
     let used = status.live_bytes.saturating_mul(100);
     let nodes = status.nodes.iter().map(|it| node_facts(it, measurements));
@@ -67,6 +67,7 @@ pub(super) fn build(context: &Context, measurements: &Measurements) -> Doctor {
         quota_percent: used.checked_div(status.quota_bytes).unwrap_or(0),
         nodes: nodes.collect(),
         certificates: certificates::rows(context, &measurements.certificates),
+        xds,
     });
     let worst = findings.iter().map(|finding| finding.outcome).max();
     Doctor {

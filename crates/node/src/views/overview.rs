@@ -6,6 +6,7 @@ use control_api::v1;
 use dashboard::graph::LiveVertex;
 use mesh_report::view::{
     CertificateRow, EndpointCounts, Health, Layer, NodeRow, Origin, Overview, Problem, Severity,
+    Xds,
 };
 
 use crate::staging::record::{self, Current};
@@ -14,12 +15,12 @@ use crate::views::parameters::truncate;
 use crate::views::snapshot::Snapshot;
 use crate::views::{history, rollouts};
 
-/// The most problems listed for each of nodes, traffic and certificates. The rest are counted.
+/// The most problems listed for each of nodes, traffic, certificates and xDS. The rest are counted.
 const PROBLEMS_MAX: usize = 8;
 /// How long a finished roll-out stays on the overview: as long as its effect on the charts.
 const ROLLOUT_SHOWN_MS: u64 = 15 * 60 * 1000;
 
-pub(super) fn build(context: &Context, snapshot: &Snapshot) -> Overview {
+pub(super) fn build(context: &Context, snapshot: &Snapshot, xds: &Xds) -> Overview {
     let status = &context.status;
     let current = context.image.as_ref().and_then(record::current);
     let row = |node| node_row(node, snapshot, current.as_ref());
@@ -32,6 +33,8 @@ pub(super) fn build(context: &Context, snapshot: &Snapshot) -> Overview {
         certificates.filter_map(certificate_problem),
         "certificates",
     ));
+    let xds = xds.problems().map(|it| problem(Severity::Error, it));
+    problems.extend(worst(xds, "xDS clients and settings"));
     problems.sort_by_key(|problem| Reverse(problem.severity));
     let oldest_end = context.origin.time_ms.saturating_sub(ROLLOUT_SHOWN_MS);
     Overview {

@@ -95,6 +95,7 @@ fn accepted(view: ViewName) -> &'static [&'static str] {
         ViewName::Graph => &["search", "focus", "show", "node", "limit"],
         ViewName::Endpoints => &["cluster", "search", "state", "limit"],
         ViewName::Instances => &["service", "limit"],
+        ViewName::Xds => &["limit"],
         ViewName::Top => &["by", "sort", "search", "node", "limit"],
         ViewName::Errors => &[
             "request_id",

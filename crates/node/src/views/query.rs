@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mesh_report::report::ReportRequest;
-use mesh_report::view::{Origin, ViewError, ViewName};
+use mesh_report::view::{Origin, ViewError, ViewName, Xds};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
@@ -28,6 +28,8 @@ const BUILDS_MAX: usize = 2;
 const QUERIES_MAX: usize = 256;
 /// A failed request costs about as much to fetch as this many entries of a snapshot.
 const FAILURE_ENTRIES: usize = 4;
+/// The number of xDS clients in a view, unless the query has a limit.
+const XDS_CLIENTS_DEFAULT: usize = 200;
 /// How long viewers share the measurements of `doctor`.
 const DOCTOR_LIFETIME: Duration = Duration::from_secs(1);
 /// How long a topology is kept if the config and the nodes stay the same.
@@ -113,7 +115,8 @@ impl Query {
         match view {
             ViewName::Overview => {
                 let snapshot = self.snapshot().await;
-                (self.build(move |context, _| Ok(overview::build(context, &snapshot)))).await
+                let xds = self.xds(XDS_CLIENTS_DEFAULT).await;
+                (self.build(move |it, _| Ok(overview::build(it, &snapshot, &xds)))).await
             }
             ViewName::Graph => self.select(traffic::graph).await,
             ViewName::Top => self.select(traffic::top).await,
@@ -145,7 +148,12 @@ impl Query {
                 let reporters = &shared.sources.reporters;
                 let load = async { (doctor::measure(reporters).await, DOCTOR_LIFETIME) };
                 let measured = shared.doctor.get(|_| true, Box::pin(load)).await;
-                (self.build(move |context, _| Ok(doctor::build(context, &measured)))).await
+                let xds = self.xds(usize::MAX).await;
+                (self.build(move |context, _| Ok(doctor::build(context, &measured, xds)))).await
+            }
+            ViewName::Xds => {
+                let xds = self.xds(self.parameters.limit(XDS_CLIENTS_DEFAULT)?).await;
+                self.build(|_, _| Ok(xds)).await
             }
             ViewName::Instances => {
                 let catalog = shared.sources.services.clone();
@@ -220,6 +228,13 @@ impl Query {
         };
         let reports = cache.get(|(cached, _)| *cached == request, load).await;
         Arc::clone(&reports.1)
+    }
+
+    /// Not cached, because only a few servers are asked, and a script may be waiting for an ACK.
+    async fn xds(&self, limit: usize) -> Xds {
+        let fetched = self.shared.sources.reporters.xds().await;
+        let origin = self.context.origin_of(&fetched);
+        blocking::run(move || Xds::merge(origin, &fetched.reports, limit)).await
     }
 
     fn origin_of(&self, fetched: &Fetched) -> Origin {

@@ -13,3 +13,4 @@ pub(crate) mod status;
 pub(crate) mod top;
 pub(crate) mod ui;
 pub(crate) mod views;
+pub(crate) mod xds;

@@ -16,8 +16,8 @@ use std::time::Duration;
 use mesh_identity::{Credentials, CredentialsDir};
 use model::{Host, NodeName};
 use node::{
-    AddressFlags, Addresses, HistoryLimits, Limits, NodeOptions, ServiceAddresses, ServiceRange,
-    SnapshotSchedule, TlsFiles,
+    AddressFlags, Addresses, HistoryLimits, Limits, NodeOptions, PortAddresses, ServiceAddresses,
+    ServiceRange, SnapshotSchedule, TlsFiles,
 };
 use proxy_config::{Size, Time};
 use store_raft::Timings;
@@ -104,6 +104,17 @@ struct Settings {
     log_format: LogFormat,
 }
 
+impl Settings {
+    fn new(options: NodeOptions, log_format: LogFormat) -> Result<Self, CommandError> {
+        let checked = options.validate();
+        checked.map_err(|error| CommandError::usage(error.to_string()))?;
+        Ok(Self {
+            options,
+            log_format,
+        })
+    }
+}
+
 impl Node {
     /// Runs the node until it is asked to stop.
     pub(crate) fn run(self, output: &mut Output<'_>) -> ExitCode {
@@ -175,6 +186,7 @@ impl Node {
         let limits = self.limits(default_limits(&timings))?;
         let snapshots = self.schedule()?;
         let services = self.service_addresses()?;
+        let (xds, xds_tls) = (self.xds_addresses(&addresses), self.xds_tls());
         let default = NodeOptions::new(self.name.map_or_else(host_name, Ok)?);
         let corruption_check_interval = duration_or_never(
             "--corruption-check-interval",
@@ -221,15 +233,30 @@ impl Node {
                 key: self.admin_key_file,
                 trusted_ca: self.admin_trusted_ca_file,
             },
+            xds,
+            xds_tls,
             name: default.name,
         };
-        options
-            .validate()
-            .map_err(|error| CommandError::usage(error.to_string()))?;
-        Ok(Settings {
-            options,
-            log_format,
+        Settings::new(options, log_format)
+    }
+
+    /// In place of a wildcard, the port advertises the host by which other nodes reach this one.
+    fn xds_addresses(&self, others: &Addresses) -> Option<PortAddresses> {
+        let port = addresses::port(self.xds_addr.as_ref(), self.advertise_xds_addr.as_ref());
+        port.complete_optional(|| {
+            let gossip = others.gossip.advertise.host();
+            let is_local = gossip.is_loopback();
+            let routed = || node::default_route_ip().filter(|_| is_local).map(Host::Ip);
+            self.advertise.clone().or_else(routed).unwrap_or(gossip)
         })
+    }
+
+    fn xds_tls(&self) -> TlsFiles {
+        TlsFiles {
+            cert: self.xds_cert_file.clone(),
+            key: self.xds_key_file.clone(),
+            trusted_ca: self.xds_trusted_ca_file.clone(),
+        }
     }
 
     fn log_format(&self) -> Result<LogFormat, CommandError> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use admin::AdminSource;
 
 use super::options;
+use crate::options::addresses::PortAddresses;
 use crate::options::{NodeOptions, SnapshotSchedule};
 use crate::runtime::node::Node;
 use crate::runtime::{control_plane, control_runtime};
@@ -22,7 +23,7 @@ const OMITTED_WHILE_EMPTY: [&str; 3] = [
     "skein_probe_probes_total",
 ];
 
-/// Options that enable the optional metrics: those of scheduled snapshots and of port certificates.
+/// Options that enable the optional metrics: those of snapshots, port certificates and xDS.
 fn options_with_all_metrics(data_dir: &Path, other_dir: &Path) -> NodeOptions {
     let key = rcgen::KeyPair::generate().unwrap();
     let parameters = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
@@ -34,6 +35,7 @@ fn options_with_all_metrics(data_dir: &Path, other_dir: &Path) -> NodeOptions {
     let mut options = options(data_dir);
     options.admin_tls.cert = write("admin.crt", certificate.pem());
     options.admin_tls.key = write("admin.key", key.serialize_pem());
+    options.xds = Some(PortAddresses::at(([127, 0, 0, 1], 0).into()));
     options.snapshots = Some(SnapshotSchedule {
         dir: other_dir.to_owned(),
         interval: Duration::from_secs(3_600),

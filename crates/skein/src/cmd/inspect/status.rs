@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use control_api::{change, v1};
+use mesh_report::view::Xds;
 use model::{MeshId, NodeId};
 use serde::Serialize;
 use store_api::etcdserverpb::MemberListRequest;
 
+use super::xds;
 use crate::client::changes;
 use crate::client::session::{MeshCommand, Session};
 use crate::cmd::rollout::report::Rollout;
@@ -19,6 +21,10 @@ use crate::output::{Output, Report};
 
 /// Warn when the keys use this percentage of the quota.
 const WARN_PERCENT: u128 = 80;
+/// The most xDS clients that are listed, the worst first.
+const XDS_CLIENTS_MAX: u32 = 20;
+/// How long the status waits for them: slightly longer than a server waits for another.
+const XDS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Show the role, config state, listeners and errors of every node
 #[derive(Debug, clap::Args)]
@@ -42,13 +48,20 @@ impl MeshCommand for Status {
         let is_open = |node: &v1::NodeStatus| {
             node.name == status.answered_by && node.role() != v1::Role::None
         };
-        let (voters, rollout) = match status.nodes.iter().any(is_open) {
-            true => (voters(session).await, last_rollout(session).await),
-            false => (Vec::new(), None),
+        let (voters, rollout, xds) = match status.nodes.iter().any(is_open) {
+            true => tokio::join!(voters(session), last_rollout(session), xds_clients(session)),
+            false => (Vec::new(), None, None),
         };
         let now = age::unix_seconds(SystemTime::now());
-        output.show(&StatusReport::new(status, &voters, now).with_rollout(rollout))
+        let report = StatusReport::new(status, &voters, now).with_rollout(rollout);
+        output.show(&StatusReport { xds, ..report })
     }
+}
+
+/// `None` if no server has an xDS port, or the clients cannot be read, as from a 0.1 node.
+async fn xds_clients(session: &Session) -> Option<Xds> {
+    let fetched = tokio::time::timeout(XDS_TIMEOUT, xds::fetch(session, XDS_CLIENTS_MAX)).await;
+    fetched.ok()?.ok().filter(|view| !view.servers.is_empty())
 }
 
 /// The ids of the voters; empty if they cannot be read.
@@ -93,6 +106,8 @@ struct StatusReport {
     quota_bytes: u64,
     nodes: Vec<Node>,
     rollout: Option<Rollout>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    xds: Option<Xds>,
     #[serde(skip)]
     now: u64,
 }
@@ -273,6 +288,7 @@ impl StatusReport {
             quota_bytes: response.quota_bytes,
             nodes: response.nodes.into_iter().map(Node::from).collect(),
             rollout: None,
+            xds: None,
             now,
         }
     }
@@ -429,7 +445,7 @@ impl Report for StatusReport {
                 writeln!(out, "{}: {problem}", node.name)?;
             }
         }
-        Ok(())
+        (self.xds.iter()).try_for_each(|view| xds::write_summary(view, out))
     }
 }
 

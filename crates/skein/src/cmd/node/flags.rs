@@ -22,6 +22,7 @@ const SERVICES: &str = "Calls between services";
 const STORE_LIMITS: &str = "Store limits";
 const TLS: &str = "TLS (PEM files, reloaded when they change)";
 
+const XDS: &str = "xDS, for Envoy and proxyless gRPC";
 const SNAPSHOTS: &str = "Scheduled snapshots";
 
 /// Run a node: store, gossip and proxy in one process
@@ -290,6 +291,26 @@ pub(crate) struct Node {
     #[arg(long, value_name = "SOCKET", help_heading = SERVICES)]
     pub(super) service_socket: Option<SocketAddress>,
 
+    /// Listen addresses for xDS clients; servers only [default: disabled]
+    #[arg(long, value_name = "HOST:PORT,…", help_heading = XDS)]
+    pub(super) xds_addr: Option<AddressList>,
+
+    /// xDS address to advertise in bootstrap files; overrides --advertise
+    #[arg(long, value_name = "HOST:PORT", help_heading = XDS)]
+    pub(super) advertise_xds_addr: Option<HostPort>,
+
+    /// Server certificate of the xDS port; enables mutual TLS there without the built-in CA
+    #[arg(long, value_name = "FILE", help_heading = XDS)]
+    pub(super) xds_cert_file: Option<PathBuf>,
+
+    /// Private key for --xds-cert-file
+    #[arg(long, value_name = "FILE", help_heading = XDS)]
+    pub(super) xds_key_file: Option<PathBuf>,
+
+    /// CA that signs the certificates of xDS clients, whose Common Name is their name
+    #[arg(long, value_name = "FILE", help_heading = XDS)]
+    pub(super) xds_trusted_ca_file: Option<PathBuf>,
+
     /// Log format: text or json [default: text]
     #[arg(long, value_name = "FORMAT")]
     pub(super) log_format: Option<String>,
@@ -360,6 +381,11 @@ impl Node {
             service_range: self.service_range.or(file.service_range),
             service_dns: self.service_dns.or(file.service_dns),
             service_socket: self.service_socket.or(file.service_socket),
+            xds_addr: self.xds_addr.or(file.xds_addr),
+            advertise_xds_addr: self.advertise_xds_addr.or(file.advertise_xds_addr),
+            xds_cert_file: self.xds_cert_file.or(file.xds_cert_file),
+            xds_key_file: self.xds_key_file.or(file.xds_key_file),
+            xds_trusted_ca_file: self.xds_trusted_ca_file.or(file.xds_trusted_ca_file),
             log_format: self.log_format.or(file.log_format),
         }
     }

@@ -1,0 +1,78 @@
+//! Admits xDS clients: authenticates each, and subscribes it to the config for its profile.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::codegen::http::Extensions;
+use xds_server::{Admission, ClientInfo, Source};
+
+use crate::staging::record;
+use crate::state::active_config::ActiveConfig;
+use crate::state::info::NodeInfo;
+use crate::state::store::StoreHandle;
+use crate::xds::access::Authentication;
+use crate::xds::profile::Profile;
+use crate::xds::publisher::PublisherHandle;
+
+/// This node, as the xDS server sees it.
+pub(crate) struct NodeSource {
+    pub(crate) info: Arc<NodeInfo>,
+    pub(crate) store: StoreHandle,
+    pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
+    pub(crate) authentication: Authentication,
+    pub(crate) publisher: PublisherHandle,
+    /// When the certificate of each identity from the built-in CA expires, in Unix seconds.
+    pub(crate) expiries: Mutex<HashMap<String, u64>>,
+}
+
+impl NodeSource {
+    pub(super) fn expiries(&self) -> MutexGuard<'_, HashMap<String, u64>> {
+        self.expiries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Source for NodeSource {
+    fn admit<'a>(
+        &'a self,
+        peer: &'a Extensions,
+        client: &'a ClientInfo,
+    ) -> BoxFuture<'a, Result<Admission, Status>> {
+        Box::pin(async move {
+            let (identity, profile) = match self.authentication.authenticate(peer).await? {
+                Some(proof) => {
+                    let expiry = proof.expires.map(|at| (proof.identity.clone(), at));
+                    self.expiries().extend(expiry);
+                    let profile = Profile::authenticated(&proof.name, proof.labels, client);
+                    (Some(proof.identity), profile)
+                }
+                None => (None, Profile::claimed(client)),
+            };
+            Ok(Admission {
+                identity,
+                snapshots: self.publisher.subscribe(profile).await?,
+            })
+        })
+    }
+
+    /// Whether the node serves the config that it is meant to. That is an older one on purpose
+    /// while it is pinned, or waits for its stage of a roll-out.
+    fn is_current(&self) -> bool {
+        if self.active.borrow().hold.is_some() {
+            return true;
+        }
+        let Some(store) = self.store.get() else {
+            return false;
+        };
+        if !store.status().quorum || store.caught_up().now_or_never().is_none() {
+            return false;
+        }
+        let image = store.image();
+        let awaited = record::current(&image).filter(|it| it.is_waiting(&self.info.options.name));
+        let expected = awaited.map_or_else(|| image.config_revision(), |it| it.previous_revision());
+        self.publisher.published.borrow().revision >= expected
+    }
+}

@@ -1,0 +1,251 @@
+//! A small state-of-the-world xDS client that subscribes as Envoy does, and keeps what it accepts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use envoy_types::pb::envoy::config::cluster::v3::Cluster;
+use envoy_types::pb::envoy::config::core::v3::{self as core, HealthStatus};
+use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
+use envoy_types::pb::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
+use envoy_types::pb::envoy::config::listener::v3::{Listener, filter};
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::{
+    HttpConnectionManager, http_connection_manager::RouteSpecifier,
+};
+use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::DownstreamTlsContext;
+use envoy_types::pb::envoy::service::discovery::v3::{
+    DiscoveryRequest, DiscoveryResponse,
+    aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
+};
+use envoy_types::pb::google::protobuf::{Struct, Value, value::Kind};
+use envoy_types::pb::google::rpc;
+use prost::Message;
+use tls::Dialer;
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use tonic::transport::Endpoint;
+use xds_resources::ResourceType;
+
+use crate::harness::{until, until_some};
+
+/// The client rejects every update that contains this.
+pub(super) const POISON: &str = "poison";
+
+/// One ADS stream, which ends when this is dropped.
+pub(super) struct XdsClient {
+    state: Arc<Mutex<State>>,
+    _runtime: Runtime,
+}
+
+#[derive(Default)]
+struct State {
+    accepted: BTreeMap<ResourceType, Vec<Vec<u8>>>,
+    /// The last request of each type.
+    requests: BTreeMap<ResourceType, DiscoveryRequest>,
+    end: Option<Status>,
+}
+
+impl XdsClient {
+    /// Connects with this node id and these claimed labels.
+    pub(super) fn connect(
+        address: SocketAddr,
+        dialer: Dialer,
+        id: &str,
+        labels: &[(&str, &str)],
+    ) -> Self {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).enable_all().build().unwrap();
+        let state = Arc::<Mutex<State>>::default();
+        let (shared, node) = (Arc::clone(&state), node(id, labels));
+        runtime.spawn(async move {
+            let result = follow(address, dialer, node, &shared).await;
+            shared.lock().unwrap().end = Some(result.err().unwrap_or_else(|| Status::ok("")));
+        });
+        Self {
+            state,
+            _runtime: runtime,
+        }
+    }
+
+    /// Whether an accepted resource of this type contains `text`.
+    pub(super) fn has(&self, kind: ResourceType, text: &str) -> bool {
+        let state = self.state.lock().unwrap();
+        (state.accepted.get(&kind).into_iter().flatten()).any(|it| contains(it, text))
+    }
+
+    pub(super) fn wait_for(&self, kind: ResourceType, text: &str) {
+        until(&format!("a {kind} has {text:?}"), || {
+            let end = self.state.lock().unwrap().end.clone();
+            assert!(end.is_none(), "the stream ended: {end:?}");
+            self.has(kind, text)
+        });
+    }
+
+    /// Waits until these are exactly the cluster's endpoints that may get traffic.
+    pub(super) fn wait_for_endpoints(&self, cluster: &str, expected: &[SocketAddr]) {
+        let expected = BTreeSet::from_iter(expected.iter().copied());
+        until(&format!("{cluster} has {expected:?}"), || {
+            let state = self.state.lock().unwrap();
+            let all = state.accepted.get(&ResourceType::Endpoints).into_iter();
+            let mut all = all.flatten().map(|it| decode::<ClusterLoadAssignment>(it));
+            all.any(|it| it.cluster_name == cluster && healthy(it) == expected)
+        });
+    }
+
+    /// Waits until the stream ends.
+    pub(super) fn end(&self) -> Status {
+        until_some("the stream ends", || self.state.lock().unwrap().end.clone())
+    }
+}
+
+async fn follow(
+    address: SocketAddr,
+    dialer: Dialer,
+    node: core::Node,
+    state: &Mutex<State>,
+) -> Result<(), Status> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+    let channel = endpoint.connect_with_connector_lazy(dialer);
+    let (sender, requests) = mpsc::channel(64);
+    for kind in [ResourceType::Cluster, ResourceType::Listener] {
+        let mut request = state.lock().unwrap().request(kind).clone();
+        request.node = Some(node.clone());
+        sender.try_send(request).unwrap();
+    }
+    let mut client = AggregatedDiscoveryServiceClient::new(channel);
+    let call = client.stream_aggregated_resources(ReceiverStream::new(requests));
+    let mut responses = call.await?.into_inner();
+    while let Some(response) = responses.message().await? {
+        let requests = state.lock().unwrap().receive(response);
+        for request in requests {
+            // The next response reports why the stream ended.
+            let _ = sender.send(request).await;
+        }
+    }
+    Ok(())
+}
+
+impl State {
+    fn request(&mut self, kind: ResourceType) -> &mut DiscoveryRequest {
+        self.requests
+            .entry(kind)
+            .or_insert_with(|| DiscoveryRequest {
+                type_url: kind.type_url().to_owned(),
+                ..DiscoveryRequest::default()
+            })
+    }
+
+    /// Returns the changed subscriptions, and then the ACK or NACK.
+    fn receive(&mut self, response: DiscoveryResponse) -> Vec<DiscoveryRequest> {
+        let kind = ResourceType::from_type_url(&response.type_url).unwrap();
+        let resources = Vec::from_iter(response.resources.into_iter().map(|it| it.value));
+        self.request(kind).response_nonce = response.nonce;
+        if resources.iter().any(|it| contains(it, POISON)) {
+            let mut nack = self.request(kind).clone();
+            nack.error_detail = Some(rpc::Status {
+                message: "found \x1b[31mpoison".to_owned(),
+                ..rpc::Status::default()
+            });
+            return vec![nack];
+        }
+        self.request(kind).version_info = response.version_info;
+        let mut requests = Vec::new();
+        for (needed, names) in dependencies(kind, &resources) {
+            let request = self.request(needed);
+            if request.resource_names != names {
+                request.resource_names = names;
+                requests.push(request.clone());
+            }
+        }
+        let accepted = self.accepted.entry(kind).or_default();
+        if matches!(kind, ResourceType::Cluster | ResourceType::Listener) {
+            accepted.clear();
+        }
+        // The other types may come in parts. The name is the first field of each.
+        let name = |bytes: &[u8]| bytes[..2 + usize::from(bytes[1])].to_vec();
+        accepted.retain(|old| resources.iter().all(|new| name(new) != name(old)));
+        accepted.extend(resources);
+        requests.push(self.request(kind).clone());
+        requests
+    }
+}
+
+fn dependencies(kind: ResourceType, resources: &[Vec<u8>]) -> Vec<(ResourceType, Vec<String>)> {
+    if kind == ResourceType::Cluster {
+        let clusters = resources.iter().map(|it| decode::<Cluster>(it));
+        let names = clusters.filter_map(|it| it.eds_cluster_config.map(|_| it.name));
+        return vec![(ResourceType::Endpoints, names.collect())];
+    }
+    if kind != ResourceType::Listener {
+        return Vec::new();
+    }
+    let (mut routes, mut secrets) = (BTreeSet::new(), BTreeSet::new());
+    for listener in resources.iter().map(|it| decode::<Listener>(it)) {
+        for chain in (listener.filter_chains.into_iter()).chain(listener.default_filter_chain) {
+            let socket = chain.transport_socket.and_then(|it| it.config_type);
+            if let Some(core::transport_socket::ConfigType::TypedConfig(any)) = socket {
+                let context = decode::<DownstreamTlsContext>(&any.value).common_tls_context;
+                let configs = context.unwrap().tls_certificate_sds_secret_configs;
+                secrets.extend(configs.into_iter().map(|it| it.name));
+            }
+            for config in chain.filters.into_iter().filter_map(|it| it.config_type) {
+                if let filter::ConfigType::TypedConfig(any) = config
+                    && any.type_url.ends_with("HttpConnectionManager")
+                    && let Some(RouteSpecifier::Rds(rds)) =
+                        decode::<HttpConnectionManager>(&any.value).route_specifier
+                {
+                    routes.insert(rds.route_config_name);
+                }
+            }
+        }
+    }
+    vec![
+        (ResourceType::Secret, Vec::from_iter(secrets)),
+        (ResourceType::Route, Vec::from_iter(routes)),
+    ]
+}
+
+fn healthy(assignment: ClusterLoadAssignment) -> BTreeSet<SocketAddr> {
+    let endpoints = (assignment.endpoints.into_iter()).flat_map(|it| it.lb_endpoints);
+    let endpoints = endpoints.filter(|it| it.health_status() != HealthStatus::Unhealthy);
+    let addresses = endpoints.map(|it| {
+        let Some(HostIdentifier::Endpoint(endpoint)) = it.host_identifier else {
+            panic!("an endpoint has no address");
+        };
+        match endpoint.address.and_then(|it| it.address) {
+            Some(core::address::Address::SocketAddress(core::SocketAddress {
+                address,
+                port_specifier: Some(core::socket_address::PortSpecifier::PortValue(port)),
+                ..
+            })) => format!("{address}:{port}").parse().unwrap(),
+            other => panic!("unexpected address: {other:?}"),
+        }
+    });
+    addresses.collect()
+}
+
+fn node(id: &str, labels: &[(&str, &str)]) -> core::Node {
+    let field = |name: &str, kind| (name.to_owned(), Value { kind: Some(kind) });
+    let label = |(key, value): &(&str, &str)| field(key, Kind::StringValue((*value).to_owned()));
+    let labels = Struct {
+        fields: labels.iter().map(label).collect(),
+    };
+    core::Node {
+        id: id.to_owned(),
+        user_agent_name: "envoy".to_owned(),
+        metadata: Some(Struct {
+            fields: [field("labels", Kind::StructValue(labels))].into(),
+        }),
+        ..core::Node::default()
+    }
+}
+
+fn decode<M: Message + Default>(bytes: &[u8]) -> M {
+    M::decode(bytes).expect("a valid resource")
+}
+
+fn contains(bytes: &[u8], text: &str) -> bool {
+    bytes.windows(text.len()).any(|it| it == text.as_bytes())
+}
