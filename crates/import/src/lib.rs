@@ -12,6 +12,7 @@ mod finding;
 pub mod fuzz;
 mod gateway_api;
 mod istio;
+mod kubernetes;
 mod options;
 mod output;
 mod source;

@@ -9,4 +9,8 @@ mod envoy_fixtures;
 mod envoy_inputs;
 mod envoy_listeners;
 mod envoy_routes;
+mod gateway_api;
+mod istio_authorization;
+mod istio_routing;
+mod kubernetes;
 mod support;

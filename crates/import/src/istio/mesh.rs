@@ -1,0 +1,256 @@
+//! Applies VirtualServices to the calls within the mesh, as virtual hosts under `.skein`.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::destinations::Destinations;
+use super::host::resolve;
+use super::http_route::{retry, with_proxy_defaults};
+use super::virtual_service::VirtualService;
+use crate::field::Field;
+use crate::finding::Impact::{Behavior, Routing};
+use crate::kubernetes::builder::{Builder, Host, Protocol, Upstream};
+use crate::kubernetes::hosts::Site;
+use crate::kubernetes::object::Id;
+use crate::kubernetes::read::{port, text};
+use crate::kubernetes::route::{REFUSES, Route, Target};
+
+/// A host of a VirtualService that callers in the mesh can use.
+struct MeshHost<'a, 's> {
+    origin: Field<'a>,
+    service: &'s VirtualService<'a>,
+    id: Id,
+    /// The real name, if the Service only stands in for a host outside the mesh.
+    external: Option<String>,
+}
+
+pub(super) fn attach<'a>(
+    services: &[VirtualService<'a>],
+    destinations: &mut Destinations<'a>,
+) -> Vec<Site<'a>> {
+    let builder = &mut destinations.builder;
+    let (mut hosts, mut routed) = (Vec::new(), BTreeSet::new());
+    for service in services {
+        report_streams(service, builder);
+        for host in service
+            .hosts
+            .iter()
+            .filter_map(|it| mesh_host(*it, service, builder))
+        {
+            match routed.insert(host.id.clone()) {
+                true => hosts.push(host),
+                false => host.origin.differs(
+                    Behavior,
+                    "an earlier VirtualService or host routes these calls; Istio does not merge \
+                     them either",
+                ),
+            }
+        }
+    }
+    // The Services of all ports exist only now.
+    let mut sites: Vec<_> = hosts.iter().flat_map(|host| host.sites(builder)).collect();
+    sites.extend(hashing_sites(&routed, destinations));
+    sites
+}
+
+/// Adds the Services for a host, if the VirtualService has HTTP routes for the mesh.
+fn mesh_host<'a, 's>(
+    origin: Field<'a>,
+    service: &'s VirtualService<'a>,
+    builder: &mut Builder<'a>,
+) -> Option<MeshHost<'a, 's>> {
+    let routes = service
+        .http
+        .iter()
+        .filter(|it| service.applies_on(&it.scope, None));
+    let ports: Vec<_> = routes.map(|it| it.scope.port).collect();
+    ports.first()?;
+    let (id, external) = match resolve(origin.text()?, &service.id.namespace, builder.inventory) {
+        Host::Service(id) => (id, None),
+        Host::External(name) if name.contains('*') => {
+            origin.dropped(
+                Routing,
+                "calls within the mesh are routed per Service, so a wildcard gets none; list the \
+                 Services",
+            );
+            return None;
+        }
+        Host::External(name) => (Id::new(&service.id.namespace, &name), Some(name)),
+    };
+    for port in ports {
+        let domain = builder.service(origin, &id, port).domain();
+        if let Some(name) = &external {
+            let text = format!(
+                "calls to {name} itself bypass these routes, including any TLS that they add; \
+                 change the callers to use {domain}"
+            );
+            origin.differs(Routing, &text);
+        }
+    }
+    Some(MeshHost {
+        origin,
+        service,
+        id,
+        external,
+    })
+}
+
+impl<'a> MeshHost<'a, '_> {
+    fn sites(&self, builder: &Builder<'a>) -> Vec<Site<'a>> {
+        let services = builder
+            .services
+            .get(&self.id)
+            .map_or(&[][..], Vec::as_slice);
+        let mut sites = Vec::new();
+        for service in services {
+            let declared = builder.inventory.port(&self.id, service.port);
+            let port = service.port.or(declared.map(|it| it.number));
+            let protocol = service.protocol.or(declared.and_then(Protocol::of_port));
+            let routes = self.service.routes_on(None, port);
+            if routes.is_empty() || protocol == Some(Protocol::Tcp) {
+                let text = format!(
+                    "no HTTP rule applies to the Service `{}`, so its calls go to any instance",
+                    service.id.name
+                );
+                self.origin.differs(Behavior, &text);
+                continue;
+            }
+            let adapt = |route| self.adapt(route, &services[0].id, &service.id);
+            sites.push(Site {
+                origin: self.service.spec,
+                owner: service.id.clone(),
+                domain: service.domain(),
+                listener: None,
+                routes: routes.into_iter().map(adapt).collect(),
+            });
+        }
+        sites
+    }
+
+    /// Fits a route to the host of `own`. `first` is the Service of the host's first port.
+    fn adapt(&self, mut route: Route, first: &Id, own: &Id) -> Route {
+        for target in route
+            .to
+            .iter_mut()
+            .filter(|it| it.follows_port && it.id == *first)
+        {
+            target.id = own.clone();
+        }
+        let is_foreign = |it: &Target| it.is_service && it.id.namespace != own.namespace;
+        let foreign = "calls cannot be routed to a Service in another namespace";
+        if route.to.iter().any(is_foreign) {
+            self.origin.differs(
+                Routing,
+                &format!("{foreign}, so {REFUSES}; let the callers use that Service's host"),
+            );
+            return route.refusing();
+        }
+        if route
+            .mirrors
+            .iter()
+            .any(|mirror| is_foreign(&mirror.target))
+        {
+            self.origin
+                .differs(Routing, &format!("{foreign}, so a mirror is left out"));
+            route.mirrors.retain(|mirror| !is_foreign(&mirror.target));
+        }
+        if route.to.iter().all(|target| target.is_service) {
+            return route;
+        }
+        // The upstream expects the name that callers used before.
+        if let Some(name) = &self.external {
+            let rewrite = route.fields.entry("rewrite").or_insert_with(|| json!({}));
+            if rewrite.get("host").is_none() {
+                rewrite["host"] = json!(name);
+            }
+        }
+        with_proxy_defaults(route)
+    }
+}
+
+/// Skein routes no TCP connection between Services. A rule that changes nothing is harmless.
+fn report_streams<'a>(service: &VirtualService<'a>, builder: &mut Builder<'a>) {
+    let inventory = builder.inventory;
+    let host = |name| resolve(name, &service.id.namespace, inventory);
+    for stream in service
+        .streams
+        .iter()
+        .filter(|it| service.applies_on(&it.scope, None))
+    {
+        let destinations = stream
+            .rule
+            .list("route")
+            .into_iter()
+            .filter_map(|it| it.get("destination"));
+        let destinations: Vec<_> = destinations.collect();
+        let is_unchanged = |destination: &Field<'a>| {
+            let target = text(*destination, "host").map(host);
+            let ports = port(*destination, "port.number").zip(stream.scope.port);
+            text(*destination, "subset").is_none()
+                && ports.is_none_or(|(to, from)| to == from)
+                && service
+                    .hosts
+                    .iter()
+                    .all(|own| own.text().map(host) == target)
+        };
+        match destinations.iter().all(is_unchanged) {
+            true => stream.rule.same(),
+            false => stream.rule.dropped(
+                Routing,
+                "TCP connections within the mesh go to any instance of the Service that was \
+                 called; use a tcp Listener to split them",
+            ),
+        }
+        for destination in destinations {
+            if let Some(Host::Service(id)) = text(destination, "host").map(host) {
+                let target = builder.service(destination, &id, port(destination, "port.number"));
+                target.protocol.get_or_insert(Protocol::Tcp);
+            }
+        }
+    }
+}
+
+/// In Skein the hash key belongs to a route, so a Service with consistent hashing needs one.
+fn hashing_sites<'a>(routed: &BTreeSet<Id>, destinations: &Destinations<'a>) -> Vec<Site<'a>> {
+    let mut sites = Vec::new();
+    let builder = &destinations.builder;
+    for (id, services) in builder
+        .services
+        .iter()
+        .filter(|(id, _)| !routed.contains(id))
+    {
+        for service in services {
+            let declared = builder
+                .inventory
+                .port(id, service.port)
+                .and_then(Protocol::of_port);
+            let host = Host::Service(id.clone());
+            let policy = destinations.policy(&Upstream {
+                host,
+                port: service.port,
+                subset: None,
+                is_http2: false,
+            });
+            let hash = policy
+                .hash()
+                .filter(|_| service.protocol.or(declared) != Some(Protocol::Tcp));
+            let Some((hash, origin)) = hash.zip(policy.sections().next()) else {
+                continue;
+            };
+            let mut route = Route {
+                to: vec![Target::service(service.id.clone())],
+                ..Route::default()
+            };
+            route.set(json!({ "retry": retry(None), "hash": hash }));
+            sites.push(Site {
+                origin,
+                owner: service.id.clone(),
+                domain: service.domain(),
+                listener: None,
+                routes: vec![route],
+            });
+        }
+    }
+    sites
+}
