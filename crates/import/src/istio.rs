@@ -64,7 +64,7 @@ pub(crate) fn convert(documents: &[Field<'_>], options: &Options, output: &mut O
 
     gateways.listeners.write(builder.output);
     write_sites(&sites, builder.output);
-    destinations.finish(documents.first().copied());
+    let output = destinations.finish(documents.first().copied());
     for (origin, policy) in policies {
         output.add(origin, policy.into());
     }

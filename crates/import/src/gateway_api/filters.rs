@@ -62,9 +62,11 @@ impl Redirect {
         let scheme = self.scheme.as_deref();
         let wanted = self
             .port
-            .or(scheme.map(default_port))
-            .or(origin.map(|it| it.port));
-        let default = scheme.or(origin.map(|it| it.scheme)).map(default_port);
+            .or_else(|| scheme.map(default_port))
+            .or_else(|| origin.map(|it| it.port));
+        let default = scheme
+            .or_else(|| origin.map(|it| it.scheme))
+            .map(default_port);
         let is_request_default = origin.is_none_or(|it| it.port == default_port(it.scheme));
         let is_implied = match self.host {
             Some(_) => wanted == default,

@@ -121,7 +121,7 @@ fn service(
         .into_iter()
         .flat_map(|it| &it.ports);
     let named = ports.find(|port| port.name.is_some() && port.name == reference.section);
-    let port = reference.port.or(named.map(|port| port.number));
+    let port = reference.port.or_else(|| named.map(|port| port.number));
     if reference.section.is_some() && port.is_none() {
         return refusal("the input has no Service with a port of this name");
     }

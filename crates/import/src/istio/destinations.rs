@@ -1,6 +1,7 @@
 //! Turns the destinations of routes into Services and Clusters, with the subsets and policies of
 //! DestinationRules and the endpoints of ServiceEntries.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, HashSet};
 use std::rc::Rc;
 
@@ -17,18 +18,23 @@ use crate::kubernetes::hosts::{covers, specificity};
 use crate::kubernetes::object::{Id, Object};
 use crate::kubernetes::read::{Labels, compact, labels, number, port, required, selects, text};
 use crate::kubernetes::route::{REFUSES, Target};
+use crate::output::Output;
 
 #[derive(Debug)]
 struct DestinationRule<'a> {
     spec: Field<'a>,
     namespace: String,
     host: Host,
+    /// The host's full name, which may be a wildcard.
+    pattern: String,
     policy: Option<Field<'a>>,
     subsets: BTreeMap<&'a str, Subset<'a>>,
 }
 
 #[derive(Debug)]
 struct Subset<'a> {
+    field: Field<'a>,
+    is_used: Cell<bool>,
     labels: Labels,
     policy: Option<Field<'a>>,
 }
@@ -67,15 +73,19 @@ impl<'a> Destinations<'a> {
             )]);
             let read_subset = |field: Field<'a>| {
                 let subset = Subset {
+                    field,
+                    is_used: Cell::new(false),
                     labels: labels(field, "labels"),
                     policy: field.get("traffic_policy"),
                 };
                 Some((required(field, "name", text(field, "name"))?, subset))
             };
+            let host = resolve(host, &object.id.namespace, builder.inventory);
             Some(DestinationRule {
                 spec,
                 namespace: object.id.namespace.clone(),
-                host: resolve(host, &object.id.namespace, builder.inventory),
+                pattern: host.dns_name(),
+                host,
                 policy: spec.get("traffic_policy"),
                 subsets: spec
                     .list("subsets")
@@ -188,13 +198,13 @@ impl<'a> Destinations<'a> {
     /// The rules for a host: those of the most specific pattern, oldest first.
     fn rules_for(&self, host: &Host) -> Vec<&DestinationRule<'a>> {
         let name = host.dns_name();
-        let patterns = self.rules.iter().map(|rule| rule.host.dns_name());
+        let patterns = self.rules.iter().map(|rule| &rule.pattern);
         let best = patterns
             .filter(|it| covers(it, &name))
             .max_by_key(|it| specificity(it));
         self.rules
             .iter()
-            .filter(|rule| Some(rule.host.dns_name()) == best)
+            .filter(|rule| Some(&rule.pattern) == best)
             .collect()
     }
 
@@ -207,7 +217,10 @@ impl<'a> Destinations<'a> {
 
     fn subset_labels(&self, origin: Field<'_>, upstream: &Upstream) -> Labels {
         match (self.subset(upstream), &upstream.subset) {
-            (Some(subset), _) => subset.labels.clone(),
+            (Some(subset), _) => {
+                subset.is_used.set(true);
+                subset.labels.clone()
+            }
             (None, None) => Labels::new(),
             (None, Some(name)) => {
                 let text = format!(
@@ -267,7 +280,7 @@ impl<'a> Destinations<'a> {
     ) -> Option<Id> {
         let entry = self.entry(&upstream);
         let entry_port = entry.as_ref().and_then(|entry| entry.port(upstream.port));
-        upstream.port = upstream.port.or(entry_port.map(|port| port.number));
+        upstream.port = upstream.port.or_else(|| entry_port.map(|port| port.number));
         if let Some(id) = self.builder.cluster(&upstream) {
             return Some(id);
         }
@@ -315,6 +328,8 @@ impl<'a> Destinations<'a> {
     ) -> Option<Vec<Value>> {
         let given = self.builder.given_endpoints(upstream);
         if !given.is_empty() {
+            self.subset(upstream)
+                .inspect(|subset| subset.is_used.set(true));
             return Some(given.into_iter().map(Value::from).collect());
         }
         let labels = self.subset_labels(origin, upstream);
@@ -407,7 +422,7 @@ impl<'a> Destinations<'a> {
     }
 
     /// Applies the traffic policies to the Services, and writes the Services and Clusters.
-    pub(super) fn finish(mut self, origin: Option<Field<'_>>) {
+    pub(super) fn finish(mut self, origin: Option<Field<'_>>) -> &'a mut Output {
         let mut services = std::mem::take(&mut self.builder.services);
         for (id, services) in &mut services {
             for service in services {
@@ -429,10 +444,14 @@ impl<'a> Destinations<'a> {
         self.rules
             .iter()
             .for_each(|rule| self.report_unapplied(rule));
-        self.builder.finish(origin);
+        self.builder.finish(origin)
     }
 
     fn report_unapplied(&self, rule: &DestinationRule<'_>) {
+        for subset in rule.subsets.values().filter(|it| !it.is_used.get()) {
+            let text = "no route uses this subset; in Skein a route selects it by its labels";
+            subset.field.differs(Behavior, text);
+        }
         let subsets = rule.subsets.values().filter_map(|subset| subset.policy);
         for section in rule
             .policy

@@ -8,6 +8,7 @@ use super::destinations::Destinations;
 use super::gateway::{Gateways, Server, ServerHost};
 use super::http_route::with_proxy_defaults;
 use super::virtual_service::{StreamRoute, VirtualService};
+use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
 use crate::kubernetes::builder::Protocol;
 use crate::kubernetes::hosts::{Site, intersection};
@@ -212,87 +213,99 @@ fn handle_missing_gateways<'a>(
     let is_only = gateways.known.is_empty() && missing.iter().all(|(_, id)| *id == missing[0].1);
     for (service, id) in missing {
         let origin = service.spec.get("gateways").unwrap_or(service.spec);
-        let absent = format!("the Gateway `{id}` is not in the input");
         if !is_only {
             origin.differs(
                 Routing,
-                &format!("{absent}, so these routes are not served on it; import it too"),
+                &format!(
+                    "the Gateway `{id}` is not in the input, so these routes are not served on \
+                     it; import it too"
+                ),
             );
             continue;
         }
-        let mut listeners = Vec::new();
-        for route in service
-            .http
-            .iter()
-            .filter(|it| service.applies_on(&it.scope, Some(&id)))
-        {
-            match route.scope.port {
-                Some(port) => route.origin.differs(
-                    Routing,
-                    &format!(
-                        "{absent}, so this rule for its port {port} is left out; import it too"
-                    ),
+        assume_gateway(service, &id, origin, gateways, output);
+    }
+}
+
+/// Adds the servers that the routes of `service` need on the missing Gateway `id`.
+fn assume_gateway<'a>(
+    service: &VirtualService<'a>,
+    id: &Id,
+    origin: Field<'a>,
+    gateways: &mut Gateways<'a>,
+    output: &mut Output,
+) {
+    let absent = format!("the Gateway `{id}` is not in the input");
+    let mut listeners = Vec::new();
+    for route in service
+        .http
+        .iter()
+        .filter(|it| service.applies_on(&it.scope, Some(id)))
+    {
+        match route.scope.port {
+            Some(port) => route.origin.differs(
+                Routing,
+                &format!("{absent}, so this rule for its port {port} is left out; import it too"),
+            ),
+            None => origin.differs(
+                Behavior,
+                &format!(
+                    "{absent}, so the virtual host attaches to every http listener; import it \
+                     too, or set `listeners`"
                 ),
-                None => origin.differs(
-                    Behavior,
-                    &format!(
-                        "{absent}, so the virtual host attaches to every http listener; import it \
-                         too, or set `listeners`"
-                    ),
+            ),
+        }
+        listeners.push(None);
+    }
+    for stream in service
+        .streams
+        .iter()
+        .filter(|it| service.applies_on(&it.scope, Some(id)))
+    {
+        let is_tls = !stream.server_names.is_empty();
+        if let Some(port) = stream.scope.port.or_else(|| is_tls.then_some(443)) {
+            origin.differs(
+                Behavior,
+                &format!(
+                    "{absent}, so port {port} forwards connections without terminating TLS; \
+                     import it too"
                 ),
-            }
-            listeners.push(None);
+            );
+            let transport = if is_tls {
+                Transport::Passthrough
+            } else {
+                Transport::Tcp
+            };
+            let socket = Socket {
+                proxies: String::new(),
+                port,
+                transport,
+            };
+            let server = listeners::Server {
+                origin,
+                gateway: id.clone(),
+                socket,
+                tls: None,
+            };
+            listeners.extend(gateways.listeners.add(server, output).map(Some));
         }
-        for stream in service
-            .streams
+    }
+    for listener in listeners {
+        if gateways
+            .servers
             .iter()
-            .filter(|it| service.applies_on(&it.scope, Some(&id)))
+            .all(|server| server.listener != listener)
         {
-            let is_tls = !stream.server_names.is_empty();
-            if let Some(port) = stream.scope.port.or(is_tls.then_some(443)) {
-                origin.differs(
-                    Behavior,
-                    &format!(
-                        "{absent}, so port {port} forwards connections without terminating TLS; \
-                         import it too"
-                    ),
-                );
-                let transport = if is_tls {
-                    Transport::Passthrough
-                } else {
-                    Transport::Tcp
-                };
-                let socket = Socket {
-                    proxies: String::new(),
-                    port,
-                    transport,
-                };
-                let server = listeners::Server {
-                    origin,
-                    gateway: id.clone(),
-                    socket,
-                    tls: None,
-                };
-                listeners.extend(gateways.listeners.add(server, output).map(Some));
-            }
-        }
-        for listener in listeners {
-            if gateways
-                .servers
-                .iter()
-                .all(|server| server.listener != listener)
-            {
-                let hosts = vec![ServerHost::parse("*", &id)];
-                let (gateway, selector) = (id.clone(), Labels::new());
-                gateways.servers.push(Server {
-                    origin,
-                    gateway,
-                    selector,
-                    listener,
-                    hosts,
-                    redirects_to_https: false,
-                });
-            }
+            let hosts = vec![ServerHost::parse("*", id)];
+            let (gateway, selector) = (id.clone(), Labels::new());
+            gateways.servers.push(Server {
+                origin,
+                gateway,
+                selector,
+                listener,
+                hosts,
+                redirects_to_https: false,
+            });
         }
     }
 }

@@ -105,8 +105,10 @@ impl<'a> MeshHost<'a, '_> {
         let mut sites = Vec::new();
         for service in services {
             let declared = builder.inventory.port(&self.id, service.port);
-            let port = service.port.or(declared.map(|it| it.number));
-            let protocol = service.protocol.or(declared.and_then(Protocol::of_port));
+            let port = service.port.or_else(|| declared.map(|it| it.number));
+            let protocol = service
+                .protocol
+                .or_else(|| declared.and_then(Protocol::of_port));
             let routes = self.service.routes_on(None, port);
             if routes.is_empty() || protocol == Some(Protocol::Tcp) {
                 let text = format!(

@@ -105,7 +105,7 @@ impl<'a> Policy<'a> {
     }
 
     pub(super) fn service_settings(&self) -> Map {
-        let mut settings = self.common_settings();
+        let settings = self.common_settings();
         let pool = self.section("connection_pool");
         for path in [
             "tcp.tcp_keepalive",
@@ -343,8 +343,8 @@ fn balancer(field: Field<'_>) -> Map {
             .and_then(Field::float)
             .map(|it| it.round().clamp(1.0, 100.0) as u64)
     };
-    let window =
-        nonzero_time(field, "warmup.duration").or(nonzero_time(field, "warmup_duration_secs"));
+    let window = ["warmup.duration", "warmup_duration_secs"].map(|it| nonzero_time(field, it));
+    let window = window.into_iter().flatten().next();
     let slow_start = compact(json!({
         "window": window,
         "aggression": decimal("warmup.aggression"),
@@ -417,11 +417,12 @@ fn connections(pool: Field<'_>) -> Map {
 fn outlier(field: Field<'_>) -> Map {
     // The deprecated field counts gateway errors, and turns the count of all 5xx off.
     let deprecated = number(field, "consecutive_errors").filter(|count| *count > 0);
+    let errors = number(field, "consecutive_5xx_errors").or_else(|| deprecated.and(Some(0)));
     let gateway_errors = number(field, "consecutive_gateway_errors").or(deprecated);
     let is_split = flag(field, "split_external_local_origin_errors");
     let local_failures = number(field, "consecutive_local_origin_failures").filter(|_| is_split);
     let mut outlier = compact(json!({
-        "consecutive_5xx": number(field, "consecutive_5xx_errors").or(deprecated.and(Some(0))),
+        "consecutive_5xx": errors,
         "consecutive_gateway_failure": gateway_errors.filter(|count| *count > 0),
         "split_external_local_origin_errors": is_split,
         "consecutive_local_origin_failure": local_failures,

@@ -287,7 +287,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Writes the Clusters and Services. `origin` gets the findings about the command line.
-    pub(crate) fn finish(self, origin: Option<Field<'_>>) {
+    pub(crate) fn finish(self, origin: Option<Field<'_>>) -> &'a mut Output {
         self.report_unused(origin);
         for Cluster { origin, id, fields } in self.clusters.into_values() {
             let mut cluster = compact(
@@ -303,6 +303,7 @@ impl<'a> Builder<'a> {
                     .add(service.origin, service_json(service, port).into());
             }
         }
+        self.output
     }
 
     fn report_unused(&self, origin: Option<Field<'_>>) {

@@ -7,7 +7,7 @@ use proxy_config::DEFAULT_NAMESPACE;
 
 use super::read::{required, text};
 use crate::field::Field;
-use crate::finding::Impact::{Behavior, Routing, Security, Telemetry};
+use crate::finding::Impact::{self, Behavior, Routing, Security, Telemetry};
 
 pub(crate) const GATEWAY_API_GROUP: &str = "gateway.networking.k8s.io";
 /// The annotations of deployment tools, which say nothing about traffic.
@@ -163,50 +163,7 @@ impl<'a> Object<'a> {
         let kind = self.kind;
         let spec = self.field.peek("spec");
         let has = |name| spec.and_then(|spec| spec.peek(name)).is_some();
-        let (impact, consequence) = match kind {
-            "EnvoyFilter" => (
-                Security,
-                "Skein cannot apply patches to Envoy's config, so whatever they enforce is lost; \
-                 use the built-in filters",
-            ),
-            "RequestAuthentication" => (
-                Security,
-                "tokens are not verified; add a `jwt` filter to the listener or virtual host",
-            ),
-            "WasmPlugin" => (
-                Security,
-                "the plugin does not run; add it with `skein plugin add` and a `wasm` filter",
-            ),
-            "NetworkPolicy" => (
-                Security,
-                "its restrictions do not apply; write an Authorization or a Segment",
-            ),
-            "Ingress" => (
-                Routing,
-                "its routes are not served; convert it to the Gateway API first",
-            ),
-            "Sidecar" => (
-                Routing,
-                "every Service can reach every other and all outside hosts; restrict calls with \
-                 Authorizations",
-            ),
-            "WorkloadEntry" => (
-                Routing,
-                "the workload gets no traffic; list it in the Service's `instances`",
-            ),
-            "Telemetry" => (
-                Telemetry,
-                "set `access_logs` and `tracing` in Defaults instead",
-            ),
-            "GatewayClass" => (
-                Behavior,
-                "Skein serves the Gateways of every class, without the class's parameters",
-            ),
-            "IstioOperator" | "ProxyConfig" => (
-                Behavior,
-                "Istio's own settings do not apply; see Defaults for Skein's",
-            ),
-            "WorkloadGroup" => (Behavior, "instances register themselves with `skein run`"),
+        let (impact, consequence) = known_loss(kind).unwrap_or_else(|| match kind {
             _ if self.is_istio() => (
                 Routing,
                 "it has no effect here; Istio's routes and policies need `skein import istio`",
@@ -228,8 +185,58 @@ impl<'a> Object<'a> {
             },
             _ if kind.contains("Route") => (Routing, "its routes are not served"),
             _ => (Behavior, "Skein has no counterpart"),
-        };
+        });
         let text = format!("{kind} `{}` is not converted: {consequence}", self.id.name);
         self.field.dropped(impact, &text);
     }
+}
+
+/// What is lost with an object of a well-known kind.
+fn known_loss(kind: &str) -> Option<(Impact, &'static str)> {
+    Some(match kind {
+        "EnvoyFilter" => (
+            Security,
+            "Skein cannot apply patches to Envoy's config, so whatever they enforce is lost; use \
+             the built-in filters",
+        ),
+        "RequestAuthentication" => (
+            Security,
+            "tokens are not verified; add a `jwt` filter to the listener or virtual host",
+        ),
+        "WasmPlugin" => (
+            Security,
+            "the plugin does not run; add it with `skein plugin add` and a `wasm` filter",
+        ),
+        "NetworkPolicy" => (
+            Security,
+            "its restrictions do not apply; write an Authorization or a Segment",
+        ),
+        "Ingress" => (
+            Routing,
+            "its routes are not served; convert it to the Gateway API first",
+        ),
+        "Sidecar" => (
+            Routing,
+            "every Service can reach every other and all outside hosts; restrict calls with \
+             Authorizations",
+        ),
+        "WorkloadEntry" => (
+            Routing,
+            "the workload gets no traffic; list it in the Service's `instances`",
+        ),
+        "Telemetry" => (
+            Telemetry,
+            "set `access_logs` and `tracing` in Defaults instead",
+        ),
+        "GatewayClass" => (
+            Behavior,
+            "Skein serves the Gateways of every class, without the class's parameters",
+        ),
+        "IstioOperator" | "ProxyConfig" => (
+            Behavior,
+            "Istio's own settings do not apply; see Defaults for Skein's",
+        ),
+        "WorkloadGroup" => (Behavior, "instances register themselves with `skein run`"),
+        _ => return None,
+    })
 }

@@ -12,7 +12,7 @@ use proxy_config::compiled::{CompiledConfig, TargetNode};
 use proxy_config::{EndpointHealth, ExplainRequest, Reference, compile, explain, parse_documents};
 use serde_json::{Value, json};
 
-use crate::support::{converted_with, findings};
+use crate::support::converted_with;
 
 /// The result of an import, as a node runs it.
 pub(crate) struct Imported {
@@ -27,7 +27,7 @@ pub(crate) fn manifests(product: Product, text: &str) -> String {
         let (head, spec) = document
             .trim()
             .split_once('\n')
-            .unwrap_or((document.trim(), "{}"));
+            .unwrap_or_else(|| (document.trim(), "{}"));
         let Some((kind, name)) = head.split_once(' ').filter(|_| !head.contains(':')) else {
             return document.trim().to_owned();
         };
@@ -55,7 +55,6 @@ impl Imported {
         let cluster_endpoints = pairs.map(|(a, b)| (a.to_string(), b.to_string())).collect();
         let inputs = [("input.yaml", &*manifests(product, text))];
         let conversion = converted_with(product, &inputs, &Options { cluster_endpoints });
-        println!("{}{}", conversion.yaml, findings(&conversion).join("\n"));
         let resources = parse_documents("output", &conversion.yaml).unwrap();
         let node = TargetNode {
             node: "n1".parse().unwrap(),
@@ -139,7 +138,8 @@ impl Imported {
         for part in parts {
             assert!(
                 bare(&self.conversion.yaml).contains(&bare(part)),
-                "no {part}"
+                "no {part} in\n{}",
+                self.conversion.yaml
             );
         }
         self

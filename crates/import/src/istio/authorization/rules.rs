@@ -162,7 +162,7 @@ pub(super) fn translate<'a>(
                 (Err(reason), Effect::Deny) => {
                     condition.field.dropped(
                         Security,
-                        &format!("{reason}, so this rule denies requests whatever this condition"),
+                        &format!("{reason}, so this rule ignores the condition and denies more"),
                     );
                 }
             }
