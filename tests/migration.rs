@@ -3,5 +3,6 @@
 mod etcd;
 mod export_command;
 mod import_command;
+mod istio_guide;
 mod xds_client;
 mod xds_port;

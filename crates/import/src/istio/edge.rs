@@ -7,6 +7,7 @@ use serde_json::json;
 use super::destinations::Destinations;
 use super::gateway::{Gateways, Server, ServerHost};
 use super::http_route::with_proxy_defaults;
+use super::matches::Scope;
 use super::virtual_service::{StreamRoute, VirtualService};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
@@ -236,12 +237,9 @@ fn assume_gateway<'a>(
     output: &mut Output,
 ) {
     let absent = format!("the Gateway `{id}` is not in the input");
+    let applies = |scope: &Scope| service.applies_on(scope, Some(id));
     let mut listeners = Vec::new();
-    for route in service
-        .http
-        .iter()
-        .filter(|it| service.applies_on(&it.scope, Some(id)))
-    {
+    for route in service.http.iter().filter(|it| applies(&it.scope)) {
         match route.scope.port {
             Some(port) => route.origin.differs(
                 Routing,
@@ -257,11 +255,7 @@ fn assume_gateway<'a>(
         }
         listeners.push(None);
     }
-    for stream in service
-        .streams
-        .iter()
-        .filter(|it| service.applies_on(&it.scope, Some(id)))
-    {
+    for stream in service.streams.iter().filter(|it| applies(&it.scope)) {
         let is_tls = !stream.server_names.is_empty();
         if let Some(port) = stream.scope.port.or_else(|| is_tls.then_some(443)) {
             origin.differs(

@@ -59,10 +59,8 @@ impl Credential<'_> {
                     builder,
                 )
             }
-            None => format!(
-                "{}/ca.crt",
-                first.directory("ca.crt, with all CAs listed here,")
-            ),
+            None if sources.len() == 1 => format!("{}/ca.crt", first.directory("ca.crt")),
+            None => format!("{}/ca.crt", first.directory("all listed CAs as ca.crt")),
         })
     }
 

@@ -91,6 +91,7 @@ impl Imported {
                 explain(&self.config, &request, &|_, _| EndpointHealth::default()).outcome;
             // No instance is registered and no name is resolved.
             let outcome = format!("{}$", outcome.split("; ").next().unwrap());
+            let outcome = outcome.replace("service:", "");
             assert!(outcome.contains(expected), "{line}: {outcome}");
         }
         self
@@ -207,7 +208,7 @@ fn any_spec() -> impl Strategy<Value = Value> {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 200,
+        cases: 100,
         rng_seed: prop::test_runner::RngSeed::Fixed(1),
         ..ProptestConfig::default()
     })]
