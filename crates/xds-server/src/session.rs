@@ -215,7 +215,7 @@ impl Session {
             self.inherit_clusters();
         }
         let subscription = self.subscriptions.slot(kind).as_mut();
-        let changes = subscription.and_then(|it| it.take_changes(&self.view, withheld, now));
+        let changes = subscription.and_then(|it| it.take_changes(&self.view, withheld));
         let Some(changes) = changes else {
             return Ok(None);
         };
@@ -268,7 +268,8 @@ impl Session {
             && (earlier.iter().any(is_busy) || self.awaited.iter().any(|it| it.kind < kind))
     }
 
-    /// The updates that would replace a working listener or route with one that cannot work.
+    /// The updates that would replace a working listener or route with one that cannot work. A
+    /// client that has none yet gets them all the same, so that its other routes serve.
     fn withheld(&self, kind: ResourceType, own: &Subscription) -> NameSet {
         let unusable = match kind {
             Listener | Route => self.subscriptions.unusable_clusters(),
@@ -380,9 +381,10 @@ impl Session {
             return false;
         }
         let used = self.subscriptions.stale_in_use();
+        let unusable = self.subscriptions.unusable_clusters();
         let due = ResourceType::ALL.into_iter().filter_map(|kind| {
             let subscription = self.subscriptions.slot(kind).as_mut()?;
-            subscription.expire(&used[kind as usize], now)
+            subscription.expire(&used[kind as usize], &unusable, now)
         });
         self.sweep_at = due.min();
         self.sweep_at.is_some_and(|at| at <= now)

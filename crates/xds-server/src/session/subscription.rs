@@ -48,8 +48,8 @@ pub(super) struct Subscription {
     pub(super) nack: Option<Nack>,
 }
 
+#[derive(Default)]
 struct Stale {
-    since: Instant,
     unused_since: Option<Instant>,
     is_expired: bool,
 }
@@ -129,7 +129,8 @@ impl Subscription {
 
     /// Records what the client has from an earlier stream, after its first request.
     pub(super) fn resume(&mut self, resume: &Resume, view: &View) {
-        if self.protocol == Protocol::StateOfTheWorld {
+        // A delta client lists its resources, except for the removed routes of draining listeners.
+        if self.protocol == Protocol::StateOfTheWorld || self.kind == ResourceType::Route {
             for name in self.dirty.clone() {
                 self.inherit(name);
             }
@@ -287,12 +288,11 @@ impl Subscription {
         &mut self,
         view: &View,
         withheld: BTreeSet<Name>,
-        now: Instant,
     ) -> Option<Changes> {
         let mut changes = Changes::new();
         for name in std::mem::take(&mut self.dirty) {
             if !withheld.contains(&name) {
-                self.compare(name, view, now, &mut changes);
+                self.compare(name, view, &mut changes);
             }
         }
         self.dirty = withheld;
@@ -310,7 +310,7 @@ impl Subscription {
         (std::mem::take(&mut self.must_respond) || !changes.is_empty()).then_some(changes)
     }
 
-    fn compare(&mut self, name: Name, view: &View, now: Instant, changes: &mut Changes) {
+    fn compare(&mut self, name: Name, view: &View, changes: &mut Changes) {
         let is_forced = self.forced.remove(&name);
         if let Some(resource) = view.get(self.kind, &name) {
             self.stale.remove(&name);
@@ -333,11 +333,7 @@ impl Subscription {
             return;
         }
         self.has_new_stale |= !self.is_stale(&name);
-        self.stale.entry(name.clone()).or_insert(Stale {
-            since: now,
-            unused_since: None,
-            is_expired: false,
-        });
+        self.stale.entry(name.clone()).or_default();
         if let Some(last) = last.filter(|last| is_forced || !self.was_sent(last)) {
             changes.insert(name, Some(last));
         }
@@ -397,6 +393,8 @@ impl Subscription {
             }
             if let Some(entry) = self.entries.get_mut(&name) {
                 (entry.is_removed, entry.in_flight) = (true, Some(nonce));
+                // Even after a NACK, no route may count on this cluster any more.
+                (entry.accepted).take_if(|_| self.kind == ResourceType::Cluster);
             }
             if self.protocol == Protocol::Delta {
                 removed.push(name);
@@ -425,22 +423,22 @@ impl Subscription {
 
     /// Schedules the removal of the stale resources that are not `used`. Returns when the next one
     /// is due; a time that is not after `now` means that there are removals to send.
-    pub(super) fn expire(&mut self, used: &BTreeSet<Name>, now: Instant) -> Option<Instant> {
+    ///
+    /// The `unusable` ones are due at once: they serve nothing, and cause further NACKs.
+    pub(super) fn expire(
+        &mut self,
+        used: &BTreeSet<Name>,
+        unusable: &BTreeSet<Name>,
+        now: Instant,
+    ) -> Option<Instant> {
         let mut next: Option<Instant> = None;
         for (name, stale) in self.stale.iter_mut().filter(|(_, it)| !it.is_expired) {
             let unused_since = stale.unused_since.unwrap_or(now);
             stale.unused_since = (!used.contains(name)).then_some(unused_since);
-            // Kept in every response, a resource that the client rejects would block all others.
-            let is_invalid = self.kind == ResourceType::Cluster
-                && self.protocol == Protocol::StateOfTheWorld
-                && self.rejected.contains(name)
-                && self
-                    .entries
-                    .get(name)
-                    .is_none_or(|it| it.accepted.is_none());
-            let start = is_invalid.then_some(stale.since).or(stale.unused_since);
-            let Some(due) = start.map(|start| start + REMOVAL_DELAY) else {
-                continue;
+            let due = match stale.unused_since {
+                _ if self.kind == ResourceType::Cluster && unusable.contains(name) => now,
+                Some(since) => since + REMOVAL_DELAY,
+                None => continue,
             };
             if due <= now {
                 stale.is_expired = true;

@@ -19,6 +19,8 @@ struct TypeState {
     versions: BTreeMap<Name, u64>,
     has_version: bool,
     subscribed: BTreeSet<Name>,
+    /// A rejection also ends the warming of a listener.
+    rejected: BTreeSet<Name>,
     is_open: bool,
     replies: VecDeque<(u64, Option<String>)>,
 }
@@ -69,9 +71,12 @@ impl Envoy {
             if !is_wildcard && !self.needed(kind).contains(&resource.name) {
                 continue;
             }
-            match is_invalid(resource) {
-                true => error = Some(format!("{} is invalid", resource.name)),
-                false => self.apply(resource),
+            if is_invalid(resource) {
+                error = Some(format!("{} is invalid", resource.name));
+                let state = &mut self.types[kind as usize];
+                state.rejected.insert(resource.name.clone());
+            } else {
+                self.apply(resource);
             }
         }
         let state = &mut self.types[kind as usize];
@@ -118,7 +123,10 @@ impl Envoy {
             for (name, resource) in self.types[kind as usize].warming.clone() {
                 let is_warm = resource.references.iter().all(|it| match it.kind {
                     Endpoints => !self.needs_endpoints.contains(&name),
-                    Secret | Route => self.active(it.kind).contains_key(&it.name),
+                    Secret | Route => {
+                        let state = &self.types[it.kind as usize];
+                        state.active.contains_key(&it.name) || state.rejected.contains(&it.name)
+                    }
                     Cluster | Listener => true,
                 });
                 if is_warm {
@@ -190,6 +198,7 @@ impl Envoy {
         let state = &mut self.types[kind as usize];
         if !is_wildcard {
             state.active.retain(|name, _| needed.contains(name));
+            state.rejected.retain(|name| needed.contains(name));
             state.versions.retain(|name, _| needed.contains(name));
         }
         while needed != state.subscribed

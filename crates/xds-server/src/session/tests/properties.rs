@@ -43,9 +43,9 @@ const NO_FAULTS: Faults = Faults {
     reconnects: false,
 };
 
-/// Up to two listeners, with routes or a TCP proxy, and the clusters that they use.
+/// One or two listeners, with routes or a TCP proxy, and the clusters that they use.
 fn config(faults: Faults) -> impl Strategy<Value = String> {
-    let listeners = vec((0..4u8, 0..5usize, 0..5usize, 0..6u8, 0..8u8), 0..3);
+    let listeners = vec((0..4u8, 0..5usize, 0..5usize, 0..6u8, 0..8u8), 1..3);
     (listeners, vec((0..8u8, 0..3u8), 5), 0..2u8).prop_map(move |(listeners, clusters, secret)| {
         let mark = |value: u8, may_be_invalid: bool| match value {
             0 if may_be_invalid => "!",

@@ -212,6 +212,28 @@ fn a_route_to_a_rejected_cluster_is_withheld() {
 }
 
 #[test]
+fn reverting_a_rejected_cluster_clears_the_nack_at_once() {
+    let mut client = Client::envoy(StateOfTheWorld);
+    assert_eq!(client.apply(ON_B), "C:a,b");
+    assert_eq!(client.reply(Cluster, Some("no such file")), "");
+    assert_eq!(client.wait(SUBSCRIBE_TIMEOUT), "");
+    assert_eq!(client.apply(ON_A), "C:a");
+    assert_eq!(client.ack(Cluster), "");
+    assert!(client.session.progress().is_synced);
+}
+
+#[test]
+fn a_starting_client_gets_its_routes_although_it_rejects_a_cluster() {
+    let mut client = Client::new(Delta, ON_A);
+    assert_eq!(client.subscribe(Cluster, ""), "C:a");
+    assert_eq!(client.reply(Cluster, Some("no such file")), "");
+    assert_eq!(client.wait(SUBSCRIBE_TIMEOUT), "");
+    assert_eq!(client.subscribe(Listener, ""), "L:web");
+    assert_eq!(client.subscribe(Route, "main"), "");
+    assert_eq!(client.ack(Listener), "R:main");
+}
+
+#[test]
 fn waits_are_bounded() {
     let mut client = Client::envoy(Delta);
     assert_eq!(client.apply(ON_B), "C:b");
