@@ -265,9 +265,6 @@ impl Writer {
         command: Command,
         context: Option<ChangeContext>,
     ) -> Result<WriteOutcome, WriteError> {
-        // Apply checks this too. Here it keeps retries out of the log and the admission queue.
-        let writable = self.local_image().check_writable(&caller, &command);
-        writable.map_err(|error| WriteError::Final(command_error(&error)))?;
         let outcome = if context.is_none() && internal::is_own_write(&caller, &command) {
             self.propose_internal(command).await?
         } else {
@@ -295,6 +292,7 @@ impl Writer {
         let store = &self.inner.store;
         self.inner.versions.initialize().await;
         internal::check_version(&store.image()).map_err(WriteError::Final)?;
+        check_writable(&store.image(), &Caller::Internal, &command)?;
         Ok(store.propose(&Proposal::internal(command)).await?)
     }
 
@@ -312,7 +310,11 @@ impl Writer {
             limits,
             ..
         } = &*self.inner;
-        let command = lease_clock.stamp(command, &store.image(), limits);
+        let command = {
+            let image = store.image();
+            check_writable(&image, &caller, &command)?;
+            lease_clock.stamp(command, &image, limits)
+        };
         if matches!(command, Command::Import(_)) {
             versions.initialize().await;
         }
@@ -352,4 +354,11 @@ impl Writer {
             }
         })
     }
+}
+
+/// Rejects a write during an import. Apply does that too, but this keeps clients' retries out of
+/// the log and the admission queue.
+fn check_writable(image: &Image, caller: &Caller, command: &Command) -> Result<(), WriteError> {
+    let writable = image.check_writable(caller, command);
+    writable.map_err(|error| WriteError::Final(command_error(&error)))
 }
