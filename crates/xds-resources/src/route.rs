@@ -5,8 +5,8 @@ mod rewrite;
 
 use proxy_config::Conditions;
 use proxy_config::compiled::{
-    Action, Balance, DirectResponse, HashOn, HashPolicy, HeaderChanges, Mirror, Route, Split,
-    SplitTarget,
+    Action, Balance, DirectResponse, HashOn, HashPolicy, HeaderChanges, Mirror, PathChange, Route,
+    Split, SplitTarget,
 };
 use serde_json::{Value, json};
 
@@ -48,6 +48,7 @@ pub(crate) fn translate(
     };
     let action = match action {
         Action::Forward(split) => {
+            keep_original_path(route, &mut mutations);
             let policies = forward(route, split, conditions, at, cx)?;
             json!({"route": merged(http_targets(split, levels)?, policies)})
         }
@@ -89,6 +90,16 @@ fn respond(response: &DirectResponse, mutations: &mut Value) -> Value {
     }
     let body = (!body.is_empty()).then(|| json!({"inline_string": String::from_utf8_lossy(body)}));
     json!({"direct_response": {"status": status, "body": body}})
+}
+
+/// Skein sends this header too, but `suppress_envoy_headers` disables it with Envoy's others.
+fn keep_original_path(route: &Route, mutations: &mut Value) {
+    if let Value::Array(additions) = &mut mutations["request_headers_to_add"]
+        && !matches!(route.rewrite.path, PathChange::Keep)
+    {
+        let header = json!({"key": "x-envoy-original-path", "value": "%REQ(:path)%"});
+        additions.push(json!({"header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}));
+    }
 }
 
 /// The header mutations of the clusters, if they all have the same.

@@ -13,11 +13,22 @@ use crate::json::{flag, merged, unless_empty};
 use crate::{headers, matching, route};
 
 /// The headers that the proxy sets, whose lookalikes a client must not send.
-const PROXY_HEADERS: [&str; 4] = [
+const PROXY_HEADERS: [&str; 8] = [
+    "content-length",
+    "transfer-encoding",
+    "x-skein-caller",
+    "x-envoy-original-path",
     "x-forwarded-for",
     "x-forwarded-proto",
     "x-forwarded-client-cert",
     "x-request-id",
+];
+
+/// The headers that no upstream gets. Skein does not send the last, which Envoy adds itself.
+const REMOVED_HEADERS: [&str; 3] = [
+    "proxy-authorization",
+    "x-skein-caller",
+    "x-envoy-external-address",
 ];
 
 /// The limit of a route's `respond.body`. Envoy's default is 4 KiB.
@@ -43,7 +54,7 @@ impl<'a> RouteConfig<'a> {
         let ports = Ports::new(listener.bind.port(), &http.router.virtual_hosts());
         let mut mutations = headers::mutations(&http.headers)?;
         if let Value::Array(removed) = &mut mutations["request_headers_to_remove"] {
-            removed.extend(["proxy-authorization", "x-envoy-external-address"].map(Value::from));
+            removed.extend(REMOVED_HEADERS.map(Value::from));
             for name in PROXY_HEADERS {
                 removed.extend(headers::lookalikes(name)?.into_iter().map(Value::from));
             }

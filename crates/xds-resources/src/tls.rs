@@ -105,7 +105,7 @@ pub(crate) fn upstream(
             "match_typed_subject_alt_names": name_matchers(&names),
         }),
         false => {
-            json!({"verify_certificate_hash": pinned_sha256, "allow_expired_certificate": true})
+            json!({"verify_certificate_hash": pinned_sha256})
         }
     };
     let common = json!({
