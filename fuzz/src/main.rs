@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 type Target = fn(&[u8]);
 
 const CRATES: &[&[(&str, Target)]] = &[
+    import::fuzz::TARGETS,
     mesh_gossip::fuzz::TARGETS,
     mesh_identity::fuzz::TARGETS,
     node::fuzz::TARGETS,
@@ -24,6 +25,7 @@ const CRATES: &[&[(&str, Target)]] = &[
     store_raft::fuzz::TARGETS,
     store_server::fuzz::TARGETS,
     tls::fuzz::TARGETS,
+    xds_server::fuzz::TARGETS,
 ];
 
 static SELECTED: OnceLock<Target> = OnceLock::new();

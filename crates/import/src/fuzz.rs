@@ -5,8 +5,13 @@ use proxy_config::{ConfigSet, parse_documents, validate_config};
 use crate::convert::convert;
 use crate::options::{Options, Product};
 
+type Target = fn(&[u8]);
+
+/// The fuzz targets, by name.
+pub const TARGETS: &[(&str, Target)] = &[("import_config", import_config)];
+
 /// Any input, read as any product's config, is refused or gives a valid config.
-pub fn import_config(data: &[u8]) {
+fn import_config(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     for product in [Product::Envoy, Product::Istio, Product::GatewayApi] {
         let inputs = [("input", &*text)];
@@ -20,18 +25,10 @@ pub fn import_config(data: &[u8]) {
 }
 
 #[cfg(test)]
-mod tests {
-    #[test]
-    fn documents_of_any_shape_are_handled() {
-        let inputs = [
-            "",
-            "7",
-            "[[], {}]",
-            "static_resources: { listeners: [1, {}], clusters: {} }",
-            "kind: Gateway\nspec: { servers: [{}], listeners: x }",
-        ];
-        for input in inputs {
-            super::import_config(input.as_bytes());
-        }
-    }
+#[path = "../../../fuzz/replay.rs"]
+mod replay;
+
+#[test]
+fn fuzz_seeds_still_pass() {
+    replay::replay(TARGETS);
 }
