@@ -282,6 +282,7 @@ fn kind_of(extension: &Extension<'_>) -> String {
         None => extension.name.rsplit('.').next().unwrap_or_default(),
     };
     match name {
+        "PluginConfig" if extension.name == "istio.stats" => "istio_stats",
         "rate_limit" => "ratelimit",
         "local_rate_limit" => "local_ratelimit",
         "transcoder" => "grpc_json_transcoder",

@@ -115,9 +115,7 @@ fn a_filter_without_effect_on_routing_or_security_does_not_block() {
         ("rbac", "rules: { action: LOG }"),
         ("router", "start_child_span: true"),
     ] {
-        let imported = import_filter(kind, fields)
-            .complete()
-            .reports("http_filters[0]");
+        let imported = import_filter(kind, fields).complete().reports("input.yaml");
         assert_eq!(listener_filters(&imported), Value::Null, "{kind}");
     }
 }
@@ -158,6 +156,14 @@ fn a_rule_on_the_peer_does_not_trust_x_forwarded_for() {
     let listener = import_manager(&fields).only("Listener");
     let trusts_header = listener["trusted_hops"].as_u64() > Some(0);
     assert!(!trusts_header || listener["filters"][0]["authorize"]["allow"] == json!([]));
+}
+
+#[test]
+fn a_client_cannot_claim_what_envoy_would_have_set() {
+    let internal = "{ header: { name: x-envoy-internal, exact_match: 'true' } }";
+    let imported = import_filter("rbac", &rbac("ALLOW", "{ any: true }", internal));
+    let filters = listener_filters(&imported.blocked_by("client_ips"));
+    assert_eq!(filters, json!([{"authorize": {"allow": []}}]));
 }
 
 #[test]

@@ -206,3 +206,13 @@ fn the_spellings_of_v2_and_spelled_out_defaults_do_not_block() {
     }]);
     assert_eq!(each(&imported, "match"), expected);
 }
+
+#[test]
+fn route_names_become_valid_and_unique() {
+    let routes = ["httproute/shop/rule/0", "7", "cart", "cart"].map(|name| {
+        format!("name: '{name}', match: {{ prefix: '/{name}' }}, route: {{ cluster: a }}")
+    });
+    let imported = import_routes(&routes.each_ref().map(String::as_str)).complete();
+    let expected = json!(["httproute-shop-rule-0", "route-7", "cart", "cart-2"]);
+    assert_eq!(each(&imported, "name"), expected);
+}

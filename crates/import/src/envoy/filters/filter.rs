@@ -47,6 +47,10 @@ impl Filter {
         }
     }
 
+    pub(crate) fn may_reject(&self) -> bool {
+        !matches!(self.kind, "compress" | "cors")
+    }
+
     pub(super) fn at(self, position: usize) -> Self {
         Self { position, ..self }
     }

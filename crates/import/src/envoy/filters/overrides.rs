@@ -59,7 +59,9 @@ impl<'a> Override<'a> {
     fn read(filter: &'a str, any: Field<'a>) -> Self {
         let extension = Extension::of_any(any);
         let (mut config, mut is_disabled) = (extension.config, false);
-        if let Some(wrapper) = config.filter(|_| extension.type_name.ends_with("v3.FilterConfig")) {
+        if let Some(wrapper) =
+            config.filter(|_| extension.type_name.ends_with("route.v3.FilterConfig"))
+        {
             wrapper.same_all(&["is_optional"]);
             is_disabled = is_on(wrapper, "disabled");
             let inner = wrapper.get("config").filter(|it| it.has("@type"));

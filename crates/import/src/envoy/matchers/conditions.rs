@@ -4,6 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::path::{Overlap, Path};
 use super::text::Test;
+use crate::envoy::read::push_new;
 use crate::envoy::settings::unique;
 
 /// One condition. A list matches if any of its values does.
@@ -77,22 +78,21 @@ impl Header {
 }
 
 impl Condition {
-    /// The condition that matches if either does, if one list can hold both.
-    pub(super) fn or(&self, other: &Self) -> Option<Self> {
-        let both = |ours: &[String], theirs: &[String]| {
-            let mut both = ours.to_vec();
-            both.extend(theirs.iter().filter(|it| !ours.contains(it)).cloned());
-            both
-        };
-        Some(match (self, other) {
-            (Self::Methods(a), Self::Methods(b)) => Self::Methods(both(a, b)),
-            (Self::ClientIps(a), Self::ClientIps(b)) => Self::ClientIps(both(a, b)),
-            (Self::Identities(a), Self::Identities(b)) => Self::Identities(both(a, b)),
-            (Self::Claim(name, a), Self::Claim(other, b)) if name == other => {
-                Self::Claim(name.clone(), both(a, b))
+    /// Widens this condition by `other`, if one list can hold both. Returns whether it can.
+    pub(super) fn absorb(&mut self, other: &Self) -> bool {
+        let (ours, theirs) = match (self, other) {
+            (Self::Methods(ours), Self::Methods(theirs))
+            | (Self::ClientIps(ours), Self::ClientIps(theirs))
+            | (Self::Identities(ours), Self::Identities(theirs)) => (ours, theirs),
+            (Self::Claim(name, ours), Self::Claim(other, theirs)) if name == other => {
+                (ours, theirs)
             }
-            _ => return None,
-        })
+            _ => return false,
+        };
+        for value in theirs {
+            push_new(ours, value.clone());
+        }
+        true
     }
 
     /// `None` if the two can be written side by side.
@@ -114,7 +114,10 @@ impl Condition {
             (Self::Header(a), Self::Header(b)) if a.contradicts(b) || b.contradicts(a) => {
                 Overlap::Empty
             }
-            _ => self.or(other).map(|_| Overlap::Inexpressible)?,
+            (Self::ClientIps(_), Self::ClientIps(_))
+            | (Self::Identities(_), Self::Identities(_)) => Overlap::Inexpressible,
+            (Self::Claim(a, _), Self::Claim(b, _)) if a == b => Overlap::Inexpressible,
+            _ => return None,
         })
     }
 

@@ -79,15 +79,12 @@ impl Expr {
             part => vec![part],
         });
         for part in flattened {
-            let list = joined
-                .iter_mut()
-                .find_map(|earlier| match (earlier, &part) {
-                    (Self::Is(earlier), Self::Is(added)) => Some((earlier.or(added)?, earlier)),
-                    _ => None,
-                });
-            match list {
-                Some((both, earlier)) => *earlier = both,
-                None => joined.push(part),
+            let absorbs = |earlier: &mut Self| match (earlier, &part) {
+                (Self::Is(earlier), Self::Is(added)) => earlier.absorb(added),
+                _ => false,
+            };
+            if !joined.iter_mut().any(absorbs) {
+                joined.push(part);
             }
         }
         match joined.len() {
@@ -231,7 +228,10 @@ fn either(one: &Condition, other: &Condition) -> Option<Condition> {
             let is_valid = regex.parse::<Pattern>().is_ok();
             is_valid.then_some(Condition::Path(Path::Regex(regex)))
         }
-        _ => one.or(other),
+        _ => {
+            let mut both = one.clone();
+            both.absorb(other).then_some(both)
+        }
     }
 }
 

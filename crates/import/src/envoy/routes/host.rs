@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 
-use proxy_config::Name;
 use serde_json::{Value, json};
 
 use super::route::{self, Route};
@@ -16,6 +15,9 @@ use crate::envoy::read::{Read, extend};
 use crate::envoy::settings::{drop_enabled, text, without_defaults};
 use crate::field::Field;
 use crate::finding::Impact;
+
+/// The longest name of a route, less room for a suffix such as `-12`.
+const NAME_BYTES_MAX: usize = 57;
 
 pub(super) struct Host<'a> {
     pub(super) origin: Field<'a>,
@@ -64,6 +66,7 @@ impl<'a> Host<'a> {
             ));
         }
         account_for_host(field);
+        report_unrouted_requests(field, &routes);
         Self {
             origin: field,
             name: text(field, "name"),
@@ -194,6 +197,16 @@ fn tls_redirect<'a>(scope: &HostScope<'a, '_>) -> Vec<Route<'a>> {
     )
 }
 
+fn report_unrouted_requests(host: Field<'_>, routes: &[Route<'_>]) {
+    let mut filters = routes.iter().flat_map(|route| &route.filters);
+    let has_default = routes.iter().any(|route| route.conditions.is_empty());
+    if !has_default && filters.any(Filter::may_reject) {
+        let why = "a request without a route gets its 404 before any filter can reject or count \
+                   it; add a last route with `respond: { status: 404 }` to filter it";
+        host.differs(Impact::Behavior, why);
+    }
+}
+
 fn account_for_host(host: Field<'_>) {
     // A rate limit filter is what uses `rate_limits`, and it is reported itself.
     host.same_all(&["metadata", "rate_limits"]);
@@ -217,18 +230,21 @@ fn account_for_host(host: Field<'_>) {
     }
 }
 
-/// A valid name that no earlier route of the host has.
+/// A valid name that resembles Envoy's, and that no earlier route of the host has.
 fn route_name(field: Field<'_>, taken: &mut HashSet<String>) -> Option<String> {
-    let wanted = field.text().filter(|text| !text.is_empty())?;
-    if wanted.parse::<Name>().is_err() || wanted.bytes().all(|byte| byte.is_ascii_digit()) {
-        let why = "metrics and logs use the route's position; name it with up to 63 letters, \
-                   digits, `-`, `_` or `.`";
-        field.differs(Impact::Telemetry, why);
+    let words = field
+        .text()?
+        .split(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c));
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+    let mut wanted = words.join("-");
+    if wanted.is_empty() {
         return None;
     }
+    if !wanted.starts_with(char::is_alphabetic) {
+        wanted.insert_str(0, "route-");
+    }
+    wanted.truncate(NAME_BYTES_MAX);
     let numbered = (2..).map(|number| format!("{wanted}-{number}"));
-    let mut candidates = [wanted.to_owned()].into_iter().chain(numbered);
-    let name = candidates.find(|name| !taken.contains(name))?;
-    taken.insert(name.clone());
-    name.parse::<Name>().is_ok().then_some(name)
+    let mut candidates = [wanted.clone()].into_iter().chain(numbered);
+    candidates.find(|name| taken.insert(name.clone()))
 }

@@ -25,6 +25,8 @@ pub(super) struct Route<'a> {
     /// `to`, `redirect` or `respond`, and the fields that go with it.
     pub(super) action: Value,
     pub(super) edits: NetEdits,
+    /// Whether a JWT rule has split this off from its route.
+    is_part: bool,
 }
 
 /// The routes that one Envoy route has become.
@@ -50,6 +52,7 @@ impl<'a> Route<'a> {
             filters,
             action: action.clone(),
             edits: scope.edits(&[], &scope.effects),
+            is_part: false,
         };
         parts.into_iter().map(route).collect()
     }
@@ -91,8 +94,14 @@ pub(super) fn convert_all<'a>(
         };
         reversed.extend(routes.into_iter().rev());
     }
-    reversed.reverse();
-    reversed
+    let mut routes: Vec<Route<'a>> = Vec::new();
+    for route in reversed.into_iter().rev() {
+        let is_covered = |earlier: &Route<'_>| earlier.conditions.covers(&route.conditions);
+        if !route.is_part || !routes.iter().any(is_covered) {
+            routes.push(route);
+        }
+    }
+    routes
 }
 
 /// Turns a fraction into a weight of the next routes, if they differ only in their clusters.
@@ -190,11 +199,12 @@ fn routes<'a>(
     let mut routes = Vec::new();
     for alternative in &matches.alternatives.list {
         for variant in &action.variants {
-            let Overlap::Exactly(conditions) = alternative.and(&variant.conditions) else {
+            let Overlap::Exactly(whole) = alternative.and(&variant.conditions) else {
                 continue;
             };
-            for (conditions, filters) in scope.site.filters.split(effects, &conditions) {
+            for (conditions, filters) in scope.site.filters.split(effects, &whole) {
                 routes.push(Route {
+                    is_part: conditions != whole,
                     name: level.field.get("name"),
                     action: action.complete(variant, &matches.matched, &conditions),
                     conditions,

@@ -180,7 +180,7 @@ fn to_json(targets: Vec<Target>) -> Value {
     // As a key of the map, `service` would name a Service.
     let is_plain = |it: &Target| it.subset == json!({}) && it.cluster != "service";
     match &merged[..] {
-        [only] if is_plain(only) => json!(only.cluster),
+        [only] if is_plain(only) && only.weight > 0 => json!(only.cluster),
         all if all.iter().all(is_plain) => {
             let weights = all.iter().map(|it| (it.cluster.clone(), json!(it.weight)));
             Value::Object(weights.collect())

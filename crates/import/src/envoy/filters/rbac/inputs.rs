@@ -10,7 +10,7 @@ use crate::envoy::filters::jwt::Payload;
 use crate::envoy::matchers::conditions::Condition;
 use crate::envoy::matchers::expr::Expr;
 use crate::envoy::matchers::text::Test;
-use crate::envoy::settings::{check_field, is_on, number, text};
+use crate::envoy::settings::{check_field, is_on, text};
 use crate::field::Field;
 use crate::finding::Impact;
 
