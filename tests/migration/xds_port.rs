@@ -13,7 +13,8 @@ use xds_resources::ResourceType::{Listener, Route, Secret};
 
 use super::xds_client::{POISON, XdsClient};
 use crate::harness::{
-    Authority, DnsServer, Mesh, Node, SecureMesh, Upstream, https_get, skein, until, until_some,
+    Authority, DnsServer, Mesh, Node, SecureMesh, Upstream, get, https_get, skein, until,
+    until_some,
 };
 
 const PORT: u16 = 18000;
@@ -68,7 +69,7 @@ fn apply_tls_listener(mesh: &Mesh, name: &str, port: u16, nodes: &str) -> String
     let pair = Authority::new(mesh.dir.path(), &format!("{name}-ca")).issue(name, &[]);
     let listener = format!(
         "{{kind: Listener, name: {name}, bind: ':{port}', protocol: http, nodes: {nodes}, \
-         tls: {{certificates: [{{secret: {name}}}]}}}}"
+         tls: {{certificates: [{name}]}}}}"
     );
     mesh.apply(&[pair.secret(name), listener, responding("secure")].join("\n---\n"));
     let key = std::fs::read_to_string(&pair.key).unwrap();
@@ -174,7 +175,9 @@ fn a_nack_reverts_its_rollout_and_an_old_one_blocks_no_other() {
         mesh.skein(&["status"]).ok().stdout,
         mesh.skein(&["xds", "clients"]).ok().stdout,
         mesh.skein(&["doctor"]).exits(1).stdout,
-        node.admin("/ui/api/overview").unwrap().body,
+        get(node.address(9901), "localhost", "/ui/api/overview")
+            .unwrap()
+            .body,
     ] {
         assert!(text.contains("edge rejected the route update"), "{text}");
         assert!(!text.contains('\x1b'));
