@@ -6,6 +6,7 @@ mod http;
 mod manager;
 mod merge;
 mod tcp;
+mod tcp_proxy;
 mod udp;
 
 use proxy_config::{Bind, DEFAULT_NAMESPACE};
@@ -145,7 +146,10 @@ fn listener_filters(listener: Field<'_>) -> Result<Option<&'static str>, Lost> {
         } else if filter.is("ProxyProtocol", "proxy_protocol") {
             proxy_protocol = Some(filter.config.map_or("required", proxy_protocol_mode));
         } else if filter.is("LocalRateLimit", "local_ratelimit") {
-            field.dropped(Behavior, "the rate of new connections is not limited");
+            field.dropped(
+                Security,
+                "the rate of new connections is not limited; limit it in a firewall",
+            );
         } else if filter.is("OriginalDst", "original_dst")
             || filter.is("OriginalSrc", "original_src")
         {

@@ -70,7 +70,8 @@ fn a_rule_on_the_peer_cannot_be_met_by_a_header() {
 fn timeouts_paths_and_headers_of_the_manager_are_converted() {
     let settings = "stream_idle_timeout: 0s, request_timeout: 30s, common_http_protocol_options: \
                     { idle_timeout: 60s }, \
-                    path_with_escaped_slashes_action: UNESCAPE_AND_FORWARD, server_name: shop";
+                    path_with_escaped_slashes_action: UNESCAPE_AND_FORWARD, server_name: shop, \
+                    always_set_request_id_in_response: true";
     let found = import_manager(settings).complete().only("Listener");
     assert_eq!(found["stream_idle_timeout"], "365d");
     assert_eq!(
@@ -148,10 +149,14 @@ fn tls_is_optional_only_if_plaintext_gets_the_same_routes() {
     let same = import_chains(&[chain("", &manager("a", ""), ""), secure.clone()]);
     assert_eq!(same.complete().only("Listener")["tls"]["mode"], "optional");
 
-    let other = import_chains(&[chain("", &manager("b", ""), ""), secure])
+    let other = import_chains(&[chain("", &manager("b", ""), ""), secure.clone()])
         .blocked_by("other TLS requirements");
     assert_ne!(other.only("Listener")["tls"]["mode"], "optional");
     assert_eq!(served(&other), json!({ "*": "a" }));
+
+    let revoking = server_tls("b", "validation_context: { crl: { filename: /crl.pem } }");
+    let lost = import_chains(&[chain("", &manager("a", ""), &revoking), secure]).blocked_by("crl");
+    assert_ne!(lost.only("Listener")["tls"]["mode"], "optional");
 }
 
 #[test]
@@ -198,6 +203,10 @@ fn clients_of_a_lost_chain_do_not_fall_through() {
         found["filters"][0]["authorize"],
         json!({ "deny": [{ "client_ips": ["10.0.0.0/8"] }] })
     );
+
+    let for_one_name = "server_names: [a.example], source_prefix_ranges: { address_prefix: '::' }";
+    import_chains(&[chain(for_one_name, "", ""), chain("", &tcp_proxy("a"), "")])
+        .blocked_by("whole listener");
 
     let imported = import_chains(&[
         chain("source_type: EXTERNAL", "", ""),

@@ -4,7 +4,7 @@ use proxy_config::{AlpnName, ServerName};
 use serde_json::Value;
 
 use super::manager::Manager;
-use super::tcp::TcpProxy;
+use super::tcp_proxy::TcpProxy;
 use crate::envoy::context::Context;
 use crate::envoy::extension::Extension;
 use crate::envoy::read::{Lost, Read, lost, parses, push_new};
@@ -215,7 +215,10 @@ fn other_filter(field: Field<'_>, filter: &Extension<'_>) -> Result<(), Lost> {
         field.dropped(Behavior, "only the node's limit on connections applies");
     } else if filter.is("LocalRateLimit", "local_ratelimit") || filter.is("RateLimit", "ratelimit")
     {
-        field.dropped(Behavior, "the rate of new connections is not limited");
+        field.dropped(
+            Security,
+            "the rate of new connections is not limited; limit it in a firewall",
+        );
     } else {
         let impact = if filter.is("ExtAuthz", "ext_authz") {
             Security

@@ -88,7 +88,6 @@ impl<'a> Manager<'a> {
                 .filter(|it| !it.is_empty() && parses::<HeaderText>(it));
             text.map(|it| it.replace('%', "%%"))
         };
-        let is_on = |name| field.flag_of(name) == Some(true);
         let via = compact(json!({ "via": text("via") }));
         let server = text("server_name");
         let (overwritten, if_absent) =
@@ -97,19 +96,18 @@ impl<'a> Manager<'a> {
                 Some("APPEND_IF_ABSENT") => (None, server),
                 _ => (server, None),
             };
-        let forwarded_port = is_on("append_x_forwarded_port").then(|| port.to_string());
+        let appends_port = field.flag_of("append_x_forwarded_port") == Some(true);
+        let forwarded_port = appends_port.then(|| port.to_string());
         let port_header = compact(json!({ "x-forwarded-port": forwarded_port }));
         let port_edit = if self.trusted_hops > 0 {
             "add_if_absent"
         } else {
             "set"
         };
-        let request_id =
-            is_on("always_set_request_id_in_response").then_some("%REQ(x-request-id)%");
         compact(json!({
             "request": compact(json!({ port_edit: port_header, "add": via })),
             "response": compact(json!({
-                "set": compact(json!({ "server": overwritten, "x-request-id": request_id })),
+                "set": compact(json!({ "server": overwritten })),
                 "add": via,
                 "add_if_absent": compact(json!({ "server": if_absent })),
             })),
@@ -397,6 +395,12 @@ fn other_settings(manager: Field<'_>) {
             "local replies have Skein's own proxy-status header",
         ),
     ]);
+    manager.drop_flag(
+        "always_set_request_id_in_response",
+        true,
+        Telemetry,
+        "only local replies have x-request-id; copy it to another name with `headers`",
+    );
     if let Some(replies) = manager.get("local_reply_config") {
         let mappers = replies.list("mappers");
         if mappers

@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use super::chain::{Action, Chain};
+use super::chain::{Action, Chain, Conditions};
 use crate::envoy::read::{Lost, compact, lost, push_new};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
@@ -53,6 +53,7 @@ impl<'a> Merged<'a> {
             primary,
             accepts_plaintext: twin.is_some(),
         };
+        merged.report_wider_denials();
         let selects_by_alpn = merged.served().find(|it| !it.conditions.alpn.is_empty());
         match selects_by_alpn.filter(|_| !merged.is_plain_tcp()) {
             Some(chain) => Err(lost(
@@ -81,6 +82,24 @@ impl<'a> Merged<'a> {
     pub(super) fn denies_by_source(&self, chain: &Chain<'_>) -> bool {
         let sources = &chain.conditions.sources;
         !sources.is_empty() && *sources != self.primary().conditions.sources
+    }
+
+    /// A denial by source covers the whole listener, even where Envoy chooses another chain.
+    fn report_wider_denials(&self) {
+        let may_overlap = !self.primary().conditions.sources.is_empty();
+        for chain in self.chains.iter().filter(|it| self.denies_by_source(it)) {
+            let Conditions {
+                server_names,
+                alpn,
+                is_tls,
+                sources: _,
+            } = &chain.conditions;
+            if may_overlap || !server_names.is_empty() || !alpn.is_empty() || is_tls.is_some() {
+                let consequence = "its source ranges are denied on the whole listener; adapt the \
+                                   filter `source-ranges`";
+                chain.field.differs(Routing, consequence);
+            }
+        }
     }
 
     /// The Listener's filters on the client's address.
@@ -199,6 +218,8 @@ fn plaintext_twin(chains: &[Chain<'_>]) -> Option<usize> {
     };
     let is_twin = secure.tls.as_ref()?.client_certificate.is_null()
         && secure.is_served()
+        // A chain whose TLS was lost has none either.
+        && plain.is_served()
         && plain.conditions.sources == secure.conditions.sources
         && plain.conditions.alpn.is_empty()
         && plain.conditions.server_names.is_empty()

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::tcp::hash_policy;
+use super::tcp_proxy::hash_policy;
 use crate::envoy::access_log;
 use crate::envoy::context::Context;
 use crate::envoy::extension::Extension;
