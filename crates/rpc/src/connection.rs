@@ -6,7 +6,8 @@
 //! Given an endpoint as a URL, etcdctl 3.4 sends the whole URL as the authority (`:authority:
 //! http://host:port`), which HTTP/2 rejects as malformed. The authority is not used here, so it is
 //! rewritten in place, at the same length, before HTTP/2 sees it. Only the first request needs
-//! this, because later ones refer to its HPACK table entry. HTTP/1.1 is not changed.
+//! this, because later ones refer to its HPACK table entry. HTTP/1.1 is not changed. The same
+//! applies to gRPC's C core, which sends all addresses of an `ipv4:` target.
 
 use std::future::{Future, poll_fn};
 use std::io;

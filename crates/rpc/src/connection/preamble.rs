@@ -216,7 +216,11 @@ fn fix_authority(payload: &mut [u8], flags: u8) -> Option<()> {
         if name == AUTHORITY {
             let is_huffman = *payload.get(at)? & 0x80 != 0;
             let value = skip_string(payload, &mut at)?;
-            replace_scheme(payload.get_mut(value)?, is_huffman);
+            let value = payload.get_mut(value)?;
+            replace_scheme(value, is_huffman);
+            if !is_huffman {
+                replace_address_list(value);
+            }
             return Some(());
         }
         skip_string(payload, &mut at)?;
@@ -239,6 +243,16 @@ fn replace_scheme(value: &mut [u8], is_huffman: bool) {
         value.starts_with(from) && (!is_huffman || value.get(5).is_some_and(|b| b >> 7 == 0));
     if is_url {
         value[..to.len()].copy_from_slice(to);
+    }
+}
+
+/// Makes a valid host name of a list such as `10.0.0.1:80,10.0.0.2:80`. gRPC's C core sends that,
+/// without Huffman coding, for an `ipv4:` target with several addresses.
+fn replace_address_list(value: &mut [u8]) {
+    if value.contains(&b',') {
+        for byte in value.iter_mut().filter(|byte| **byte == b':') {
+            *byte = b'-';
+        }
     }
 }
 
@@ -321,6 +335,13 @@ mod tests {
         }
         assert!(preamble.is_done());
         all
+    }
+
+    #[test]
+    fn rewrites_an_authority_that_lists_addresses() {
+        let request = |authority: &[u8]| opened(&frame(1, 4, &headers(false, authority)));
+        let fixed = request(b"10.0.0.1-80,10.0.0.2-80");
+        assert_eq!(through(&request(b"10.0.0.1:80,10.0.0.2:80"), 5), fixed);
     }
 
     #[test]
