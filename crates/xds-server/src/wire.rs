@@ -52,7 +52,7 @@ impl WireRequest for DiscoveryRequest {
             kind: ResourceType::from_type_url(&self.type_url)?,
             names: Names::All(self.resource_names),
             nonce: self.response_nonce.parse().ok(),
-            error: (self.error_detail).map(|it| printable(&it.message, ERROR_BYTES_MAX)),
+            error: (self.error_detail).map(|it| printable(it.message.trim_end(), ERROR_BYTES_MAX)),
             resume: (!self.version_info.is_empty()).then(|| Resume {
                 revision: parse_version(&self.version_info).map_or(0, |it| it.revision),
                 versions: Vec::new(),
@@ -93,7 +93,7 @@ impl WireRequest for DeltaDiscoveryRequest {
                 unsubscribe: self.resource_names_unsubscribe,
             },
             nonce: self.response_nonce.parse().ok(),
-            error: (self.error_detail).map(|it| printable(&it.message, ERROR_BYTES_MAX)),
+            error: (self.error_detail).map(|it| printable(it.message.trim_end(), ERROR_BYTES_MAX)),
             resume: (!resume.versions.is_empty()).then_some(resume),
         })
     }
