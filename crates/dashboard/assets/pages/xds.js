@@ -33,7 +33,7 @@ function clientTable({ clients, origin }) {
     { title: "Version", class: "short", cell: (row) => version(row.config_revision) },
     { title: "Kind", class: "short", cell: (row) => `${row.kind}, ${row.protocol}` },
     { title: "Server", class: "short", cell: (row) => row.node },
-    { title: "Identity", cell: (row) => [row.identity ?? format.NONE, detail(row.address)] },
+    { title: "Identity", class: "short", cell: (row) => [row.identity ?? format.NONE, detail(row.address)] },
     { title: "Connected", class: "short", cell: (row) => time(row.connected_ms, origin.time_ms) },
   ]);
 }

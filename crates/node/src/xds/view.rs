@@ -188,7 +188,7 @@ impl View {
         };
         let unprobed = self.foreign.values().filter(|it| it.probe.is_some());
         let unprobed = unprobed.map(|cluster| Unsupported {
-            resource: format!("Cluster {}", cluster.key),
+            resource: format!("Cluster/{}", cluster.name),
             path: "probe".to_owned(),
             consequence: "every endpoint counts as healthy, because the cluster's `nodes` \
                           excludes the server"

@@ -162,7 +162,10 @@ struct RevokeReport(Entry);
 impl Report for RevokeReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let Entry { role, name, id, .. } = &self.0;
-        writeln!(out, "revoked {role} login {name} ({id})")
+        match *role == fields::role_name(Role::Xds) {
+            true => writeln!(out, "revoked xDS identity {name} ({id})"),
+            false => writeln!(out, "revoked {role} login {name} ({id})"),
+        }
     }
 }
 
