@@ -232,7 +232,7 @@ fn any_origin_does_not_get_credentials() {
 
 #[test]
 fn a_grpc_authorization_service_gets_a_routes_context() {
-    let service = "grpc_service: { google_grpc: { target_uri: 'authz.test:9000', stat_prefix: a } }, \
+    let service = "grpc_service: { google_grpc: { target_uri: 'authz.test:9000' } }, \
                    with_request_body: { max_request_bytes: 1024 }, transport_api_version: V3";
     let settings = "check_settings: { context_extensions: { area: a }, \
                     disable_request_body_buffering: true }";

@@ -93,7 +93,7 @@ fn origins(policy: Field<'_>) -> Value {
             Some(test) => tests.push(test),
             None => matcher.dropped(
                 Impact::Routing,
-                "these origins are not allowed, because Skein cannot evaluate the matcher; list them",
+                "these origins are not allowed, because the matcher is unsupported; list them",
             ),
         }
     }
