@@ -48,11 +48,7 @@ pub enum ClientError {
         reason: String,
     },
     /// No endpoint could serve the call, and nothing was changed. Retry, or use other endpoints.
-    #[error(
-        "no endpoint is available: {}; check --endpoints, that a node is running there, and that \
-         `skein status` shows a quorum",
-        list(.tried)
-    )]
+    #[error("{}", unavailable(.tried))]
     Unavailable {
         /// Every endpoint that was tried, in order.
         tried: Vec<Tried>,
@@ -76,6 +72,22 @@ pub enum ClientError {
     /// No endpoint was given.
     #[error("no endpoint given; specify at least one as HOST:PORT")]
     NoEndpoint,
+}
+
+fn unavailable(tried: &[Tried]) -> String {
+    // The endpoints and the quorum are fine then, and this message has its own remedy.
+    let importing = tried.iter().find_map(|it| {
+        let reason = it.reason.strip_prefix("skein: ")?;
+        reason.starts_with("an import from etcd").then_some(reason)
+    });
+    match importing {
+        Some(reason) => reason.to_owned(),
+        None => format!(
+            "no endpoint is available: {}; check --endpoints, that a node is running there, and \
+             that `skein status` shows a quorum",
+            list(tried)
+        ),
+    }
 }
 
 fn list(tried: &[Tried]) -> String {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use model::Version;
 use store_api::errors;
+use store_api::etcdserverpb::kv_client::KvClient;
 use store_api::etcdserverpb::lease_client::LeaseClient;
 use store_api::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseTimeToLiveRequest, RangeRequest, WatchCreateRequest,
@@ -123,6 +124,10 @@ async fn clients_wait_for_the_cut_over_and_no_watcher_misses_an_event() {
     for node in mesh.running() {
         assert_closed(node).await;
     }
+    let client = mesh.client(0);
+    let refused = client.write(|channel| async { KvClient::new(channel).put(put("a", "1")).await });
+    let refused = refused.await.unwrap_err().to_string();
+    assert!(refused.starts_with("an import from etcd"), "{refused}");
     let pages = [vec![a.clone()], vec![b, c.clone(), d.clone()]];
     assert!(read_copy(node).await == pages);
 
