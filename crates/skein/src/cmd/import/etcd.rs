@@ -29,10 +29,10 @@ use self::source::Source;
 use self::source_flags::SourceFlags;
 use self::target::Target;
 use crate::client::session::{MeshCommand, Session};
-use crate::error::CommandError;
+use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
 
-/// The store keeps the history before a smaller gap, and a larger one wastes the range of revisions.
+/// The store would keep the history before a small gap, and a huge one could overflow.
 const REVISION_BUMPS: RangeInclusive<i64> = 100_000..=1_000_000_000_000;
 
 /// Copy the keys, leases, roles and users of a running etcd into the store
@@ -126,6 +126,10 @@ impl Etcd {
         };
         result.map_err(|mut error| {
             if target.is_open() {
+                // A refusal promises that nothing was changed.
+                if error.kind == ErrorKind::Refused {
+                    error.kind = ErrorKind::Failed;
+                }
                 error.message += ". The import is unfinished, so the store refuses other writes: \
                     run the command again, or discard the copy with `skein import etcd --abort`";
             }

@@ -130,7 +130,8 @@ impl Importer<'_> {
         });
         let copy = self.target.open(begin).await?;
         self.progress.note(format!(
-            "copying etcd cluster {source_id:016x}; the store refuses other writes until the cut-over"
+            "copying etcd cluster {source_id:016x}; the store refuses other writes until the \
+             cut-over"
         ));
         Ok(copy)
     }

@@ -112,10 +112,10 @@ impl Target {
 
     pub(super) async fn write(&self, action: Action) -> Result<ImportStatus, ImportError> {
         match self.send(self.session.get(), action).await {
-            // Earlier steps have changed the store, so this is not a refusal of the command.
-            Err(ImportError::Fatal(error)) if error.kind == ErrorKind::Refused => {
-                Err(ImportError::failed(error.message))
-            }
+            // The step does not fit the copy, so it would fail again after a resume.
+            Err(ImportError::Fatal(error)) if error.kind == ErrorKind::Refused => Err(
+                ImportError::failed(format!("{error}; use --restart to copy everything again")),
+            ),
             result => result,
         }
     }
