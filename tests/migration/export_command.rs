@@ -46,7 +46,7 @@ fn refused_traffic_is_reported_and_needs_allow_partial() {
     let partial = export(&config, &[]).exits(3);
     let line = "refused: Listener/edge: filters[basic_auth].users: it needs credentials";
     assert!(partial.stderr.contains(line), "{}", partial.stderr);
-    assert!(partial.stdout.contains("direct_response") && !partial.stdout.contains("W6ph"));
+    assert!(partial.stdout.contains("status: 503") && !partial.stdout.contains("W6ph"));
 
     let report = export(&config, &["--allow-partial", "-o", "json"])
         .ok()
@@ -56,7 +56,7 @@ fn refused_traffic_is_reported_and_needs_allow_partial() {
     assert!(report["config"]["static_resources"]["listeners"].is_array());
 
     let complete = export(&config, &["--include-secrets"]).ok();
-    assert!(complete.stdout.contains("W6ph") && !complete.stdout.contains("direct_response"));
+    assert!(complete.stdout.contains("W6ph") && !complete.stdout.contains("status: 503"));
 }
 
 #[test]

@@ -56,6 +56,8 @@ fn settings(cluster: &Cluster, cx: &mut Context<'_>) -> Result<Value, Refusal> {
         probe: _,
         prefer_zone: _,
         overprovisioning_factor: _,
+        // See `report_differences`.
+        tunnels: _,
         // Routes apply these.
         headers: _,
         // See `protocol_options` and `balancer`.
@@ -68,7 +70,6 @@ fn settings(cluster: &Cluster, cx: &mut Context<'_>) -> Result<Value, Refusal> {
         tls,
         proxy_protocol,
         limits,
-        tunnels,
         connect_timeout,
         connections,
         panic_threshold,
@@ -77,10 +78,7 @@ fn settings(cluster: &Cluster, cx: &mut Context<'_>) -> Result<Value, Refusal> {
         outlier,
     } = cluster;
     let at = Place::new(Kind::Cluster, name);
-    if tunnels.max != TunnelLimits::default().max {
-        let consequence = "Envoy counts tunnels against `connections` and `requests` instead";
-        cx.differs(at.field("limits.tunnels"), consequence);
-    }
+    report_differences(cluster, &at, cx);
     let mut socket = match tls {
         Some(tls) => Some(tls::upstream(cluster, tls, cx)?),
         None => None,
@@ -109,10 +107,29 @@ fn settings(cluster: &Cluster, cx: &mut Context<'_>) -> Result<Value, Refusal> {
         "typed_extension_protocol_options": protocol_options(cluster),
         "transport_socket": socket,
     });
-    Ok(merged(balancer(cluster, &at, cx), settings))
+    Ok(merged(balancer(cluster), settings))
 }
 
-fn balancer(cluster: &Cluster, at: &Place, cx: &mut Context<'_>) -> Value {
+fn report_differences(cluster: &Cluster, at: &Place, cx: &mut Context<'_>) {
+    if cluster.tunnels.max != TunnelLimits::default().max {
+        let consequence = "Envoy counts tunnels against `connections` and `requests` instead";
+        cx.differs(at.field("limits.tunnels"), consequence);
+    }
+    // Envoy has these two settings for a whole listener.
+    if cluster.http_options.forward_expect {
+        let consequence = "Envoy sends `100 Continue` itself";
+        cx.differs(at.field("forward_expect"), consequence);
+    }
+    if cluster.http_options.preserve_header_case {
+        let consequence = "Envoy does not keep the case of header names";
+        cx.differs(at.field("preserve_header_case"), consequence);
+    }
+    if cluster.balance == Balance::PeakEwma {
+        cx.differs(at.field("balance"), "Envoy uses `least_request` instead");
+    }
+}
+
+fn balancer(cluster: &Cluster) -> Value {
     let slow_start = cluster.slow_start.as_ref().map(|it| {
         json!({"slow_start_config": {
             "slow_start_window": duration(it.window),
@@ -120,9 +137,6 @@ fn balancer(cluster: &Cluster, at: &Place, cx: &mut Context<'_>) -> Value {
             "min_weight_percent": {"value": it.min_weight_percent},
         }})
     });
-    if cluster.balance == Balance::PeakEwma {
-        cx.differs(at.field("balance"), "Envoy uses `least_request` instead");
-    }
     match cluster.balance {
         Balance::RoundRobin => {
             json!({"lb_policy": "ROUND_ROBIN", "round_robin_lb_config": slow_start})
@@ -219,8 +233,7 @@ pub(crate) fn outlier_detection(outlier: &OutlierDetection) -> Value {
 
 fn protocol_options(cluster: &Cluster) -> Value {
     let HttpOptions {
-        preserve_header_case,
-        // Envoy decides this for a whole listener, and sends `100 Continue` itself.
+        preserve_header_case: _,
         forward_expect: _,
         max_head_bytes,
         max_head_fields,
@@ -231,14 +244,7 @@ fn protocol_options(cluster: &Cluster) -> Value {
         tcp_keepalive: _,
         keepalive: pings,
     } = &cluster.connections;
-    let formatter = preserve_header_case.then(|| {
-        let kind = "http.header_formatters.preserve_case.v3.PreserveCaseFormatterConfig";
-        json!({"stateful_formatter": extension("preserve_case", kind, json!({}))})
-    });
-    let h1 = json!({"http_protocol_options": {
-        "enable_trailers": true,
-        "header_key_format": formatter,
-    }});
+    let h1 = json!({"http_protocol_options": {"enable_trailers": true}});
     let h2 = json!({"http2_protocol_options": {
         "max_concurrent_streams": STREAMS_PER_CONNECTION,
         "allow_connect": true,

@@ -44,7 +44,6 @@ const FILES: &[&str] = &[
     "extensions/filters/network/tcp_proxy/v3/tcp_proxy",
     "extensions/filters/udp/udp_proxy/v3/route",
     "extensions/filters/udp/udp_proxy/v3/udp_proxy",
-    "extensions/http/header_formatters/preserve_case/v3/preserve_case",
     "extensions/retry/host/previous_hosts/v3/previous_hosts",
     "extensions/transport_sockets/proxy_protocol/v3/upstream_proxy_protocol",
     "extensions/transport_sockets/raw_buffer/v3/raw_buffer",
