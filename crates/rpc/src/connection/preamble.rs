@@ -210,10 +210,12 @@ fn fix_authority(payload: &mut [u8], flags: u8) -> Option<()> {
             }
             _ => integer(payload, &mut at, 4)?,
         };
-        if name == 0 {
-            skip_string(payload, &mut at)?;
-        }
-        if name == AUTHORITY {
+        let is_authority = if name == 0 {
+            payload.get(skip_string(payload, &mut at)?)? == b":authority"
+        } else {
+            name == AUTHORITY
+        };
+        if is_authority {
             let is_huffman = *payload.get(at)? & 0x80 != 0;
             let value = skip_string(payload, &mut at)?;
             let value = payload.get_mut(value)?;
@@ -339,7 +341,9 @@ mod tests {
 
     #[test]
     fn rewrites_an_authority_that_lists_addresses() {
-        let request = |authority: &[u8]| opened(&frame(1, 4, &headers(false, authority)));
+        // The C core spells out the names of the fields.
+        let names: &[u8] = b"@\x05:path\x02/x@\x0a:authority\x17";
+        let request = |authority: &[u8]| opened(&frame(1, 4, &[names, authority].concat()));
         let fixed = request(b"10.0.0.1-80,10.0.0.2-80");
         assert_eq!(through(&request(b"10.0.0.1:80,10.0.0.2:80"), 5), fixed);
     }
