@@ -4,6 +4,7 @@ mod certificates;
 mod endpoints;
 mod errors;
 mod rates;
+mod xds;
 
 pub use certificates::certificates;
 pub use endpoints::{EndpointAttempts, endpoints};
@@ -11,3 +12,4 @@ pub use errors::errors;
 pub use rates::{rates, samples};
 
 pub use crate::search::Search;
+pub use xds::xds;

@@ -27,7 +27,7 @@ pub use failure::{Failure, FailureQuery};
 pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};
 pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Traffic};
 pub use vitals::{StoreVitals, Vitals};
-pub use xds::{XdsAuthentication, XdsClient, XdsNack, XdsReport, XdsUnsupported};
+pub use xds::XdsReport;
 
 use crate::event::Event;
 

@@ -34,4 +34,7 @@ pub use instances::{InstanceHealth, InstanceRow, Instances, ServiceInstances};
 pub use overview::{NodeRow, Overview, Problem, Sample, Severity};
 pub use services::{CallRow, ObservedRow, RuleRow, ServiceRow, Services, Unmatched};
 pub use top::{Top, TopRow};
-pub use xds::{Xds, XdsClientRow, XdsClientState, XdsServer};
+pub use xds::{
+    Xds, XdsAuthentication, XdsClient, XdsClientRow, XdsClientState, XdsNack, XdsServer,
+    XdsUnsupported,
+};

@@ -42,8 +42,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{XdsClient, XdsNack, XdsUnsupported};
-    use crate::view::{XdsClientRow, XdsServer};
+    use crate::view::{XdsClient, XdsClientRow, XdsNack, XdsServer, XdsUnsupported};
 
     #[test]
     fn reports_nacks_expiring_certificates_and_unsupported_settings() {

@@ -1,6 +1,8 @@
-//! A server's xDS port and its clients. Ids and messages come from the clients: show them as text.
+//! A server's xDS port and its clients.
 
 use serde::{Deserialize, Serialize};
+
+use crate::view::{XdsAuthentication, XdsClient, XdsUnsupported};
 
 /// The state of one node's xDS port.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,100 +18,4 @@ pub struct XdsReport {
     pub clients: Vec<XdsClient>,
     /// What the config of the connected clients lacks.
     pub unsupported: Vec<XdsUnsupported>,
-}
-
-/// How an xDS port authenticates its clients.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum XdsAuthentication {
-    /// It uses plaintext, and sends no credentials.
-    #[default]
-    None,
-    /// By an identity from the built-in CA.
-    BuiltInCa,
-    /// By a certificate from the CA in `--xds-trusted-ca-file`.
-    CertificateFiles,
-}
-
-/// One ADS stream.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct XdsClient {
-    /// The node id that the client sent.
-    pub id: String,
-    /// The name that its certificate proves; `None` if it is not authenticated.
-    pub identity: Option<String>,
-    /// When that certificate expires, if it is from the built-in CA.
-    pub expires_ms: Option<u64>,
-    /// The address that it connected from.
-    pub address: String,
-    /// `envoy` or `grpc`.
-    pub kind: String,
-    /// `sotw` or `delta`.
-    pub protocol: String,
-    /// When it connected.
-    pub connected_ms: u64,
-    /// The newest config revision that it has acknowledged completely.
-    pub config_revision: Option<u64>,
-    /// The updates that it has rejected, and that no later one has replaced.
-    pub nacks: Vec<XdsNack>,
-}
-
-/// An update that a client rejected.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct XdsNack {
-    /// `listener`, `route`, `cluster`, `endpoints` or `secret`.
-    pub resource_type: String,
-    /// The config revision of the update.
-    pub config_revision: u64,
-    /// The client's error.
-    pub message: String,
-}
-
-/// A setting that xDS clients do not get.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(default)]
-pub struct XdsUnsupported {
-    /// The kind of client that it affects: `envoy` or `grpc`.
-    pub kind: String,
-    /// The resource.
-    pub resource: String,
-    /// The field in it.
-    pub path: String,
-    /// What the clients do instead.
-    pub consequence: String,
-    /// Whether they refuse the affected traffic.
-    pub refuses: bool,
-}
-
-impl XdsClient {
-    /// One line for each NACK.
-    pub fn problems(&self) -> impl Iterator<Item = String> {
-        self.nacks.iter().map(|nack| {
-            format!(
-                "xDS client {} rejected the {} update of config revision {}: {}",
-                self.id, nack.resource_type, nack.config_revision, nack.message
-            )
-        })
-    }
-}
-
-impl XdsUnsupported {
-    /// The resource and the field.
-    pub fn location(&self) -> String {
-        match self.path.is_empty() {
-            true => self.resource.clone(),
-            false => format!("{}: {}", self.resource, self.path),
-        }
-    }
-
-    /// The whole finding, as one line.
-    pub fn problem(&self) -> String {
-        let (kind, location) = (&self.kind, self.location());
-        format!(
-            "not served to {kind} clients: {location}: {}",
-            self.consequence
-        )
-    }
 }

@@ -1,11 +1,7 @@
 //! The `xds` view. Parameter: `limit`, the maximum number of clients.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use model::NodeName;
 use serde::{Deserialize, Serialize};
 
-use crate::report::{Report, XdsAuthentication, XdsClient, XdsUnsupported};
 use crate::view::common::Origin;
 
 /// The xDS ports of the mesh, and their clients.
@@ -66,44 +62,72 @@ pub enum XdsClientState {
     Synced,
 }
 
-impl Xds {
-    /// Merges the reports, and lists at most `limit` clients.
-    pub fn merge(origin: Origin, reports: &BTreeMap<NodeName, Report>, limit: usize) -> Self {
-        let (mut servers, mut clients) = (Vec::new(), Vec::new());
-        let (mut unsupported, mut connected) = (BTreeSet::new(), 0_usize);
-        for (node, report) in reports {
-            let Some(xds) = &report.xds else {
-                continue;
-            };
-            let served = report.config_revision.0;
-            servers.push(XdsServer {
-                node: node.to_string(),
-                address: xds.address.clone(),
-                authentication: xds.authentication,
-                config_revision: served,
-                clients: xds.connected,
-            });
-            clients.extend(xds.clients.iter().map(|client| XdsClientRow {
-                node: node.to_string(),
-                state: XdsClientState::of(client, served),
-                client: client.clone(),
-            }));
-            unsupported.extend(&xds.unsupported);
-            connected = connected.saturating_add(xds.connected);
-        }
-        clients.sort_by(|a, b| (a.state, &a.client.id).cmp(&(b.state, &b.client.id)));
-        clients.truncate(limit);
-        let mut unsupported = Vec::from_iter(unsupported.into_iter().cloned());
-        unsupported.sort_by_key(|it| !it.refuses);
-        Self {
-            origin,
-            servers,
-            omitted: connected.saturating_sub(clients.len()),
-            clients,
-            unsupported,
-        }
-    }
+/// How an xDS port authenticates its clients.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum XdsAuthentication {
+    /// It uses plaintext, and sends no credentials.
+    #[default]
+    None,
+    /// By an identity from the built-in CA.
+    BuiltInCa,
+    /// By a certificate from the CA in `--xds-trusted-ca-file`.
+    CertificateFiles,
+}
 
+/// One ADS stream.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct XdsClient {
+    /// The node id that the client sent.
+    pub id: String,
+    /// The name that its certificate proves; `None` if it is not authenticated.
+    pub identity: Option<String>,
+    /// When that certificate expires, if it is from the built-in CA.
+    pub expires_ms: Option<u64>,
+    /// The address that it connected from.
+    pub address: String,
+    /// `envoy` or `grpc`.
+    pub kind: String,
+    /// `sotw` or `delta`.
+    pub protocol: String,
+    /// When it connected.
+    pub connected_ms: u64,
+    /// The newest config revision that it has acknowledged completely.
+    pub config_revision: Option<u64>,
+    /// The updates that it has rejected, and that no later one has replaced.
+    pub nacks: Vec<XdsNack>,
+}
+
+/// An update that a client rejected.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct XdsNack {
+    /// `listener`, `route`, `cluster`, `endpoints` or `secret`.
+    pub resource_type: String,
+    /// The config revision of the update.
+    pub config_revision: u64,
+    /// The client's error.
+    pub message: String,
+}
+
+/// A setting that xDS clients do not get.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct XdsUnsupported {
+    /// The kind of client that it affects: `envoy` or `grpc`.
+    pub kind: String,
+    /// The resource.
+    pub resource: String,
+    /// The field in it.
+    pub path: String,
+    /// What the clients do instead.
+    pub consequence: String,
+    /// Whether they refuse the affected traffic.
+    pub refuses: bool,
+}
+
+impl Xds {
     /// One line for each NACK, and for each setting that makes clients refuse traffic.
     pub fn problems(&self) -> impl Iterator<Item = String> {
         let nacks = self.clients.iter().flat_map(|row| row.client.problems());
@@ -112,56 +136,33 @@ impl Xds {
     }
 }
 
-impl XdsClientState {
-    fn of(client: &XdsClient, served: u64) -> Self {
-        if !client.nacks.is_empty() {
-            Self::Nack
-        } else if client.config_revision >= Some(served) {
-            Self::Synced
-        } else {
-            Self::Pending
-        }
+impl XdsClient {
+    /// One line for each NACK.
+    pub fn problems(&self) -> impl Iterator<Item = String> {
+        self.nacks.iter().map(|nack| {
+            format!(
+                "xDS client {} rejected the {} update of config revision {}: {}",
+                self.id, nack.resource_type, nack.config_revision, nack.message
+            )
+        })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use model::ConfigRevision;
+impl XdsUnsupported {
+    /// The resource and the field.
+    pub fn location(&self) -> String {
+        match self.path.is_empty() {
+            true => self.resource.clone(),
+            false => format!("{}: {}", self.resource, self.path),
+        }
+    }
 
-    use super::*;
-    use crate::report::{XdsNack, XdsReport};
-
-    #[test]
-    fn lists_the_worst_clients_and_counts_the_rest() {
-        let client = |id: &str, config_revision, nacks| XdsClient {
-            id: id.to_owned(),
-            config_revision,
-            nacks: vec![XdsNack::default(); nacks],
-            ..XdsClient::default()
-        };
-        let report = |clients: Vec<XdsClient>| Report {
-            config_revision: ConfigRevision(7),
-            xds: Some(XdsReport {
-                connected: clients.len(),
-                clients,
-                unsupported: vec![XdsUnsupported::default()],
-                ..XdsReport::default()
-            }),
-            ..Report::default()
-        };
-        let first = report(vec![client("a", Some(7), 0), client("b", Some(6), 0)]);
-        let second = report(vec![client("c", Some(6), 1), client("d", Some(7), 0)]);
-        let reports = [("n1", first), ("n2", second), ("n3", Report::default())];
-        let reports = reports.map(|(name, report)| (name.parse().unwrap(), report));
-        let view = Xds::merge(Origin::default(), &reports.into(), 3);
-        let rows = Vec::from_iter(view.clients.iter().map(|it| (&*it.client.id, it.state)));
-        let expected = [
-            ("c", XdsClientState::Nack),
-            ("b", XdsClientState::Pending),
-            ("a", XdsClientState::Synced),
-        ];
-        assert_eq!(rows, expected);
-        assert_eq!((view.servers.len(), view.omitted), (2, 1));
-        assert_eq!(view.unsupported.len(), 1);
+    /// The whole finding, as one line.
+    pub fn problem(&self) -> String {
+        let (kind, location) = (&self.kind, self.location());
+        format!(
+            "not served to {kind} clients: {location}: {}",
+            self.consequence
+        )
     }
 }

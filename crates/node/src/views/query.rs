@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mesh_report::merge;
 use mesh_report::report::ReportRequest;
 use mesh_report::view::{Origin, ViewError, ViewName, Xds};
 use serde::Serialize;
@@ -234,7 +235,7 @@ impl Query {
     async fn xds(&self, limit: usize) -> Xds {
         let fetched = self.shared.sources.reporters.xds().await;
         let origin = self.context.origin_of(&fetched);
-        blocking::run(move || Xds::merge(origin, &fetched.reports, limit)).await
+        blocking::run(move || merge::xds(origin, &fetched.reports, limit)).await
     }
 
     fn origin_of(&self, fetched: &Fetched) -> Origin {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_identity::{Credentials, Role, unix_now};
-use mesh_report::report::XdsAuthentication;
+use mesh_report::view::XdsAuthentication;
 use rpc::{Answering, Call, CommonName, Handler, Revoked, Services};
 use tls::{Acceptor, ClientIdentity, LoadError, MeshCredentials, MeshMaterial};
 use tonic::Status;

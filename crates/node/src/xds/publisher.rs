@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_report::report::XdsUnsupported;
+use mesh_report::view::XdsUnsupported;
 use model::ConfigRevision;
 use proxy_config::SelectorTerms;
 use proxy_config::compiled::CompiledConfig;

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use mesh_report::report::{Report, ReportRequest, XdsClient, XdsNack, XdsReport};
+use mesh_report::report::{Report, ReportRequest, XdsReport};
+use mesh_report::view::{XdsClient, XdsNack};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mesh_report::report::XdsUnsupported;
+use mesh_report::view::XdsUnsupported;
 use proxy_config::compiled::{Cluster, CompiledConfig};
 use proxy_config::{Compiled, compile};
 use xds_resources::{Credentials, Flavor, ResourceType, Resources, Translator, Unsupported};

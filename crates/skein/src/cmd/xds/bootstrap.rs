@@ -5,8 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use mesh_report::report::XdsAuthentication;
-use mesh_report::view::{ViewName, Xds};
+use mesh_report::view::{ViewName, Xds, XdsAuthentication};
 use model::{HostPort, NodeName};
 use serde::Serialize;
 use serde_json::Value;
