@@ -188,6 +188,11 @@ fn a_nack_reverts_its_rollout_and_an_old_one_blocks_no_other() {
     mesh.try_apply(unrelated, &["--rollout"]).ok();
     mesh.try_apply(&responding("fixed"), &["--rollout"]).ok();
     edge.wait_for(Route, "fixed");
+
+    let limit = "filters: [{rate_limit: {requests: 5, per: 1m, scope: mesh}}], routes";
+    let unsupported = responding("limited").replace("routes", limit);
+    let stderr = mesh.try_apply(&unsupported, &["--rollout"]).exits(1).stderr;
+    assert!(stderr.contains("for envoy clients"), "{stderr}");
 }
 
 #[test]
@@ -236,6 +241,12 @@ fn an_identity_gets_only_its_own_secrets_and_nothing_but_xds_until_it_is_revoked
     let page = https_get(node.address(9901), &dir, "/metrics").unwrap();
     assert!(matches!(page.status, 401 | 403), "{}", page.status);
 
+    let brief_dir = mesh.dir.path().join("brief");
+    let flag = format!("--credentials-dir={}", brief_dir.display());
+    mesh.skein(&["xds", "bootstrap", "--grpc", "--ttl=10s", &flag])
+        .ok();
+    let expiring = connect(dialer_in(&brief_dir));
+
     // The client has only the first root, and a certificate from it.
     mesh.skein(&["ca", "rotate", "--now"]).ok();
     until("the node has dropped the first root", || {
@@ -253,6 +264,7 @@ fn an_identity_gets_only_its_own_secrets_and_nothing_but_xds_until_it_is_revoked
     assert_ne!(edge.end().code(), Code::Ok);
     let revoked = connect(dialer_in(&dir)).end();
     assert_eq!(revoked.code(), Code::PermissionDenied);
+    assert_ne!(expiring.end().code(), Code::Ok);
     assert!(!node.log().contains(&own_key));
 }
 
