@@ -284,8 +284,8 @@ pub(super) fn upstream<'a>(
         had_more.then_some("only the hash of the certificate is checked, not its issuer or dates")
     } else if trusted_ca.is_none() {
         Some(
-            "Skein always verifies the upstream, so requests fail unless a system CA vouches for \
-             its name; otherwise set `tls.trusted_ca` or `tls.pinned_sha256`",
+            "Skein always verifies the upstream, so a self-signed or privately issued certificate \
+             fails; if it has one, set `tls.trusted_ca` or `tls.pinned_sha256`",
         )
     } else {
         (names.is_empty() && !auto_sni).then_some(

@@ -219,6 +219,7 @@ fn an_inline_key_becomes_one_secret_and_stays_out_of_the_report() {
     );
     assert!(!format!("{:?}", imported.0.findings).contains("BEGIN"));
 
+    import_key(json!({ "filename": "[redacted]" })).blocked_by("hides the paths");
     let redacted = import_key(json!({ "inline_string": "[redacted]" })).blocked_by("redacts keys");
     assert!(redacted.all("Listener").is_empty());
 }

@@ -190,6 +190,17 @@ fn passthrough_prefers_specific_chains_and_refuses_lost_ones() {
 }
 
 #[test]
+fn passthrough_cannot_serve_clients_without_tls() {
+    let named = chain("server_names: [a.example]", &tcp_proxy("a"), "");
+    let secure = chain("transport_protocol: tls", &tcp_proxy("b"), "");
+    for chains in [&[named.clone(), secure.clone()][..], &[secure]] {
+        let found = import_chains(chains).complete().only("Listener");
+        assert_eq!([&found["protocol"], &found["to"]], ["tls_passthrough", "b"]);
+    }
+    import_chains(&[named, chain("", &tcp_proxy("b"), "")]).blocked_by("clients without TLS");
+}
+
+#[test]
 fn clients_of_a_lost_chain_do_not_fall_through() {
     let banned = chain(
         "source_prefix_ranges: [{ address_prefix: 10.0.0.0, prefix_len: 8 }]",

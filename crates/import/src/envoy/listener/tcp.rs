@@ -26,6 +26,7 @@ pub(super) fn convert<'a>(merged: &Merged<'a>, cx: &mut Context<'a, '_>) -> Resu
         .iter()
         .filter(|it| !merged.denies_by_source(it))
         .collect();
+    let [secure, plain] = [true, false].map(|is_tls| fallback(&chains, is_tls).and_then(target));
     let mut body = if !merged.is_plain_tcp() {
         // A name whose chain is refused would reach the target of the chain without names.
         let serves_any_name = merged
@@ -39,10 +40,10 @@ pub(super) fn convert<'a>(merged: &Merged<'a>, cx: &mut Context<'a, '_>) -> Resu
             return Err(Lost);
         }
         json!({ "protocol": "tcp", "tls": merged.tls(), "to": primary.to })
-    } else if chains.iter().any(|chain| reads_client_hello(chain)) {
-        passthrough(&chains, cx)
+    } else if chains.iter().any(|chain| reads_client_hello(chain)) || secure != plain {
+        passthrough(&chains, cx)?
     } else {
-        json!({ "protocol": "tcp", "to": default_target(&chains).ok_or(Lost)? })
+        json!({ "protocol": "tcp", "to": plain.ok_or(Lost)? })
     };
     merged.report_other_settings(|action| json!(proxy_of(action).map(|it| &it.idle_timeout)));
     extend(
@@ -56,7 +57,7 @@ fn reads_client_hello(chain: &Chain<'_>) -> bool {
     !chain.conditions.server_names.is_empty() || !chain.conditions.alpn.is_empty()
 }
 
-fn passthrough<'a>(chains: &[&Chain<'a>], cx: &mut Context<'a, '_>) -> Value {
+fn passthrough<'a>(chains: &[&Chain<'a>], cx: &mut Context<'a, '_>) -> Result<Value, Lost> {
     let mut routed: Vec<_> = chains
         .iter()
         .filter(|chain| reads_client_hello(chain))
@@ -65,7 +66,7 @@ fn passthrough<'a>(chains: &[&Chain<'a>], cx: &mut Context<'a, '_>) -> Value {
     routed.sort_by_key(|chain| chain.conditions.alpn.is_empty());
     if let Some(chain) = routed.first().filter(|it| !it.conditions.alpn.is_empty()) {
         let consequence = "the order of the routes decides among a client's protocols, and a \
-                           client with none of them gets a less specific route instead of being closed";
+                           client with none of them may get a less specific route";
         chain.field.differs(Behavior, consequence);
     }
     let mut refused = None;
@@ -80,37 +81,29 @@ fn passthrough<'a>(chains: &[&Chain<'a>], cx: &mut Context<'a, '_>) -> Value {
             compact(json!({ "server_names": conditions.server_names, "alpn": conditions.alpn }));
         routes.push(json!({ "match": conditions, "to": to }));
     }
-    json!({ "protocol": "tls_passthrough", "routes": routes, "to": default_target(chains) })
+    if let Some(plain) = fallback(chains, false).filter(|chain| chain.is_served()) {
+        let consequence = "a tls_passthrough listener rejects clients without TLS, which this \
+                           chain serves; give any such clients a `tcp` listener on another port";
+        plain.field.differs(Routing, consequence);
+    }
+    let to = fallback(chains, true).and_then(target);
+    if routes.is_empty() && to.is_none() {
+        return Err(Lost);
+    }
+    Ok(json!({ "protocol": "tls_passthrough", "routes": routes, "to": to }))
 }
 
-/// The target of connections that no name or protocol selects. Skein has one, with or without TLS.
-fn default_target<'c>(chains: &[&'c Chain<'_>]) -> Option<&'c Value> {
-    let find = |is_tls| {
-        chains
-            .iter()
-            .find(|it| !reads_client_hello(it) && it.conditions.is_tls == is_tls)
+/// The chain for connections, with or without TLS, that no name or protocol selects.
+fn fallback<'c, 'a>(chains: &[&'c Chain<'a>], is_tls: bool) -> Option<&'c Chain<'a>> {
+    let find = |condition| {
+        let mut chains = chains.iter().copied();
+        chains.find(|it| !reads_client_hello(it) && it.conditions.is_tls == condition)
     };
-    let (secure, plain) = (
-        find(Some(true)).or_else(|| find(None)),
-        find(Some(false)).or_else(|| find(None)),
-    );
-    let target = |chain: &&'c Chain<'_>| proxy_of(&chain.action).map(|proxy| &proxy.to);
-    match (secure, plain) {
-        (None, None) => None,
-        (Some(secure), Some(plain)) if target(secure) == target(plain) => target(secure),
-        (Some(secure), None) => {
-            secure
-                .field
-                .differs(Behavior, "clients without TLS are forwarded too");
-            target(secure)
-        }
-        (_, Some(plain)) => {
-            let consequence = "clients without TLS cannot be told from those with an unknown \
-                               server name, so both are refused; give them a port each";
-            plain.field.differs(Routing, consequence);
-            None
-        }
-    }
+    find(Some(is_tls)).or_else(|| find(None))
+}
+
+fn target<'c>(chain: &'c Chain<'_>) -> Option<&'c Value> {
+    proxy_of(&chain.action).map(|proxy| &proxy.to)
 }
 
 /// Adds a cluster without endpoints, for connections that must not reach another route.

@@ -37,6 +37,11 @@ impl Data {
     }
 
     fn file(source: Field<'_>, path: &str) -> Result<Self, Lost> {
+        if path == "[redacted]" {
+            let consequence = "a config dump hides the paths of keys, so no connection is made; \
+                               write the path here";
+            return Err(lost(source, Security, consequence));
+        }
         let mut absolute = path.to_owned();
         if !path.starts_with('/') {
             absolute = format!("{RELATIVE_BASE}/{}", path.trim_start_matches("./"));
