@@ -23,6 +23,9 @@ pub(crate) use self::permissions::Privileges;
 /// The user that must exist before auth can be enabled, and the role that has all permissions.
 pub(crate) const ROOT: &str = "root";
 
+/// A hash that matches no password. Without any hash, a user could never be given a password.
+pub(crate) const UNSET_PASSWORD: &str = "!";
+
 /// The auth revision of a new store, as etcd counts.
 const FIRST_REVISION: u64 = 1;
 
@@ -106,6 +109,14 @@ pub struct User {
     pub roles: BTreeSet<String>,
     /// Tokens issued before this auth revision are invalid.
     pub tokens_from: u64,
+}
+
+impl User {
+    /// Whether some password authenticates the user. An imported user has none until it is set.
+    pub fn has_password(&self) -> bool {
+        let hash = self.password_hash.as_deref();
+        hash.is_some_and(|hash| hash != UNSET_PASSWORD)
+    }
 }
 
 impl fmt::Debug for User {

@@ -33,9 +33,10 @@ pub(crate) fn check(auth: &Auth, op: &AuthOp, common_name: Option<&str>) -> Resu
     match (op, demoted) {
         (AuthOp::Enable { .. }, _) if !auth.is_enabled() && has_role(ROOT) => Err(rejected(
             "enabling auth would lock everyone out: no user with the role root has a password, \
-             and this request has no client certificate for such a user; delete the user root and \
-             add it with a password, or send the request with a certificate whose Common Name is \
-             root (the node needs --client-trusted-ca-file)",
+             and this request has no client certificate for such a user; run `skein user passwd \
+             root` if root was imported, or else delete it and add it with a password, or send the \
+             request with a certificate whose Common Name is root (the node needs \
+             --client-trusted-ca-file)",
         )),
         (_, Some(name)) if auth.is_enabled() && name != ROOT && has_role(name) => Err(rejected(
             "this would lock everyone out: no other user with the role root has a password, and \
@@ -75,7 +76,7 @@ fn has_administrator(auth: &Auth, common_name: Option<&str>, except: Option<&str
     auth.users().any(|(name, user)| {
         Some(name) != except
             && user.roles.contains(ROOT)
-            && (user.password_hash.is_some() || Some(name) == common_name)
+            && (user.has_password() || Some(name) == common_name)
     })
 }
 

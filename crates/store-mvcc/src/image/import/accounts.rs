@@ -1,12 +1,9 @@
 //! Checks the source's roles and users against the store's, which an import never changes.
 
 use super::printable;
-use crate::auth::{Auth, ROOT, Role, User};
+use crate::auth::{Auth, ROOT, Role, UNSET_PASSWORD, User};
 use crate::command::import::{ImportedRole, ImportedUser};
 use crate::error::ImportError;
-
-/// A hash that matches no password. Without any hash, a user could never be given a password.
-const NO_MATCH: &str = "!";
 
 /// The roles and users to add to `existing`.
 pub(super) fn collect(
@@ -40,7 +37,7 @@ pub(super) fn collect(
             return Err(ImportError::invalid(problem));
         }
         let user = User {
-            password_hash: Some(NO_MATCH.to_owned()),
+            password_hash: Some(UNSET_PASSWORD.to_owned()),
             roles: roles.iter().cloned().collect(),
             tokens_from: 0,
         };
