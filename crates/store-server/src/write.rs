@@ -100,6 +100,10 @@ impl Writer {
         &self.inner.quota
     }
 
+    pub(crate) fn versions(&self) -> &ClusterVersion {
+        &self.inner.versions
+    }
+
     /// Subscribes to this node's Raft status.
     pub(crate) fn status(&self) -> watch::Receiver<RaftStatus> {
         self.inner.store.status_watch()
