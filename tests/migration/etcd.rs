@@ -24,7 +24,10 @@ struct Store {
 
 impl Store {
     fn start() -> Self {
-        let mesh = Mesh::start(1);
+        Self::of(Mesh::start(1))
+    }
+
+    fn of(mesh: Mesh) -> Self {
         let runtime = Runtime::new().unwrap();
         let options = ClientOptions {
             deadline: WAIT_TIMEOUT,
@@ -254,6 +257,7 @@ fn a_secure_mesh_keeps_serving_and_loses_its_leader_during_an_import() {
 
     let report = admin.skein(&import).ok().stdout;
     assert!(report.contains("clients now need a user"), "{report}");
+    assert!(report.contains("every viewer login"), "{report}");
     assert!(follower.ended().success());
     let copied = mesh.nodes[leader].skein(&["get", "app/b"]).ok();
     assert_eq!(copied.stdout, source.run("get app/b").ok().stdout);
@@ -291,6 +295,39 @@ fn a_source_that_is_still_written_to_is_not_cut_over() {
     assert!(next > copied + 1_000_000);
     let stale = target.events(copied + 2, next);
     assert!(matches!(stale, Err(WatchError::Compacted { .. })));
+}
+
+#[test]
+fn an_import_disables_neither_a_pending_rollback_nor_the_lockout_check() {
+    let (source, target) = (Store::start(), Store::start());
+    source.run("user add root --no-password").ok();
+    source.run("user grant-role root root").ok();
+    let unconfirmed = ["--confirm-within", "1h"];
+    target.mesh.try_apply(CLUSTER, &unconfirmed).ok();
+    assert_fails(target.import(&source, &[]), 3, "skein config confirm");
+    target.run("config confirm").ok();
+    target.import(&source, &["--allow-writes"]).ok();
+
+    assert_fails(target.run("auth enable"), 1, "skein user passwd root");
+    target.run("user passwd root --new-password secret").ok();
+    target.run("auth enable").ok();
+}
+
+#[test]
+fn a_restart_skips_history_that_exceeds_the_quota() {
+    let source = Store::start();
+    let mut mesh = Mesh::prepare(1).with(&["--quota", "1MiB"]);
+    mesh.nodes[0].start();
+    mesh.wait_formed();
+    let target = Store::of(mesh);
+    for _ in 0..3 {
+        source.put(b"app/a", &vec![1; 1_100_000], 0);
+    }
+    source.put(b"app/a", b"small", 0);
+    assert_fails(target.import(&source, &[]), 1, "--restart");
+    let flags = ["--restart", "--allow-writes"];
+    target.import(&source, &flags).ok();
+    assert_eq!(target.keys(), source.keys());
 }
 
 #[test]

@@ -55,7 +55,7 @@ pub(crate) struct Etcd {
     /// Keep copying changes, until another run without --follow cuts over
     #[arg(long)]
     follow: bool,
-    /// Discard the unfinished copy and start again
+    /// Discard the unfinished copy and start again, without etcd's earlier history
     #[arg(long)]
     restart: bool,
     /// Skip etcd's keys below /skein/ instead of refusing the import

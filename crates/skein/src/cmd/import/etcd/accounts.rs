@@ -17,6 +17,8 @@ use super::source::{UNBOUNDED, is_reserved};
 
 /// The name of the built-in role, and of the user that must have it.
 const ROOT: &str = "root";
+/// The role of viewer logins in a mesh from `skein init`.
+const VIEWER: &str = "skein-viewer";
 
 /// The names of a store's roles and users.
 pub(super) struct Names {
@@ -48,6 +50,24 @@ pub(super) async fn read(client: &Client) -> Result<Accounts, ClientError> {
     Ok(accounts)
 }
 
+/// Returns a warning if the store's viewer logins can read keys outside `/skein/`.
+pub(super) async fn viewer_warning(
+    client: &Client,
+    existing: &Names,
+) -> Result<Option<String>, ClientError> {
+    if !existing.roles.iter().any(|name| name == VIEWER) {
+        return Ok(None);
+    }
+    let role = VIEWER.to_owned();
+    let permissions = client.role_get(pb::AuthRoleGetRequest { role }).await?.perm;
+    Ok((!without_reserved(&permissions).is_empty()).then(|| {
+        format!(
+            "every viewer login can read imported keys; to prevent that, limit the role \
+             `{VIEWER}` to {RESERVED_PREFIX}, as in docs/migrate-from-etcd.md"
+        )
+    }))
+}
+
 /// Returns what to add to a store that has `existing`, with a warning for each difference.
 pub(super) fn select(etcd: Accounts, existing: &Names, warnings: &mut Vec<String>) -> Accounts {
     let mut selected = Accounts::default();
@@ -58,6 +78,13 @@ pub(super) fn select(etcd: Accounts, existing: &Names, warnings: &mut Vec<String
                 "role `{name}` was not imported, because the store has a role of that name"
             ));
             continue;
+        }
+        let count = role.permissions.len();
+        role.permissions = role.permissions.into_iter().filter_map(non_empty).collect();
+        if role.permissions.len() < count {
+            warnings.push(format!(
+                "role `{name}` has permissions that cover no keys; they were not imported"
+            ));
         }
         if role.permissions.iter().any(covers_reserved) {
             warnings.push(format!(
@@ -71,8 +98,16 @@ pub(super) fn select(etcd: Accounts, existing: &Names, warnings: &mut Vec<String
     }
     for User { name, roles } in etcd.users {
         if existing.users.contains(&name) {
+            let remedy = match name.as_str() {
+                ROOT => {
+                    "; in a mesh from `skein init` it cannot have a password, so create another \
+                     user for clients that log in as root, with `skein user add` and `skein user \
+                     grant-role`"
+                }
+                _ => "",
+            };
             warnings.push(format!(
-                "user `{name}` was not imported, because the store has a user of that name"
+                "user `{name}` was not imported, because the store has a user of that name{remedy}"
             ));
             continue;
         }
@@ -93,6 +128,18 @@ pub(super) fn select(etcd: Accounts, existing: &Names, warnings: &mut Vec<String
         selected.users.push(User { name, roles });
     }
     selected
+}
+
+/// The permission in a form that the store accepts, or `None` if it covers no keys. etcd 3.4
+/// accepts any range.
+fn non_empty(mut permission: Permission) -> Option<Permission> {
+    if permission.range_end.is_empty() {
+        return (!permission.key.is_empty()).then_some(permission);
+    }
+    if permission.key.is_empty() {
+        permission.key = UNBOUNDED;
+    }
+    extends_beyond(&permission, &permission.key).then_some(permission)
 }
 
 fn reserved_end() -> Bytes {
@@ -193,6 +240,30 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn permissions_for_no_keys_are_dropped_with_a_warning() {
+        let accounts = |ranges: &[(&'static str, &'static str)]| {
+            let read = |&(key, range_end)| permission(Type::Read, key, range_end);
+            let role = Role {
+                name: "odd".into(),
+                permissions: ranges.iter().map(read).collect(),
+            };
+            Accounts {
+                roles: vec![role],
+                users: Vec::new(),
+            }
+        };
+        let etcd = accounts(&[("/z", "/a"), ("", ""), ("a", "a"), ("", "/b"), ("k", "")]);
+        let existing = Names {
+            roles: Vec::new(),
+            users: Vec::new(),
+        };
+        let mut warnings = Vec::new();
+        let selected = select(etcd, &existing, &mut warnings);
+        assert_eq!(selected, accounts(&[("\0", "/b"), ("k", "")]));
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
     }
 
     #[test]

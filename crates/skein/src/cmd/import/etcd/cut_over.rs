@@ -47,7 +47,7 @@ impl CutOver<'_> {
         let accounts = self.copy_accounts(&mut warnings).await?;
         if !self.allow_writes {
             sleep_until(quiet_until).await;
-            revision = self.copy_expiries(revision).await?;
+            revision = self.copy_expiries(revision, &mut warnings).await?;
         } else if source.revision().await? > revision {
             warnings.push(format!(
                 "etcd has changed since revision {revision}; those changes were not copied"
@@ -81,6 +81,8 @@ impl CutOver<'_> {
         let existing = target.call(accounts::names).await?;
         let selected = accounts::select(source.call(accounts::read).await?, &existing, warnings);
         target.write(Action::Accounts(selected.clone())).await?;
+        let viewers = target.call(async |client| accounts::viewer_warning(client, &existing).await);
+        warnings.extend(viewers.await?);
         let auth = target.call(async |client| client.auth_status(AuthStatusRequest {}).await);
         match (source.is_auth_enabled().await?, auth.await?.enabled) {
             (true, false) => warnings.push(
@@ -100,14 +102,20 @@ impl CutOver<'_> {
 
     /// Applies etcd's changes after `revision`, and returns the new revision. Leases keep expiring
     /// without any client, so they are accepted; any other change is an error.
-    async fn copy_expiries(&self, revision: i64) -> Result<i64, ImportError> {
+    async fn copy_expiries(
+        &self,
+        revision: i64,
+        warnings: &mut Vec<String>,
+    ) -> Result<i64, ImportError> {
         let mut written = None;
         let mut deleted_with = BTreeSet::new();
+        let mut expired_keys = 0_u64;
         let inspect = |batch: &WatchBatch| {
             for event in &batch.events {
                 let lease = event.prev_kv.as_ref().map_or(0, |kv| kv.lease);
                 if event.r#type() == EventType::Delete && lease != 0 {
                     deleted_with.insert(lease);
+                    expired_keys += 1;
                 } else {
                     written.clone_from(&event.kv);
                 }
@@ -126,6 +134,13 @@ impl CutOver<'_> {
             }
         }
         leases::remove(self.target, &expired).await?;
+        if !expired.is_empty() {
+            warnings.push(format!(
+                "leases expired in etcd during the cut-over, so their keys are gone (leases: {}, \
+                 keys: {expired_keys}); their owners must create them again",
+                expired.len()
+            ));
+        }
         Ok(replay.revision())
     }
 }

@@ -7,6 +7,9 @@ use crate::error::{CommandError, ErrorKind};
 pub(super) enum ImportError {
     /// etcd no longer has the history that the copy needs, so the copy must start again.
     HistoryLost,
+    /// A transaction put a key and then changed it again. The store cannot replay that, so the
+    /// copy must start again after it.
+    KeyChangedTwice,
     /// Another run has taken over, finished or aborted the import.
     Superseded,
     /// The command cannot continue.
@@ -29,6 +32,10 @@ impl From<ImportError> for CommandError {
             ImportError::HistoryLost => Self::failed(
                 "etcd compacts its history faster than it can be copied; raise its \
                  --auto-compaction-retention, or the --etcd-compaction-interval of Kubernetes",
+            ),
+            ImportError::KeyChangedTwice => Self::failed(
+                "etcd's clients keep putting and deleting a key in one transaction, which cannot \
+                 be copied; stop them, and use --restart",
             ),
             ImportError::Superseded => {
                 Self::failed("another `skein import etcd` has taken over or aborted the import")

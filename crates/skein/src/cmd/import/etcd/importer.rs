@@ -17,7 +17,7 @@ use super::target::{Target, size_of_key_value, split_into_steps};
 
 /// The recent revisions that are copied as events, so that watchers that lag a little can resume.
 const HISTORY_REVISIONS: i64 = 1000;
-/// How often the copy starts again after a compaction, without catching up in between.
+/// How often the copy starts again, without catching up in between.
 const RESTARTS_MAX: u32 = 3;
 
 #[derive(Clone, Copy)]
@@ -40,16 +40,25 @@ impl Importer<'_> {
     pub(super) async fn run(&self) -> Result<Outcome, ImportError> {
         let source_id = self.check_both_sides().await?;
         let before = self.target.status().await?;
+        // Once an import has begun, only its end lets a roll-out continue.
+        if before.progress.is_none() {
+            self.target.check_no_rollout().await?;
+        }
         let mut copy = self.open(source_id, &before).await?;
         let mut restarts = 0;
         loop {
             match self.complete(&copy, &mut restarts).await {
-                Err(ImportError::HistoryLost) if restarts < RESTARTS_MAX => {
+                Err(error @ (ImportError::HistoryLost | ImportError::KeyChangedTwice))
+                    if restarts < RESTARTS_MAX =>
+                {
                     restarts += 1;
                     // `Begin` would also discard the copy of a run that has taken over.
                     self.target.check_session().await?;
-                    let note = "etcd no longer has the history that the copy needs; starting again";
-                    self.progress.note(note.to_owned());
+                    let reason = match error {
+                        ImportError::KeyChangedTwice => "a transaction changed a key twice",
+                        _ => "etcd no longer has the history that the copy needs",
+                    };
+                    self.progress.note(format!("{reason}; starting again"));
                     copy = self.begin(source_id, 0).await?;
                 }
                 Err(ImportError::Superseded) if self.settings.follow => {
@@ -100,7 +109,11 @@ impl Importer<'_> {
         source_id: u64,
         status: &ImportStatus,
     ) -> Result<pb::Progress, ImportError> {
-        let Some(unfinished) = status.progress.as_ref().filter(|_| !self.settings.restart) else {
+        if self.settings.restart {
+            // The history may be what failed the previous attempt, as by exceeding the quota.
+            return self.begin(source_id, 0).await;
+        }
+        let Some(unfinished) = &status.progress else {
             return self.begin(source_id, HISTORY_REVISIONS).await;
         };
         // The id depends only on the initial members, so a restored etcd can have the same one.

@@ -1,11 +1,13 @@
 //! Watches etcd, and applies its changes to the copy.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use store_api::importpb::Changes;
 use store_api::importpb::step::Action;
 use store_api::mvccpb::Event;
+use store_api::mvccpb::event::EventType;
 use store_client::{WatchBatch, WatchError, Watcher};
 use tokio::time::timeout;
 
@@ -87,6 +89,9 @@ impl<'a> Replay<'a> {
         }
         let is_imported = |event: &Event| event.kv.as_ref().is_some_and(|kv| !is_reserved(&kv.key));
         batch.events.retain(is_imported);
+        if changes_key_after_put(&batch) {
+            return Err(ImportError::KeyChangedTwice);
+        }
         for changes in steps(self.revision, &batch) {
             self.target.write(Action::Changes(changes)).await?;
         }
@@ -143,6 +148,18 @@ fn has_gap(after: i64, batch: &WatchBatch) -> bool {
         previous = revision;
     }
     previous < batch.revision
+}
+
+/// Whether a revision changes a key that it has put. etcd allows that with a delete `--from-key`.
+fn changes_key_after_put(batch: &WatchBatch) -> bool {
+    let mut puts = HashSet::new();
+    batch.events.iter().any(|event| {
+        let change = event.kv.as_ref().map(|kv| (kv.mod_revision, &kv.key[..]));
+        match event.r#type() {
+            EventType::Put => !puts.insert(change),
+            EventType::Delete => puts.contains(&change),
+        }
+    })
 }
 
 /// The steps that take a copy from the revision `after` to that of the batch.
@@ -206,6 +223,18 @@ mod tests {
             ["4 [5, 6] 5", "5 [6, 6] 5", "5 [6, 6] 7", "7 [8] 9"]
         );
         assert_eq!(outline(4, &batch(&[], 7)), ["4 [] 7"]);
+    }
+
+    #[test]
+    fn a_delete_cannot_follow_a_put_of_its_key_in_one_revision() {
+        let with_delete = |revisions: &[i64], index: usize| {
+            let mut batch = batch(revisions, 6);
+            batch.events[index].set_type(EventType::Delete);
+            batch
+        };
+        assert!(changes_key_after_put(&with_delete(&[5, 5], 1)));
+        assert!(!changes_key_after_put(&with_delete(&[5, 5], 0)));
+        assert!(!changes_key_after_put(&with_delete(&[5, 6], 1)));
     }
 
     #[test]

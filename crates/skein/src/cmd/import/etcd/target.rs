@@ -13,6 +13,8 @@ use tonic::Code;
 use super::error::ImportError;
 use super::progress::Progress;
 use super::retry::retry;
+use crate::client::changes;
+use crate::cmd::rollout::report::Rollout;
 use crate::error::{CommandError, ErrorKind};
 
 /// The size of the key-values in one step, unless a single one is larger.
@@ -90,6 +92,21 @@ impl Target {
         let call = |channel| async move { import(channel).status(pb::StatusRequest {}).await };
         let response = self.call(async |client| client.read(call).await).await?;
         Ok(response.into_inner())
+    }
+
+    /// Refuses while a config change is on trial: an import would block both its confirmation and
+    /// its rollback.
+    pub(super) async fn check_no_rollout(&self) -> Result<(), ImportError> {
+        let newest = changes::current_rollout(&self.client, 0).await;
+        let rollouts = newest.map_err(ImportError::Fatal)?.rollouts.into_iter();
+        match rollouts.map(Rollout::from).find(Rollout::is_active) {
+            None => Ok(()),
+            Some(rollout) => Err(ImportError::refused(format!(
+                "an import would block an unfinished config change and its rollback ({}); let it \
+                 finish first",
+                rollout.summary()
+            ))),
+        }
     }
 
     /// Fails with [`ImportError::Superseded`] unless the import is still this run's.
@@ -176,7 +193,10 @@ fn convert(error: ClientError) -> ImportError {
     match code {
         Some(Code::Aborted) => return ImportError::Superseded,
         Some(Code::FailedPrecondition) => error.kind = ErrorKind::Refused,
-        Some(Code::ResourceExhausted) => error.message += "; check the --quota of the servers",
+        Some(Code::ResourceExhausted) => {
+            error.message += "; raise the --quota of the servers, or use --restart, which copies \
+                no earlier history";
+        }
         _ => {}
     }
     ImportError::Fatal(error)
