@@ -80,12 +80,22 @@ pub(super) fn network_rbac(config: Field<'_>) -> Vec<Value> {
     filters.map(|filter| filter.to_json(None)).collect()
 }
 
+impl Effects<'_> {
+    /// Whether a filter may reject requests that the `inherited` ones would accept.
+    pub(super) fn adds_checks(&self, inherited: &Self) -> bool {
+        let is_added = |it: &Filter| it.may_reject() && !inherited.filters.contains(it);
+        self.filters.iter().any(is_added) || self.jwt_rules.len() > inherited.jwt_rules.len()
+    }
+}
+
 impl<'a> HttpFilters<'a> {
     pub(super) fn read(manager: Field<'a>, downstream: Downstream, cx: &Context<'a, '_>) -> Self {
         let fields = manager.list("http_filters").into_iter();
         Self {
             downstream,
-            list: fields.map(|field| HttpFilter::read(field, cx)).collect(),
+            list: fields
+                .map(|it| HttpFilter::read(it, downstream, cx))
+                .collect(),
         }
     }
 
@@ -242,7 +252,7 @@ impl<'a> HttpFilters<'a> {
 }
 
 impl<'a> HttpFilter<'a> {
-    fn read(field: Field<'a>, cx: &Context<'a, '_>) -> Self {
+    fn read(field: Field<'a>, downstream: Downstream, cx: &Context<'a, '_>) -> Self {
         field.same_all(&["is_optional"]);
         let extension = Extension::of(field);
         let config = extension.config.unwrap_or(field);
@@ -259,7 +269,7 @@ impl<'a> HttpFilter<'a> {
             field,
             config,
             is_disabled: is_on(field, "disabled"),
-            jwt: (kind == "jwt_authn").then(|| Jwt::read(config, cx)),
+            jwt: (kind == "jwt_authn").then(|| Jwt::read(config, downstream.stripping, cx)),
             health_checks: match kind.as_str() {
                 "health_check" => others::health_check(config),
                 _ => Vec::new(),

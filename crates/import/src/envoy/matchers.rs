@@ -8,5 +8,6 @@ pub(super) mod expr;
 pub(super) mod header;
 pub(super) mod path;
 pub(super) mod route_match;
+pub(super) mod spelling;
 pub(super) mod text;
 pub(super) mod uri_template;

@@ -19,6 +19,7 @@ use self::scope::{Level, Scope};
 use super::context::Context;
 use super::filters::{Downstream, HttpFilters, Placement};
 use super::header_edits::{Edits, Side};
+use super::matchers::spelling::Stripping;
 use super::read::Read;
 use super::settings::{drop_enabled, is_on, without_defaults};
 use crate::field::Field;
@@ -51,6 +52,7 @@ pub(super) fn convert<'a>(site: &Site<'a>, cx: &mut Context<'a, '_>) -> Routed<'
         port: site.port,
         tls: site.tls,
         trusts_forwarded_for: site.trusts_forwarded_for,
+        stripping: Stripping::read(site.manager, site.port),
     };
     let filters = HttpFilters::read(site.manager, downstream, cx);
     // Without routes, the manager stands in for an empty route configuration.

@@ -273,3 +273,77 @@ fn an_api_key_is_hashed_and_a_route_admits_only_its_clients() {
         json!({"a": hash})
     );
 }
+
+#[test]
+fn a_repeated_header_cannot_evade_a_denial_or_gain_access() {
+    let guest = "{ header: { name: x, exact_match: guest } }";
+    let inverted = "{ header: { name: x, exact_match: guest, invert_match: true } }";
+    let negated = format!("{{ not_rule: {guest} }}");
+    let (any_value, only_value) = (json!("(?:.*, )?guest(?:, .*)?"), json!("guest"));
+    for (action, permission, pointer, expected) in [
+        ("DENY", guest, "/deny/0/headers/0/regex", &any_value),
+        ("ALLOW", inverted, "/allow/0/headers/0/regex", &any_value),
+        (
+            "ALLOW",
+            &negated,
+            "/allow/0/unless/headers/0/regex",
+            &any_value,
+        ),
+        ("ALLOW", guest, "/allow/0/headers/0/exact", &only_value),
+        ("DENY", inverted, "/deny/0/headers/0/exact", &only_value),
+    ] {
+        let imported = import_filter("rbac", &rbac(action, permission, "{ any: true }"));
+        let filter = &listener_filters(&imported.complete())[0]["authorize"];
+        assert_eq!(filter.pointer(pointer), Some(expected), "{filter}");
+    }
+
+    let anchored = "{ header: { name: x, safe_regex_match: { regex: '.*(^|;)guest' } } }";
+    let imported = import_filter("rbac", &rbac("DENY", anchored, "{ any: true }"));
+    let filters = listener_filters(&imported.blocked_by("repeated headers"));
+    assert_eq!(filters, json!([{"authorize": {"deny": [{}]}}]));
+}
+
+#[test]
+fn a_repeated_header_cannot_evade_a_routes_check_or_a_jwt_rule() {
+    let matches = "match: { prefix: /, headers: [{ name: x, exact_match: guest }] }";
+    let any_value = json!([{"name": "x", "regex": "(?:.*, )?guest(?:, .*)?"}]);
+    let first = |imported: Imported| each(&imported.complete(), "match")[0]["headers"].clone();
+    let forwards = format!("{matches}, route: {{ cluster: b }}");
+    let checks = message("rbac", "rbac: { rules: {} }");
+    let checks = format!("{forwards}, typed_per_filter_config: {{ rbac: {checks} }}");
+    let refuses = format!("{matches}, direct_response: {{ status: 403 }}");
+    let with_route = |route: &str| first(import_filters(&[filter("rbac", "")], &[route, REST]));
+    assert_eq!(with_route(&checks), any_value);
+    assert_eq!(with_route(&refuses), any_value);
+    assert_eq!(
+        with_route(&forwards),
+        json!([{"name": "x", "exact": "guest"}])
+    );
+
+    let jwt = format!(
+        "providers: {{ p: {{ {PROVIDER} }} }}, \
+         rules: [{{ {matches}, requires: {{ provider_name: p }} }}]"
+    );
+    assert_eq!(first(import_filter("jwt_authn", &jwt)), any_value);
+}
+
+#[test]
+fn a_host_is_denied_in_every_spelling_and_allowed_in_those_that_envoy_strips() {
+    let host = "{ header: { name: ':authority', exact_match: a.test } }";
+    let condition = |action: &str, stripping: &str| {
+        let filter = filter("rbac", &rbac(action, host, "{ any: true }"));
+        let config = route_config(&[REST], "");
+        let fields = format!("http_filters: [{filter}], {config}, {stripping}");
+        let filters = listener_filters(&import_manager(&fields).complete());
+        filters[0]["authorize"][action.to_lowercase()][0]["headers"][0].clone()
+    };
+    assert_eq!(condition("DENY", "")["regex"], r"(?i)a\.test\.?(?::\d*)?");
+    assert_eq!(condition("ALLOW", "")["exact"], "a.test");
+    for (stripping, expected) in [
+        ("strip_any_host_port: true", r"a\.test(?::\d+)?"),
+        ("strip_matching_host_port: true", r"a\.test(?::0*443)?"),
+        ("strip_trailing_host_dot: true", r"a\.test\.?"),
+    ] {
+        assert_eq!(condition("ALLOW", stripping)["regex"], expected);
+    }
+}

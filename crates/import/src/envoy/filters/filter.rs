@@ -3,6 +3,7 @@
 use proxy_config::Name;
 use serde_json::{Value, json};
 
+use crate::envoy::matchers::spelling::Stripping;
 use crate::envoy::settings::{check_field, without_defaults};
 use crate::field::Field;
 use crate::finding::Impact;
@@ -13,6 +14,7 @@ pub(crate) struct Downstream {
     pub(crate) port: Option<u64>,
     pub(crate) tls: bool,
     pub(crate) trusts_forwarded_for: bool,
+    pub(crate) stripping: Stripping,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

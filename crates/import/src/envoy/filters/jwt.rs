@@ -11,6 +11,7 @@ use crate::envoy::matchers::conditions::{Condition, Conditions, Header};
 use crate::envoy::matchers::expr::Expr;
 use crate::envoy::matchers::path::Overlap;
 use crate::envoy::matchers::route_match::{Alternatives, RouteMatch};
+use crate::envoy::matchers::spelling::{Stripping, Usage};
 use crate::envoy::matchers::text::Test;
 use crate::envoy::read::Read;
 use crate::envoy::settings::{drop_enabled, is_on, text};
@@ -35,7 +36,7 @@ struct Rule<'a> {
 }
 
 impl<'a> Jwt<'a> {
-    pub(super) fn read(config: Field<'a>, cx: &Context<'a, '_>) -> Self {
+    pub(super) fn read(config: Field<'a>, stripping: Stripping, cx: &Context<'a, '_>) -> Self {
         config.same_all(&["stat_prefix"]);
         let why = "a rejection names its cause, such as an expired token";
         drop_enabled(config, &["strip_failure_response"], Impact::Behavior, why);
@@ -57,7 +58,12 @@ impl<'a> Jwt<'a> {
                 None if rule.has("requirement_name") => jwt.named_requirement(rule),
                 None => Vec::new(),
             };
-            let mut matches = RouteMatch::read(rule.get("match").unwrap_or(rule), Impact::Security);
+            let usage = Usage {
+                stripping,
+                restricts: !required.is_empty(),
+                impact: Impact::Security,
+            };
+            let mut matches = RouteMatch::read(rule.get("match").unwrap_or(rule), usage);
             matches.alternatives.is_exact &= matches.percent == 100.0;
             if matches.alternatives.lists_methods {
                 // Extension methods must not escape the requirement.

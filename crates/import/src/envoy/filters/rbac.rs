@@ -42,6 +42,7 @@ pub(super) fn convert(config: Field<'_>, inputs: &Inputs) -> Vec<Filter> {
             (None, Some(origin)) => (origin, policy::allowed(origin, &inputs)),
             (None, None) => continue,
         };
+        let allowed = inputs.usage().adapt(allowed, origin);
         if let Some(mut settings) = lists(allowed, origin, impact) {
             if is_shadow {
                 settings["dry_run"] = json!(true);

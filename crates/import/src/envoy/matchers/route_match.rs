@@ -6,6 +6,7 @@ use super::conditions::{Condition, Conditions, Header};
 use super::expr::{Expr, Rounding, Rule};
 use super::header;
 use super::path::{Overlap, Path};
+use super::spelling::Usage;
 use super::text::{Test, escape, regex};
 use super::uri_template::UriTemplate;
 use crate::envoy::extension::Extension;
@@ -48,8 +49,9 @@ pub(crate) enum Matched {
 }
 
 impl RouteMatch {
-    /// Reads a match. What is unsupported is reported with `impact`.
-    pub(crate) fn read(matcher: Field<'_>, impact: Impact) -> Self {
+    /// Reads a match. What is unsupported is reported with the usage's impact.
+    pub(crate) fn read(matcher: Field<'_>, usage: Usage) -> Self {
+        let impact = usage.impact;
         let (path, matched) = path(matcher).unwrap_or_else(|| {
             let why = "Skein cannot match this path; write it in normal form and without a query, \
                        or as a regular expression of at most 1024 bytes without Unicode classes";
@@ -58,7 +60,7 @@ impl RouteMatch {
         });
         let mut parts = vec![path];
         let headers = matcher.list("headers").into_iter();
-        parts.extend(headers.map(|it| header::read(it, impact)));
+        parts.extend(headers.map(|it| usage.adapt(header::read(it, impact), it)));
         for parameter in matcher.list("query_parameters") {
             parts.push(query(parameter).unwrap_or_else(|| {
                 let why = "Skein cannot evaluate this condition; match a parameter that is present";

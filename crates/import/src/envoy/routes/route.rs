@@ -12,8 +12,9 @@ use crate::envoy::header_edits::NetEdits;
 use crate::envoy::matchers::conditions::Conditions;
 use crate::envoy::matchers::path::Overlap;
 use crate::envoy::matchers::route_match::RouteMatch;
+use crate::envoy::matchers::spelling::Usage;
 use crate::envoy::read::Read;
-use crate::envoy::settings::drop_enabled;
+use crate::envoy::settings::{drop_enabled, number};
 use crate::field::Field;
 use crate::finding::Impact;
 
@@ -140,7 +141,6 @@ fn convert<'a>(
         };
     };
     account_for_route(field);
-    let matches = RouteMatch::read(matcher, Impact::Routing);
     let level = Level::read(field, scope.site.filters);
     let inherited = [&scope.host.overrides, &scope.site.config.overrides];
     let own = (!level.overrides.is_empty()).then(|| {
@@ -148,6 +148,7 @@ fn convert<'a>(
         scope.site.filters.resolve(&levels, cx)
     });
     let effects = own.as_ref().unwrap_or(&scope.effects);
+    let matches = RouteMatch::read(matcher, usage(field, effects, scope));
     let action = Action::read(field, scope, effects, cx);
     let mut converted = Converted {
         routes: routes(&level, &matches, &action, effects, scope),
@@ -186,6 +187,16 @@ fn convert<'a>(
         };
     }
     converted
+}
+
+fn usage<'a>(route: Field<'a>, effects: &Effects<'a>, scope: &HostScope<'a, '_>) -> Usage {
+    let response = route.peek("direct_response");
+    let refuses = response.is_some_and(|it| number(it, "status") >= Some(400));
+    Usage {
+        stripping: scope.site.filters.downstream.stripping,
+        restricts: refuses || route.has("redirect") || effects.adds_checks(&scope.effects),
+        impact: Impact::Routing,
+    }
 }
 
 fn routes<'a>(

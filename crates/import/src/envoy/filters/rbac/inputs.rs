@@ -9,6 +9,7 @@ use crate::envoy::filters::filter::Downstream;
 use crate::envoy::filters::jwt::Payload;
 use crate::envoy::matchers::conditions::Condition;
 use crate::envoy::matchers::expr::Expr;
+use crate::envoy::matchers::spelling::Usage;
 use crate::envoy::matchers::text::Test;
 use crate::envoy::settings::{check_field, is_on, text};
 use crate::field::Field;
@@ -45,6 +46,15 @@ impl Inputs {
         Self {
             impact,
             ..self.clone()
+        }
+    }
+
+    /// How the expression for "is allowed" is used.
+    pub(super) fn usage(&self) -> Usage {
+        Usage {
+            stripping: self.downstream.stripping,
+            restricts: false,
+            impact: self.impact,
         }
     }
 
