@@ -99,7 +99,7 @@ impl Usage {
             }
             Expr::Is(Condition::Header(header)) => self.header(header, origin).unwrap_or_else(|| {
                 let why = "a header condition cannot be extended to repeated headers, or to hosts \
-                           with a port; shorten its expression, and use `^` and `$` only at its ends";
+                           with a port; shorten it, and use `^` and `$` only at its ends";
                 origin.differs(self.impact, why);
                 Expr::unknown()
             }),
@@ -114,8 +114,8 @@ impl Usage {
             // Envoy keeps this header as one value.
             "x-forwarded-proto" => {}
             "host" if must_not_miss => {
-                let why = "a condition on the host matches it with any port or a trailing dot, so \
-                           that these cannot evade a refusal; name the port to narrow it";
+                let why = "a condition on the host also matches it with a trailing dot, and with \
+                           any port unless it names one, so that these cannot evade a refusal";
                 origin.differs(Impact::Behavior, why);
                 header.test = checked(any_spelling(&header.test)?)?;
             }
