@@ -93,7 +93,12 @@ fn attach<'a>(
     for parent in parents {
         if matches!(route.kind, "HTTPRoute" | "GRPCRoute") {
             let is_mesh = matches!(parent, Parent::Service { .. });
-            let mut rules = rules::read(route, spec, is_mesh, backends);
+            let listener = match &parent {
+                Parent::Section { index, .. } => gateways.sections[*index].listener,
+                Parent::Service { .. } => None,
+            };
+            let scheme = listener.map(|it| gateways.listeners.all[it].scheme());
+            let mut rules = rules::read(route, spec, is_mesh, scheme, backends);
             if is_closed {
                 rules = rules.into_iter().map(rules::Rule::refusing).collect();
             }

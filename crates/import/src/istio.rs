@@ -51,7 +51,7 @@ pub(crate) fn convert(documents: &[Field<'_>], options: &Options, output: &mut O
     let builder = Builder::new(&inventory, options, output);
     let mut destinations = Destinations::read(&of("DestinationRule"), &of("ServiceEntry"), builder);
     let mut gateways = Gateways::read(&of("Gateway"), &mut destinations.builder);
-    let services = virtual_service::read_all(&of("VirtualService"), &mut destinations);
+    let services = virtual_service::read_all(&of("VirtualService"), &gateways, &mut destinations);
     let mut sites = edge::attach(&services, &mut gateways, &mut destinations);
     destinations.add_unrouted(&gateways.selectors);
     sites.extend(mesh::attach(&services, &mut destinations));

@@ -1,6 +1,7 @@
 //! What the Istio and Gateway API converters share: reading Kubernetes objects, and building
 //! listeners, virtual hosts and backends from them.
 
+pub(crate) mod annotations;
 pub(crate) mod builder;
 pub(crate) mod certificates;
 pub(crate) mod hosts;

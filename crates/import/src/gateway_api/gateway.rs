@@ -7,6 +7,7 @@ use serde_json::json;
 use super::grants::{Grants, Referrer, kind_of};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing, Security};
+use crate::kubernetes::annotations;
 use crate::kubernetes::builder::Builder;
 use crate::kubernetes::certificates::Credential;
 use crate::kubernetes::listeners::{Listeners, Server, Socket, Tls, Transport};
@@ -57,6 +58,9 @@ impl<'a> Gateways<'a> {
             };
             // Skein serves every class.
             text(spec, "gateway_class_name");
+            if let Some(infrastructure) = spec.get("infrastructure") {
+                annotations::report_blocking(infrastructure);
+            }
             spec.drop_all(&[
                 (
                     "addresses",

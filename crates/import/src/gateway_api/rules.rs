@@ -10,6 +10,7 @@ use super::grants::Referrer;
 use super::matches::{self, Match, Precedence};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
+use crate::kubernetes::http::HeaderEdits;
 use crate::kubernetes::object::Object;
 use crate::kubernetes::read::{Map, compact, nonzero_time, number, text};
 use crate::kubernetes::route::{REFUSES, Route, Target, is_valid};
@@ -58,17 +59,19 @@ fn usage<'s>(route: &'s Object<'_>, is_mesh: bool) -> Usage<'s> {
     }
 }
 
-/// The rules of an HTTPRoute or a GRPCRoute, in the order in which they are written.
+/// The rules of an HTTPRoute or a GRPCRoute, in the order in which they are written. `scheme`
+/// is that of the listener, if it is known.
 pub(super) fn read<'a>(
     route: &Object<'a>,
     spec: Field<'a>,
     is_mesh: bool,
+    scheme: Option<&'static str>,
     backends: &mut Backends<'a>,
 ) -> Vec<Rule> {
     let usage = usage(route, is_mesh);
     let mut rules = Vec::new();
     for field in spec.list("rules") {
-        let action = action(field, usage, backends);
+        let action = action(field, usage, scheme, backends);
         for Match {
             conditions,
             precedence,
@@ -92,9 +95,17 @@ pub(super) fn read<'a>(
 }
 
 /// A rule without its matches.
-fn action<'a>(rule: Field<'a>, usage: Usage<'_>, backends: &mut Backends<'a>) -> Rule {
+fn action<'a>(
+    rule: Field<'a>,
+    usage: Usage<'_>,
+    scheme: Option<&'static str>,
+    backends: &mut Backends<'a>,
+) -> Rule {
     let references = rule.list("backend_refs");
-    let mut filters = Filters::default();
+    let mut filters = Filters {
+        headers: HeaderEdits::new(scheme),
+        ..Filters::default()
+    };
     for filter in rule.list("filters") {
         filters.add(filter, usage, backends);
     }

@@ -54,7 +54,7 @@ fn listener_sites<'a>(
 ) -> Vec<Site<'a>> {
     let listener = index.map(|index| &gateways.listeners.all[index]);
     let origin = listener.map(|it| Origin {
-        scheme: if it.tls.is_some() { "https" } else { "http" },
+        scheme: it.scheme(),
         port: it.socket.port,
     });
     let sections = gateways.sections.iter().enumerate();

@@ -4,13 +4,17 @@
 //! an `authorize` filter on its listeners.
 
 mod calls;
+mod gateways;
 mod policy;
 mod requests;
 mod rules;
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use self::calls::Calls;
+use self::gateways::{Applies, guarded_listeners};
 use self::policy::{Coverage, Policy};
 use self::requests::Requests;
 use self::rules::{Effect, translate};
@@ -37,26 +41,24 @@ pub(super) fn convert<'a>(
     builder: &mut Builder<'a>,
 ) -> Vec<(Field<'a>, Map)> {
     let policies: Vec<_> = objects.iter().filter_map(|it| Policy::read(it)).collect();
+    // Taken now, because policies add the Services that they assume.
+    let routed = builder.services.keys().chain(builder.clustered_services());
+    let services: BTreeSet<_> = routed.cloned().collect();
     let guarded: Vec<_> = policies
         .iter()
-        .map(|policy| policy.listeners(gateways))
+        .map(|policy| guarded_listeners(policy, gateways, builder.inventory, &services))
         .collect();
     for (index, listener) in gateways.listeners.all.iter_mut().enumerate() {
-        let applying = policies
-            .iter()
-            .zip(&guarded)
-            .filter(|(_, it)| it.contains(&index));
-        add_filters(
-            listener,
-            &applying.map(|(policy, _)| policy).collect::<Vec<_>>(),
-        );
+        let applying = policies.iter().zip(&guarded);
+        let applying = applying.filter_map(|(policy, it)| Some((policy, *it.get(&index)?)));
+        add_filters(listener, &applying.collect::<Vec<_>>());
     }
     let (mut drafts, mut trust_domain) = (Vec::new(), None);
     // Mesh-wide policies come last, because the others may add namespaces.
     let mut ordered: Vec<_> = policies.iter().zip(&guarded).collect();
     ordered.sort_by_key(|(policy, _)| policy.id.namespace == ROOT_NAMESPACE);
     for (policy, listeners) in ordered {
-        for coverage in policy.coverage(!listeners.is_empty(), builder) {
+        for coverage in policy.coverage(!listeners.is_empty(), &services, builder) {
             let service = coverage
                 .id()
                 .and_then(|id| builder.inventory.services.get(&id));
@@ -188,7 +190,7 @@ impl<'a> Draft<'a, '_> {
     }
 }
 
-fn add_filters(listener: &mut Listener<'_>, policies: &[&Policy<'_>]) {
+fn add_filters(listener: &mut Listener<'_>, policies: &[(&Policy<'_>, Applies)]) {
     let socket = &listener.socket;
     let mut dialect = Requests {
         port: socket.port,
@@ -197,9 +199,17 @@ fn add_filters(listener: &mut Listener<'_>, policies: &[&Policy<'_>]) {
     let mut filters = Vec::new();
     for is_dry_run in [true, false] {
         let (mut allow, mut deny) = (None::<Vec<Map>>, Vec::new());
-        for policy in policies.iter().filter(|it| it.is_dry_run == is_dry_run) {
+        let group = policies
+            .iter()
+            .filter(|(it, _)| it.is_dry_run == is_dry_run);
+        let is_restricted = group
+            .clone()
+            .any(|(it, applies)| it.effect == Effect::Allow && *applies == Applies::Certain);
+        for (policy, applies) in group {
             let rules = translate(&policy.alternatives, policy.effect, &mut dialect);
             match policy.effect {
+                // ALLOW policies add up, so a guess must not open what a certain one restricts.
+                Effect::Allow if is_restricted && *applies != Applies::Certain => {}
                 Effect::Allow => allow.get_or_insert_default().extend(rules),
                 Effect::Deny => deny.extend(rules),
             }

@@ -33,30 +33,6 @@ pub(super) fn attach<'a>(
     http_sites(services, gateways)
 }
 
-/// The hosts of `service` that `server` lets it serve.
-fn shared_hosts(service: &VirtualService<'_>, server: &Server<'_>) -> Vec<String> {
-    let namespace = &service.id.namespace;
-    let mut shared = Vec::new();
-    for host in service.hosts.iter().filter_map(|host| host.text()) {
-        let host = match host.to_ascii_lowercase() {
-            short if !short.contains(['.', '*', ':']) => {
-                format!("{short}.{namespace}.svc.cluster.local")
-            }
-            full => full,
-        };
-        let offered = server
-            .hosts
-            .iter()
-            .filter(|it| it.namespace.as_ref().is_none_or(|it| it == namespace));
-        shared.extend(
-            offered
-                .filter_map(|it| intersection(&it.name, &host))
-                .map(str::to_owned),
-        );
-    }
-    distinct(shared)
-}
-
 fn http_sites<'a>(services: &[VirtualService<'a>], gateways: &Gateways<'a>) -> Vec<Site<'a>> {
     let mut sites: BTreeMap<(Option<usize>, String), Site<'a>> = BTreeMap::new();
     let mut attached = BTreeSet::new();
@@ -69,7 +45,8 @@ fn http_sites<'a>(services: &[VirtualService<'a>], gateways: &Gateways<'a>) -> V
             let listener = listener_of(server);
             let routes =
                 service.routes_on(Some(&server.gateway), listener.map(|it| it.socket.port));
-            for domain in shared_hosts(service, server)
+            for domain in service
+                .shared_hosts(server)
                 .into_iter()
                 .filter(|_| !routes.is_empty())
             {
@@ -148,7 +125,7 @@ fn attach_stream<'a>(
         let Some(listener) = server.listener.map(|it| &mut gateways.listeners.all[it]) else {
             continue;
         };
-        let hosts = shared_hosts(service, server);
+        let hosts = service.shared_hosts(server);
         let names: Vec<&str> = match listener.socket.transport {
             Transport::Passthrough => {
                 let pairs = stream

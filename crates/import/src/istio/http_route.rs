@@ -55,8 +55,13 @@ impl<'a> Rule<'a, '_> {
         own.or(inherited)
     }
 
-    /// The route for the requests of `matched`.
-    pub(super) fn route(self, matched: &Match<'_>, destinations: &mut Destinations<'a>) -> Route {
+    /// The route for the requests of `matched`. `scheme` is theirs, if they all have the same.
+    pub(super) fn route(
+        self,
+        matched: &Match<'_>,
+        scheme: Option<&'static str>,
+        destinations: &mut Destinations<'a>,
+    ) -> Route {
         let names = [
             self.root.and_then(Route::name_of),
             Route::name_of(self.field),
@@ -67,7 +72,7 @@ impl<'a> Rule<'a, '_> {
             matches: matched.to_json(),
             ..Route::default()
         };
-        let mut headers = HeaderEdits::default();
+        let mut headers = HeaderEdits::new(scheme);
         self.get("headers")
             .into_iter()
             .for_each(|it| edit_headers(it, &mut headers));

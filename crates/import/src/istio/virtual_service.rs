@@ -3,13 +3,16 @@
 use std::collections::BTreeSet;
 
 use super::destinations::Destinations;
+use super::gateway::{Gateways, Server};
 use super::host::{check_export, gateway};
 use super::http_route::Rule;
 use super::matches::{Match, Scope};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
+use crate::kubernetes::hosts::intersection;
+use crate::kubernetes::listeners::Transport;
 use crate::kubernetes::object::{Id, Object};
-use crate::kubernetes::read::{has_only, required, text, texts};
+use crate::kubernetes::read::{distinct, has_only, required, text, texts};
 use crate::kubernetes::route::{REFUSES, Route};
 
 #[derive(Debug)]
@@ -53,6 +56,53 @@ impl VirtualService<'_> {
         self.gateways(scope).iter().any(|it| it.as_ref() == gateway)
     }
 
+    /// The hosts that `server` lets this VirtualService serve.
+    pub(super) fn shared_hosts(&self, server: &Server<'_>) -> Vec<String> {
+        let namespace = &self.id.namespace;
+        let mut shared = Vec::new();
+        for host in self.hosts.iter().filter_map(|host| host.text()) {
+            let host = match host.to_ascii_lowercase() {
+                short if !short.contains(['.', '*', ':']) => {
+                    format!("{short}.{namespace}.svc.cluster.local")
+                }
+                full => full,
+            };
+            let offered = server
+                .hosts
+                .iter()
+                .filter(|it| it.namespace.as_ref().is_none_or(|it| it == namespace));
+            shared.extend(
+                offered
+                    .filter_map(|it| intersection(&it.name, &host))
+                    .map(str::to_owned),
+            );
+        }
+        distinct(shared)
+    }
+
+    /// The scheme of the requests that a match gets, if it is known to be the same everywhere.
+    fn scheme(&self, scope: &Scope, gateways: &Gateways<'_>) -> Option<&'static str> {
+        let is_known = |id: &Option<Id>| id.as_ref().is_some_and(|id| gateways.known.contains(id));
+        if !self.gateways(scope).iter().all(is_known) {
+            return None;
+        }
+        let serves = |server: &&Server<'_>| {
+            !server.redirects_to_https
+                && self.applies_on(scope, Some(&server.gateway))
+                && !self.shared_hosts(server).is_empty()
+        };
+        let servers = gateways.servers.iter().filter(serves);
+        let schemes = servers
+            .filter_map(|server| gateways.listeners.all.get(server.listener?))
+            .filter(|it| it.socket.transport == Transport::Http)
+            .filter(|it| scope.port.is_none_or(|port| port == it.socket.port))
+            .map(|it| it.scheme());
+        match distinct(schemes)[..] {
+            [only] => Some(only),
+            _ => None,
+        }
+    }
+
     /// The HTTP routes on a port of a gateway, or of the mesh.
     pub(super) fn routes_on(&self, gateway: Option<&Id>, port: Option<u16>) -> Vec<Route> {
         let applies = |it: &&HttpRoute<'_>| {
@@ -72,6 +122,7 @@ impl VirtualService<'_> {
 /// Reads the VirtualServices that have hosts. The others are delegates.
 pub(super) fn read_all<'a>(
     objects: &[&Object<'a>],
+    gateways: &Gateways<'a>,
     destinations: &mut Destinations<'a>,
 ) -> Vec<VirtualService<'a>> {
     let specs = objects
@@ -80,13 +131,14 @@ pub(super) fn read_all<'a>(
     let (delegates, roots): (Vec<_>, Vec<_>) =
         specs.partition(|(_, spec)| spec.list("hosts").is_empty());
     let mut reader = Reader {
+        gateways,
         destinations,
         delegates,
         used: BTreeSet::new(),
     };
     let services = roots
         .into_iter()
-        .map(|(id, spec)| reader.read(id, spec))
+        .map(|(id, spec)| reader.read(&id, spec))
         .collect();
     for (_, spec) in reader
         .delegates
@@ -103,13 +155,14 @@ pub(super) fn read_all<'a>(
 }
 
 struct Reader<'a, 'd> {
+    gateways: &'d Gateways<'a>,
     destinations: &'d mut Destinations<'a>,
     delegates: Vec<(Id, Field<'a>)>,
     used: BTreeSet<Id>,
 }
 
 impl<'a> Reader<'a, '_> {
-    fn read(&mut self, id: Id, spec: Field<'a>) -> VirtualService<'a> {
+    fn read(&mut self, id: &Id, spec: Field<'a>) -> VirtualService<'a> {
         let namespace = &*id.namespace;
         let mut gateways: Vec<_> = texts(spec, "gateways")
             .iter()
@@ -126,14 +179,24 @@ impl<'a> Reader<'a, '_> {
                 Behavior
             },
         );
-        let mut http: Vec<HttpRoute<'a>> = Vec::new();
+        let hosts = spec.list("hosts");
+        hosts.iter().for_each(|host| _ = host.text());
+        let rules = spec.list("tls").into_iter().chain(spec.list("tcp"));
+        let mut service = VirtualService {
+            spec,
+            hosts,
+            gateways,
+            http: Vec::new(),
+            streams: rules.flat_map(|rule| streams(rule, namespace)).collect(),
+            id: id.clone(),
+        };
         for field in spec.list("http") {
             let matches_all = |it: &HttpRoute<'_>| {
                 it.route.matches.is_empty()
                     && it.scope.port.is_none()
                     && it.scope.gateways.is_empty()
             };
-            if field.peek("match").is_none() && http.iter().any(matches_all) {
+            if field.peek("match").is_none() && service.http.iter().any(matches_all) {
                 field.dropped(
                     Behavior,
                     "an earlier rule matches every request, so this one is left out",
@@ -141,8 +204,9 @@ impl<'a> Reader<'a, '_> {
                 continue;
             }
             let routes = match field.get("delegate") {
-                Some(delegate) => self.delegated(field, delegate, namespace),
+                Some(delegate) => self.delegated(&service, field, delegate),
                 None => self.routes(
+                    &service,
                     Rule {
                         field,
                         root: None,
@@ -151,29 +215,27 @@ impl<'a> Reader<'a, '_> {
                     Match::read_all(field, namespace),
                 ),
             };
-            http.extend(routes);
+            service.http.extend(routes);
         }
-        let rules = spec.list("tls").into_iter().chain(spec.list("tcp"));
-        let streams = rules.flat_map(|rule| streams(rule, namespace)).collect();
-        let hosts = spec.list("hosts");
-        hosts.iter().for_each(|host| _ = host.text());
-        VirtualService {
-            spec,
-            hosts,
-            gateways,
-            http,
-            streams,
-            id,
-        }
+        service
     }
 
-    fn routes(&mut self, rule: Rule<'a, '_>, matches: Vec<Match<'a>>) -> Vec<HttpRoute<'a>> {
+    fn routes(
+        &mut self,
+        service: &VirtualService<'a>,
+        rule: Rule<'a, '_>,
+        matches: Vec<Match<'a>>,
+    ) -> Vec<HttpRoute<'a>> {
         if matches.is_empty() {
             rule.field.same();
         }
         let route = |matched: Match<'a>| HttpRoute {
             origin: rule.field,
-            route: rule.route(&matched, self.destinations),
+            route: rule.route(
+                &matched,
+                service.scheme(&matched.scope, self.gateways),
+                self.destinations,
+            ),
             scope: matched.scope,
         };
         matches.into_iter().map(route).collect()
@@ -181,10 +243,11 @@ impl<'a> Reader<'a, '_> {
 
     fn delegated(
         &mut self,
+        service: &VirtualService<'a>,
         root: Field<'a>,
         delegate: Field<'a>,
-        namespace: &str,
     ) -> Vec<HttpRoute<'a>> {
+        let namespace = &*service.id.namespace;
         let outer = Match::read_all(root, namespace);
         let name = text(delegate, "name").unwrap_or_default();
         let id = Id::new(text(delegate, "namespace").unwrap_or(namespace), name);
@@ -224,6 +287,7 @@ impl<'a> Reader<'a, '_> {
                 );
             }
             routes.extend(self.routes(
+                service,
                 Rule {
                     field,
                     root: Some(root),

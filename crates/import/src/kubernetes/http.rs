@@ -10,6 +10,8 @@ use crate::field::Field;
 #[derive(Debug, Default)]
 pub(crate) struct HeaderEdits {
     sides: Map,
+    /// The scheme of all the route's requests, if they have only one and it is known.
+    scheme: Option<&'static str>,
     /// The value that was set for `Host`, which is a rewrite in Skein.
     pub(crate) host: Option<String>,
 }
@@ -31,6 +33,13 @@ impl Side {
 }
 
 impl HeaderEdits {
+    pub(crate) fn new(scheme: Option<&'static str>) -> Self {
+        Self {
+            scheme,
+            ..Self::default()
+        }
+    }
+
     /// Records the `operation` `set` or `add`. `template` is in Envoy's format.
     pub(crate) fn write(
         &mut self,
@@ -43,6 +52,12 @@ impl HeaderEdits {
         let name = name.to_ascii_lowercase();
         if side == Side::Request && matches!(&*name, "host" | ":authority") {
             self.host = Some(template.to_owned());
+            return;
+        }
+        let sets_scheme =
+            side == Side::Request && operation == "set" && name == "x-forwarded-proto";
+        if sets_scheme && self.scheme == Some(template) {
+            // Skein sends this value anyway, and does not let routes change the header.
             return;
         }
         let fields = json!({ "headers": { side.key(): { operation: { &name: template } } } });

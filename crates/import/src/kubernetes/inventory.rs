@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::annotations;
 use super::object::{Id, Object};
 use super::read::{Labels, labels, port, selects, text};
 use crate::field::Field;
@@ -112,6 +113,9 @@ impl<'a> Inventory<'a> {
 
 impl<'a> KubeService<'a> {
     fn read(field: Field<'a>) -> Self {
+        if let Some(metadata) = field.get("metadata") {
+            annotations::report_blocking(metadata);
+        }
         field.drop_all(&[(
             "spec.load_balancer_source_ranges",
             Security,

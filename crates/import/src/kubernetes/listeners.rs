@@ -57,6 +57,11 @@ pub(crate) struct Listener<'a> {
 }
 
 impl Listener<'_> {
+    /// The scheme of an http listener's requests.
+    pub(crate) fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
+    }
+
     /// Sends the connections for `server_name` to `targets`, unless an earlier route has them.
     pub(crate) fn forward(&mut self, origin: Field<'_>, server_name: &str, targets: &[Target]) {
         let name = match self.socket.transport {

@@ -5,18 +5,12 @@ use std::fmt;
 
 use proxy_config::DEFAULT_NAMESPACE;
 
+use super::annotations;
 use super::read::{required, text};
 use crate::field::Field;
 use crate::finding::Impact::{self, Behavior, Routing, Security, Telemetry};
 
 pub(crate) const GATEWAY_API_GROUP: &str = "gateway.networking.k8s.io";
-/// The annotations of deployment tools, which say nothing about traffic.
-const TOOL_ANNOTATIONS: [&str; 4] = [
-    "kubectl.kubernetes.io/",
-    "meta.helm.sh/",
-    "argocd.argoproj.io/",
-    "config.kubernetes.io/",
-];
 
 /// The name of a Kubernetes object or of a Skein resource.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -140,12 +134,8 @@ impl<'a> Object<'a> {
                 "the object's labels are not copied to the resources",
             );
         }
-        let annotations = self.field.at("metadata.annotations").map(Field::entries);
-        for (name, value) in annotations.unwrap_or_default() {
-            let mut known = TOOL_ANNOTATIONS.iter().chain(understood);
-            if !known.any(|prefix| name.starts_with(prefix)) {
-                value.dropped(Behavior, "no controller acts on this annotation in Skein");
-            }
+        if let Some(metadata) = self.field.get("metadata") {
+            annotations::report_all(metadata, understood);
         }
         self.field.get("spec")
     }

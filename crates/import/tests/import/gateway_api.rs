@@ -314,3 +314,63 @@ rules:
     .blocks(&[])
     .routes("http://api.skein/ => forward to api\nhttp://api.skein/ beta=1 => forward to next");
 }
+
+#[test]
+fn x_forwarded_proto_may_be_set_only_to_the_scheme_of_the_listener() {
+    let setting = |scheme: &str| {
+        let rules = format!(
+            "
+- backendRefs: [{{ name: web, port: 80 }}]
+  filters:
+  - type: RequestHeaderModifier
+    requestHeaderModifier: {{ set: [{{ name: X-Forwarded-Proto, value: {scheme} }}] }}"
+        );
+        on_gateway("HTTPRoute", &rules)
+    };
+    setting("http").blocks(&[]);
+    setting("https").blocks(&["the header is not changed"]);
+}
+
+#[test]
+fn annotations_that_protect_or_rewrite_block() {
+    imported(
+        "Gateway public
+gatewayClassName: any
+listeners: [{ name: http, port: 80, protocol: HTTP }]
+infrastructure:
+  annotations:
+    lb.test/scheme: Internal
+    lb.test/source-ranges: 192.0.2.0/24
+    lb.test/idle-timeout: '60'
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata:
+  name: shop
+  annotations:
+    konghq.com/plugins: login
+    konghq.com/strip-path: 'true'
+    docs.test/author: ops
+    internal.config.kubernetes.io/index: '1'
+spec:
+  parentRefs: [{ name: public }]
+  rules: [{ backendRefs: [{ name: web, port: 80 }] }]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: web
+  annotations:
+    proxy.test/ip-allowlist: 192.0.2.1
+    lb.test/internal: 'false'
+spec: { ports: [{ port: 80 }] }",
+    )
+    .blocks(&[
+        "/scheme",
+        "/source-ranges",
+        "/plugins",
+        "/strip-path",
+        "/ip-allowlist",
+    ])
+    .blocks(&["security", "security", "security", "routing", "security"]);
+}

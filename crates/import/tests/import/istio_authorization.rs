@@ -62,7 +62,7 @@ AuthorizationPolicy api
 selector: {{ matchLabels: {{ app: api }} }}
 rules: [{{ from: [{{ source: {{ serviceAccounts: [web] }} }}] }}]"
     ))
-    .blocks(&[])
+    .blocks(&["taken to be the Service `api`"])
     .decides(
         "
         allow web api GET /
@@ -126,7 +126,7 @@ rules: [{ to: [{ operation: { paths: [/admin/*] } }] }]",
 #[test]
 fn a_policy_of_the_root_namespace_covers_every_namespace() {
     imported("AuthorizationPolicy istio-system/nothing\n---\nService a/web\n---\nService b/web")
-        .blocks(&[])
+        .blocks(&["security: spec: a mesh-wide"])
         .decides("deny a/web b/web GET /\ndeny b/web a/web GET /");
     imported("AuthorizationPolicy istio-system/nothing").blocks(&["mesh-wide"]);
 }
@@ -147,11 +147,135 @@ Gateway web
 selector: {{ istio: ingressgateway }}
 servers: [{{ port: {{ number: 80, protocol: HTTP }}, hosts: ['*'] }}]"
     ))
-    .blocks(&[])
+    .blocks(&["applied on a guess"])
     .has(&[
         "authorize: deny: unless: { client_ips: [192.0.2.0/24, 198.51.100.7] }",
         "path_regex: /admin.*",
     ]);
+}
+
+const GATEWAY: &str = "Gateway front/web
+selector: { istio: public }
+servers: [{ port: { number: 80, protocol: HTTP }, hosts: ['*'] }]";
+const GATEWAY_PODS: &str = "Deployment proxies/public
+template: { metadata: { labels: { istio: public, app: istio-public, tier: dmz } } }";
+
+/// A policy that denies `/private`, for the pods with `labels`.
+fn deny_private(namespace: &str, labels: &str) -> String {
+    format!(
+        "AuthorizationPolicy {namespace}/private
+selector: {{ matchLabels: {{ {labels} }} }}
+action: DENY
+rules: [{{ to: [{{ operation: {{ paths: [/private] }} }}] }}]"
+    )
+}
+
+fn together(documents: &[&str]) -> Imported {
+    imported(&documents.join("\n---\n"))
+}
+
+fn has_filter(imported: &Imported) -> bool {
+    imported.conversion.yaml.contains("authorize:")
+}
+
+#[test]
+fn the_pods_of_a_gateway_decide_which_policies_apply_to_it() {
+    for (namespace, labels, applies) in [
+        ("proxies", "app: istio-public", true),
+        ("proxies", "tier: dmz", true),
+        ("proxies", "", true),
+        ("proxies", "app: metrics", false),
+        ("front", "", false),
+        ("sms-gateway", "", false),
+    ] {
+        let imported = together(&[GATEWAY, GATEWAY_PODS, &deny_private(namespace, labels)]);
+        let is_filtered = has_filter(imported.blocks(&[]));
+        assert_eq!(is_filtered, applies, "{namespace} {labels}");
+    }
+    let elsewhere = together(&[
+        GATEWAY,
+        GATEWAY_PODS,
+        &deny_private("front", "istio: public"),
+    ]);
+    assert!(!has_filter(elsewhere.blocks(&["protects nothing"])));
+}
+
+#[test]
+fn without_the_pods_of_a_gateway_every_doubt_is_a_security_finding() {
+    for (namespace, labels, is_applied) in [
+        ("front", "app: istio-public", true),
+        ("front", "", true),
+        ("proxies", "istio: public", true),
+        ("front", "app: proxy", false),
+        ("sms-gateway", "", false),
+    ] {
+        let imported = together(&[GATEWAY, &deny_private(namespace, labels)]);
+        let outcome = if is_applied {
+            "on a guess"
+        } else {
+            "not applied"
+        };
+        imported.blocks(&[outcome]).blocks(&["security"]);
+        assert_eq!(has_filter(&imported), is_applied, "{namespace} {labels}");
+    }
+    let certain = together(&[GATEWAY, &deny_private("istio-system", "istio: public")]);
+    assert!(has_filter(certain.blocks(&[])));
+    let service = "Service front/api\nselector: { app: api }";
+    let unrelated = together(&[GATEWAY, service, &deny_private("front", "app: api")]);
+    assert!(!has_filter(unrelated.blocks(&[])));
+    let routes = "VirtualService front/shop
+hosts: [shop.test]
+gateways: [web]
+http: [{ directResponse: { status: 200 } }]";
+    together(&[routes, &deny_private("front", "")]).blocks(&["not applied"]);
+}
+
+#[test]
+fn a_guess_does_not_widen_the_allowlist_of_a_gateway() {
+    let office = "AuthorizationPolicy istio-system/office
+selector: { matchLabels: { istio: public } }
+rules: [{ from: [{ source: { ipBlocks: [192.0.2.0/24] } }] }]";
+    let listener = |imported: &Imported| {
+        let mut documents = imported.conversion.yaml.split("---\n");
+        documents
+            .find(|it| it.contains("kind: Listener"))
+            .unwrap()
+            .to_owned()
+    };
+    let expected = listener(together(&[GATEWAY, office]).has(&["client_ips"]));
+    for (namespace, outcome) in [("front", "on a guess"), ("sms-gateway", "not applied")] {
+        let open = format!("AuthorizationPolicy {namespace}/open\nrules: [{{}}]");
+        let imported = together(&[GATEWAY, office, &open]);
+        assert_eq!(listener(imported.blocks(&[outcome])), expected);
+    }
+}
+
+#[test]
+fn a_policy_for_a_gateway_also_covers_the_services_that_it_selects() {
+    let service = "Service proxies/login\nselector: { tier: dmz, app: login }";
+    let imported = together(&[
+        GATEWAY,
+        GATEWAY_PODS,
+        service,
+        &deny_private("proxies", "tier: dmz"),
+    ]);
+    imported
+        .blocks(&[])
+        .decides("deny a proxies/login GET /private\nallow a proxies/login GET /");
+    assert!(has_filter(&imported));
+}
+
+#[test]
+fn a_service_that_is_assumed_beside_others_is_a_security_finding() {
+    let policy = deny_private("default", "app: billing");
+    imported(&policy).blocks(&[]);
+    for other in [
+        "Service billing-v2\nselector: { role: billing }",
+        "DestinationRule billing\nhost: billing-v2",
+    ] {
+        together(&[other, &policy]).blocks(&["security: spec: the selected pods are taken"]);
+    }
+    together(&["DestinationRule billing\nhost: billing", &policy]).blocks(&[]);
 }
 
 #[test]

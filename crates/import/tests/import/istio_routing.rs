@@ -340,3 +340,37 @@ trafficPolicy: { tls: { mode: SIMPLE } }",
     .blocks(&["get no TLS"])
     .has(&["endpoints: [pay.example:443], tls: {}"]);
 }
+
+#[test]
+fn setting_x_forwarded_proto_to_the_scheme_of_the_listener_changes_nothing() {
+    let convert = |redirects: bool, gateways: &str, matches: &str, scheme: &str| {
+        imported(&format!(
+            "Gateway web
+selector: {{ istio: public }}
+servers:
+- port: {{ number: 80, protocol: HTTP }}
+  hosts: [shop.test]
+  tls: {{ httpsRedirect: {redirects} }}
+- port: {{ number: 8080, protocol: HTTP }}
+  hosts: [other.test]
+- port: {{ number: 443, protocol: HTTPS }}
+  hosts: [shop.test]
+  tls: {{ mode: SIMPLE, credentialName: shop }}
+---
+VirtualService shop
+hosts: [shop.test]
+gateways: [{gateways}]
+http:
+- match: [{matches}]
+  headers: {{ request: {{ set: {{ X-Forwarded-Proto: {scheme} }} }} }}
+  route: [{{ destination: {{ host: api }} }}]"
+        ))
+    };
+    let lost = "the header is not changed";
+    convert(true, "web", "", "https").blocks(&[]);
+    convert(false, "web", "{ port: 443 }", "https").blocks(&[]);
+    convert(false, "web", "{ port: 80 }", "http").blocks(&[]);
+    convert(false, "web", "", "https").blocks(&[lost]);
+    convert(true, "web", "", "http").blocks(&[lost]);
+    convert(true, "web, mesh", "", "https").blocks(&["bypass these routes", lost]);
+}

@@ -1,17 +1,24 @@
-//! An AuthorizationPolicy, and the Services and listeners that it applies to.
+//! An AuthorizationPolicy, and the Services that it applies to.
 
 use std::collections::BTreeSet;
 
 use super::rules::{Alternative, Effect, alternatives};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Security, Telemetry};
-use crate::istio::gateway::Gateways;
 use crate::istio::host::ROOT_NAMESPACE;
 use crate::kubernetes::builder::Builder;
+use crate::kubernetes::inventory::Inventory;
 use crate::kubernetes::object::{Id, Object};
 use crate::kubernetes::read::{Labels, keyword, labels, selects, text};
 
 const DRY_RUN: &str = "istio.io/dry-run";
+/// Parts of the names that Istio's installers give to gateways.
+const GATEWAY_NAMES: [&str; 4] = [
+    "ingressgateway",
+    "egressgateway",
+    "istio-ingress",
+    "istio-egress",
+];
 /// The labels whose value is, by convention, the name of the Service.
 const NAME_LABELS: [&str; 4] = [
     "app",
@@ -26,8 +33,8 @@ pub(super) struct Policy<'a> {
     pub(super) id: Id,
     pub(super) effect: Effect,
     pub(super) is_dry_run: bool,
-    selector: Labels,
-    references: Vec<Field<'a>>,
+    pub(super) selector: Labels,
+    pub(super) references: Vec<Field<'a>>,
     pub(super) alternatives: Vec<Alternative<'a>>,
 }
 
@@ -128,61 +135,54 @@ impl<'a> Policy<'a> {
 
     /// Whether the selector has the labels that Istio gives its gateways.
     fn selects_gateway(&self) -> bool {
-        let is_gateway =
-            |value: &String| value.contains("ingressgateway") || value.contains("egressgateway");
+        let is_gateway = |value: &String| GATEWAY_NAMES.iter().any(|name| value.contains(name));
         self.selector.contains_key("istio") || self.selector.values().any(is_gateway)
     }
 
-    /// The indexes of the listeners that this policy guards.
-    pub(super) fn listeners(&self, gateways: &Gateways<'_>) -> BTreeSet<usize> {
-        // The chart labels a gateway both `istio: NAME` and `app: istio-NAME`.
-        let names = |labels: &Labels| -> BTreeSet<String> {
-            let values = labels
-                .iter()
-                .filter(|(key, _)| matches!(&key[..], "istio" | "app"));
-            values
-                .map(|(_, value)| value.trim_start_matches("istio-").to_owned())
-                .collect()
-        };
-        // A Gateway does not say where its pods run, so this goes by the usual namespaces.
-        let namespace = &self.id.namespace;
-        let has_gateways = namespace == ROOT_NAMESPACE
-            || namespace.contains("ingress")
-            || namespace.contains("gateway");
-        let applies = |selector: &Labels| match self.selector.is_empty() {
-            true => has_gateways && self.references.is_empty(),
-            false => {
-                selects(&self.selector, selector)
-                    || (self.selects_gateway()
-                        && !names(&self.selector).is_disjoint(&names(selector)))
-            }
-        };
-        let servers = gateways
-            .servers
+    /// The Service that the selector names by convention.
+    fn named_service(&self) -> Option<Id> {
+        let name = NAME_LABELS
             .iter()
-            .filter(|server| applies(&server.selector));
-        servers.filter_map(|server| server.listener).collect()
+            .find_map(|label| self.selector.get(*label))?;
+        let namespace = &self.id.namespace;
+        (namespace != ROOT_NAMESPACE).then(|| Id::new(namespace, name))
     }
 
+    fn reaches(&self, namespace: &str) -> bool {
+        self.id.namespace == namespace || self.id.namespace == ROOT_NAMESPACE
+    }
+
+    /// Whether the selector picks a workload of the input, or one of `services`.
+    pub(super) fn has_target(&self, inventory: &Inventory<'_>, services: &BTreeSet<Id>) -> bool {
+        let mut workloads = inventory.workloads.iter();
+        workloads.any(|it| self.reaches(&it.namespace) && selects(&self.selector, &it.labels))
+            || !self.declared_services(inventory).is_empty()
+            || self
+                .named_service()
+                .is_some_and(|id| services.contains(&id))
+    }
+
+    /// What the Authorizations cover. `services` are those that the input declares or routes to.
     pub(super) fn coverage(
         &self,
         guards_listeners: bool,
+        services: &BTreeSet<Id>,
         builder: &mut Builder<'a>,
     ) -> Vec<Coverage> {
         let namespace = &*self.id.namespace;
         let mut covered = match (&self.references[..], self.selector.is_empty()) {
             ([], true) if namespace == ROOT_NAMESPACE => self.whole_mesh(builder),
             ([], true) => vec![Coverage::namespace(namespace, true)],
-            ([], false) if guards_listeners => Vec::new(),
+            ([], false) if guards_listeners => self.beside_gateway(builder, services),
             ([], false) if self.selects_gateway() => {
                 self.origin.dropped(
                     Security,
-                    "no Gateway in the input has this selector, so the policy protects nothing; \
-                     import them together",
+                    "no Gateway in the input is known to have these labels in this namespace, so \
+                     the policy protects nothing; import them together",
                 );
                 Vec::new()
             }
-            ([], false) => self.selected(builder),
+            ([], false) => self.selected(builder.inventory, services),
             (references, _) => references
                 .iter()
                 .filter_map(|it| self.referenced(*it))
@@ -212,15 +212,10 @@ impl<'a> Policy<'a> {
     fn whole_mesh(&self, builder: &Builder<'_>) -> Vec<Coverage> {
         let ids = builder.services.keys().chain(builder.clustered_services());
         let namespaces: BTreeSet<_> = ids.map(|id| &*id.namespace).collect();
-        let impact = if namespaces.is_empty() {
-            Security
-        } else {
-            Behavior
-        };
         self.origin.differs(
-            impact,
-            "a mesh-wide policy is written for each namespace that has Services in the input; for \
-             all others, set `authorization: { default: deny }` in Defaults",
+            Security,
+            "a mesh-wide policy is written only for the namespaces that have Services in the \
+             input; copy it to the others, or set `authorization: { default: deny }` in Defaults",
         );
         namespaces
             .into_iter()
@@ -245,12 +240,14 @@ impl<'a> Policy<'a> {
         None
     }
 
-    /// The Services of the pods that the selector picks.
-    fn selected(&self, builder: &Builder<'_>) -> Vec<Coverage> {
-        let (inventory, namespace) = (builder.inventory, &*self.id.namespace);
-        let is_visible = |id: &Id| id.namespace == namespace || namespace == ROOT_NAMESPACE;
+    /// The Kubernetes Services in the input whose pods the selector picks.
+    fn declared_services(&self, inventory: &Inventory<'_>) -> Vec<Coverage> {
         let mut covered = Vec::new();
-        for (id, service) in inventory.services.iter().filter(|(id, _)| is_visible(id)) {
+        for (id, service) in inventory
+            .services
+            .iter()
+            .filter(|(id, _)| self.reaches(&id.namespace))
+        {
             let workloads = inventory.workloads_of(id);
             let picked = workloads
                 .iter()
@@ -267,21 +264,63 @@ impl<'a> Policy<'a> {
                 covered.push(Coverage::service(id, false));
             }
         }
-        let name = NAME_LABELS
+        covered
+    }
+
+    /// The Services that the selector picks as well as a gateway. The gateway's own Service is not
+    /// among them, because the output does not have it.
+    fn beside_gateway(&self, builder: &Builder<'_>, services: &BTreeSet<Id>) -> Vec<Coverage> {
+        let is_converted = |id: Id| {
+            builder.services.contains_key(&id) || builder.clustered_services().any(|it| *it == id)
+        };
+        let declared = self.declared_services(builder.inventory);
+        let mut ids = declared
             .iter()
-            .find_map(|label| self.selector.get(*label));
-        match name.filter(|_| namespace != ROOT_NAMESPACE) {
-            _ if !covered.is_empty() => {}
-            Some(name) => {
-                let text = format!(
-                    "the selected pods are taken to be the Service `{name}`; import their \
-                     Deployment and Service if they are not"
-                );
-                self.origin.differs(Behavior, &text);
-                let is_whole = !self.selector.keys().any(|label| label.ends_with("version"));
-                covered.push(Coverage::service(&Id::new(namespace, name), is_whole));
-            }
-            None => covered.push(Coverage::namespace(namespace, false)),
+            .filter_map(Coverage::id)
+            .chain(self.named_service());
+        if !ids.any(is_converted) {
+            return Vec::new();
+        }
+        let mut covered = self.selected(builder.inventory, services);
+        covered.retain(|it| it.id().is_some_and(is_converted));
+        covered
+    }
+
+    /// Guesses the Service `id` from the selector, and reports that.
+    fn assumed_service(
+        &self,
+        id: &Id,
+        inventory: &Inventory<'_>,
+        services: &BTreeSet<Id>,
+    ) -> Coverage {
+        let is_neighbor = |it: &Id| it.namespace == id.namespace;
+        let is_doubtful = inventory.services.keys().any(is_neighbor)
+            || (!services.contains(id) && services.iter().any(is_neighbor));
+        let (impact, risk) = match is_doubtful {
+            true => (
+                Security,
+                ", and the namespace's other Services stay unprotected",
+            ),
+            false => (Behavior, ""),
+        };
+        let text = format!(
+            "the selected pods are taken to be the Service `{}`{risk}; import their Deployment \
+             and Service",
+            id.name
+        );
+        self.origin.differs(impact, &text);
+        let is_whole = !self.selector.keys().any(|label| label.ends_with("version"));
+        Coverage::service(id, is_whole)
+    }
+
+    /// The Services of the pods that the selector picks.
+    fn selected(&self, inventory: &Inventory<'_>, services: &BTreeSet<Id>) -> Vec<Coverage> {
+        let mut covered = self.declared_services(inventory);
+        if covered.is_empty() {
+            covered.push(match self.named_service() {
+                Some(id) => self.assumed_service(&id, inventory, services),
+                None => Coverage::namespace(&self.id.namespace, false),
+            });
         }
         if let Some(wider) = covered.iter().find(|it| !it.is_exact) {
             let scope = wider
