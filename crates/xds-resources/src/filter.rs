@@ -12,6 +12,7 @@ mod fault;
 mod identity;
 mod rate_limit;
 mod step;
+mod token_guard;
 
 use std::sync::Arc;
 
@@ -81,7 +82,7 @@ impl Filters {
             filters.entries.push(Entry { filter, support });
         }
         if !removals.is_empty() {
-            filters.enable(SANITIZE_SLOT, Step::remove_headers(&removals), cx);
+            filters.enable(SANITIZE_SLOT, Step::edit_headers(&removals), cx);
         }
         filters
     }
@@ -126,7 +127,7 @@ impl Filters {
         for (index, step) in steps.into_iter().enumerate() {
             // Filters with different settings on the listener cannot share a slot.
             let slot = format!(
-                "{position}.{index}.{}.{}",
+                "{position}.{index:02}.{}.{}",
                 step.name,
                 fingerprint(&step.shared)
             );
@@ -168,9 +169,13 @@ fn steps(kind: &FilterKind, at: &Place, cx: &mut Context<'_>) -> Result<Vec<Step
         FilterKind::BasicAuth(settings) => identity::basic_auth(settings, cx),
         FilterKind::Compress(settings) => Ok(compress::steps(settings)),
         FilterKind::Cors(settings) => Ok(vec![cors::step(settings)?]),
-        FilterKind::ExtAuthz(settings) => Ok(vec![ext_authz::step(settings, at, cx)?]),
+        FilterKind::ExtAuthz(settings) => ext_authz::steps(settings, at, cx),
         FilterKind::Fault(settings) => Ok(fault::steps(settings, at, cx)),
-        FilterKind::Jwt(settings) => Ok(vec![identity::jwt(settings, at, cx)]),
+        FilterKind::Jwt(settings) => {
+            let mut steps = token_guard::steps(&settings.policy.sources)?;
+            steps.push(identity::jwt(settings, at, cx));
+            Ok(steps)
+        }
         FilterKind::RateLimit(settings) => Ok(vec![rate_limit::step(settings, at, cx)?]),
         FilterKind::Wasm(_) => Err(Refusal::new("", "plugins run only in Skein")),
     }

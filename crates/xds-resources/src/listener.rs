@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::context::{Context, Place, Refusal, Unsupported};
 use crate::json::{cidr, duration, extension, flag, merged, socket_address};
 use crate::tls;
-pub(crate) use http::{connection_manager, router_filter};
+pub(crate) use http::{connection_manager, guarantees, router_filter};
 
 /// The name of a listener's resource.
 pub(crate) fn key(name: &ResourceName) -> String {

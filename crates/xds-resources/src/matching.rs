@@ -26,6 +26,9 @@ pub(crate) fn wider_route_match(conditions: &Conditions) -> Value {
 fn route_path(path: &PathCondition) -> Result<Value, Refusal> {
     Ok(match path {
         PathCondition::Any => json!({"prefix": "/"}),
+        PathCondition::Prefix(text) | PathCondition::Exact(text) if text.contains('%') => {
+            path_matcher(path)?
+        }
         PathCondition::Prefix(prefix) => match prefix.trim_end_matches('/') {
             "" => json!({"prefix": "/"}),
             prefix => json!({"path_separated_prefix": prefix}),
@@ -40,13 +43,16 @@ pub(crate) fn path_matcher(path: &PathCondition) -> Result<Value, Refusal> {
     Ok(match path {
         PathCondition::Any => json!({"prefix": "/"}),
         PathCondition::Prefix(prefix) => {
-            let prefix = regex::escape(prefix.trim_end_matches('/'));
+            let prefix = regex::path_literal(prefix.trim_end_matches('/'));
             regex::matcher(&format!("{prefix}(/.*)?"))
+        }
+        PathCondition::Exact(path) if path.contains('%') => {
+            regex::matcher(&regex::path_literal(path))
         }
         PathCondition::Exact(path) => json!({"exact": path}),
         PathCondition::Template(template) => regex::matcher(&template_regex(template)),
         PathCondition::Regex(pattern) => {
-            json!({"safe_regex": regex::checked(pattern.as_str(), "match.path_regex")?})
+            regex::matcher(&regex::for_path(pattern.as_str(), "match.path_regex")?)
         }
     })
 }
@@ -56,7 +62,7 @@ pub(crate) fn template_regex(template: &PathTemplate) -> String {
     let segment = |text: &str| match text.strip_prefix('{') {
         Some(name) if name.starts_with('*') => "(.+)".to_owned(),
         Some(_) => "([^/]+)".to_owned(),
-        None => regex::escape(text),
+        None => regex::path_literal(text),
     };
     let segments: Vec<_> = template.as_str().split('/').map(segment).collect();
     segments.join("/")

@@ -5,7 +5,7 @@
 use regex_syntax::ast::parse::Parser;
 use regex_syntax::ast::{
     self, AssertionKind, Ast, ClassSetBinaryOp, ClassSetItem, Flag, Flags, FlagsItemKind,
-    GroupKind, HexLiteralKind, Literal, LiteralKind, RepetitionKind, RepetitionRange,
+    GroupKind, HexLiteralKind, Literal, LiteralKind, RepetitionKind, RepetitionRange, Span,
 };
 use serde_json::{Value, json};
 
@@ -30,6 +30,39 @@ pub(crate) fn checked(pattern: &str, field: &'static str) -> Result<Value, Refus
     }
 }
 
+/// An expression from the config for a path. Skein puts the digits of escapes in upper case before
+/// it matches, and Envoy does not, so the result accepts either case.
+pub(crate) fn for_path(pattern: &str, field: &'static str) -> Result<String, Refusal> {
+    checked(pattern, field)?;
+    let parsed = Parser::new().parse(pattern).ok();
+    let Some(mut letters) = parsed.and_then(|it| ast::visit(&it, Escapes::default()).ok()) else {
+        let reason = format!(
+            "Envoy does not normalise the case of escapes, so each `%` in {pattern:?} needs two \
+             literal digits"
+        );
+        return Err(Refusal::new(field, reason));
+    };
+    letters.sort();
+    letters.dedup();
+    let mut result = pattern.to_owned();
+    for span in letters.iter().rev() {
+        result.insert(span.end.offset, ')');
+        result.insert_str(span.start.offset, "(?i:");
+    }
+    Ok(result)
+}
+
+/// An expression for a part of a path, whose escapes may be in either case.
+pub(crate) fn path_literal(text: &str) -> String {
+    let mut parts = text.split('%');
+    let mut result = escape(parts.next().unwrap_or_default());
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2).unwrap_or(("", part));
+        result.push_str(&format!("%(?i:{}){}", escape(digits), escape(rest)));
+    }
+    result
+}
+
 /// A `StringMatcher` for an expression that this crate wrote.
 pub(crate) fn matcher(pattern: &str) -> Value {
     json!({"safe_regex": {"regex": pattern}})
@@ -40,6 +73,43 @@ pub(crate) fn escape(text: &str) -> String {
 }
 
 type Check = Result<(), &'static str>;
+
+/// Finds the letters in escapes such as `%C3`. Fails on any other `%` outside a character class.
+#[derive(Default)]
+struct Escapes {
+    letters: Vec<Span>,
+    /// The `%` of each complete escape.
+    starts: Vec<Span>,
+}
+
+impl ast::Visitor for Escapes {
+    type Output = Vec<Span>;
+    type Err = ();
+
+    fn finish(self) -> Result<Vec<Span>, ()> {
+        Ok(self.letters)
+    }
+
+    fn visit_pre(&mut self, node: &Ast) -> Result<(), ()> {
+        match node {
+            Ast::Concat(concat) => {
+                for window in concat.asts.windows(3) {
+                    if let [Ast::Literal(start), Ast::Literal(high), Ast::Literal(low)] = window
+                        && start.c == '%'
+                    {
+                        self.starts.push(start.span);
+                        let letters = [high, low].into_iter();
+                        let letters = letters.filter(|it| it.c.is_ascii_uppercase());
+                        self.letters.extend(letters.map(|it| it.span));
+                    }
+                }
+                Ok(())
+            }
+            Ast::Literal(it) if it.c == '%' && !self.starts.contains(&it.span) => Err(()),
+            _ => Ok(()),
+        }
+    }
+}
 
 #[derive(Default)]
 struct Re2Check {
@@ -148,6 +218,16 @@ fn check_literal(literal: &Literal) -> Check {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn escapes_in_paths_match_in_either_case() {
+        assert_eq!(path_literal("/A.%C3%A9B"), r"/A\.%(?i:C3)%(?i:A9)B");
+        let pattern = for_path("/(%C3|A%20)[a-z%]+%AB", "").unwrap();
+        assert_eq!(pattern, "/(%(?i:C)3|A%20)[a-z%]+%(?i:A)(?i:B)");
+        for pattern in ["/%(C3|C4)", "/%[0-9A-F]{2}", "/%CA+"] {
+            assert!(for_path(pattern, "").is_err(), "{pattern}");
+        }
+    }
 
     #[test]
     fn only_expressions_that_re2_reads_alike_pass() {

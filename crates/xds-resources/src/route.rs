@@ -2,6 +2,7 @@
 
 mod retry;
 mod rewrite;
+mod traversal;
 
 use proxy_config::Conditions;
 use proxy_config::compiled::{
@@ -16,6 +17,7 @@ use crate::headers;
 use crate::json::{duration, flag, fraction, merged, subset_metadata, unless_empty};
 use crate::matching::header_name;
 pub(crate) use retry::GRPC_CONDITIONS;
+pub(crate) use traversal::risky_paths;
 
 /// The fields of a `Route`, other than its name and match. `levels` are the header mutations of the
 /// listener, the virtual host and the route.
@@ -149,6 +151,7 @@ fn forward(
         "request_mirror_policies": mirrors.collect::<Value>(),
         "upgrade_configs": upgrades.map(|name| json!({"upgrade_type": name})).collect::<Value>(),
     });
+    traversal::check(&route.rewrite.path)?;
     let action = rewrite::rewrite(&route.rewrite, &conditions.path)?;
     let action = merged(action, retry::fields(&route.limits, &route.retry)?);
     Ok(merged(action, policies))

@@ -1,16 +1,16 @@
 //! Route configurations (RDS): the virtual hosts of one listener.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+mod ports;
 
 use proxy_config::compiled::{Action, HttpListener, Listener, Route};
-use proxy_config::{Authority, Conditions, Domain, Kind, VirtualHost};
+use proxy_config::{Conditions, Kind, VirtualHost};
 use serde_json::{Value, json};
 
 use crate::context::{Context, Place, Refusal};
 use crate::filter::{Filters, Level};
 use crate::json::{flag, merged, unless_empty};
 use crate::{headers, matching, route};
+pub(crate) use ports::Ports;
 
 /// The headers that the proxy sets, whose lookalikes a client must not send.
 const PROXY_HEADERS: [&str; 8] = [
@@ -61,7 +61,7 @@ impl<'a> RouteConfig<'a> {
         }
         let filters = Filters::new(&http.filters, Level::Listener, cx);
         let fields = json!({
-            "ignore_port_in_host_matching": flag(ports.claimed.is_empty()),
+            "ignore_port_in_host_matching": flag(ports.are_ignored()),
             "most_specific_header_mutations_wins": true,
             "max_direct_response_body_size_bytes": DIRECT_RESPONSE_BYTES_MAX,
             "typed_per_filter_config": unless_empty(filters.config.clone()),
@@ -103,13 +103,14 @@ impl<'a> RouteConfig<'a> {
             .map(|it| headers::mutations(&it.headers[0]));
         let mutations = first.transpose()?.unwrap_or_default();
         let filters = Filters::new(host.own_filters(), Level::Host, cx);
-        let mut routes = Vec::new();
+        let mut routes = self.host_guards(host);
         // Envoy matches CONNECT separately, so no earlier route could keep it from a later one.
         let mut is_connect_shadowed = false;
         for (conditions, route) in host.routes() {
             let at = at.field(format_args!("routes[{}]", route.index));
             let translated = self.route(conditions, route, &filters, &at, cx);
             routes.extend(query_guard(conditions, route));
+            routes.extend(traversal_guard(&translated, route, &at, cx));
             let matches_root = conditions.path.matches("/");
             if route.upgrades.connect() {
                 let can_connect = matches_root && !is_connect_shadowed;
@@ -131,6 +132,23 @@ impl<'a> RouteConfig<'a> {
             "typed_per_filter_config": unless_empty(filters.config),
         });
         Ok(merged(fields, mutations))
+    }
+
+    /// The first routes of a host, which reject the requests that belong to another.
+    fn host_guards(&self, host: &VirtualHost) -> Vec<Value> {
+        let mut paths = vec![json!({"prefix": "/"})];
+        if host.routes().any(|(_, route)| route.upgrades.connect()) {
+            paths.push(json!({"connect_matcher": {}}));
+        }
+        let mut guards = Vec::new();
+        for headers in self.ports.misdirected(host) {
+            for path in &paths {
+                let matches = merged(path.clone(), json!({"headers": headers}));
+                let action = route::refusing(404, "Envoy cannot serve this host with this port");
+                guards.push(merged(json!({"match": matches}), action));
+            }
+        }
+        guards
     }
 
     /// A route that cannot be served keeps its place, so that its requests reach no later one.
@@ -182,6 +200,21 @@ fn query_guard(conditions: &Conditions, route: &Route) -> Option<Value> {
     Some(merged(json!({"match": matches}), action))
 }
 
+/// Precedes a forwarding route whose rewrite could create a `..` segment.
+fn traversal_guard(
+    translated: &Value,
+    route: &Route,
+    at: &Place,
+    cx: &mut Context<'_>,
+) -> Option<Value> {
+    translated.get("route")?;
+    let risky = route::risky_paths(route, at, cx)?;
+    let mut matches = translated["match"].clone();
+    matches["headers"].as_array_mut()?.push(risky);
+    let action = route::refusing(400, "the rewritten path could have a dot segment");
+    Some(merged(json!({"match": matches}), action))
+}
+
 /// A copy of a forwarding route that tunnels CONNECT requests.
 fn connect_route(route: &Value, conditions: &Conditions) -> Option<Value> {
     let mut tunnel = route.clone();
@@ -190,58 +223,4 @@ fn connect_route(route: &Value, conditions: &Conditions) -> Option<Value> {
     action["upgrade_configs"] = json!([{"upgrade_type": "CONNECT", "connect_config": {}}]);
     action["regex_rewrite"] = Value::Null;
     conditions.query.is_empty().then_some(tunnel)
-}
-
-/// The ports in a listener's domains.
-///
-/// In Skein a domain without a port matches any port. Envoy does that only if it ignores all ports,
-/// so as soon as one domain has a port, the others are listed with each port that is in use.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Ports {
-    /// The domains that have a port.
-    claimed: BTreeSet<String>,
-    /// Their ports, and the listener's.
-    known: BTreeSet<u16>,
-}
-
-impl Ports {
-    fn new(own: u16, hosts: &[&Arc<VirtualHost>]) -> Self {
-        let mut ports = Self::default();
-        for authority in hosts.iter().flat_map(|host| host.domains()) {
-            if let Some(port) = authority.port {
-                ports.claimed.insert(authority.to_string());
-                ports.known.extend([port, own]);
-            }
-        }
-        ports
-    }
-
-    fn domains(&self, host: &VirtualHost, at: &Place, cx: &mut Context<'_>) -> Vec<String> {
-        let mut domains = Vec::new();
-        for authority in host.domains() {
-            let Authority { domain, port } = authority;
-            if matches!(domain, Domain::Prefix(_)) && port.is_some() {
-                let reason = format!("Envoy cannot match `{authority}`, which has `*` inside");
-                let refusal = Refusal::new("domains", reason);
-                cx.report(at.refusal(&refusal, "it does not serve that domain"));
-                continue;
-            }
-            domains.push(authority.to_string());
-            if port.is_some() || self.claimed.is_empty() {
-                continue;
-            }
-            match domain {
-                Domain::Exact(_) => domains.push(format!("{domain}:*")),
-                Domain::Suffix(_) => {
-                    let consequence = "because other domains have a port, Envoy matches a wildcard \
-                                       only with those ports, the listener's, or none";
-                    cx.differs(at.field("domains"), consequence);
-                }
-                Domain::Prefix(_) | Domain::Any => continue,
-            }
-            let with_port = self.known.iter().map(|port| format!("{domain}:{port}"));
-            domains.extend(with_port.filter(|it| !self.claimed.contains(it)));
-        }
-        domains
-    }
 }

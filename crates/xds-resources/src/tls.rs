@@ -46,28 +46,40 @@ pub(crate) fn downstream(
         let reason = "no managed certificate is available";
         return Err(Refusal::new("tls", reason));
     }
-    let validation = client.as_ref().map(|client| {
-        let ClientCertificate {
-            trusted_ca,
-            is_optional: _,
-            subject_alt_names,
-            forwarded: _,
-        } = client;
-        json!({
-            "trusted_ca": ca(trusted_ca),
-            "match_typed_subject_alt_names": name_matchers(subject_alt_names),
-        })
-    });
     let common = json!({
         "tls_params": parameters(*minimum_version),
         "alpn_protocols": alpn,
-        "validation_context": validation,
+        "validation_context": client.as_ref().map(client_validation),
     });
     let context = json!({
         "common_tls_context": merged(common, own_certificates(certificates, managed, cx)?),
         "require_client_certificate": client.as_ref().map(|client| !client.is_optional),
     });
     Ok(socket("DownstreamTlsContext", context))
+}
+
+/// The settings that decide which clients can connect.
+pub(crate) fn requirements(tls: &ListenerTls) -> Value {
+    let client = tls.client.as_ref();
+    json!({
+        "is_optional": tls.is_optional,
+        "versions": parameters(tls.minimum_version),
+        "client": client.map(client_validation),
+        "is_client_optional": client.map(|client| client.is_optional),
+    })
+}
+
+fn client_validation(client: &ClientCertificate) -> Value {
+    let ClientCertificate {
+        trusted_ca,
+        is_optional: _,
+        subject_alt_names,
+        forwarded: _,
+    } = client;
+    json!({
+        "trusted_ca": ca(trusted_ca),
+        "match_typed_subject_alt_names": name_matchers(subject_alt_names),
+    })
 }
 
 /// The transport socket of a cluster.

@@ -20,7 +20,7 @@ use crate::{cluster, grpc, listener, tls};
 /// A config as one kind of client gets it.
 #[derive(Debug, Clone, Default)]
 pub struct Translation {
-    /// Everything but the endpoints.
+    /// The listeners and what they use, other than endpoints.
     pub resources: Resources,
     /// What the client cannot express, in order.
     pub unsupported: Vec<Unsupported>,
@@ -33,16 +33,23 @@ pub struct Translator {
     has_credentials: bool,
     resources: Resources,
     clusters: Clusters,
-    /// Only for the clusters that collected anything.
-    collected_by_cluster: BTreeMap<ResourceName, Collected>,
+    /// By key. A client gets only those that it uses, because they may hold credentials.
+    translated_clusters: BTreeMap<Arc<str>, TranslatedCluster>,
     routes: BTreeMap<ResourceName, Routes>,
-    /// The resources of the last translation, other than those of `clusters`.
-    derived: BTreeSet<(ResourceType, Arc<str>)>,
+    /// The resources of the last translation.
+    served: BTreeSet<(ResourceType, Arc<str>)>,
+}
+
+struct TranslatedCluster {
+    resource: Option<Arc<Resource>>,
+    collected: Collected,
 }
 
 /// The translated routes of a listener.
 struct Routes {
     listener: Arc<Listener>,
+    /// See [`listener::guarantees`]. Null for gRPC.
+    guarantees: Value,
     ports: Ports,
     hosts: BTreeMap<ResourceName, Host>,
     /// One route configuration for Envoy. For gRPC, one for each host.
@@ -70,9 +77,9 @@ impl Translator {
             has_credentials: false,
             resources: Resources::default(),
             clusters: Clusters::default(),
-            collected_by_cluster: BTreeMap::new(),
+            translated_clusters: BTreeMap::new(),
             routes: BTreeMap::new(),
-            derived: BTreeSet::new(),
+            served: BTreeSet::new(),
         }
     }
 
@@ -88,16 +95,13 @@ impl Translator {
         }
         self.update_clusters(&config.clusters, credentials);
         let mut collected = Collected::default();
-        for own in self.collected_by_cluster.values() {
-            collected.extend(own);
-        }
-        let mut derived = Vec::new();
+        let mut served = Vec::new();
         let mut previous = mem::take(&mut self.routes);
         for (name, listener) in &config.listeners {
             let mut cx = Context::dynamic(credentials);
             match self.listener(config, listener, previous.remove(name), &mut cx) {
                 Ok(resources) => {
-                    derived.extend(resources);
+                    served.extend(resources);
                     collected.extend(&cx.collected);
                 }
                 Err(refusal) => {
@@ -107,22 +111,34 @@ impl Translator {
             }
         }
         if self.flavor == Flavor::Grpc {
-            derived.extend(grpc_listeners(config));
+            served.extend(grpc_listeners(config));
         }
-        derived.extend(dependencies(&mut collected, credentials));
-        self.replace_derived(derived);
+        served.extend(self.used_clusters(&served, &mut collected));
+        served.extend(dependencies(&mut collected, credentials));
+        self.replace_served(served);
         Translation {
             resources: self.resources.clone(),
             unsupported: collected.unsupported.into_iter().collect(),
         }
     }
 
+    /// What a gRPC client does not get in the route configurations with these names, as of the last
+    /// translation. A route reports the clusters that it cannot use.
+    pub fn unsupported_in_grpc_routes<'a>(
+        &'a self,
+        names: &'a BTreeSet<Arc<str>>,
+    ) -> impl Iterator<Item = &'a Unsupported> {
+        (self.routes.values())
+            .flat_map(|routes| routes.resources.iter().zip(routes.hosts.values()))
+            .filter(|(resource, _)| names.contains(&resource.name))
+            .flat_map(|(_, host)| &host.collected.unsupported)
+    }
+
     fn update_clusters(&mut self, clusters: &Clusters, credentials: Option<&dyn Credentials>) {
         let previous = mem::replace(&mut self.clusters, clusters.clone());
         for change in clusters.changed_since(&previous) {
             if let Some(old) = change.before {
-                self.resources.remove(ResourceType::Cluster, &old.key);
-                self.collected_by_cluster.remove(&old.name);
+                self.translated_clusters.remove(&old.key);
             }
             if let Some(cluster) = change.after.filter(|it| cluster::is_served(it)) {
                 self.add_cluster(cluster, Context::dynamic(credentials));
@@ -135,20 +151,38 @@ impl Translator {
             Flavor::Envoy => Some(cluster::translate(cluster, cluster::eds(cluster), &mut cx)),
             Flavor::Grpc => grpc::cluster(cluster, &mut cx),
         };
-        match json.map(|json| wire::encode(ResourceType::Cluster, &json)) {
-            Some(Ok(resource)) => {
-                self.resources.insert(resource);
-            }
-            Some(Err(error)) => {
-                let at = Place::new(Kind::Cluster, &cluster.name);
-                cx.report(at.refusal(&error.into(), "clients do not get this cluster"));
-            }
-            None => {}
+        let encoded = json.map(|json| wire::encode(ResourceType::Cluster, &json));
+        let resource = encoded.transpose().unwrap_or_else(|error| {
+            let at = Place::new(Kind::Cluster, &cluster.name);
+            cx.report(at.refusal(&error.into(), "clients do not get this cluster"));
+            None
+        });
+        let translated = TranslatedCluster {
+            resource: resource.map(Arc::new),
+            collected: cx.collected,
+        };
+        self.translated_clusters
+            .insert(cluster.key.clone(), translated);
+    }
+
+    /// The clusters that `users` refer to.
+    fn used_clusters(
+        &self,
+        users: &[Arc<Resource>],
+        collected: &mut Collected,
+    ) -> Vec<Arc<Resource>> {
+        let references = users.iter().flat_map(|user| &user.references);
+        let references = references.filter(|it| it.kind == ResourceType::Cluster);
+        let keys: BTreeSet<_> = references.map(|it| &*it.name).collect();
+        let mut resources = Vec::new();
+        for cluster in keys
+            .into_iter()
+            .filter_map(|key| self.translated_clusters.get(key))
+        {
+            collected.extend(&cluster.collected);
+            resources.extend(cluster.resource.clone());
         }
-        if !cx.collected.unsupported.is_empty() || !cx.collected.certificates.is_empty() {
-            let name = cluster.name.clone();
-            self.collected_by_cluster.insert(name, cx.collected);
-        }
+        resources
     }
 
     /// A listener and its routes.
@@ -161,10 +195,16 @@ impl Translator {
     ) -> Result<Vec<Arc<Resource>>, Refusal> {
         let mut resources = Vec::new();
         if let Protocol::Http(http) = &listener.protocol {
+            let guarantees = match self.flavor {
+                Flavor::Envoy => listener::guarantees(listener, http, &config.defaults),
+                Flavor::Grpc => Value::Null,
+            };
             let routes = match previous {
-                Some(routes) if Arc::ptr_eq(&routes.listener, listener) => routes,
+                Some(it) if Arc::ptr_eq(&it.listener, listener) && it.guarantees == guarantees => {
+                    it
+                }
                 _ if self.flavor == Flavor::Grpc => Routes::for_grpc(listener, http, previous)?,
-                _ => Routes::for_envoy(listener, http, previous, cx.credentials)?,
+                _ => Routes::for_envoy(listener, http, guarantees, previous, cx.credentials)?,
             };
             resources.clone_from(&routes.resources);
             cx.collected.extend(&routes.collected);
@@ -179,13 +219,13 @@ impl Translator {
         Ok(resources)
     }
 
-    fn replace_derived(&mut self, derived: Vec<Arc<Resource>>) {
-        let names = derived.iter().map(|it| (it.kind, it.name.clone()));
-        let previous = mem::replace(&mut self.derived, names.collect());
-        for (kind, name) in previous.difference(&self.derived) {
+    fn replace_served(&mut self, resources: Vec<Arc<Resource>>) {
+        let names = resources.iter().map(|it| (it.kind, it.name.clone()));
+        let previous = mem::replace(&mut self.served, names.collect());
+        for (kind, name) in previous.difference(&self.served) {
             self.resources.remove(*kind, name);
         }
-        for resource in derived {
+        for resource in resources {
             self.resources.insert(resource);
         }
     }
@@ -195,6 +235,7 @@ impl Routes {
     fn new(listener: &Arc<Listener>, ports: Ports, collected: Collected) -> Self {
         Self {
             listener: listener.clone(),
+            guarantees: Value::Null,
             ports,
             hosts: BTreeMap::new(),
             resources: Vec::new(),
@@ -205,6 +246,7 @@ impl Routes {
     fn for_envoy(
         listener: &Arc<Listener>,
         http: &HttpListener,
+        guarantees: Value,
         previous: Option<Self>,
         credentials: Option<&dyn Credentials>,
     ) -> Result<Self, Refusal> {
@@ -218,12 +260,11 @@ impl Routes {
             |host, cx| json!({"virtual_hosts": [config.host(host, cx)]}),
         )?;
         // A draining listener keeps its subscription. Under one name, it would get routes that rely
-        // on filters which it does not have, and serve them unprotected.
-        let mut name = listener::key(&listener.name);
-        if !routes.collected.http_filters.is_empty() {
-            let slots: Value = routes.collected.http_filters.keys().cloned().collect();
-            name = format!("{name}/{}", fingerprint(&slots));
-        }
+        // on filters or checks which it does not have, and serve them unprotected.
+        let slots: Value = routes.collected.http_filters.keys().cloned().collect();
+        let suffix = fingerprint(&json!([slots, guarantees]));
+        let name = format!("{}/{suffix}", listener::key(&listener.name));
+        routes.guarantees = guarantees;
         let fields = merged(json!({"name": name}), config.fields);
         let mut encoded = Encoded::new(ResourceType::Route, &fields)?;
         for host in routes.hosts.values() {

@@ -4,6 +4,7 @@
 
 #![cfg(test)]
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use model::ConfigRevision;
 use proptest::prelude::*;
 use prost::Message;
 use proxy_config::compiled::{CertificateId, CompiledConfig, ResourceName, TargetNode};
-use proxy_config::{Compiled, ConfigSet, PrivateKey, compile, parse_documents};
+use proxy_config::{Compiled, ConfigSet, Kind, PrivateKey, compile, parse_documents};
 use xds_resources::{
     Credentials, Flavor, Health, KeyPair, Resource, ResourceType, Translation, Translator,
     endpoints, export, grpc_listener,
@@ -175,6 +176,7 @@ fn a_missing_protection_refuses_only_the_routes_that_need_it() {
         "authorize: { deny: [{ query: [{ name: debug, present: true }] }] }",
         "authorize: { deny: [{ path_regex: '/[a-z&&[^x]]' }] }",
         "ext_authz: { cluster: web, service_headers: { x-key: secret } }",
+        "ext_authz: { url: 'http://127.0.0.1:1' }",
     ];
     for filter in filters {
         let fields = format!(
@@ -222,7 +224,7 @@ fn a_listener_that_cannot_be_protected_is_left_out() {
     for fields in listeners {
         let listener = format!("{{ kind: Listener, name: edge, bind: ':80', {fields} }}");
         let translation = translate(Flavor::Envoy, &[&listener, WEB]);
-        assert_eq!(all(&translation).len(), 1, "{fields}");
+        assert!(all(&translation).is_empty(), "{fields}");
         assert!(refused(&translation)[0].starts_with("Listener/edge"));
     }
 }
@@ -264,7 +266,7 @@ fn a_renewed_certificate_changes_only_its_secret() {
 }
 
 #[test]
-fn routes_are_renamed_only_when_the_listener_needs_other_filters() {
+fn routes_are_renamed_for_other_filters_but_not_for_other_rules() {
     let with = |filters: &str| {
         let shop = host(
             "shop",
@@ -277,6 +279,90 @@ fn routes_are_renamed_only_when_the_listener_needs_other_filters() {
     let denying = with("{ authorize: { deny: [{ path: /a }] } }");
     assert_ne!(with("").0, denying.0);
     assert_eq!(with("{ authorize: { deny: [{ path: /b }] } }"), denying);
+}
+
+#[test]
+fn a_draining_listener_gets_no_routes_that_rely_on_stricter_settings() {
+    let tls = |fields: &str| {
+        format!("tls: {{ certificates: [{{ certificate_chain: /a, private_key: /b }}], {fields} }}")
+    };
+    let settings = [
+        "trusted_hops: 0".to_owned(),
+        "trusted_hops: 1".to_owned(),
+        "escaped_slashes: keep".to_owned(),
+        "proxy_protocol: required".to_owned(),
+        "proxy_protocol: { mode: required, trusted_sources: [10.0.0.1] }".to_owned(),
+        tls(""),
+        tls("client_certificate: { trusted_ca: /c }"),
+        tls("client_certificate: { trusted_ca: /d }"),
+        tls("client_certificate: { trusted_ca: /d, mode: optional }"),
+        tls("client_certificate: { trusted_ca: /d, subject_alt_names: [a.test] }"),
+    ];
+    let name = |fields: &String| {
+        let listener = EDGE.replace("http", &format!("http, {fields}"));
+        routes(&translate(Flavor::Envoy, &[&listener])).name.clone()
+    };
+    let names: BTreeSet<_> = settings.iter().map(name).collect();
+    assert_eq!(names.len(), settings.len());
+    assert!(names.contains(&name(&tls("").replace("/a", "/renewed"))));
+}
+
+#[test]
+fn a_client_gets_only_the_clusters_and_keys_that_it_uses() {
+    let secrets = example("secrets.yaml").replace("  sni:", "  certificate: shop\n  sni:");
+    let mut set: ConfigSet = resources(&[&secrets, WEB]).into_iter().collect();
+    let id = |it: &Arc<proxy_config::Resource>| it.id();
+    let users = [Kind::Listener, Kind::VirtualHost].map(|kind| set.of_kind(kind).map(id));
+    for user in Vec::from_iter(users.into_iter().flatten()) {
+        set.remove(&user);
+    }
+    let mut translator = Translator::new(Flavor::Envoy);
+    for (cluster, secrets) in [("web", 0), ("api", 1), ("web", 0)] {
+        let listener = EDGE.replace("http", &format!("tcp, to: {cluster}"));
+        set.insert(resources(&[&listener]).remove(0));
+        let translation = translator.translate(&compile_set(&set, None).config, Some(&Keys("")));
+        let served = translation.resources;
+        let clusters = served.of_type(ResourceType::Cluster);
+        let clusters = Vec::from_iter(clusters.map(|it| it.name.to_string()));
+        assert_eq!(clusters, [format!("default/{cluster}")]);
+        assert_eq!(served.of_type(ResourceType::Secret).len(), secrets);
+    }
+}
+
+#[test]
+fn a_host_that_catches_another_hosts_ports_rejects_them_first() {
+    let with = |name: &str, domains: &str| {
+        host(name, "routes: [{ to: web }]").replace(&format!("{name}.test"), domains)
+    };
+    let forwards = |own: &str, other: &str| {
+        let documents = [EDGE, WEB, &with("a", own), &with("b", other)];
+        forwarding(&translate(Flavor::Envoy, &documents))
+    };
+    assert_eq!(forwards("'*'", "'*.b.test'"), [true]);
+    // The first route rejects ports such as `:080`.
+    assert_eq!(forwards("'a.test:81'", "'*.b.test'"), [false, true]);
+    for (own, other) in [
+        ("'*', 'a.test:81'", "'*.b.test'"),
+        ("'*'", "'b.*:81'"),
+        ("'*:81'", "'b.*'"),
+    ] {
+        assert_eq!(forwards(own, other), [false, false, true], "{own}");
+    }
+}
+
+#[test]
+fn a_rewrite_that_could_create_a_dot_segment_is_guarded_or_refused() {
+    for (substitution, expected, is_reported) in [
+        (r"/static/\1/\2", &[false, true][..], false),
+        (r"/static/\1\2", &[false, true], true),
+        (r"/static/\1.\2", &[false], true),
+    ] {
+        let rewrite = format!("{{ pattern: '^/(.*)-(.*)', substitution: '{substitution}' }}");
+        let fields = format!("routes: [{{ to: web, rewrite: {{ path_regex: {rewrite} }} }}]");
+        let translation = translate(Flavor::Envoy, &[EDGE, WEB, &host("shop", &fields)]);
+        assert_eq!(forwarding(&translation), expected, "{substitution}");
+        assert_eq!(!refused(&translation).is_empty(), is_reported);
+    }
 }
 
 #[test]
@@ -346,7 +432,7 @@ fn changes() -> Vec<String> {
         host("a", "routes: [{ to: web }]"),
         host(
             "a",
-            "filters: [{ ext_authz: { url: 'http://127.0.0.1:1' } }], routes: [{ to: web }]",
+            "filters: [{ ext_authz: { url: 'http://127.0.0.1:1', request_headers: [host] } }], routes: [{ to: web }]",
         ),
         host("b", "routes: [{ respond: { status: 200 } }]"),
         host("b", "routes: [{ to: web }]").replace("b.test", "'a.test:8443'"),

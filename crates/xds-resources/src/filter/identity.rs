@@ -9,6 +9,7 @@ use proxy_config::filter::jwt::{Jwks, Jwt, Provider, RemoteJwks};
 use serde_json::{Map, Value, json};
 
 use super::step::{CLAIMS_KEY, Step};
+use super::token_guard::prefixes;
 use crate::cluster::Server;
 use crate::context::{Context, Place, Refusal};
 use crate::headers::lookalikes;
@@ -83,7 +84,7 @@ pub(super) fn basic_auth(settings: &BasicAuth, cx: &Context<'_>) -> Result<Vec<S
     });
     let mut steps = vec![Step::new("basic_auth", "BasicAuth", fields)];
     if !policy.forwards {
-        steps.push(Step::remove_headers(&[json!({"remove": "authorization"})]));
+        steps.push(Step::edit_headers(&[json!({"remove": "authorization"})]));
     }
     Ok(steps)
 }
@@ -132,7 +133,8 @@ fn token_sources(policy: &CredentialPolicy, at: &Place, cx: &mut Context<'_>) ->
     for source in &policy.sources {
         match source {
             Source::Header { name, prefix } => {
-                headers.push(json!({"name": name.as_str(), "value_prefix": prefix}));
+                let source = |prefix| json!({"name": name.as_str(), "value_prefix": prefix});
+                headers.extend(prefixes(prefix).into_iter().map(source));
             }
             Source::Query(name) => parameters.push(name),
             Source::Cookie(name) => cookies.push(name),

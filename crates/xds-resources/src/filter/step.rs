@@ -33,8 +33,8 @@ impl Step {
     }
 
     /// A filter that applies these `HeaderMutation`s to requests.
-    pub(super) fn remove_headers(removals: &[Value]) -> Self {
-        let mutations = json!({"mutations": {"request_mutations": removals}});
+    pub(super) fn edit_headers(edits: &[Value]) -> Self {
+        let mutations = json!({"mutations": {"request_mutations": edits}});
         Self::new("header_mutation", "HeaderMutation", json!({}))
             .with_route("HeaderMutationPerRoute", mutations)
     }

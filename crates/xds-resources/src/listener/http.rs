@@ -2,12 +2,13 @@
 
 use proxy_config::compiled::{
     ClientTimeouts, Defaults, EscapedSlashes, ForwardedClientCert, HttpListener, Listener,
+    ProxyProtocol,
 };
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::json::{duration, extension, keepalive, merged, typed};
-use crate::{access_log, tracing};
+use crate::json::{cidr, duration, extension, keepalive, merged, typed};
+use crate::{access_log, tls, tracing};
 
 /// A connection manager in an `Any`.
 pub(crate) fn connection_manager(fields: Value) -> Value {
@@ -23,6 +24,25 @@ pub(crate) fn router_filter() -> Value {
         "filters.http.router.v3.Router",
         fields,
     )
+}
+
+/// The settings that routes rely on for their protection, and that an open connection keeps.
+pub(crate) fn guarantees(listener: &Listener, http: &HttpListener, defaults: &Defaults) -> Value {
+    let proxy_protocol = listener.proxy_protocol.as_ref().map(|policy| {
+        let trusted = policy.trusted.as_ref();
+        json!({
+            "is_optional": policy.mode == ProxyProtocol::Optional,
+            "trusted": trusted.map(|ranges| ranges.iter().map(cidr).collect::<Value>()),
+        })
+    });
+    json!({
+        "address": listener.bind.to_string(),
+        "tls": listener.tls.as_ref().map(tls::requirements),
+        "client_certificate": client_certificate(listener),
+        "proxy_protocol": proxy_protocol,
+        "trusted_hops": http.clients.trusted_hops(defaults),
+        "escaped_slashes": http.clients.escaped_slashes(defaults),
+    })
 }
 
 pub(super) fn filter(

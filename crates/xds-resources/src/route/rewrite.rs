@@ -63,12 +63,15 @@ fn substitution(
         (PathChange::Whole(path), _) => ("^.+$".to_owned(), path.to_string()),
         (PathChange::Prefix { from, to }, _) => {
             let slash = if to.ends_with('/') { "/?" } else { "" };
-            (format!("^{}{slash}", regex::escape(from)), to.to_string())
+            (
+                format!("^{}{slash}", regex::path_literal(from)),
+                to.to_string(),
+            )
         }
-        (PathChange::Regex(change), _) => {
-            regex::checked(change.pattern(), field)?;
-            (change.pattern().to_owned(), change.replacement())
-        }
+        (PathChange::Regex(change), _) => (
+            regex::for_path(change.pattern(), field)?,
+            change.replacement(),
+        ),
         (PathChange::Template(change), PathCondition::Template(template)) => {
             let mut text = String::new();
             for (literal, segment) in change.parts() {
