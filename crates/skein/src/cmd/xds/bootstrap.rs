@@ -25,13 +25,16 @@ const CREDENTIALS_DIR_DEFAULT: &str = "xds-credentials";
 #[command(after_help = "\
 Examples:
   skein xds bootstrap --name edge --label proxy=envoy > envoy.yaml
-  envoy -c envoy.yaml --service-node \"$(hostname)\"
+  envoy -c envoy.yaml --drain-strategy immediate --service-node \"$(hostname)\"
 
   skein xds bootstrap --grpc > xds.json
   GRPC_XDS_BOOTSTRAP=xds.json ./client xds:///shop.example.com
 
 The file lists every server that has --xds-addr. With the built-in CA, each run creates an identity,
-and Envoy's file contains its private key. Any number of clients can share one file.")]
+and Envoy's file contains its private key. Any number of clients can share one file.
+
+Without `--drain-strategy immediate`, Envoy's open connections can bypass a newly added filter for
+up to 10 minutes.")]
 pub(crate) struct Bootstrap {
     /// Name of the client, matched by `nodes` selectors [default: envoy, or grpc]
     #[arg(long, value_name = "NAME")]
