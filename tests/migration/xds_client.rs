@@ -1,4 +1,5 @@
-//! A small state-of-the-world xDS client that subscribes as Envoy does, and keeps what it accepts.
+//! A small state-of-the-world xDS client that subscribes like Envoy or gRPC, and keeps what it
+//! accepts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -55,10 +56,28 @@ impl XdsClient {
         id: &str,
         labels: &[(&str, &str)],
     ) -> Self {
+        let mut state = State::default();
+        state.request(ResourceType::Cluster);
+        state.request(ResourceType::Listener);
+        Self::start(address, dialer, node(id, labels), state)
+    }
+
+    /// Connects as a gRPC client of `xds:///HOST`, which subscribes to one listener.
+    pub(super) fn connect_grpc(address: SocketAddr, host: &str, labels: &[(&str, &str)]) -> Self {
+        let mut state = State::default();
+        state.request(ResourceType::Listener).resource_names = vec![host.to_owned()];
+        let node = core::Node {
+            user_agent_name: "gRPC Go".to_owned(),
+            ..node(host, labels)
+        };
+        Self::start(address, Dialer::plain(), node, state)
+    }
+
+    fn start(address: SocketAddr, dialer: Dialer, node: core::Node, state: State) -> Self {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).enable_all().build().unwrap();
-        let state = Arc::<Mutex<State>>::default();
-        let (shared, node) = (Arc::clone(&state), node(id, labels));
+        let state = Arc::new(Mutex::new(state));
+        let shared = Arc::clone(&state);
         runtime.spawn(async move {
             let result = follow(address, dialer, node, &shared).await;
             shared.lock().unwrap().end = Some(result.err().unwrap_or_else(|| Status::ok("")));
@@ -109,8 +128,8 @@ async fn follow(
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
     let channel = endpoint.connect_with_connector_lazy(dialer);
     let (sender, requests) = mpsc::channel(64);
-    for kind in [ResourceType::Cluster, ResourceType::Listener] {
-        let mut request = state.lock().unwrap().request(kind).clone();
+    let first = state.lock().unwrap().requests.clone();
+    for mut request in first.into_values() {
         request.node = Some(node.clone());
         sender.try_send(request).unwrap();
     }
@@ -183,6 +202,8 @@ fn dependencies(kind: ResourceType, resources: &[Vec<u8>]) -> Vec<(ResourceType,
     }
     let (mut routes, mut secrets) = (BTreeSet::new(), BTreeSet::new());
     for listener in resources.iter().map(|it| decode::<Listener>(it)) {
+        let manager = listener.api_listener.and_then(|it| it.api_listener);
+        routes.extend(manager.and_then(|any| route_name(&any.value)));
         for chain in (listener.filter_chains.into_iter()).chain(listener.default_filter_chain) {
             let socket = chain.transport_socket.and_then(|it| it.config_type);
             if let Some(core::transport_socket::ConfigType::TypedConfig(any)) = socket {
@@ -193,10 +214,8 @@ fn dependencies(kind: ResourceType, resources: &[Vec<u8>]) -> Vec<(ResourceType,
             for config in chain.filters.into_iter().filter_map(|it| it.config_type) {
                 if let filter::ConfigType::TypedConfig(any) = config
                     && any.type_url.ends_with("HttpConnectionManager")
-                    && let Some(RouteSpecifier::Rds(rds)) =
-                        decode::<HttpConnectionManager>(&any.value).route_specifier
                 {
-                    routes.insert(rds.route_config_name);
+                    routes.extend(route_name(&any.value));
                 }
             }
         }
@@ -205,6 +224,13 @@ fn dependencies(kind: ResourceType, resources: &[Vec<u8>]) -> Vec<(ResourceType,
         (ResourceType::Secret, Vec::from_iter(secrets)),
         (ResourceType::Route, Vec::from_iter(routes)),
     ]
+}
+
+fn route_name(manager: &[u8]) -> Option<String> {
+    match decode::<HttpConnectionManager>(manager).route_specifier? {
+        RouteSpecifier::Rds(rds) => Some(rds.route_config_name),
+        _ => None,
+    }
 }
 
 fn healthy(assignment: ClusterLoadAssignment) -> BTreeSet<SocketAddr> {

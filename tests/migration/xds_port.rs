@@ -98,6 +98,8 @@ fn clients_follow_selectors_discovery_and_health_also_without_a_quorum() {
         "{LISTENER}\n---\n{}\n---\n\
          {{kind: Cluster, name: web, endpoints: ['{}', '{}'], \
           probe: {{http: /healthz, every: 100ms}}}}\n---\n\
+         {{kind: VirtualHost, name: all, domains: [all.test], nodes: {{proxy: envoy}}, \
+          routes: [{{to: {{web: 1, pool: 1, only-pool: 1, only-db: 1}}}}]}}\n---\n\
          {{kind: Cluster, name: pool, service: pool}}\n---\n\
          {{kind: Cluster, name: only-pool, service: pool, nodes: {{proxy: envoy}}}}\n---\n\
          {{kind: Cluster, name: only-db, endpoints: ['db.test:5432'], nodes: {{proxy: envoy}}}}",
@@ -193,6 +195,57 @@ fn a_nack_reverts_its_rollout_and_an_old_one_blocks_no_other() {
     let unsupported = responding("limited").replace("routes", limit);
     let stderr = mesh.try_apply(&unsupported, &["--rollout"]).exits(1).stderr;
     assert!(stderr.contains("for envoy clients"), "{stderr}");
+}
+
+#[test]
+fn for_grpc_only_the_dialed_hosts_count_in_rollouts_and_doctor() {
+    let mesh = start(1, &[]);
+    let host = |name: &str, filters: &str| {
+        format!(
+            "{{kind: VirtualHost, name: {name}, domains: [{name}.test], filters: [{filters}], \
+             routes: [{{to: pool}}]}}"
+        )
+    };
+    let dial = |name: &str| {
+        let address = mesh.nodes[0].address(PORT);
+        let client = XdsClient::connect_grpc(address, &format!("{name}.test"), ENVOY);
+        client.wait_for(Route, name);
+        client
+    };
+    let policy = "{kind: RolloutPolicy, bake: 2s, min_requests: 0}";
+    let pool = "{kind: Cluster, name: pool, service: pool}";
+    mesh.apply(&[LISTENER, policy, pool, &host("rpc", ""), &host("blog", "")].join("\n---\n"));
+    let _rpc = dial("rpc");
+
+    let limit = "{rate_limit: {requests: 5, per: 1m}}";
+    let unused = "{kind: Cluster, name: pay, service: pay, tls: {sni: pay.test}}";
+    let unrelated = [&host("blog", limit), unused].join("\n---\n");
+    mesh.try_apply(&unrelated, &["--rollout"]).ok();
+    let doctor = mesh.skein(&["doctor"]).stdout;
+    assert!(
+        doctor.contains("no NACKs; connected clients: 1"),
+        "{doctor}"
+    );
+
+    // This client has the same profile as the first.
+    let blog = dial("blog");
+    let xds = xds_status(&mesh, "the filter is reported", |it| {
+        it["unsupported"][0]["refuses"] == true
+    });
+    assert_eq!(xds["unsupported"].as_array().unwrap().len(), 1, "{xds}");
+    let doctor = mesh.skein(&["doctor"]).exits(1).stdout;
+    assert!(doctor.contains("VirtualHost/blog"), "{doctor}");
+    drop(blog);
+    xds_status(&mesh, "the report ends with its client", |it| {
+        it["unsupported"][0].is_null()
+    });
+
+    let failed = mesh.try_apply(&host("rpc", limit), &["--rollout"]).exits(1);
+    assert!(
+        failed.stderr.contains("for grpc clients"),
+        "{}",
+        failed.stderr
+    );
 }
 
 #[test]

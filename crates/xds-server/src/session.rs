@@ -195,6 +195,12 @@ impl Session {
         self.subscriptions.get(kind)?.nack.as_ref()
     }
 
+    /// The names that the client subscribes to, in order.
+    pub(crate) fn subscribed(&self, kind: ResourceType) -> impl Iterator<Item = &Arc<str>> {
+        let subscription = self.subscriptions.get(kind).into_iter();
+        subscription.flat_map(|it| it.interest.names())
+    }
+
     fn respond(
         &mut self,
         kind: ResourceType,

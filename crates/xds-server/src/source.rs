@@ -31,6 +31,9 @@ pub struct Admission {
     pub identity: Option<String>,
     /// The client's resources. Dropping the sender ends the stream with `UNAVAILABLE`.
     pub snapshots: watch::Receiver<Arc<Snapshot>>,
+    /// If set, receives the names of the route configurations that the client subscribes to. It is
+    /// dropped when the stream ends.
+    pub route_names: Option<watch::Sender<Vec<Arc<str>>>>,
 }
 
 /// What a client says about itself in its `Node`. The texts are bounded, and have no control

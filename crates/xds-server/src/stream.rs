@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Status, Streaming};
+use xds_resources::ResourceType;
 
 use crate::clients::{ClientStatus, Clients, Registration};
 use crate::message::SessionError;
@@ -36,6 +37,7 @@ pub(crate) struct ClientStream<R> {
     id: String,
     requests: Streaming<R>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
+    route_names: Option<watch::Sender<Vec<Arc<str>>>>,
     session: Session,
     /// Set while the client is ahead of this node.
     catch_up_deadline: Option<Instant>,
@@ -78,6 +80,7 @@ impl<R: WireRequest> ClientStream<R> {
             id,
             requests,
             snapshots: admission.snapshots,
+            route_names: admission.route_names,
             session: Session::new(R::PROTOCOL, snapshot, Instant::now().into_std()),
             catch_up_deadline: None,
             registration,
@@ -138,6 +141,12 @@ impl<R: WireRequest> ClientStream<R> {
         }
         let result = self.session.receive(request, Instant::now().into_std());
         result.map_err(|error| self.disconnect(&error))?;
+        if kind == ResourceType::Route
+            && let Some(names) = &self.route_names
+            && !self.session.subscribed(kind).eq(names.borrow().iter())
+        {
+            names.send_replace(self.session.subscribed(kind).cloned().collect());
+        }
         let nack = self.session.nack(kind);
         if let Some(nack) = nack.filter(|nack| Some(*nack) != earlier.as_ref()) {
             tracing::warn!(

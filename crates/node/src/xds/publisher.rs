@@ -27,15 +27,20 @@ const VIEWS_MAX: usize = 256;
 const SUBSCRIPTIONS_MAX: usize = 1024;
 /// The most unsupported settings that are logged and reported, those that refuse traffic first.
 const UNSUPPORTED_MAX: usize = 200;
-/// How often views are checked for having lost their last client.
+/// How often views are checked for having lost their last client, and gRPC clients for having
+/// changed their subscriptions.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The snapshots for one client.
 pub(super) type Snapshots = watch::Receiver<Arc<Snapshot>>;
+/// The route configurations that one gRPC client subscribes to. Closed when its stream ends.
+type RouteNames = watch::Receiver<Vec<Arc<str>>>;
 
 /// A client's request for its snapshots.
 struct Subscription {
     profile: Profile,
+    /// `None` for an Envoy, which uses its whole view.
+    route_names: Option<RouteNames>,
     reply: oneshot::Sender<Result<Snapshots, Status>>,
 }
 
@@ -58,6 +63,7 @@ pub(crate) struct PublisherHandle {
 struct Subscriber {
     key: ViewKey,
     snapshots: watch::Sender<Arc<Snapshot>>,
+    route_names: Vec<RouteNames>,
 }
 
 /// The task's state. Translating blocks its thread for as long as the change is large.
@@ -74,12 +80,33 @@ pub(crate) struct Publisher {
     subscribers: BTreeMap<Profile, Subscriber>,
 }
 
+impl Subscriber {
+    /// Forgets the clients that have left. Returns whether any left or changed its routes.
+    fn take_route_changes(&mut self) -> bool {
+        let mut has_changed = false;
+        self.route_names.retain_mut(|names| {
+            let is_connected = names.has_changed().is_ok();
+            has_changed |= !is_connected || names.borrow_and_update().has_changed();
+            is_connected
+        });
+        has_changed
+    }
+}
+
 impl PublisherHandle {
     /// Waits until the node has a config, and the client's view is built.
-    pub(super) async fn subscribe(&self, profile: Profile) -> Result<Snapshots, Status> {
+    pub(super) async fn subscribe(
+        &self,
+        profile: Profile,
+        route_names: Option<RouteNames>,
+    ) -> Result<Snapshots, Status> {
         let stopped = || Status::unavailable("skein: this node has stopped serving xDS");
         let (reply, response) = oneshot::channel();
-        let sent = self.subscriptions.send(Subscription { profile, reply });
+        let sent = self.subscriptions.send(Subscription {
+            profile,
+            route_names,
+            reply,
+        });
         sent.await.map_err(|_| stopped())?;
         response.await.map_err(|_| stopped())?
     }
@@ -160,7 +187,11 @@ impl Publisher {
         }
         self.update_views(have_credentials_changed);
         self.publish(admitted);
-        if has_regrouped || have_credentials_changed {
+        let mut have_routes_changed = false;
+        for subscriber in self.subscribers.values_mut() {
+            have_routes_changed |= subscriber.take_route_changes();
+        }
+        if has_regrouped || have_credentials_changed || have_routes_changed {
             self.report();
         }
     }
@@ -237,15 +268,25 @@ impl Publisher {
                 subscriber.snapshots.send_replace(Arc::clone(snapshot));
             }
         }
-        for Subscription { profile, reply } in admitted {
+        for Subscription {
+            profile,
+            route_names,
+            reply,
+        } in admitted
+        {
             let key = profile.key(&self.selectors);
             let Some(snapshot) = snapshot_of(&key) else {
                 continue;
             };
             let subscriber = self.subscribers.entry(profile).or_insert_with(|| {
                 let snapshots = watch::Sender::new(Arc::clone(snapshot));
-                Subscriber { key, snapshots }
+                Subscriber {
+                    key,
+                    snapshots,
+                    route_names: Vec::new(),
+                }
             });
+            subscriber.route_names.extend(route_names);
             // If the client is gone, the next round removes its subscriber.
             let _ = reply.send(Ok(subscriber.snapshots.subscribe()));
         }
@@ -253,10 +294,16 @@ impl Publisher {
 
     /// Updates [`Published`], and logs each setting when it becomes unsupported.
     fn report(&self) {
-        let used = BTreeSet::from_iter(self.subscribers.values().map(|it| &it.key));
-        let views = used.into_iter().filter_map(|key| self.views.get(key));
-        let mut unsupported =
-            Vec::from_iter(BTreeSet::from_iter(views.flat_map(View::unsupported)));
+        let mut used = BTreeMap::<&ViewKey, BTreeSet<Arc<str>>>::new();
+        for subscriber in self.subscribers.values() {
+            let routes = used.entry(&subscriber.key).or_default();
+            for names in &subscriber.route_names {
+                routes.extend(names.borrow().iter().cloned());
+            }
+        }
+        let by_view = (used.iter())
+            .filter_map(|(key, routes)| Some(self.views.get(*key)?.unsupported(routes)));
+        let mut unsupported = Vec::from_iter(BTreeSet::from_iter(by_view.flatten()));
         unsupported.sort_by_key(|it| !it.refuses);
         unsupported.truncate(UNSUPPORTED_MAX);
         let revision = self.own.config_revision;

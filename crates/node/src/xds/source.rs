@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::codegen::http::Extensions;
-use xds_server::{Admission, ClientInfo, Source};
+use xds_server::{Admission, ClientInfo, ClientKind, Source};
 
 use crate::staging::record;
 use crate::state::active_config::ActiveConfig;
@@ -51,9 +51,12 @@ impl Source for NodeSource {
                 }
                 None => (None, Profile::claimed(client)),
             };
+            let is_grpc = client.kind == ClientKind::Grpc;
+            let (sender, receiver) = is_grpc.then(|| watch::channel(Vec::new())).unzip();
             Ok(Admission {
                 identity,
-                snapshots: self.publisher.subscribe(profile).await?,
+                snapshots: self.publisher.subscribe(profile, receiver).await?,
+                route_names: sender,
             })
         })
     }

@@ -180,14 +180,30 @@ impl View {
         references.any(|reference| reference.kind == ResourceType::Endpoints)
     }
 
-    /// What its clients do not get.
-    pub(super) fn unsupported(&self) -> impl Iterator<Item = XdsUnsupported> {
-        let kind = match self.profile.flavor() {
-            Flavor::Envoy => "envoy",
-            Flavor::Grpc => "grpc",
+    /// The clusters that these route configurations forward to.
+    fn clusters_of(&self, routes: &BTreeSet<Arc<str>>) -> BTreeSet<&Arc<str>> {
+        (routes.iter())
+            .filter_map(|name| self.translated.get(ResourceType::Route, name))
+            .flat_map(|route| route.references.iter())
+            .filter(|reference| reference.kind == ResourceType::Cluster)
+            .map(|reference| &reference.name)
+            .collect()
+    }
+
+    /// What its clients do not get. An Envoy serves the whole view, but gRPC clients use only
+    /// `grpc_routes`, the route configurations of the hosts that they dial.
+    pub(super) fn unsupported(&self, grpc_routes: &BTreeSet<Arc<str>>) -> Vec<XdsUnsupported> {
+        let mut unprobed = Vec::from_iter(self.foreign.values().filter(|it| it.probe.is_some()));
+        let (kind, untranslated) = match self.profile.flavor() {
+            Flavor::Envoy => ("envoy", self.unsupported.clone()),
+            Flavor::Grpc => {
+                let used = self.clusters_of(grpc_routes);
+                unprobed.retain(|cluster| used.contains(&cluster.key));
+                let in_routes = self.translator.unsupported_in_grpc_routes(grpc_routes);
+                ("grpc", in_routes.cloned().collect())
+            }
         };
-        let unprobed = self.foreign.values().filter(|it| it.probe.is_some());
-        let unprobed = unprobed.map(|cluster| Unsupported {
+        let unprobed = unprobed.into_iter().map(|cluster| Unsupported {
             resource: format!("Cluster/{}", cluster.name),
             path: "probe".to_owned(),
             consequence: "every endpoint counts as healthy, because the cluster's `nodes` \
@@ -195,13 +211,14 @@ impl View {
                 .to_owned(),
             refuses: false,
         });
-        let all = self.unsupported.iter().cloned().chain(unprobed);
-        all.map(move |it| XdsUnsupported {
+        let all = untranslated.into_iter().chain(unprobed);
+        all.map(|it| XdsUnsupported {
             kind: kind.to_owned(),
             resource: it.resource,
             path: it.path,
             consequence: it.consequence,
             refuses: it.refuses,
         })
+        .collect()
     }
 }

@@ -39,6 +39,7 @@ impl Source for TestSource {
                 _ => Ok(Admission {
                     identity: Some("edge".into()),
                     snapshots: self.snapshots.clone(),
+                    route_names: None,
                 }),
             }
         })
