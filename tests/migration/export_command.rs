@@ -37,6 +37,8 @@ fn the_mesh_and_its_files_give_the_same_export() {
     assert_eq!(stored.stdout, export(SHOP, &[]).ok().stdout);
     let unselected = mesh.skein(&["export", "envoy"]).ok();
     assert!(!unselected.stdout.contains("shop.test"));
+    let note = "excluded: Listener/edge";
+    assert!(unselected.stderr.contains(note) && !stored.stderr.contains(note));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use model::{CONFIG_PREFIX, ConfigRevision, NodeName};
 use proxy_config::compiled::{CertificateId, ResourceName, TargetNode};
-use proxy_config::{ConfigSet, PrivateKey, validate_config};
+use proxy_config::{ConfigSet, Kind, PrivateKey, validate_config};
 use serde::Serialize;
 use serde_json::Value;
 use store_api::etcdserverpb::RangeRequest;
@@ -35,6 +35,7 @@ refuses that traffic, and the exit code is 3.
 
 Examples:
   skein export envoy > envoy.yaml
+  skein export envoy --label proxy=envoy > envoy.yaml
   skein export envoy -f config/ --include-secrets > envoy.yaml")]
 pub(crate) struct ExportEnvoy {
     /// Read this file, directory or `-` instead of the mesh's config; repeatable
@@ -49,7 +50,8 @@ pub(crate) struct ExportEnvoy {
     /// The address of listeners that specify only a port
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     proxy_ip: IpAddr,
-    /// Include password hashes, credentials in headers, and the private keys of Secrets in files
+    /// Include password hashes, the `service_headers` of ext_authz, and the private keys of Secrets
+    /// in files. Header edits are always included
     #[arg(long)]
     include_secrets: bool,
     /// Exit with 0 even if Envoy will refuse some traffic
@@ -63,6 +65,8 @@ struct ExportReport<'a> {
     config: &'a Value,
     complete: bool,
     findings: Vec<FindingLine<'a>>,
+    /// The listeners whose `nodes` selects other proxies.
+    excluded_listeners: &'a [String],
 }
 
 #[derive(Serialize)]
@@ -134,12 +138,22 @@ impl ExportEnvoy {
             .then_some::<&dyn Credentials>(&PlaintextKeys);
         let export = xds_resources::export(&config, credentials);
         let findings = &export.unsupported;
+        let listeners = set.of_kind(Kind::Listener).map(|listener| listener.id());
+        let excluded = listeners.filter(|id| !config.listeners.contains_key(&id.name));
+        let excluded: Vec<_> = excluded.map(|id| id.to_string()).collect();
         let refusing = findings.iter().filter(|it| it.refuses).count();
         output.show(&ExportReport {
             config: &export.bootstrap,
             complete: refusing == 0,
             findings: findings.iter().map(FindingLine::from).collect(),
+            excluded_listeners: &excluded,
         })?;
+        for listener in &excluded {
+            output.note(&format!(
+                "excluded: {listener}: its `nodes` does not select this Envoy; to include it, pass \
+                 --label or --node"
+            ));
+        }
         for finding in findings {
             let impact = if finding.refuses {
                 "refused"
