@@ -43,7 +43,9 @@ fn an_unknown_field_is_reported_and_needs_allow_partial() {
 #[test]
 fn the_output_is_valid_even_if_nothing_was_converted() {
     for product in ["envoy", "istio", "gateway-api"] {
-        let output = skein_with_input(&["import", product, "-"], b"colour: blue").exits(3);
+        let input = b"{ apiVersion: v1, kind: ConfigMap, metadata: { name: colours } }";
+        let output = skein_with_input(&["import", product, "-", "--allow-partial"], input).ok();
+        assert_eq!(output.stdout.trim(), import::NO_RESOURCES);
         assert_valid(&output.stdout);
     }
 }
