@@ -20,7 +20,7 @@ use crate::{cluster, grpc, listener, tls};
 /// A config as one kind of client gets it.
 #[derive(Debug, Clone, Default)]
 pub struct Translation {
-    /// The listeners and what they use, other than endpoints.
+    /// Everything but the endpoints.
     pub resources: Resources,
     /// What the client cannot express, in order.
     pub unsupported: Vec<Unsupported>,
@@ -33,7 +33,7 @@ pub struct Translator {
     has_credentials: bool,
     resources: Resources,
     clusters: Clusters,
-    /// By key. A client gets only those that it uses, because they may hold credentials.
+    /// By key. A client gets one with a certificate only if it uses it.
     translated_clusters: BTreeMap<Arc<str>, TranslatedCluster>,
     routes: BTreeMap<ResourceName, Routes>,
     /// The resources of the last translation.
@@ -113,7 +113,7 @@ impl Translator {
         if self.flavor == Flavor::Grpc {
             served.extend(grpc_listeners(config));
         }
-        served.extend(self.used_clusters(&served, &mut collected));
+        served.extend(self.served_clusters(&served, &mut collected));
         served.extend(dependencies(&mut collected, credentials));
         self.replace_served(served);
         Translation {
@@ -165,8 +165,9 @@ impl Translator {
             .insert(cluster.key.clone(), translated);
     }
 
-    /// The clusters that `users` refer to.
-    fn used_clusters(
+    /// The clusters that `users` refer to, and all others that have no certificate: a client that
+    /// fails over from another node may still route to them.
+    fn served_clusters(
         &self,
         users: &[Arc<Resource>],
         collected: &mut Collected,
@@ -175,11 +176,12 @@ impl Translator {
         let references = references.filter(|it| it.kind == ResourceType::Cluster);
         let keys: BTreeSet<_> = references.map(|it| &*it.name).collect();
         let mut resources = Vec::new();
-        for cluster in keys
-            .into_iter()
-            .filter_map(|key| self.translated_clusters.get(key))
-        {
-            collected.extend(&cluster.collected);
+        for (key, cluster) in &self.translated_clusters {
+            if keys.contains(&**key) {
+                collected.extend(&cluster.collected);
+            } else if !cluster.collected.certificates.is_empty() {
+                continue;
+            }
             resources.extend(cluster.resource.clone());
         }
         resources

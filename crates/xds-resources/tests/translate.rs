@@ -308,7 +308,7 @@ fn a_draining_listener_gets_no_routes_that_rely_on_stricter_settings() {
 }
 
 #[test]
-fn a_client_gets_only_the_clusters_and_keys_that_it_uses() {
+fn a_client_gets_a_cluster_with_a_key_only_if_it_uses_it() {
     let secrets = example("secrets.yaml").replace("  sni:", "  certificate: shop\n  sni:");
     let mut set: ConfigSet = resources(&[&secrets, WEB]).into_iter().collect();
     let id = |it: &Arc<proxy_config::Resource>| it.id();
@@ -322,9 +322,9 @@ fn a_client_gets_only_the_clusters_and_keys_that_it_uses() {
         set.insert(resources(&[&listener]).remove(0));
         let translation = translator.translate(&compile_set(&set, None).config, Some(&Keys("")));
         let served = translation.resources;
-        let clusters = served.of_type(ResourceType::Cluster);
-        let clusters = Vec::from_iter(clusters.map(|it| it.name.to_string()));
-        assert_eq!(clusters, [format!("default/{cluster}")]);
+        let has = |key| served.get(ResourceType::Cluster, key).is_some();
+        assert!(has("default/web"));
+        assert_eq!(has("default/api"), cluster == "api");
         assert_eq!(served.of_type(ResourceType::Secret).len(), secrets);
     }
 }
