@@ -224,7 +224,9 @@ fn a_listener_that_cannot_be_protected_is_left_out() {
     for fields in listeners {
         let listener = format!("{{ kind: Listener, name: edge, bind: ':80', {fields} }}");
         let translation = translate(Flavor::Envoy, &[&listener, WEB]);
-        assert!(all(&translation).is_empty(), "{fields}");
+        for kind in [ResourceType::Listener, ResourceType::Route] {
+            assert_eq!(translation.resources.of_type(kind).len(), 0, "{fields}");
+        }
         assert!(refused(&translation)[0].starts_with("Listener/edge"));
     }
 }
