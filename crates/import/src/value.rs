@@ -1,8 +1,9 @@
-//! Durations and sizes, in the other products' spellings and in Skein's.
+//! Durations, sizes, maps and lists, in the other products' spellings and in Skein's.
 
 use std::time::Duration;
 
 use proxy_config::{Size, Time};
+use serde_json::Value;
 
 /// The longest duration in Skein's config.
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -47,6 +48,30 @@ pub(crate) fn duration(duration: Duration) -> String {
 /// Skein's spelling of a number of bytes.
 pub(crate) fn size(bytes: u64) -> String {
     Size(bytes.min(SIZE_MAX)).to_string()
+}
+
+/// Removes the fields of an object that are null, false or empty, which are Skein's defaults.
+pub(crate) fn without_defaults(mut value: Value) -> Value {
+    if let Some(fields) = value.as_object_mut() {
+        fields.retain(|_, value| match value {
+            Value::Null | Value::Bool(false) => false,
+            Value::Array(items) => !items.is_empty(),
+            Value::Object(fields) => !fields.is_empty(),
+            _ => true,
+        });
+    }
+    value
+}
+
+/// The items without repetitions, which the other products allow and Skein rejects.
+pub(crate) fn unique<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut unique = Vec::new();
+    for item in items {
+        if !unique.contains(&item) {
+            unique.push(item);
+        }
+    }
+    unique
 }
 
 #[cfg(test)]

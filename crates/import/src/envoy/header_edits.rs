@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use proxy_config::{HeaderName, HeaderTemplate};
 use serde_json::{Value, json};
 
-use super::settings::{check_field, drop_enabled, is_on, text, without_defaults};
+use super::settings::{check_field, drop_enabled, is_on, text};
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::without_defaults;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {

@@ -21,9 +21,10 @@ use super::filters::{Downstream, HttpFilters, Placement};
 use super::header_edits::{Edits, Side};
 use super::matchers::spelling::Stripping;
 use super::read::Read;
-use super::settings::{drop_enabled, is_on, without_defaults};
+use super::settings::{drop_enabled, is_on};
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::without_defaults;
 
 /// One HTTP connection manager.
 pub(super) struct Site<'a> {

@@ -130,30 +130,6 @@ pub(super) fn status(status: Field<'_>) -> Option<u64> {
     })
 }
 
-/// Removes the fields of an object that are null, false or empty, which are Skein's defaults.
-pub(super) fn without_defaults(mut value: Value) -> Value {
-    if let Some(fields) = value.as_object_mut() {
-        fields.retain(|_, value| match value {
-            Value::Null | Value::Bool(false) => false,
-            Value::Array(items) => !items.is_empty(),
-            Value::Object(fields) => !fields.is_empty(),
-            _ => true,
-        });
-    }
-    value
-}
-
-/// The items without repetitions, which Envoy allows and Skein rejects.
-pub(super) fn unique<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
-    let mut unique = Vec::new();
-    for item in items {
-        if !unique.contains(&item) {
-            unique.push(item);
-        }
-    }
-    unique
-}
-
 /// Validates a route with the proxy's own rules. The error has the form `problem; remedy`.
 pub(super) fn check_route(route: &Value) -> Result<(), String> {
     let host = json!({"kind": "VirtualHost", "name": "a", "domains": ["*"], "routes": [route]});

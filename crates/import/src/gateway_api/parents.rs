@@ -12,7 +12,8 @@ use crate::kubernetes::hosts::intersection;
 use crate::kubernetes::inventory::Inventory;
 use crate::kubernetes::listeners::{Server, Socket, Tls, Transport};
 use crate::kubernetes::object::{GATEWAY_API_GROUP, Id, Object};
-use crate::kubernetes::read::{Labels, distinct, labels, port, selects, text, texts};
+use crate::kubernetes::read::{Labels, labels, port, selects, text, texts};
+use crate::value::unique;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Parent {
@@ -96,7 +97,7 @@ pub(super) fn resolve(
                 .differs(impact, &format!("the route is not served here: {reason}")),
         }
     }
-    distinct(parents)
+    unique(parents)
 }
 
 type Refusal = (Impact, String);
@@ -161,7 +162,7 @@ fn sections(
         let shared = hostnames
             .iter()
             .filter_map(|name| intersection(&section.hostname, name));
-        let hostnames = distinct(shared.map(str::to_owned));
+        let hostnames = unique(shared.map(str::to_owned));
         let carries_kind = match route.kind {
             "TLSRoute" => {
                 transport == Transport::Passthrough

@@ -11,7 +11,7 @@ use crate::field::Field;
 use crate::kubernetes::builder::Builder;
 use crate::kubernetes::hosts::{Site, covers, specificity};
 use crate::kubernetes::object::Id;
-use crate::kubernetes::read::distinct;
+use crate::value::unique;
 
 /// The rules of one route on one parent.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(super) fn build<'a>(
     gateways: &Gateways<'a>,
     builder: &mut Builder<'a>,
 ) -> Vec<Site<'a>> {
-    let listeners = distinct(gateways.sections.iter().map(|section| section.listener));
+    let listeners = unique(gateways.sections.iter().map(|section| section.listener));
     let mut sites: Vec<_> = listeners
         .into_iter()
         .flat_map(|it| listener_sites(it, attachments, gateways))

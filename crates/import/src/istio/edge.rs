@@ -15,9 +15,10 @@ use crate::kubernetes::builder::Protocol;
 use crate::kubernetes::hosts::{Site, intersection};
 use crate::kubernetes::listeners::{self, Socket, Transport};
 use crate::kubernetes::object::Id;
-use crate::kubernetes::read::{Labels, distinct};
+use crate::kubernetes::read::Labels;
 use crate::kubernetes::route::Route;
 use crate::output::Output;
+use crate::value::unique;
 
 pub(super) fn attach<'a>(
     services: &[VirtualService<'a>],
@@ -182,7 +183,7 @@ fn handle_missing_gateways<'a>(
             .map(|it| &it.scope)
             .chain(service.streams.iter().map(|it| &it.scope));
         let ids = scopes.flat_map(|scope| service.gateways(scope)).flatten();
-        distinct(ids.filter(|id| !gateways.known.contains(id)).cloned())
+        unique(ids.filter(|id| !gateways.known.contains(id)).cloned())
     };
     let missing: Vec<_> = services
         .iter()

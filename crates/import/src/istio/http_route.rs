@@ -11,9 +11,10 @@ use crate::finding::Impact::{Behavior, Routing};
 use crate::kubernetes::builder::Protocol;
 use crate::kubernetes::http::{HeaderEdits, Origins, Side, cors};
 use crate::kubernetes::read::{
-    Map, compact, distinct, keyword, nonzero_time, number, port, text, texts, time,
+    Map, compact, keyword, nonzero_time, number, port, text, texts, time,
 };
 use crate::kubernetes::route::{Mirror, REFUSES, Route, is_valid, partial_percent};
+use crate::value::unique;
 
 /// Istio's default `retryOn`.
 const DEFAULT_CONDITIONS: &str = "connect-failure,refused-stream,unavailable,cancelled";
@@ -284,12 +285,12 @@ pub(super) fn retry(field: Option<Field<'_>>) -> Value {
         when.push("retriable-status-codes");
     }
     let policy = compact(json!({
-        "when": distinct(when),
+        "when": unique(when),
         "times": attempts.min(RETRIES_MAX),
         "per_try_timeout": nonzero_time(field, "per_try_timeout"),
         "back_off": nonzero_time(field, "backoff").map(|base| json!({ "base": base })),
         "non_idempotent": non_idempotent || !status_codes.is_empty(),
-        "status_codes": distinct(status_codes),
+        "status_codes": unique(status_codes),
     }));
     if policy.contains_key("when") {
         policy.into()

@@ -12,8 +12,9 @@ use crate::finding::Impact::{Behavior, Routing};
 use crate::kubernetes::hosts::intersection;
 use crate::kubernetes::listeners::Transport;
 use crate::kubernetes::object::{Id, Object};
-use crate::kubernetes::read::{distinct, has_only, required, text, texts};
+use crate::kubernetes::read::{has_only, required, text, texts};
 use crate::kubernetes::route::{REFUSES, Route};
+use crate::value::unique;
 
 #[derive(Debug)]
 pub(super) struct VirtualService<'a> {
@@ -77,7 +78,7 @@ impl VirtualService<'_> {
                     .map(str::to_owned),
             );
         }
-        distinct(shared)
+        unique(shared)
     }
 
     /// The scheme of the requests that a match gets, if it is known to be the same everywhere.
@@ -97,7 +98,7 @@ impl VirtualService<'_> {
             .filter(|it| it.socket.transport == Transport::Http)
             .filter(|it| scope.port.is_none_or(|port| port == it.socket.port))
             .map(|it| it.scheme());
-        match distinct(schemes)[..] {
+        match unique(schemes)[..] {
             [only] => Some(only),
             _ => None,
         }

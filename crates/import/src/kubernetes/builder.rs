@@ -7,12 +7,13 @@ use serde_json::json;
 
 use super::inventory::{Inventory, ServicePort};
 use super::object::Id;
-use super::read::{Map, compact, distinct};
+use super::read::{Map, compact};
 use super::route::REFUSES;
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
 use crate::options::Options;
 use crate::output::Output;
+use crate::value::unique;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Protocol {
@@ -203,7 +204,7 @@ impl<'a> Builder<'a> {
                 endpoints.push(endpoint.as_str());
             }
         }
-        distinct(endpoints)
+        unique(endpoints)
     }
 
     /// The endpoint by which DNS finds an upstream, or `None` after reporting that there is none.

@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::read::{Map, compact, distinct, flag, texts};
+use super::read::{Map, compact, flag, texts};
 use super::route::is_valid;
 use crate::field::Field;
+use crate::value::unique;
 
 /// The `headers` of a route.
 #[derive(Debug, Default)]
@@ -74,7 +75,7 @@ impl HeaderEdits {
         if is_valid(header, fields, "the header is not removed") {
             let removed = &mut self.side(side)["remove"];
             let earlier = removed.as_array().cloned().unwrap_or_default();
-            *removed = json!(distinct(earlier.into_iter().chain([name])));
+            *removed = json!(unique(earlier.into_iter().chain([name])));
         }
     }
 
@@ -97,14 +98,14 @@ pub(crate) struct Origins {
 /// A `cors` filter. Skein's defaults allow more than browsers do when a list is absent, so every
 /// list is written out.
 pub(crate) fn cors(policy: Field<'_>, origins: Origins, max_age: Option<String>) -> Option<Value> {
-    let headers = |path| distinct(texts(policy, path).into_iter().map(str::to_ascii_lowercase));
-    let mut methods = distinct(texts(policy, "allow_methods"));
+    let headers = |path| unique(texts(policy, path).into_iter().map(str::to_ascii_lowercase));
+    let mut methods = unique(texts(policy, "allow_methods"));
     if methods.is_empty() {
         methods = vec!["GET", "HEAD", "POST"];
     }
     let mut cors = compact(json!({
-        "origins": distinct(origins.literal),
-        "origin_regex": distinct(origins.patterns),
+        "origins": unique(origins.literal),
+        "origin_regex": unique(origins.patterns),
         "methods": methods,
         "expose_headers": headers("expose_headers"),
         "max_age": max_age.as_deref().unwrap_or("5s"),

@@ -7,11 +7,12 @@ use serde_json::{Value, json};
 
 use super::hosts::covers;
 use super::object::Id;
-use super::read::{Map, compact, distinct};
+use super::read::{Map, compact};
 use super::route::{Target, targets_json};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
 use crate::output::Output;
+use crate::value::unique;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Transport {
@@ -200,7 +201,7 @@ impl<'a> Listeners<'a> {
                      certificates,
                      settings,
                  }| {
-                    let mut tls = compact(json!({ "certificates": distinct(certificates) }));
+                    let mut tls = compact(json!({ "certificates": unique(certificates) }));
                     tls.extend(settings);
                     tls
                 },

@@ -76,27 +76,10 @@ pub(crate) fn required<T>(field: Field<'_>, name: &str, value: Option<T>) -> Opt
 
 /// The entries of a JSON object that are not null, `false` or empty.
 pub(crate) fn compact(value: Value) -> Map {
-    let Value::Object(mut map) = value else {
-        return Map::new();
-    };
-    map.retain(|_, value| match value {
-        Value::Null | Value::Bool(false) => false,
-        Value::Array(items) => !items.is_empty(),
-        Value::Object(entries) => !entries.is_empty(),
-        _ => true,
-    });
-    map
-}
-
-/// Removes repeated items, and keeps the order.
-pub(crate) fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
-    let mut kept = Vec::new();
-    for item in items {
-        if !kept.contains(&item) {
-            kept.push(item);
-        }
+    match value::without_defaults(value) {
+        Value::Object(map) => map,
+        _ => Map::new(),
     }
-    kept
 }
 
 /// The entries of a map other than the `known` ones, which are named in `snake_case`.

@@ -5,12 +5,10 @@ use serde_json::{Value, json};
 use super::filter::Filter;
 use crate::envoy::extension::Extension;
 use crate::envoy::read::{Read, extend};
-use crate::envoy::settings::{
-    check_field, drop_enabled, number, runtime_flag, texts, unique, without_defaults,
-};
+use crate::envoy::settings::{check_field, drop_enabled, number, runtime_flag, texts};
 use crate::field::Field;
 use crate::finding::Impact;
-use crate::value;
+use crate::value::{self, unique, without_defaults};
 
 /// Envoy's default, in bytes.
 const MIN_SIZE_DEFAULT: u64 = 30;

@@ -9,12 +9,10 @@ use super::filter::Filter;
 use super::overrides::Applied;
 use crate::envoy::matchers::text::Test;
 use crate::envoy::read::Read;
-use crate::envoy::settings::{
-    check_field, enabled, runtime_percent, text, texts, unique, without_defaults,
-};
+use crate::envoy::settings::{check_field, enabled, runtime_percent, text, texts};
 use crate::field::Field;
 use crate::finding::Impact;
-use crate::value;
+use crate::value::{self, unique, without_defaults};
 
 /// Browsers allow these whatever a preflight response lists, but Skein checks its own list.
 const SAFELISTED_METHODS: [&str; 3] = ["GET", "HEAD", "POST"];

@@ -5,11 +5,10 @@ use serde_json::{Map, Value, json};
 
 use super::filter::Filter;
 use crate::envoy::read::{Lost, Read, lost};
-use crate::envoy::settings::{
-    drop_enabled, enabled, inline_text, is_on, text, texts, without_defaults,
-};
+use crate::envoy::settings::{drop_enabled, enabled, inline_text, is_on, text, texts};
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::without_defaults;
 
 pub(super) fn basic_auth(config: Field<'_>, own: Option<Field<'_>>) -> Result<Filter, Lost> {
     config.same_all(&["emit_dynamic_metadata"]);

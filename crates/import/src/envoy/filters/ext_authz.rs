@@ -10,11 +10,10 @@ use crate::envoy::matchers::text::Test;
 use crate::envoy::read::{Lost, Read, extend, lost};
 use crate::envoy::settings::{
     drop_enabled, duration, enabled, is_on, number, runtime_flag, runtime_percent, status, text,
-    unique, without_defaults,
 };
 use crate::field::Field;
 use crate::finding::Impact;
-use crate::value;
+use crate::value::{self, unique, without_defaults};
 
 /// Envoy's default. Skein's is longer.
 const TIMEOUT_DEFAULT: Duration = Duration::from_millis(200);

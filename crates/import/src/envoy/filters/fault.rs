@@ -7,11 +7,10 @@ use crate::envoy::matchers::expr::Expr;
 use crate::envoy::matchers::header;
 use crate::envoy::matchers::route_match::Alternatives;
 use crate::envoy::read::Read;
-use crate::envoy::settings::{
-    drop_enabled, drop_runtime_keys, number, partial_percent, percent, without_defaults,
-};
+use crate::envoy::settings::{drop_enabled, drop_runtime_keys, number, partial_percent, percent};
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::without_defaults;
 
 pub(super) fn convert(config: Field<'_>) -> Option<Filter> {
     account_for(config);

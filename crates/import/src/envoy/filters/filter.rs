@@ -4,9 +4,10 @@ use proxy_config::Name;
 use serde_json::{Value, json};
 
 use crate::envoy::matchers::spelling::Stripping;
-use crate::envoy::settings::{check_field, without_defaults};
+use crate::envoy::settings::check_field;
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::without_defaults;
 
 /// What filters need to know of the listener.
 #[derive(Debug, Clone, Copy, Default)]

@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::filter::Filter;
-use crate::envoy::settings::unique;
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::unique;
 
 /// The chains of one host's routes.
 type Chains = Vec<Vec<Filter>>;

@@ -4,11 +4,10 @@ use serde_json::json;
 
 use super::filter::Filter;
 use crate::envoy::read::Read;
-use crate::envoy::settings::{
-    drop_enabled, enabled, number, runtime_percent, status, without_defaults,
-};
+use crate::envoy::settings::{drop_enabled, enabled, number, runtime_percent, status};
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::without_defaults;
 
 pub(super) fn convert(config: Field<'_>) -> Option<Filter> {
     account_for(config);

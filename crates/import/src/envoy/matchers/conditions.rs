@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use super::path::{Overlap, Path};
 use super::text::Test;
 use crate::envoy::read::push_new;
-use crate::envoy::settings::unique;
+use crate::value::unique;
 
 /// One condition. A list matches if any of its values does.
 #[derive(Debug, Clone, PartialEq, Eq)]

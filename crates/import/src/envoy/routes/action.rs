@@ -11,9 +11,10 @@ use crate::envoy::header_edits::Edits;
 use crate::envoy::matchers::conditions::Conditions;
 use crate::envoy::matchers::route_match::Matched;
 use crate::envoy::read::{Lost, extend, lost};
-use crate::envoy::settings::{check_route, is_on, without_defaults};
+use crate::envoy::settings::{check_route, is_on};
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::without_defaults;
 
 pub(super) struct Action<'a> {
     field: Field<'a>,

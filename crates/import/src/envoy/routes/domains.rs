@@ -4,9 +4,10 @@ use std::collections::HashSet;
 
 use proxy_config::Authority;
 
-use crate::envoy::settings::{is_on, unique};
+use crate::envoy::settings::is_on;
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::unique;
 
 /// Hands out each domain of a route configuration once.
 pub(super) struct Domains {

@@ -9,10 +9,10 @@ use super::retry;
 use super::scope::HostScope;
 use crate::envoy::filters::Effects;
 use crate::envoy::read::Read;
-use crate::envoy::settings::{check_field, drop_enabled, duration, is_on, text, without_defaults};
+use crate::envoy::settings::{check_field, drop_enabled, duration, is_on, text};
 use crate::field::Field;
 use crate::finding::Impact;
-use crate::value;
+use crate::value::{self, without_defaults};
 
 /// Envoy's default. Skein's has the same length, but ends at the response head.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);

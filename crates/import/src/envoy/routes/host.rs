@@ -12,9 +12,10 @@ use crate::envoy::header_edits::NetEdits;
 use crate::envoy::matchers::conditions::{Condition, Conditions, Header};
 use crate::envoy::matchers::text::Test;
 use crate::envoy::read::{Read, extend};
-use crate::envoy::settings::{drop_enabled, text, without_defaults};
+use crate::envoy::settings::{drop_enabled, text};
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::without_defaults;
 
 /// The longest name of a route, less room for a suffix such as `-12`.
 const NAME_BYTES_MAX: usize = 57;

@@ -6,9 +6,10 @@ use super::rewrite;
 use crate::envoy::matchers::path::Path;
 use crate::envoy::matchers::route_match::Matched;
 use crate::envoy::read::{Lost, Read, extend};
-use crate::envoy::settings::{drop_enabled, inline_text, is_on, number, text, without_defaults};
+use crate::envoy::settings::{drop_enabled, inline_text, is_on, number, text};
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::without_defaults;
 
 /// The statuses of `RedirectResponseCode`, in its order.
 const REDIRECT_CODES: [(&str, u16); 5] = [

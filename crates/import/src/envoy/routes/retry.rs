@@ -9,12 +9,10 @@ use serde_json::{Value, json};
 use crate::envoy::extension::Extension;
 use crate::envoy::matchers::header;
 use crate::envoy::read::Read;
-use crate::envoy::settings::{
-    check_field, drop_enabled, duration, is_on, number, text, unique, without_defaults,
-};
+use crate::envoy::settings::{check_field, drop_enabled, duration, is_on, number, text};
 use crate::field::Field;
 use crate::finding::Impact;
-use crate::value;
+use crate::value::{self, unique, without_defaults};
 
 const RETRIES_MAX: u64 = 10;
 /// Envoy's default for the longest wait that a response may ask for.

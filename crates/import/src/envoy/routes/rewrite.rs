@@ -6,9 +6,10 @@ use crate::envoy::extension::Extension;
 use crate::envoy::matchers::path::Path;
 use crate::envoy::matchers::route_match::Matched;
 use crate::envoy::read::{Lost, Read, extend, lost};
-use crate::envoy::settings::{drop_enabled, enabled, is_on, text, without_defaults};
+use crate::envoy::settings::{drop_enabled, enabled, is_on, text};
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::without_defaults;
 
 /// The `rewrite` of a route that matches `route_path`.
 pub(super) fn request(

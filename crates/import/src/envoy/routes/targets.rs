@@ -10,11 +10,11 @@ use crate::envoy::matchers::path::Overlap;
 use crate::envoy::matchers::text::Test;
 use crate::envoy::read::{Lost, Read, lost};
 use crate::envoy::settings::{
-    drop_enabled, drop_runtime_keys, enabled, is_on, number, partial_percent, runtime_percent,
-    text, without_defaults,
+    drop_enabled, drop_runtime_keys, enabled, is_on, number, partial_percent, runtime_percent, text,
 };
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::without_defaults;
 
 /// The most routes that one route becomes when headers choose its clusters.
 const VARIANTS_MAX: usize = 64;

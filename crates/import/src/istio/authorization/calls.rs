@@ -8,7 +8,8 @@ use crate::finding::Impact::{Behavior, Routing, Security};
 use crate::istio::host::ROOT_NAMESPACE;
 use crate::kubernetes::builder::Builder;
 use crate::kubernetes::object::Id;
-use crate::kubernetes::read::{Map, distinct};
+use crate::kubernetes::read::Map;
+use crate::value::unique;
 
 const EDGE: &str = "edge";
 
@@ -93,7 +94,7 @@ impl<'a> Calls<'a, '_> {
             list.contains(item) || (name != EDGE && list.contains(&json!(format!("{namespace}/*"))))
         };
         let from_a = a.iter().filter(|item| is_within(item, b));
-        distinct(from_a.chain(b.iter().filter(|item| is_within(item, a))))
+        unique(from_a.chain(b.iter().filter(|item| is_within(item, a))))
     }
 
     fn principal(

@@ -7,7 +7,8 @@ use serde_json::json;
 
 use crate::field::Field;
 use crate::finding::Impact::{Routing, Security};
-use crate::kubernetes::read::{Map, distinct, required, text, unknown_fields};
+use crate::kubernetes::read::{Map, required, text, unknown_fields};
+use crate::value::unique;
 
 /// The most Skein rules that one alternative may expand to.
 const EXPANSION_MAX: usize = 256;
@@ -169,7 +170,7 @@ pub(super) fn translate<'a>(
         }
         all.extend(rules);
     }
-    distinct(all)
+    unique(all)
 }
 
 /// The partial rules of which one must match for the condition to hold.
@@ -210,7 +211,7 @@ pub(super) fn add_option(options: &mut Vec<Map>, option: Map) {
             .iter_mut()
             .find_map(|it| it.get_mut(key)?.as_array_mut())
     {
-        *known = distinct(known.iter().chain(more).cloned());
+        *known = unique(known.iter().chain(more).cloned());
     } else {
         options.push(option);
     }

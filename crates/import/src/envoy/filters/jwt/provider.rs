@@ -7,12 +7,10 @@ use serde_json::{Value, json};
 
 use crate::envoy::context::Context;
 use crate::envoy::read::{Lost, Read, lost};
-use crate::envoy::settings::{
-    drop_enabled, duration, inline_text, is_on, number, text, texts, without_defaults,
-};
+use crate::envoy::settings::{drop_enabled, duration, inline_text, is_on, number, text, texts};
 use crate::field::Field;
 use crate::finding::Impact;
-use crate::value;
+use crate::value::{self, without_defaults};
 
 /// The `clock_skew` of both products, in seconds.
 const CLOCK_SKEW_DEFAULT: u64 = 60;

@@ -5,9 +5,10 @@ use serde_json::{Value, json};
 use super::provider::{Provider, Providers};
 use crate::envoy::filters::filter::Filter;
 use crate::envoy::read::{Lost, Read, extend, lost};
-use crate::envoy::settings::{text, texts, unique, without_defaults};
+use crate::envoy::settings::{text, texts};
 use crate::field::Field;
 use crate::finding::Impact;
+use crate::value::{unique, without_defaults};
 
 /// The providers of which one must verify the token.
 #[derive(Default)]
