@@ -293,3 +293,37 @@ http: [{ route: [{ destination: { host: api } }] }]";
     Imported::new(Product::Istio, text, &[("api", "127.0.0.1:80")])
         .blocks(&["no mutual TLS", "no Authorization applies"]);
 }
+
+#[test]
+fn repeating_a_header_does_not_avoid_a_gateways_denial() {
+    let cases = [
+        ("DENY", "values", true),
+        ("ALLOW", "notValues", true),
+        ("ALLOW", "values", false),
+        ("DENY", "notValues", false),
+    ];
+    for (action, values, matches_any_value) in cases {
+        let input = format!(
+            "apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {{ name: edge }}
+spec:
+  selector: {{ istio: ingressgateway }}
+  servers: [{{ port: {{ number: 80, name: http, protocol: HTTP }}, hosts: ['*'] }}]
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {{ name: roles, namespace: istio-system }}
+spec:
+  selector: {{ matchLabels: {{ istio: ingressgateway }} }}
+  action: {action}
+  rules: [{{ when: [{{ key: 'request.headers[x-role]', {values}: [guest] }}] }}]"
+        );
+        let yaml = crate::support::converted(Product::Istio, &input).yaml;
+        let expected = match matches_any_value {
+            true => "regex: \"(?:.*, )?guest(?:, .*)?\"",
+            false => "exact: guest",
+        };
+        assert!(yaml.contains(expected), "{action} {values}: {yaml}");
+    }
+}

@@ -18,7 +18,7 @@ impl<'a> Dialect<'a> for Requests {
         &mut self,
         condition: &Condition<'a>,
         value: &'a str,
-        _: Effect,
+        effect: Effect,
     ) -> Result<Map, String> {
         let header = condition.attribute.strip_prefix("request.headers[");
         let header = header.and_then(|it| it.strip_suffix(']'));
@@ -49,6 +49,11 @@ impl<'a> Dialect<'a> for Requests {
             (_, Some(name)) if name.parse::<HeaderName>().is_ok() => {
                 let (key, value) = match (value.strip_prefix('*'), value.strip_suffix('*')) {
                     (Some(""), _) => ("present", json!(true)),
+                    // Skein joins a repeated header's values, and any of them must be enough.
+                    _ if matches!(effect, Effect::Deny) => (
+                        "regex",
+                        json!(format!("(?:.*, )?{}(?:, .*)?", pattern(value))),
+                    ),
                     (Some(suffix), _) => ("suffix", json!(suffix)),
                     (None, Some(prefix)) => ("prefix", json!(prefix)),
                     (None, None) => ("exact", json!(value)),
@@ -83,8 +88,12 @@ impl<'a> Dialect<'a> for Requests {
                 options.push(only("headers", json!([{ "name": "host", "regex": regex }])));
             }
             _ => {
+                let opposite = match effect {
+                    Effect::Allow => Effect::Deny,
+                    Effect::Deny => Effect::Allow,
+                };
                 for value in &condition.values {
-                    add_option(&mut options, self.value(condition, value, effect)?);
+                    add_option(&mut options, self.value(condition, value, opposite)?);
                 }
             }
         }
