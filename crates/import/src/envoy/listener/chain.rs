@@ -29,7 +29,7 @@ pub(super) struct Socket {
     pub(super) has_proxy_protocol: bool,
 }
 
-/// A `FilterChainMatch`. An empty list is no condition.
+/// A `FilterChainMatch`. An empty list matches every connection.
 #[derive(Default)]
 pub(super) struct Conditions {
     pub(super) server_names: Vec<String>,
