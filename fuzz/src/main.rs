@@ -16,6 +16,7 @@ const CRATES: &[&[(&str, Target)]] = &[
     proxy_config::fuzz::TARGETS,
     proxy_dns::fuzz::TARGETS,
     proxy_filters::fuzz::TARGETS,
+    proxy_http2::fuzz::TARGETS,
     proxy_server::fuzz::TARGETS,
     proxy_trace::fuzz::TARGETS,
     proxy_wasm::fuzz::TARGETS,

@@ -21,7 +21,7 @@ pub(crate) use outlier::ejections::Ejections;
 pub(crate) use pool::client_session::ClientSession;
 pub(crate) use pool::http2::StreamSlot;
 #[cfg(any(test, fuzzing))]
-pub(crate) use pool::http2::settings::builder as http2_client;
+pub(crate) use pool::http2::settings::config as http2_client;
 pub(crate) use pool::{Connection, ConnectionScope, Endpoint};
 pub(crate) use shared::{ClusterShared, Permit};
 pub(crate) use upstream::Upstream;

@@ -28,7 +28,6 @@ pub const TARGETS: &[(&str, FuzzFn)] = &[
     ("http1_chunks", check_chunks),
     ("http2_frames", check_frames),
     ("http2_answers", responses),
-    ("http2_guard", crate::protocol::http2::fuzz::observe),
     ("proxy_protocol", check_proxy_header),
     ("client_hello", check_client_hello),
     ("client_identity", check_client_identity),

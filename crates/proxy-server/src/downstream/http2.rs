@@ -18,11 +18,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
-use h2::server::{Builder, Connection, SendResponse};
-use h2::{Reason, RecvStream};
-use http::Request;
 use proxy_config::compiled::ClientTimeouts;
+use proxy_http2::{Config, Connection, Incoming, Reason, Request, TokenBucket};
 use tokio::time::Instant;
 
 use self::stream_set::StreamSet;
@@ -32,11 +29,8 @@ use crate::http::inbound::peer::Peer;
 use crate::http::request::connection::ConnectionInfo;
 use crate::net::io::Stream;
 use crate::net::timer::{Elapsed, Timer, earlier};
-use crate::protocol::http2::keepalive::{IoActivity, MonitoredStream, ping_timeout};
-use crate::protocol::http2::{
-    Body, DATA_FRAME_BUDGET, ERROR_RESETS_MAX, Guard, Guarded, Rejection, Role, TokenBucket,
-    decoder_limit,
-};
+use crate::protocol::http2::Transport;
+use crate::protocol::http2::keepalive::ping_timeout;
 use crate::stats::rejection::RejectReason;
 
 /// The limit of concurrent streams per connection (Envoy's recommendation for edge proxies).
@@ -53,8 +47,6 @@ const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 /// The same on the service port. Its streams belong to different clients, so those that stall must
 /// not hold up the others.
 const PEER_CONNECTION_WINDOW_BYTES: u32 = CONCURRENT_STREAMS_MAX * STREAM_WINDOW_BYTES;
-/// The limit of unsent data per stream, however large the client's window is.
-const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// A stream that the client resets within this time, before its response starts, is wasted work.
 const RAPID_RESET_WINDOW: Duration = Duration::from_secs(1);
 /// How long a closed connection lingers for a client that is still reading (nginx's
@@ -160,15 +152,14 @@ impl Http2Connection {
         }
     }
 
-    /// Counts the requests that `h2` rejected without handing them over.
-    fn count_rejections(&self, guard: &Guard) {
-        guard.take_rejections(|rejection| {
-            tracing::debug!(peer = %self.peer(), ?rejection, "rejected an HTTP/2 request head");
-            self.info.count_rejection(match rejection {
-                Rejection::Malformed => RejectReason::MalformedHead,
-                Rejection::TooLarge => RejectReason::HeadTooLarge,
-            });
-        });
+    /// Counts the violation that is closing the connection, once.
+    fn note_protocol_error(&self, connection: &Connection) {
+        if let Some(error) = connection.error()
+            && !self.state.has_protocol_error.replace(true)
+        {
+            tracing::debug!(%error, peer = %self.peer(), "downstream HTTP/2 connection failed");
+            self.info.count_rejection(RejectReason::Http2);
+        }
     }
 
     fn take_timer(&self, now: Instant) -> Timer {
@@ -217,7 +208,7 @@ impl StreamStats {
             }
             StreamOutcome::Reset { wasted: true } => {
                 self.wasted += 1;
-                self.is_abuse |= !self.resets.try_take(Instant::now());
+                self.is_abuse |= !self.resets.try_take(Instant::now().into_std());
             }
             StreamOutcome::Refused => self.wants_shutdown = true,
         }
@@ -237,50 +228,28 @@ enum CloseReason {
     Evicted,
 }
 
-/// Borrows the socket, so that [`linger`] can use it afterwards.
-type H2Connection<'a> = Connection<Guarded<&'a mut MonitoredStream>, Bytes>;
-
-/// The `h2` connection and the two observers of its socket.
-struct Transport<'a> {
-    connection: H2Connection<'a>,
-    activity: Rc<IoActivity>,
-    guard: Rc<Guard>,
-}
-
 /// Serves an HTTP/2 connection until it closes.
 pub(super) async fn serve(client: Rc<Http2Connection>, io: Stream, timer: &mut Timer) {
-    let head_bytes_max = client.info.worker.routing().config.defaults.max_head_bytes;
-    let (mut io, activity) = MonitoredStream::new(io);
-    let guard = Guard::new(Role::Server, head_bytes_max);
-    let mut builder = builder(head_bytes_max);
+    let mut config = config(client.info.worker.routing().config.defaults.max_head_bytes);
     if client.service_peer.is_some() {
-        builder.initial_connection_window_size(PEER_CONNECTION_WINDOW_BYTES);
+        config.connection_window = PEER_CONNECTION_WINDOW_BYTES;
     }
-    let handshake = builder.handshake(Guarded::new(&mut io, guard.clone()));
-    let Ok(Ok(mut connection)) = timer.until(|| client.idle_deadline(), handshake).await else {
-        return;
-    };
+    let mut transport = Transport::new(Connection::server(config), io);
     let keepalive = ping_timeout(
-        connection.ping_pong(),
+        transport.connection.pinger(),
         client.info.listener.keepalive(),
-        activity.clone(),
+        transport.activity.clone(),
     );
-    let mut transport = Transport {
-        connection,
-        activity,
-        guard: guard.clone(),
-    };
     let mut streams = StreamSet::new();
     let mut stats = StreamStats::default();
     let mut parked = None;
     let driving = poll_fn(|cx| {
-        let start = |request: Request<RecvStream>, respond| {
-            let request = request.map(|stream| Body::new(guard.clone(), stream));
+        let start = |request, stream| {
             // The future takes several KiB, so construct it directly on the heap.
             let memory = Box::new_uninit();
             Box::into_pin(Box::write(
                 memory,
-                stream::serve(client.clone(), request, respond),
+                stream::serve(client.clone(), request, stream),
             ))
         };
         match poll_connection(cx, &client, &mut transport, &mut streams, start, &mut stats) {
@@ -297,10 +266,9 @@ pub(super) async fn serve(client: Rc<Http2Connection>, io: Stream, timer: &mut T
     };
     let deadline = || earlier(client.idle_deadline(), client.head_deadline());
     let reason = timer.until(deadline, closing).await;
-    let lingers = close(reason, &mut transport.connection, &client, &stats, timer).await;
-    client.count_rejections(&guard);
+    let lingers = close(reason, &mut transport, &client, &stats, timer).await;
     // The remaining streams now fail, and log that.
-    drop(transport);
+    let socket = transport.into_socket();
     let deadline = Instant::now() + LINGER;
     let remaining = poll_fn(|cx| {
         streams.poll(cx, |_| ());
@@ -312,92 +280,89 @@ pub(super) async fn serve(client: Rc<Http2Connection>, io: Stream, timer: &mut T
     });
     let _ = timer.until(|| Some(deadline), remaining).await;
     if lingers {
-        let (reader, writer) = io.into_stream().split();
+        let (reader, writer) = socket.split();
         linger(reader, writer, LINGER_MAX, &client.info.listener, timer).await;
     }
 }
 
-fn builder(head_bytes_max: usize) -> Builder {
-    let mut builder = Builder::new();
-    builder
-        .enable_connect_protocol()
-        .max_concurrent_streams(CONCURRENT_STREAMS_MAX)
-        .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .data_frame_budget(DATA_FRAME_BUDGET)
-        // The guard's pause bounds these streams, and `StreamStats` limits their rate.
-        .max_pending_accept_reset_streams(usize::MAX)
-        .max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
-        .max_send_buffer_size(SEND_BUFFER_BYTES)
-        .max_header_list_size(decoder_limit(head_bytes_max));
-    builder
+fn config(head_bytes_max: usize) -> Config {
+    Config {
+        streams_max: CONCURRENT_STREAMS_MAX,
+        stream_window: STREAM_WINDOW_BYTES,
+        connection_window: CONNECTION_WINDOW_BYTES,
+        head_bytes_max,
+    }
 }
 
-/// Drives the connection and its streams until none can make progress.
+/// Reads the client's frames, runs the streams that can make progress, and writes their frames.
 fn poll_connection<S>(
     cx: &mut Context<'_>,
     client: &Http2Connection,
-    transport: &mut Transport<'_>,
+    transport: &mut Transport,
     streams: &mut StreamSet<S>,
-    start: impl Fn(Request<RecvStream>, SendResponse<Bytes>) -> Pin<Box<S>>,
+    start: impl Fn(Request, proxy_http2::Stream) -> Pin<Box<S>>,
     stats: &mut StreamStats,
 ) -> Poll<CloseReason>
 where
     S: Future<Output = StreamOutcome>,
 {
-    let Transport {
-        connection,
-        activity,
-        guard,
-    } = transport;
-    guard.resume();
-    loop {
-        // Poll the streams first, so that the connection writes their frames in the same pass.
+    streams.cancel_wakeup();
+    transport.read(cx);
+    let (connection, state) = (&transport.connection, &client.state);
+    client.note_protocol_error(connection);
+    let mut has_more = true;
+    while has_more {
+        has_more = accept(client, connection, streams, &start);
         streams.poll(cx, |outcome| stats.record(outcome));
         if stats.is_abuse || streams.len() > STREAM_TASKS_MAX {
             return Poll::Ready(CloseReason::Abuse);
         }
-        if client.is_retiring() || stats.wants_shutdown || guard.should_retire() {
-            // This is idempotent.
-            connection.graceful_shutdown();
-        }
-        let before = streams.len();
-        while let Poll::Ready(accepted) = connection.poll_accept(cx) {
-            match accepted {
-                Some(Ok((request, respond))) => {
-                    // Update the state now: the stream may finish before this function returns.
-                    client.state.has_served.set(true);
-                    client.state.idle_since.set(None);
-                    guard.accepted(respond.stream_id());
-                    streams.push(start(request, respond));
-                }
-                Some(Err(error)) => {
-                    tracing::debug!(%error, peer = %client.peer(), "downstream HTTP/2 connection failed");
-                    if error.is_library() {
-                        client.info.count_rejection(RejectReason::Http2);
-                        client.state.has_protocol_error.set(true);
-                    }
-                    return Poll::Ready(CloseReason::PeerClosed);
-                }
-                None => return Poll::Ready(CloseReason::PeerClosed),
-            }
-        }
-        if streams.len() == before {
-            break;
-        }
     }
-    client.count_rejections(guard);
-    // While writes are blocked `h2` may stop reading, so the head timeout must not run.
-    let is_blocked = activity.is_write_blocked();
-    client.track_partial_block(guard.unfinished_block().filter(|_| !is_blocked));
-    let state = &client.state;
-    let has_unsent = connection.has_streams() || is_blocked;
-    state.has_unsent.set(has_unsent);
+    if client.is_retiring() || stats.wants_shutdown || connection.should_retire() {
+        connection.shut_down_gracefully();
+    }
+    if transport.poll_write(cx).is_ready() {
+        return Poll::Ready(CloseReason::PeerClosed);
+    }
+    let connection = &transport.connection;
+    // The head timeout must not run while reading is paused.
+    let block = connection.unfinished_block();
+    client.track_partial_block(block.filter(|_| connection.wants_input()));
+    state
+        .has_unsent
+        .set(connection.has_streams() || transport.is_write_blocked());
     if streams.is_empty() {
         let since = state.idle_since.get().unwrap_or_else(Instant::now);
         state.idle_since.set(Some(since));
+        connection.shrink();
     }
     Poll::Pending
+}
+
+/// Starts new streams, and returns whether there may be more. It takes a limited number, so that
+/// those that the client has already reset finish before they can exceed [`STREAM_TASKS_MAX`].
+fn accept<S: Future>(
+    client: &Http2Connection,
+    connection: &Connection,
+    streams: &mut StreamSet<S>,
+    start: impl Fn(Request, proxy_http2::Stream) -> Pin<Box<S>>,
+) -> bool {
+    for _ in 0..CONCURRENT_STREAMS_MAX {
+        match connection.accept() {
+            Some(Incoming::Request(request, stream)) => {
+                client.state.has_served.set(true);
+                client.state.idle_since.set(None);
+                client.info.worker.pacer.note_stream();
+                streams.push(start(request, stream));
+            }
+            Some(Incoming::Malformed) => {
+                tracing::debug!(peer = %client.peer(), "rejected an HTTP/2 request head");
+                client.info.count_rejection(RejectReason::MalformedHead);
+            }
+            None => return false,
+        }
+    }
+    true
 }
 
 /// Parks the connection while it is idle. Ready when it is evicted.
@@ -426,7 +391,7 @@ fn poll_eviction<'a>(
 /// client may still be reading.
 async fn close(
     reason: Result<CloseReason, Elapsed>,
-    connection: &mut H2Connection<'_>,
+    transport: &mut Transport,
     client: &Http2Connection,
     stats: &StreamStats,
     timer: &mut Timer,
@@ -452,9 +417,9 @@ async fn close(
         }
         Ok(CloseReason::Evicted) | Err(_) => Reason::NO_ERROR,
     };
-    connection.abrupt_shutdown(code);
+    transport.connection.close(code);
     let deadline = Instant::now() + LINGER;
-    let closed = poll_fn(|cx| connection.poll_closed(cx));
+    let closed = poll_fn(|cx| transport.poll_write(cx));
     let _ = timer.until(|| Some(deadline), closed).await;
     // An evicted connection must free its permit now, and a misbehaving client is not waited for.
     reason.is_err() && !is_head_late

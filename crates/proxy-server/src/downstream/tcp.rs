@@ -303,7 +303,7 @@ impl TcpProxy<'_> {
         // would be on a direct connection, but only after those bytes.
         match link {
             Link::Socket(connection) if outcome.is_truncated => connection.reset(),
-            Link::Tunnel { mut tunnel, .. } if outcome.is_truncated => tunnel.reset(),
+            Link::Tunnel { tunnel, .. } if outcome.is_truncated => tunnel.reset(),
             Link::Tunnel { .. } if outcome.is_upstream_aborted => {
                 let deadline = Instant::now() + RESET_TIMEOUT;
                 let _ = timer.until(|| Some(deadline), writer.wait_sent()).await;

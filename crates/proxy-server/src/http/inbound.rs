@@ -14,10 +14,10 @@ use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 
-use h2::Reason;
 use http::{Method, header};
 use proxy_config::RequestPath;
 use proxy_config::compiled::{SERVICE_DOMAIN, Service};
+use proxy_http2::Reason;
 use rand::RngExt as _;
 use tokio::time::Instant;
 

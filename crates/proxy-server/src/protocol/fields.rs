@@ -1,8 +1,10 @@
-//! The destination of header fields: HTTP/1 lines, or a map for HTTP/2.
+//! The destination of header fields: HTTP/1 lines, an HTTP/2 header block, or a map.
 //!
 //! Code that decides which fields to send is written once, against this trait.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use proxy_http2::FieldWriter;
+use smallvec::SmallVec;
 
 use super::message::Framing;
 
@@ -15,7 +17,15 @@ pub(crate) trait FieldSink {
     fn add(&mut self, name: &str, value: &[u8]);
 
     /// Adds a comma-separated list: the `received` elements, then `last`.
-    fn add_list(&mut self, name: &'static str, received: &[&[u8]], last: &str);
+    fn add_list(&mut self, name: &'static str, received: &[&[u8]], last: &str) {
+        let mut value = SmallVec::<[u8; 128]>::new();
+        for list in received {
+            value.extend_from_slice(list);
+            value.extend_from_slice(b", ");
+        }
+        value.extend_from_slice(last.as_bytes());
+        self.add(name, &value);
+    }
 
     /// Adds the field that announces the framing of the body.
     fn add_framing(&mut self, framing: Framing);
@@ -58,6 +68,26 @@ impl FieldSink for Vec<u8> {
     }
 }
 
+impl FieldSink for FieldWriter<'_> {
+    fn forward(&mut self, name: &HeaderName, value: &HeaderValue) {
+        FieldWriter::forward(self, name, value);
+    }
+
+    fn add(&mut self, name: &str, value: &[u8]) {
+        FieldWriter::add(self, name, value);
+    }
+
+    /// HTTP/2 needs no framing field, but a known length is still announced.
+    fn add_framing(&mut self, framing: Framing) {
+        if let Framing::Length(length) = framing {
+            self.add(
+                "content-length",
+                itoa::Buffer::new().format(length).as_bytes(),
+            );
+        }
+    }
+}
+
 impl FieldSink for HeaderMap {
     fn forward(&mut self, name: &HeaderName, value: &HeaderValue) {
         self.append(name, value.clone());
@@ -73,17 +103,6 @@ impl FieldSink for HeaderMap {
         }
     }
 
-    fn add_list(&mut self, name: &'static str, received: &[&[u8]], last: &str) {
-        let mut value = Vec::new();
-        for list in received {
-            value.extend_from_slice(list);
-            value.extend_from_slice(b", ");
-        }
-        value.extend_from_slice(last.as_bytes());
-        self.add(name, &value);
-    }
-
-    /// HTTP/2 needs no framing field, but a known length is still announced.
     fn add_framing(&mut self, framing: Framing) {
         if let Framing::Length(length) = framing {
             self.insert(header::CONTENT_LENGTH, HeaderValue::from(length));

@@ -219,10 +219,8 @@ async fn a_pseudo_field_in_trailers_is_never_forwarded() {
     assert_eq!(String::from_utf8(seen).unwrap(), r#"Some({"a": "b"})"#);
 }
 
-/// Depending on where the block is split, `h2` resets the stream, ends the connection or drops the
-/// field.
 #[tokio::test]
-async fn a_forbidden_field_in_a_split_head_is_never_forwarded() {
+async fn a_forbidden_field_resets_its_stream_wherever_the_head_is_split() {
     let (proxy, backend) = start_proxy().await;
     let forbidden = [
         ("transfer-encoding", "evil"),
@@ -239,19 +237,12 @@ async fn a_forbidden_field_in_a_split_head_is_never_forwarded() {
                 frame(CONTINUATION, END_HEADERS, 1, rest),
             ])
             .await;
-            let expected_kind = raw.next().await.expect("a frame");
-            if expected_kind.kind != HEADERS {
-                assert_eq!(
-                    expected_kind.code(),
-                    Reason::PROTOCOL_ERROR,
-                    "{field:?} {at}"
-                );
-            }
+            let reset = raw.next().await.expect("a frame");
+            let expected = (RST_STREAM, Reason::PROTOCOL_ERROR);
+            assert_eq!((reset.kind, reset.code()), expected, "{field:?} {at}");
         }
     }
-    for seen in backend.seen() {
-        assert!(!seen.head.contains("evil"), "{}", seen.head);
-    }
+    assert!(backend.seen().is_empty());
 }
 
 #[tokio::test]
@@ -265,6 +256,22 @@ async fn rejects_a_quote_in_a_request_field_name() {
         .wait_for_metric("http_downstream_rq_refused_total", "malformed_head", 1.0)
         .await;
     assert!(backend.seen().is_empty());
+}
+
+/// Neither is a valid URI, but browsers send the one and gRPC clients the other.
+#[tokio::test]
+async fn accepts_raw_quotes_in_a_target_and_a_list_of_addresses_as_authority() {
+    let (proxy, backend) = start_proxy().await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
+    let authority = (":authority", "127.0.0.1:1,127.0.0.1:2");
+    raw.get(1, &[GET[0], GET[1], authority, (":path", "/a\"?q=\"<b>\"")])
+        .await;
+    assert_eq!(raw.until(DATA).await.unwrap().payload, b"x");
+    let head = &backend.seen()[0].head;
+    assert!(
+        head.starts_with("GET /a\"?q=\"<b>\" HTTP/1.1\r\nhost: 127.0.0.1:1\r\n"),
+        "{head}"
+    );
 }
 
 /// The response is complete, whatever the upstream sends afterwards.
@@ -299,21 +306,20 @@ async fn upstream_frames_after_end_stream_do_not_truncate_the_response() {
 async fn rejects_and_counts_an_oversized_target_of_any_length() {
     let (proxy, backend) = start_proxy().await;
     let mut raw = Raw::connect(proxy.address("edge")).await;
-    // From 64 KiB `h2` cannot represent the target, and at larger sizes it does not keep it at all.
     let cases = [
-        (1, 20_000, HEADERS, "target_too_long"),
-        (3, 70_000, RST_STREAM, "malformed_head"),
-        (5, 200_000, HEADERS, "head_too_large"),
+        (1, 20_000, "target_too_long", 1.0),
+        (3, 70_000, "target_too_long", 2.0),
+        (5, 200_000, "head_too_large", 1.0),
     ];
-    for (stream, length, expected_kind, reason) in cases {
+    for (stream, length, reason, count) in cases {
         let path = format!("/{}", "a".repeat(length));
         let mut fields = GET.to_vec();
         fields[3].1 = &path;
         raw.send(&block_frames(stream, END_STREAM, &block(&fields)))
             .await;
-        assert_eq!(raw.until(expected_kind).await.expect(reason).stream, stream);
+        assert_eq!(raw.until(HEADERS).await.expect(reason).stream, stream);
         proxy
-            .wait_for_metric("http_downstream_rq_refused_total", reason, 1.0)
+            .wait_for_metric("http_downstream_rq_refused_total", reason, count)
             .await;
     }
     assert_eq!(proxy.metric("http_downstream_rq_refused_total", ""), 3.0);

@@ -173,8 +173,6 @@ async fn more_streams_than_allowed_are_refused_one_by_one() {
     let (proxy, _backend) = silent().await;
     let mut raw = Raw::connect(proxy.address("edge")).await;
     let frames: Vec<_> = (0..101).map(|n| get(2 * n + 1)).collect();
-    // The stream limit applies only once the SETTINGS are acknowledged.
-    raw.send(&[Frame::new(SETTINGS, ACK, 0, &[])]).await;
     raw.send(&frames).await;
     let refused = raw.until(RST_STREAM).await.unwrap();
     assert_eq!(

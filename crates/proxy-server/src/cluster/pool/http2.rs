@@ -4,26 +4,22 @@ mod driver;
 pub(crate) mod settings;
 
 use std::cell::{Cell, RefCell};
-use std::io;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
-use h2::client::SendRequest;
 use proxy_config::compiled::{Caller, Cluster};
+use proxy_http2::Client;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
 
 use self::driver::Driver;
-use self::settings::{STREAMS_MAX, UNKNOWN_MAX_STREAMS, builder};
+use self::settings::{STREAMS_MAX, config};
 use crate::cluster::pool::client_session::Owner;
 use crate::cluster::pool::service_link::ServiceLink;
 use crate::cluster::pool::{Connection, ConnectionScope, Lifetime};
 use crate::net::io::reunite;
-use crate::protocol::http2::keepalive::MonitoredStream;
-use crate::protocol::http2::{Guard, Guarded, ResponseLimits, Role, StreamOpener};
+use crate::protocol::http2::{ResponseLimits, StreamOpener, Transport};
 
 /// One worker's HTTP/2 connections to an endpoint.
 #[derive(Debug, Default)]
@@ -50,8 +46,7 @@ pub(crate) struct PendingConnections {
 /// A pooled HTTP/2 connection. It closes when the last reference is dropped.
 #[derive(Debug)]
 struct Http2Connection {
-    send: RefCell<SendRequest<Bytes>>,
-    guard: Rc<Guard>,
+    client: Client,
     limits: ResponseLimits,
     streams: Cell<usize>,
     served: Cell<bool>,
@@ -84,21 +79,10 @@ impl Http2Connection {
             .is_some_and(|link| !link.accepts_streams())
     }
 
-    fn is_usable(&self) -> bool {
-        // This fails after a close or a GOAWAY. The result is needed now, so no waker is
-        // registered.
-        let mut cx = Context::from_waker(Waker::noop());
-        !matches!(
-            self.send.borrow_mut().poll_ready(&mut cx),
-            Poll::Ready(Err(_))
-        )
-    }
-
     /// Whether it may take new streams under the cluster's current config.
     fn accepts_streams(&self, cluster: &Cluster) -> bool {
-        self.is_usable()
+        self.client.is_usable()
             && !self.lifetime.get().is_expired()
-            && !self.guard.should_retire()
             && !self.is_outdated()
             && self.limits == ResponseLimits::for_cluster(cluster)
             && (self.streams.get() > 0 || self.idle_since.get().elapsed() < cluster.idle_timeout)
@@ -107,15 +91,12 @@ impl Http2Connection {
     /// Only one stream is allowed until the endpoint advertises its limit. Further ones could be
     /// stuck behind a lower limit.
     fn has_capacity(&self) -> bool {
-        let capacity = match self.send.borrow().current_max_send_streams() {
-            UNKNOWN_MAX_STREAMS => 1,
-            advertised => advertised.min(STREAMS_MAX),
-        };
+        let capacity = self.client.stream_limit().unwrap_or(1).min(STREAMS_MAX);
         self.streams.get() < capacity
     }
 
     fn awaits_settings(&self) -> bool {
-        self.send.borrow().current_max_send_streams() == UNKNOWN_MAX_STREAMS
+        self.client.stream_limit().is_none()
     }
 }
 
@@ -148,18 +129,16 @@ impl StreamSlot {
     /// Waits for the endpoint's SETTINGS, and returns whether it supports extended CONNECT (RFC
     /// 8441).
     pub(crate) async fn supports_extended_connect(&self) -> bool {
-        while self.connection.awaits_settings() && self.connection.is_usable() {
+        while self.connection.awaits_settings() && self.connection.client.is_usable() {
             self.connection.settings_received.notified().await;
         }
-        let send = self.connection.send.borrow();
-        send.is_extended_connect_protocol_enabled()
+        self.connection.client.supports_extended_connect()
     }
 
     /// The handle that opens the stream.
-    pub(crate) fn opener(&self) -> StreamOpener {
+    pub(crate) fn opener(&self) -> StreamOpener<'_> {
         StreamOpener {
-            send: self.connection.send.borrow().clone(),
-            guard: self.connection.guard.clone(),
+            client: &self.connection.client,
             limits: self.connection.limits,
         }
     }
@@ -185,12 +164,8 @@ impl Drop for StreamSlot {
 }
 
 impl Http2Pool {
-    /// Runs the HTTP/2 handshake, pools the connection and reserves its first stream.
-    pub(crate) async fn handshake(
-        &self,
-        cluster: &Cluster,
-        connection: Connection,
-    ) -> io::Result<StreamSlot> {
+    /// Starts HTTP/2 on a connection, pools it and reserves its first stream.
+    pub(crate) fn start(&self, cluster: &Cluster, connection: Connection) -> StreamSlot {
         let Connection {
             reader,
             writer,
@@ -205,21 +180,13 @@ impl Http2Pool {
         if let Some(link) = &link {
             lifetime.limit_to(link.lifetime());
         }
-        let (stream, activity) = MonitoredStream::new(reunite(reader, writer));
         let limits = ResponseLimits::for_cluster(cluster);
-        let guard = Guard::new(Role::Client, limits.bytes);
-        let handshake = builder(limits.bytes).handshake(Guarded::new(stream, guard.clone()));
-        let (send, connection) = handshake.await.map_err(|error| {
-            let error = error.into_io();
-            error.unwrap_or_else(|| io::ErrorKind::InvalidData.into())
-        })?;
+        let (connection, client) = proxy_http2::Connection::client(config(limits.bytes));
         let settings_received = Rc::<Notify>::default();
         let driver = Driver {
-            connection,
-            guard: guard.clone(),
+            transport: Transport::new(connection, reunite(reader, writer)),
             keepalive: cluster.connections.keepalive,
             link: link.clone(),
-            activity,
             changed: self.changed.clone(),
             settings_received: settings_received.clone(),
             _permit,
@@ -227,8 +194,7 @@ impl Http2Pool {
         };
         spawn_local(driver.run());
         let open = Rc::new(Http2Connection {
-            send: RefCell::new(send),
-            guard,
+            client,
             limits,
             streams: Cell::new(0),
             served: Cell::new(false),
@@ -244,7 +210,7 @@ impl Http2Pool {
         if is_reusable {
             self.open.borrow_mut().push(open);
         }
-        Ok(slot)
+        slot
     }
 
     /// Reserves a stream on an existing connection with this scope.
@@ -324,7 +290,7 @@ impl Http2Pool {
             let is_expired = open.streams.get() == 0 && now - open.idle_since.get() >= idle_timeout;
             let is_orphan = open.owner.as_ref().is_some_and(Owner::is_gone);
             let is_spent = open.is_outdated() || open.lifetime.get().is_expired_at(now);
-            !is_expired && !is_orphan && !is_spent && open.is_usable()
+            !is_expired && !is_orphan && !is_spent && open.client.is_usable()
         };
         self.open.borrow_mut().retain(should_keep);
     }

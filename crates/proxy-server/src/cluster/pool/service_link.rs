@@ -4,13 +4,12 @@
 //! to expire or was replaced, and is closed when either identity is revoked or the node is silent.
 
 use std::cell::Cell;
-use std::future::pending;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use h2::{Ping, PingPong};
 use proxy_config::compiled::{Caller, ResourceName};
+use proxy_http2::Pinger;
 use tls::service::{Authenticated, ConnectionState, ServiceCertificates, ServiceId};
 use tokio::time::sleep;
 
@@ -134,10 +133,7 @@ impl ServiceLink {
     /// Completes when the connection must be closed together with its streams.
     ///
     /// Silence is counted in ticks, so that a stall of this worker is not blamed on the peer.
-    pub(super) async fn watch(&self, pings: Option<PingPong>, activity: &IoActivity) {
-        let Some(mut pings) = pings else {
-            return pending().await;
-        };
+    pub(super) async fn watch(&self, pinger: Pinger, activity: &IoActivity) {
         loop {
             loop {
                 if !self.tick().await {
@@ -148,13 +144,12 @@ impl ServiceLink {
                     break;
                 }
             }
-            let mut pong = pin!(pings.ping(Ping::opaque()));
+            let mut pong = pin!(pinger.ping());
             let mut silence = Duration::ZERO;
             loop {
                 tokio::select! {
                     biased;
-                    // After an error the connection ends by itself.
-                    _ = &mut pong => break,
+                    () = &mut pong => break,
                     is_valid = self.tick() => if !is_valid {
                         return;
                     },

@@ -1,7 +1,6 @@
 //! Acquires a stream on an HTTP/2 connection to an endpoint, opening a connection if necessary.
 
 use std::cell::Cell;
-use std::pin::pin;
 
 use proxy_config::compiled::UpstreamHttp;
 use tokio::sync::Notify;
@@ -91,7 +90,7 @@ pub(crate) async fn acquire_stream(
     loop {
         if target.speaks_http1.get() {
             let connection = connect(upstream, endpoint, reuse, timer, deadline).await?;
-            return negotiate(upstream, endpoint, connection, timer, deadline).await;
+            return Ok(negotiate(upstream, endpoint, connection));
         }
         if let Some(slot) = pool.acquire(&upstream.cluster, scope) {
             return Ok(Negotiated::Http2(slot));
@@ -112,7 +111,7 @@ pub(crate) async fn acquire_stream(
             let _opening = CountGuard::new(&pending.opening);
             let connection =
                 connect(upstream, endpoint, Reuse::Never(scope), timer, deadline).await?;
-            return negotiate(upstream, endpoint, connection, timer, deadline).await;
+            return Ok(negotiate(upstream, endpoint, connection));
         }
         let Some(_pending) = upstream.shared.pending_permit(&upstream.cluster.limits) else {
             upstream.counters().pending_overflows.increment();
@@ -151,24 +150,13 @@ pub(crate) async fn acquire_stream(
 }
 
 /// Starts HTTP/2 on a connection and reserves its first stream, unless the endpoint chose HTTP/1.1.
-async fn negotiate(
-    upstream: &Upstream,
-    endpoint: usize,
-    connection: Connection,
-    timer: &mut Timer,
-    deadline: ConnectDeadline<'_>,
-) -> Result<Negotiated, ConnectError> {
+fn negotiate(upstream: &Upstream, endpoint: usize, connection: Connection) -> Negotiated {
     let target = &upstream.endpoints[endpoint];
     let is_http1 = upstream.cluster.http == UpstreamHttp::Auto
         && connection.reader.alpn() != Some(Alpn::Http2);
     target.speaks_http1.set(is_http1);
     if is_http1 {
-        return Ok(Negotiated::Http1(connection));
+        return Negotiated::Http1(connection);
     }
-    let handshake = pin!(target.http2.handshake(&upstream.cluster, connection));
-    match timer.until(deadline.0, handshake).await {
-        Ok(Ok(slot)) => Ok(Negotiated::Http2(slot)),
-        Ok(Err(error)) => Err(ConnectError::Failed(error)),
-        Err(_) => Err(ConnectError::DeadlineExceeded),
-    }
+    Negotiated::Http2(target.http2.start(&upstream.cluster, connection))
 }

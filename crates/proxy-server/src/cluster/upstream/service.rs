@@ -16,7 +16,6 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use http::Request;
 use proxy_config::compiled::Caller;
 use tls::service::{Authenticated, ServiceCertificates, ServiceSession};
 use tls::{TlsError, TlsErrorKind};
@@ -29,7 +28,6 @@ use crate::cluster::pool::Endpoint;
 use crate::cluster::pool::service_link::{CallerIdentity, ServiceLink, caller_id, service_id};
 use crate::net::io::{Alpn, HandshakeError, ReadSize, Stream, reunite};
 use crate::net::timer::Timer;
-use crate::protocol::http2::tunnel::connect_request;
 
 /// How many further instances a call is offered to while none has received it.
 pub(crate) const REDELIVERIES_MAX: usize = 8;
@@ -50,12 +48,12 @@ impl Upstream {
         })
     }
 
-    /// The request for a TCP connection to the endpoint at this index, if it is an instance. The
+    /// The target of a CONNECT to the endpoint at this index, if it is an instance. The
     /// port means nothing, because the instance's node alone knows where it listens.
-    pub(crate) fn tunnel_request(&self, endpoint: usize) -> Option<Request<()>> {
+    pub(crate) fn tunnel_authority(&self, endpoint: usize) -> Option<String> {
         let instance = self.endpoints[endpoint].instance.as_ref()?;
         let host = instance.server_name(&self.cluster.service.as_ref()?.name);
-        connect_request(&format!("{host}:1"))
+        Some(format!("{host}:1"))
     }
 }
 

@@ -7,7 +7,7 @@ use crate::downstream::linger::LINGER;
 use crate::http::reply::LocalReply;
 use crate::net::timer::Timer;
 use crate::protocol::grpc;
-use crate::protocol::http2::io::Http2ResponseWriter;
+use crate::protocol::http2::Http2ResponseWriter;
 use crate::protocol::io::BodySink as _;
 use crate::protocol::message::RequestHead;
 
@@ -24,7 +24,9 @@ pub(super) async fn send_local_reply(
         reply.headers.remove(header::CONTENT_LENGTH);
     }
     let end_stream = reply.body.is_empty() || request.method == Method::HEAD;
-    let mut sink = writer.send_head(reply.status, reply.headers, end_stream);
+    let mut sink = writer.send_head(reply.status, end_stream, |out| {
+        out.forward_all(&reply.headers)
+    });
     if !end_stream {
         let deadline = Instant::now() + LINGER;
         let _ = timer

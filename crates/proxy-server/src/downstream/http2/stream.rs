@@ -3,12 +3,10 @@
 
 use std::rc::Rc;
 
-use bytes::Bytes;
-use h2::Reason;
-use h2::server::SendResponse;
+use http::Method;
 use http::header::EXPECT;
-use http::{Method, Request};
 use proxy_config::compiled::Protocol;
+use proxy_http2::{Reason, Request, Stream};
 use tokio::time::Instant;
 
 use super::local_reply::send_local_reply;
@@ -24,9 +22,8 @@ use crate::http::request::forwarded::ClientCertPolicy;
 use crate::http::request::record::RequestRecord;
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::protocol::grpc;
-use crate::protocol::http2::Body;
 use crate::protocol::http2::head::request_head;
-use crate::protocol::http2::io::{Http2BodyReader, Http2ResponseWriter};
+use crate::protocol::http2::{Http2BodyReader, Http2ResponseWriter};
 use crate::protocol::message::{RequestHead, ResponseHead};
 use crate::stats::counters::GaugeGuard;
 use crate::stats::flags::ResponseFlag;
@@ -35,18 +32,17 @@ use crate::stats::rejection::RejectReason;
 /// Serves one stream.
 pub(super) async fn serve(
     connection: Rc<Http2Connection>,
-    request: Request<Body>,
-    respond: SendResponse<Bytes>,
+    request: Request,
+    stream: Stream,
 ) -> StreamOutcome {
     let now = Instant::now();
-    let mut writer = Http2ResponseWriter::new(respond);
     if !accepts_streams(&connection, now) {
-        writer.reset(Reason::REFUSED_STREAM);
+        stream.reset(Reason::REFUSED_STREAM);
         return StreamOutcome::Refused;
     }
     let mut timer = connection.take_timer(now);
     let mut unread = None;
-    let outcome = serve_request(&connection, request, writer, &mut timer, &mut unread).await;
+    let outcome = serve_request(&connection, request, stream, now, &mut timer, &mut unread).await;
     if let Some(body) = &mut unread {
         discard(&connection, body, &mut timer).await;
     }
@@ -65,17 +61,18 @@ fn accepts_streams(connection: &Http2Connection, now: Instant) -> bool {
 /// Leaves the request's body in `unread` if the client should be allowed to finish sending it.
 async fn serve_request(
     connection: &Http2Connection,
-    request: Request<Body>,
-    mut writer: Http2ResponseWriter,
+    request: Request,
+    stream: Stream,
+    started: Instant,
     timer: &mut Timer,
     unread: &mut Option<Http2BodyReader>,
 ) -> StreamOutcome {
-    let (info, started) = (&connection.info, Instant::now());
+    let info = &connection.info;
     // Each request uses the newest config, however old its connection is.
     let routing = info.worker.routing_of(&info.listener);
     let active = info.listener.active();
     let Protocol::Http(listener) = &active.config.protocol else {
-        writer.reset(Reason::REFUSED_STREAM);
+        stream.reset(Reason::REFUSED_STREAM);
         return StreamOutcome::Refused;
     };
     let counters = active.counters(info.listener.worker);
@@ -85,10 +82,10 @@ async fn serve_request(
     let peer = connection.service_peer.as_deref();
     peer.inspect(|peer| peer.counters.count_start());
 
-    let (parts, body) = request.into_parts();
-    let end_stream = body.is_end_stream();
-    let mut body = body_reader(&parts.method, body);
-    let (head, framing) = request_head(parts, end_stream, routing.config.defaults.max_head_bytes);
+    let end_stream = stream.is_end_stream();
+    let mut body = body_reader(&request.method, stream.clone());
+    let mut writer = Http2ResponseWriter::new(stream);
+    let (head, framing) = request_head(request, end_stream, routing.config.defaults.max_head_bytes);
     let outcome = match framing {
         // A request that was cancelled before it was accepted must not reach an upstream.
         Ok(_) if writer.is_reset() => Outcome::Disconnected,
@@ -117,7 +114,7 @@ async fn serve_request(
             Outcome::Reply(pipeline::reject(reason, &info.worker, &head, &mut record))
         }
     };
-    let (outcome, is_reset) = record_outcome(connection, outcome, &body, &mut writer, &mut record);
+    let (outcome, is_reset) = record_outcome(connection, outcome, &body, &writer, &mut record);
     let discarding = Discard::decide(&head, &body, &outcome, &record);
     if discarding == Discard::BeforeReply {
         discard(connection, &mut body, timer).await;
@@ -142,31 +139,22 @@ async fn serve_request(
     }
 }
 
-fn body_reader(method: &Method, body: Body) -> Http2BodyReader {
+fn body_reader(method: &Method, stream: Stream) -> Http2BodyReader {
     match *method {
-        Method::CONNECT => Http2BodyReader::paused(body),
-        _ => Http2BodyReader::new(body),
+        Method::CONNECT => Http2BodyReader::paused(stream),
+        _ => Http2BodyReader::new(stream),
     }
 }
 
-/// Resets the stream if the request failed because the client violated HTTP/2 on it. No reply can
-/// be sent then. Returns whether that is so.
-fn reset_if_violated(
-    outcome: &Outcome,
-    body: &Http2BodyReader,
-    writer: &mut Http2ResponseWriter,
-) -> bool {
+/// Whether the request failed because the client violated HTTP/2. Its stream has been reset then,
+/// so no reply can be sent.
+fn is_violation(outcome: &Outcome, body: &Http2BodyReader) -> bool {
     let is_suspect = match outcome {
         Outcome::Relayed => false,
         Outcome::Reply(reply) => reply.rejection == Some(RejectReason::MalformedBody),
         Outcome::Disconnected => true,
     };
-    let is_violated = is_suspect && body.has_protocol_error();
-    if is_violated {
-        // This has no effect if `h2` has already reset the stream.
-        writer.reset(Reason::PROTOCOL_ERROR);
-    }
-    is_violated
+    is_suspect && body.has_protocol_error()
 }
 
 /// Records how the request ended. Returns what remains to be done, and whether the client ended the
@@ -175,10 +163,10 @@ fn record_outcome(
     connection: &Http2Connection,
     mut outcome: Outcome,
     body: &Http2BodyReader,
-    writer: &mut Http2ResponseWriter,
+    writer: &Http2ResponseWriter,
     record: &mut RequestRecord<'_>,
 ) -> (Outcome, bool) {
-    let is_violated = reset_if_violated(&outcome, body, writer);
+    let is_violated = is_violation(&outcome, body);
     if is_violated {
         connection.info.count_rejection(RejectReason::MalformedBody);
         record.grpc_status = None;

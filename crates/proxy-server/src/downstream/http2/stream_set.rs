@@ -102,6 +102,11 @@ impl<F: Future> StreamSet<F> {
         slot
     }
 
+    /// Keeps streams from waking the task until the next [`Self::poll`], which must follow.
+    pub(crate) fn cancel_wakeup(&self) {
+        self.connection.take();
+    }
+
     /// Polls each woken stream once, and passes the output of completed ones to `on_complete`. A
     /// stream that is woken meanwhile wakes the task and is polled next time.
     pub(crate) fn poll(&mut self, cx: &Context<'_>, mut on_complete: impl FnMut(F::Output)) {

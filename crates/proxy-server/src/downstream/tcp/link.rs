@@ -143,7 +143,9 @@ impl Dialer<'_> {
         let upstream = self.upstream;
         let permit = upstream.tunnel_permit();
         let permit = permit.map_err(|_| Failure::Final(ResponseFlag::UpstreamOverflow))?;
-        let request = upstream.tunnel_request(endpoint).ok_or(Failure::Endpoint)?;
+        let authority = upstream
+            .tunnel_authority(endpoint)
+            .ok_or(Failure::Endpoint)?;
         let (reuse, deadline) = (Reuse::Allowed(self.scope), ConnectDeadline(&|| None));
         let Negotiated::Http2(slot) =
             acquire_stream(upstream, endpoint, reuse, timer, deadline).await?
@@ -152,7 +154,7 @@ impl Dialer<'_> {
         };
         // Longer than the instance's node takes to give up on its own connect.
         let deadline = Instant::now() + 2 * upstream.cluster.connect_timeout;
-        let opened = timer.until(|| Some(deadline), Tunnel::open(slot.opener(), request));
+        let opened = timer.until(|| Some(deadline), Tunnel::open(slot.opener(), &authority));
         let tunnel = opened.await.map_err(|_| Failure::Endpoint)??;
         Ok(Link::Tunnel {
             tunnel,

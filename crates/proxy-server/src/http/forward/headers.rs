@@ -3,7 +3,7 @@
 //! This takes one pass over the fields, directly into the output. The proxy's fields come last, so
 //! a client cannot remove them by listing them in `Connection`.
 
-use http::{HeaderMap, Method, header};
+use http::{Method, header};
 use proxy_trace::Trace;
 use smallvec::SmallVec;
 
@@ -84,19 +84,17 @@ impl OutgoingHead<'_> {
         out.extend_from_slice(b"\r\n");
     }
 
-    /// The header fields for an HTTP/2 upstream.
-    pub(super) fn http2_fields(&self) -> HeaderMap {
-        let mut map = HeaderMap::with_capacity(self.head.headers.len() + 4);
-        if self.add_fields(&mut map, self.upgrade.is_some()) {
-            map.add("te", b"trailers");
+    /// Adds the regular fields for an HTTP/2 upstream.
+    pub(super) fn write_http2(&self, out: &mut impl FieldSink) {
+        if self.add_fields(out, self.upgrade.is_some()) {
+            out.add("te", b"trailers");
         }
-        map.add_framing(self.framing);
+        out.add_framing(self.framing);
         // On an extended CONNECT a length would limit the tunnel.
         let is_empty = self.framing == Framing::Empty && self.upgrade.is_none();
         if is_empty && self.head.headers.contains_key(header::CONTENT_LENGTH) {
-            map.add_framing(Framing::Length(0));
+            out.add_framing(Framing::Length(0));
         }
-        map
     }
 
     /// Adds all fields except `Host`, `TE` and the framing. Returns whether the client accepts

@@ -6,7 +6,6 @@
 
 mod handshake;
 
-use h2::ext::Protocol;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
 use proxy_config::compiled::Route;
 use rand::Rng;
@@ -102,9 +101,9 @@ impl<'a> UpgradeHandshake<'a> {
     }
 
     /// The `:protocol` for an HTTP/2 upstream.
-    pub(super) fn protocol(&self) -> Option<Protocol> {
+    pub(super) fn protocol(&self) -> Option<&'a str> {
         match self.upgrade {
-            Upgrade::Protocol(name) => Some(Protocol::from(name)),
+            Upgrade::Protocol(name) => Some(name),
             Upgrade::Connect => None,
         }
     }

@@ -1,50 +1,69 @@
 //! Converts an HTTP/2 request head to the version-independent form.
 //!
-//! Adds the checks of RFC 9113, 8 that `h2` leaves out. `h2` itself checks pseudo-headers,
-//! connection-specific fields and `content-length`.
+//! `proxy-http2` has checked the pseudo-headers, connection-specific fields and `content-length`.
+//! This adds the limits and the rules for `Host` that apply in every HTTP version.
+
+use std::net::SocketAddr;
 
 use bytes::Bytes;
-use h2::ext::Protocol;
-use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Version, header};
+use percent_encoding::percent_decode;
+use proxy_http2::{Flaw, Request};
 
-use super::fields::{INVALID_NAME, has_invalid_name};
 use crate::protocol::lookalikes::{is_proxy_controlled, remove_lookalikes};
 use crate::protocol::message::{FIELDS_MAX, Framing, HeadError, RequestHead, check_target};
 
 /// Returns the head, and either the framing of its body or why the head is invalid.
 pub(crate) fn request_head(
-    parts: Parts,
+    request: Request,
     end_stream: bool,
     bytes_max: usize,
 ) -> (RequestHead, Result<Framing, HeadError>) {
-    let authority = parts.uri.authority().map(|authority| authority.as_str());
-    let target = parts.uri.path_and_query().map_or("", |path| path.as_str());
     // The data of a CONNECT stream belongs to the tunnel, not to a body.
-    let is_empty = end_stream || parts.method == Method::CONNECT;
-    let protocol = parts.extensions.get::<Protocol>();
+    let is_empty = end_stream || request.method == Method::CONNECT;
     let mut head = RequestHead {
-        method: match protocol {
+        method: match request.protocol {
             Some(_) => Method::GET,
-            None => parts.method,
+            None => request.method,
         },
-        target: Bytes::copy_from_slice(target.as_bytes()),
+        target: request.path,
         version: Version::HTTP_2,
-        headers: parts.headers,
-        ..RequestHead::default()
+        headers: request.headers,
+        raw: Bytes::new(),
     };
-    let checked = check_target(target)
-        .and_then(|()| set_host(&mut head.headers, authority))
+    let checked = check_target(head.target())
+        .and_then(|()| set_host(&mut head.headers, request.authority))
         .and_then(|()| check_size(&head, bytes_max))
-        .and_then(|()| check_names(&head.headers))
-        .and_then(|()| check_values(&head.headers))
-        .and_then(|()| protocol.map_or(Ok(()), |name| add_upgrade_headers(name, &mut head.headers)))
-        .and_then(|()| framing(&head.headers, is_empty));
-    if checked.is_ok() {
-        join_cookies(&mut head.headers);
-        remove_lookalikes(&mut head.headers, is_proxy_controlled);
+        .and_then(|()| request.flaw.map_or(Ok(()), |flaw| Err(flaw.into())));
+    if let Err(error) = checked {
+        if head.target.len() > bytes_max {
+            // Keep it out of the access log.
+            head.target.clear();
+        }
+        return (head, Err(error));
     }
-    (head, checked)
+    if let Some(protocol) = request.protocol {
+        add_upgrade_headers(protocol, &mut head.headers);
+    }
+    join_cookies(&mut head.headers);
+    remove_lookalikes(&mut head.headers, is_proxy_controlled);
+    let framing = match request.content_length {
+        _ if is_empty => Framing::Empty,
+        Some(0) => Framing::Empty,
+        Some(length) => Framing::Length(length),
+        None => Framing::Chunked,
+    };
+    (head, Ok(framing))
+}
+
+impl From<Flaw> for HeadError {
+    fn from(flaw: Flaw) -> Self {
+        match flaw {
+            Flaw::TooLarge => Self::TooLarge,
+            Flaw::QuoteInName => Self::Malformed("a field name contains a quote"),
+            Flaw::PaddedValue => Self::Malformed("a header value starts or ends with white space"),
+        }
+    }
 }
 
 /// Applies the same byte and field limits as for HTTP/1.
@@ -65,26 +84,8 @@ fn has_many_fields(headers: &HeaderMap) -> bool {
     headers.len() > FIELDS_MAX && headers.len() - cookies().saturating_sub(1) > FIELDS_MAX
 }
 
-fn check_names(headers: &HeaderMap) -> Result<(), HeadError> {
-    match has_invalid_name(headers) {
-        true => Err(HeadError::Malformed(INVALID_NAME)),
-        false => Ok(()),
-    }
-}
-
-/// Rejects values with surrounding white space (RFC 9113, 8.2.1).
-fn check_values(headers: &HeaderMap) -> Result<(), HeadError> {
-    let is_padded = |value: &HeaderValue| value.as_bytes().trim_ascii().len() < value.len();
-    if headers.values().any(is_padded) {
-        return Err(HeadError::Malformed(
-            "a header value starts or ends with white space",
-        ));
-    }
-    Ok(())
-}
-
 /// Copies `:authority` to `Host`. If both are present, they must agree (RFC 9113, 8.3.1).
-fn set_host(headers: &mut HeaderMap, authority: Option<&str>) -> Result<(), HeadError> {
+fn set_host(headers: &mut HeaderMap, authority: Option<HeaderValue>) -> Result<(), HeadError> {
     let Some(authority) = authority else {
         return Ok(());
     };
@@ -94,36 +95,27 @@ fn set_host(headers: &mut HeaderMap, authority: Option<&str>) -> Result<(), Head
             "the host header differs from :authority",
         ));
     }
-    let authority = HeaderValue::from_str(authority);
-    let authority = authority.map_err(|_| HeadError::Malformed("the host is malformed"))?;
+    let authority = first_address(&authority).unwrap_or(authority);
     // This fails only if the map is full.
     let named = headers.try_insert(header::HOST, authority);
     named.map(|_| ()).map_err(|_| HeadError::TooLarge)
 }
 
-/// Expresses an extended CONNECT as an HTTP/1.1 upgrade, whose method is GET (RFC 8441, 5).
-fn add_upgrade_headers(protocol: &Protocol, headers: &mut HeaderMap) -> Result<(), HeadError> {
-    let name = HeaderValue::from_str(protocol.as_str());
-    let name = name.map_err(|_| HeadError::Malformed("the protocol is malformed"))?;
-    headers.insert(header::UPGRADE, name);
-    let upgrade = HeaderValue::from_static("upgrade");
-    headers.insert(header::CONNECTION, upgrade);
-    Ok(())
+/// A gRPC client with a target such as `ipv4:10.0.0.1:80,10.0.0.2:80` sends the whole list as its
+/// authority, in some versions percent-encoded. The first address stands for it.
+fn first_address(authority: &HeaderValue) -> Option<HeaderValue> {
+    memchr::memchr2(b',', b'%', authority.as_bytes())?;
+    let list = percent_decode(authority.as_bytes()).decode_utf8().ok()?;
+    let (first, _) = list.split_once(',')?;
+    let is_list = list.split(',').all(|it| it.parse::<SocketAddr>().is_ok());
+    HeaderValue::from_str(first).ok().filter(|_| is_list)
 }
 
-fn framing(headers: &HeaderMap, is_empty: bool) -> Result<Framing, HeadError> {
-    if is_empty {
-        return Ok(Framing::Empty);
-    }
-    let Some(length) = headers.get(header::CONTENT_LENGTH) else {
-        return Ok(Framing::Chunked);
-    };
-    let length = length.to_str().ok().and_then(|length| length.parse().ok());
-    match length {
-        Some(0) => Ok(Framing::Empty),
-        Some(length) => Ok(Framing::Length(length)),
-        None => Err(HeadError::Malformed("content-length is malformed")),
-    }
+/// Expresses an extended CONNECT as an HTTP/1.1 upgrade, whose method is GET (RFC 8441, 5).
+fn add_upgrade_headers(protocol: HeaderValue, headers: &mut HeaderMap) {
+    headers.insert(header::UPGRADE, protocol);
+    let upgrade = HeaderValue::from_static("upgrade");
+    headers.insert(header::CONNECTION, upgrade);
 }
 
 /// Joins multiple `Cookie` fields into one (RFC 9113, 8.2.3). Empty ones are skipped, because a
@@ -143,19 +135,25 @@ fn join_cookies(headers: &mut HeaderMap) {
 
 #[cfg(test)]
 mod tests {
-    use http::Request;
-
     use super::*;
 
+    fn request(fields: &[(&'static str, &str)]) -> Request {
+        let mut request = Request {
+            authority: Some(HeaderValue::from_static("a:8")),
+            path: "/p?q".into(),
+            ..Request::default()
+        };
+        for (name, value) in fields {
+            request.headers.append(*name, value.parse().unwrap());
+        }
+        request
+    }
+
     fn head(
-        fields: &[(&str, &str)],
+        fields: &[(&'static str, &str)],
         end_stream: bool,
     ) -> (RequestHead, Result<Framing, HeadError>) {
-        let mut request = Request::builder().uri("http://a:8/p?q");
-        for (name, value) in fields {
-            request = request.header(*name, *value);
-        }
-        request_head(request.body(()).unwrap().into_parts().0, end_stream, 1000)
+        request_head(request(fields), end_stream, 1000)
     }
 
     #[test]
@@ -182,12 +180,7 @@ mod tests {
         let with = |cookies: usize, others: usize| {
             let others = [("a", "")].repeat(others);
             let fields = [[("cookie", "a=1")].repeat(cookies), others].concat();
-            let mut request = Request::builder().uri("http://a/");
-            for (name, value) in fields {
-                request = request.header(name, value);
-            }
-            let parts = request.body(()).unwrap().into_parts().0;
-            request_head(parts, true, 4000)
+            request_head(request(&fields), true, 4000)
         };
         // The host counts as a field.
         let (head, framing) = with(200, FIELDS_MAX - 2);
@@ -200,10 +193,26 @@ mod tests {
 
     #[test]
     fn framing_follows_content_length() {
-        let of = |fields: &[_], whole| head(fields, whole).1.unwrap();
-        assert_eq!(of(&[], false), Framing::Chunked);
-        assert_eq!(of(&[("content-length", "7")], false), Framing::Length(7));
-        assert_eq!(of(&[("content-length", "0")], false), Framing::Empty);
+        let of = |content_length| {
+            let request = Request {
+                content_length,
+                ..request(&[])
+            };
+            request_head(request, false, 1000).1.unwrap()
+        };
+        assert_eq!(of(None), Framing::Chunked);
+        assert_eq!(of(Some(7)), Framing::Length(7));
+        assert_eq!(of(Some(0)), Framing::Empty);
+    }
+
+    #[test]
+    fn only_a_list_of_addresses_is_reduced_to_its_first() {
+        let first = |authority| first_address(&HeaderValue::from_static(authority));
+        assert_eq!(first("10.0.0.1:1,10.0.0.2:2").unwrap(), "10.0.0.1:1");
+        assert_eq!(first("%5B::1%5D:1%2C%5B::1%5D:2").unwrap(), "[::1]:1");
+        for other in ["a:1,b:2", "10.0.0.1:1,b:2", "10.0.0.1:1,", "10.0.0.1%3A1"] {
+            assert_eq!(first(other), None, "{other}");
+        }
     }
 
     #[test]
@@ -211,17 +220,14 @@ mod tests {
         let malformed = |fields| matches!(head(fields, true).1, Err(HeadError::Malformed(_)));
         assert!(malformed(&[("host", "b")]));
         assert!(malformed(&[("host", "a:8"), ("host", "b")]));
-        let mut full = Request::new(());
-        *full.uri_mut() = "http://a/".parse().unwrap();
+        let mut full = request(&[]);
         let names = (0..).map(|at| http::HeaderName::try_from(format!("a{at}")).unwrap());
         let mut names = names.map_while(|name| {
-            let added = full
-                .headers_mut()
-                .try_insert(name, HeaderValue::from_static(""));
+            let added = full.headers.try_insert(name, HeaderValue::from_static(""));
             added.ok()
         });
         assert!(names.by_ref().count() > FIELDS_MAX);
-        let (_, checked) = request_head(full.into_parts().0, true, usize::MAX);
+        let (_, checked) = request_head(full, true, usize::MAX);
         assert_eq!(checked, Err(HeadError::TooLarge));
         let long = "v".repeat(1000);
         assert_eq!(head(&[("a", &long)], true).1, Err(HeadError::TooLarge));

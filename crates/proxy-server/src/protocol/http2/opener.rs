@@ -1,12 +1,7 @@
 //! The handle for sending one request on an upstream HTTP/2 connection.
 
-use std::rc::Rc;
-
-use bytes::Bytes;
-use h2::client::SendRequest;
 use proxy_config::compiled::Cluster;
-
-use super::guard::Guard;
+use proxy_http2::Client;
 
 /// The limits of a response head. `bytes` also limits trailers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,9 +20,8 @@ impl ResponseLimits {
 }
 
 /// Opens one stream.
-#[derive(Debug)]
-pub(crate) struct StreamOpener {
-    pub(crate) send: SendRequest<Bytes>,
-    pub(crate) guard: Rc<Guard>,
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StreamOpener<'a> {
+    pub(crate) client: &'a Client,
     pub(crate) limits: ResponseLimits,
 }

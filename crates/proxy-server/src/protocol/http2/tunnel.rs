@@ -6,12 +6,10 @@ use std::future::poll_fn;
 use std::io;
 
 use bytes::Bytes;
-use h2::{Reason, SendStream};
-use http::{Method, Request, StatusCode, Uri, Version};
+use http::StatusCode;
+use proxy_http2::{Reason, RequestLine, Stream, StreamError};
 
-use super::body_writer::{closed, poll_capacity};
-use super::guard::inbox::{Body, PendingResponse};
-use super::io::classify_error;
+use super::body_writer::closed;
 use super::opener::StreamOpener;
 use crate::net::byte_stream::{ByteSink, ByteSource};
 use crate::protocol::io::ResponseError;
@@ -31,97 +29,79 @@ pub(crate) enum TunnelError {
     Declined(StatusCode),
 }
 
-/// The head of a CONNECT request. `None` if `authority` is not a host and port.
-pub(crate) fn connect_request(authority: &str) -> Option<Request<()>> {
-    let mut request = Request::new(());
-    *request.method_mut() = Method::CONNECT;
-    *request.uri_mut() = Uri::builder().authority(authority).build().ok()?;
-    *request.version_mut() = Version::HTTP_2;
-    Some(request)
+impl From<StreamError> for TunnelError {
+    fn from(error: StreamError) -> Self {
+        Self::NoResponse(error.into())
+    }
 }
 
 impl Tunnel {
-    /// Sends `request`, and waits until the peer has accepted it.
+    /// Requests a tunnel to a host and port, and waits until the peer has accepted it.
     pub(crate) async fn open(
-        mut opener: StreamOpener,
-        request: Request<()>,
+        opener: StreamOpener<'_>,
+        authority: &str,
     ) -> Result<Self, TunnelError> {
-        let sent = opener.send.send_request(request, false);
-        let (response, stream) =
-            sent.map_err(|_| TunnelError::NoResponse(ResponseError::NotProcessed))?;
-        let pending = PendingResponse::new(opener.guard, response);
+        let stream = opener
+            .client
+            .send_request(RequestLine::connect(authority), false, |_| ())?;
         loop {
-            let response = poll_fn(|cx| pending.poll_next(cx)).await;
-            let response =
-                response.map_err(|error| TunnelError::NoResponse(classify_error(&error)))?;
-            let status = response.status();
-            let Some(body) = response.into_body() else {
-                continue;
-            };
-            if !status.is_success() {
+            let status = poll_fn(|cx| stream.poll_response(cx)).await?.status;
+            if status.is_success() {
+                break;
+            }
+            if !status.is_informational() {
                 return Err(TunnelError::Declined(status));
             }
-            let data = Bytes::new();
-            return Ok(Self {
-                source: TunnelSource { body, data },
-                sink: TunnelSink(stream),
-            });
         }
+        let (sink, data) = (TunnelSink(stream.clone()), Bytes::new());
+        let source = TunnelSource { stream, data };
+        Ok(Self { source, sink })
     }
 
     /// Aborts both directions, and discards the data that has not been sent yet.
-    pub(crate) fn reset(&mut self) {
-        self.sink.0.send_reset(Reason::CONNECT_ERROR);
+    pub(crate) fn reset(&self) {
+        self.sink.0.reset(Reason::CONNECT_ERROR);
     }
 }
 
 /// The data that arrives on a tunnel.
 #[derive(Debug)]
 pub(crate) struct TunnelSource {
-    body: Body,
+    stream: Stream,
     /// Received, and not yet consumed.
     data: Bytes,
 }
 
 impl ByteSource for TunnelSource {
     async fn peek(&mut self) -> io::Result<&[u8]> {
-        while self.data.is_empty() {
-            match poll_fn(|cx| self.body.poll_data(cx)).await {
-                Some(Ok(data)) => self.data = data,
-                Some(Err(_)) => return Err(io::ErrorKind::ConnectionReset.into()),
-                None => break,
-            }
+        if self.data.is_empty() {
+            let data = poll_fn(|cx| self.stream.poll_data(cx)).await;
+            self.data = data
+                .map_err(|_| io::ErrorKind::ConnectionReset)?
+                .unwrap_or_default();
         }
         Ok(&self.data)
     }
 
     fn consume(&mut self) {
-        self.body.release(std::mem::take(&mut self.data).len());
+        self.stream.release(std::mem::take(&mut self.data).len());
     }
 }
 
 /// Sends on a tunnel, no faster than the peer's window allows.
 #[derive(Debug)]
-pub(crate) struct TunnelSink(SendStream<Bytes>);
+pub(crate) struct TunnelSink(Stream);
 
 impl ByteSink for TunnelSink {
     async fn write(&mut self, mut data: &[u8]) -> io::Result<()> {
-        let stream = &mut self.0;
         while !data.is_empty() {
-            stream.reserve_capacity(data.len());
-            let capacity = match stream.capacity() {
-                0 => poll_fn(|cx| poll_capacity(stream, cx)).await?,
-                capacity => capacity,
-            };
-            let (frame, rest) = data.split_at(capacity.min(data.len()));
-            let sent = stream.send_data(Bytes::copy_from_slice(frame), false);
-            sent.map_err(|_| closed())?;
-            data = rest;
+            let sent = poll_fn(|cx| self.0.poll_send(cx, data, false)).await;
+            data = &data[sent.map_err(closed)?..];
         }
         Ok(())
     }
 
     async fn half_close(&mut self) -> io::Result<()> {
-        self.0.send_data(Bytes::new(), true).map_err(|_| closed())
+        self.0.finish(None).map_err(closed)
     }
 }

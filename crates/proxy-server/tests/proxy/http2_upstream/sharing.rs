@@ -109,8 +109,8 @@ async fn cancelled_calls_never_end_the_connection() {
     assert_eq!(proxy.metric("cluster_upstream_cx_total", ""), 1.0);
 }
 
-/// `h2` responds with a reset to frames for a stream that it no longer remembers, and counts those
-/// over the connection's lifetime.
+/// DATA after the end of a stream is a stream error, and those are counted over the connection's
+/// lifetime.
 #[tokio::test]
 async fn a_connection_with_many_stream_errors_is_replaced_gracefully() {
     let backend = Backend::raw(|stream, _| async move {

@@ -1,28 +1,29 @@
 //! The task that runs an upstream HTTP/2 connection's I/O and keepalive.
 
-use std::future::{Future, poll_fn};
-use std::pin::Pin;
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
 
-use bytes::Bytes;
 use proxy_config::compiled::ConnectionKeepalive;
 use tokio::sync::Notify;
+use tokio::time::timeout;
 
-use super::settings::UNKNOWN_MAX_STREAMS;
 use crate::cluster::pool::OpenConnection;
 use crate::cluster::pool::service_link::ServiceLink;
 use crate::cluster::shared::Permit;
-use crate::protocol::http2::keepalive::{IoActivity, MonitoredStream, ping_timeout};
-use crate::protocol::http2::{Guard, Guarded};
+use crate::protocol::http2::Transport;
+use crate::protocol::http2::keepalive::ping_timeout;
+
+/// How long a closed connection waits for the endpoint to read its last frames.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The I/O half of an HTTP/2 connection.
 pub(super) struct Driver {
-    pub(super) connection: h2::client::Connection<Guarded<MonitoredStream>, Bytes>,
-    pub(super) guard: Rc<Guard>,
+    pub(super) transport: Transport,
     pub(super) keepalive: Option<ConnectionKeepalive>,
     /// Takes the place of `keepalive` on a connection to an instance of a Service.
     pub(super) link: Option<Rc<ServiceLink>>,
-    pub(super) activity: Rc<IoActivity>,
     /// Wakes the requests that are waiting for a stream in the pool.
     pub(super) changed: Rc<Notify>,
     /// Wakes the requests that are waiting for this connection's SETTINGS.
@@ -35,36 +36,43 @@ pub(super) struct Driver {
 impl Driver {
     /// Drives the connection until it closes, its keepalive fails, or an identity on it is revoked.
     pub(super) async fn run(mut self) {
-        let pings = self.connection.ping_pong();
+        let transport = &mut self.transport;
+        let (pinger, activity) = (transport.connection.pinger(), transport.activity.clone());
         let abandoned = async {
             if let Some(link) = self.link {
-                return link.watch(pings, &self.activity).await;
+                return link.watch(pinger, &activity).await;
             }
-            ping_timeout(pings, self.keepalive, self.activity).await;
+            ping_timeout(pinger, self.keepalive, activity).await;
             tracing::debug!("closing an upstream HTTP/2 connection after a PING timeout");
         };
-        let mut awaits_settings = true;
-        let ended = poll_fn(|cx| {
-            self.guard.resume();
-            let ended = Pin::new(&mut self.connection).poll(cx);
-            let max_streams = || self.connection.max_concurrent_send_streams();
-            if awaits_settings && max_streams() != UNKNOWN_MAX_STREAMS {
-                awaits_settings = false;
-                self.changed.notify_waiters();
-                self.settings_received.notify_waiters();
+        let notify = || {
+            self.changed.notify_waiters();
+            self.settings_received.notify_waiters();
+        };
+        let closed = poll_fn(|cx| {
+            let stream_limit = transport.connection.stream_limit();
+            transport.read(cx);
+            let _ = transport.poll_write(cx);
+            let connection = &transport.connection;
+            if connection.stream_limit() > stream_limit {
+                notify();
             }
-            ended
+            connection.shrink();
+            match connection.is_closed() {
+                true => Poll::Ready(()),
+                false => Poll::Pending,
+            }
         });
         tokio::select! {
             biased;
-            ended = ended => if let Err(error) = ended {
-                tracing::debug!(%error, "upstream HTTP/2 connection failed");
-            },
-            () = abandoned => {}
+            () = closed => {
+                let _ = timeout(CLOSE_TIMEOUT, poll_fn(|cx| transport.poll_write(cx))).await;
+            }
+            () = abandoned => transport.connection.abort(),
         }
-        // Dropping the connection fails its remaining streams.
-        drop(self.connection);
-        self.changed.notify_waiters();
-        self.settings_received.notify_waiters();
+        if let Some(error) = transport.connection.error() {
+            tracing::debug!(%error, "upstream HTTP/2 connection failed");
+        }
+        notify();
     }
 }

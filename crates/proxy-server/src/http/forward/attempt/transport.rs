@@ -2,20 +2,18 @@
 
 use std::pin::pin;
 
-use super::http2_request::http2_request;
+use super::http2_request::send_head;
 use crate::cluster::{Connection, StreamSlot};
 use crate::http::forward::exchange::Exchange;
 use crate::http::forward::outcome::ExchangeEnd;
 use crate::http::forward::reuse::UpstreamReuse;
 use crate::http::forward::tunnel::tunnel;
 use crate::http::forward::upload::Upload;
-use crate::http::reply::{LocalReply, ReplyReason};
 use crate::http::request::deadlines::within;
 use crate::protocol::http1::io::{Http1BodyWriter, Http1ResponseReader};
 use crate::protocol::http1::restore_case;
-use crate::protocol::http2::io::Http2ResponseReader;
-use crate::protocol::io::{RequestBody, ResponseError, ResponseWriter};
-use crate::protocol::message::{Framing, INVALID_TARGET, Upgrade};
+use crate::protocol::io::{RequestBody, ResponseWriter};
+use crate::protocol::message::{Framing, Upgrade};
 use crate::stats::flags::ResponseFlag;
 
 /// The delivery state of a request, which decides whether it can be sent again.
@@ -100,26 +98,19 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
             Err(cause) => return (ExchangeEnd::TimedOut(cause), delivery),
         }
     }
-    let endpoint = &request.upstream.endpoints[exchange.endpoint];
-    let trace = exchange.span.map(|span| &span.trace);
-    let head = match is_connect {
-        true => request.upstream.tunnel_request(exchange.endpoint),
-        false => http2_request(request, endpoint, trace),
+    let (trace, mut body_bytes) = (exchange.span.map(|span| &span.trace), 0);
+    let sent = send_head(
+        slot.opener(),
+        request,
+        exchange.endpoint,
+        trace,
+        &mut body_bytes,
+    );
+    let (mut reader, mut writer) = match sent {
+        Ok(stream) => stream,
+        Err(error) => return (ExchangeEnd::NoResponse(error), delivery),
     };
-    let Some(head) = head else {
-        let reply = LocalReply::error(ReplyReason::InvalidBody(INVALID_TARGET));
-        return (ExchangeEnd::Reply(reply), delivery);
-    };
-    let end_stream = request.context.framing == Framing::Empty && !is_upgrade;
-    let mut body_bytes = 0;
-    let sent = Http2ResponseReader::send_request(slot.opener(), head, end_stream, &mut body_bytes);
-    let Ok((mut reader, mut writer)) = sent else {
-        return (
-            ExchangeEnd::NoResponse(ResponseError::NotProcessed),
-            delivery,
-        );
-    };
-    // `h2` does not report whether the head was written before a connection failed.
+    // From here on, the head may have been written whenever the connection fails.
     delivery.is_unsent = false;
     if is_upgrade {
         writer.keep_open();

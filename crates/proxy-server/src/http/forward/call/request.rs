@@ -1,10 +1,11 @@
 //! The request of a call, and its head in each HTTP version.
 
 use bytes::Bytes;
-use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderMap, Method, Request, Uri, Version, header};
+use http::uri::{Authority, PathAndQuery};
+use http::{HeaderMap, Method, Request, header};
 use proxy_client::Error;
 use proxy_config::compiled::ResourceName;
+use proxy_http2::RequestLine;
 
 use crate::protocol::fields::FieldSink;
 use crate::protocol::hop_by_hop::{is_hop_by_hop, wants_trailers};
@@ -66,20 +67,22 @@ impl CallRequest {
     }
 
     /// `is_tls` is whether the connection uses TLS.
-    pub(super) fn http2_head(&self, is_tls: bool) -> Request<()> {
-        let uri = Uri::builder()
-            .scheme(if is_tls { Scheme::HTTPS } else { Scheme::HTTP })
-            .authority(self.host.clone())
-            .path_and_query(self.target.clone());
-        let mut head = Request::new(());
-        *head.method_mut() = self.method.clone();
-        *head.uri_mut() = uri.build().expect("it has all three parts");
-        *head.version_mut() = Version::HTTP_2;
-        self.add_fields(head.headers_mut());
-        if wants_trailers(&self.headers) {
-            head.headers_mut().add("te", b"trailers");
+    pub(super) fn http2_line(&self, is_tls: bool) -> RequestLine<'_> {
+        RequestLine {
+            method: &self.method,
+            scheme: if is_tls { "https" } else { "http" },
+            authority: self.host(),
+            path: self.target.as_str(),
+            protocol: None,
         }
-        head
+    }
+
+    /// Adds the regular fields for an HTTP/2 upstream.
+    pub(super) fn write_http2(&self, out: &mut impl FieldSink) {
+        self.add_fields(out);
+        if wants_trailers(&self.headers) {
+            out.add("te", b"trailers");
+        }
     }
 
     fn add_fields(&self, out: &mut impl FieldSink) {
@@ -126,9 +129,14 @@ mod tests {
             String::from_utf8(http1).unwrap(),
             "POST /a?b HTTP/1.1\r\nhost: auth\r\nx-a: 1\r\ncontent-length: 3\r\n\r\n"
         );
-        let http2 = request.http2_head(true);
-        assert_eq!(http2.uri(), "https://auth/a?b");
-        let names: Vec<_> = http2.headers().keys().map(|name| name.as_str()).collect();
+        let line = request.http2_line(true);
+        assert_eq!(
+            [line.scheme, line.authority, line.path],
+            ["https", "auth", "/a?b"]
+        );
+        let mut fields = HeaderMap::new();
+        request.write_http2(&mut fields);
+        let names: Vec<_> = fields.keys().map(|name| name.as_str()).collect();
         assert_eq!(names, ["x-a", "content-length", "te"]);
     }
 

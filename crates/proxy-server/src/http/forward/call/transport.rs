@@ -12,7 +12,7 @@ use super::request::CallRequest;
 use crate::cluster::{Connection, Negotiated, StreamSlot, Upstream};
 use crate::http::forward::reuse::{UpstreamReuse, reuse_after};
 use crate::protocol::http1::io::{Http1BodyWriter, Http1ResponseReader};
-use crate::protocol::http2::io::Http2ResponseReader;
+use crate::protocol::http2::Http2ResponseReader;
 use crate::protocol::io::{BodySink, BodySource, ResponseError, ResponseReader};
 use crate::protocol::message::{BodyError, HeadError, ResponseHead, Step};
 
@@ -94,11 +94,17 @@ impl Exchange<'_> {
     }
 
     async fn over_http2(&self, slot: StreamSlot) -> Result<Response, ExchangeError> {
-        let head = self.request.http2_head(self.upstream.cluster.tls.is_some());
-        let (end_stream, mut body_bytes) = (self.request.body.is_empty(), 0);
-        let (mut reader, mut writer) =
-            Http2ResponseReader::send_request(slot.opener(), head, end_stream, &mut body_bytes)
-                .map_err(|_| ExchangeError::Head(ResponseError::NotProcessed))?;
+        let request = self.request;
+        let line = request.http2_line(self.upstream.cluster.tls.is_some());
+        let (end_stream, mut body_bytes) = (request.body.is_empty(), 0);
+        let sent = Http2ResponseReader::send_request(
+            slot.opener(),
+            line,
+            |out| request.write_http2(out),
+            end_stream,
+            &mut body_bytes,
+        );
+        let (mut reader, mut writer) = sent.map_err(ExchangeError::Head)?;
         let received = self.transfer(&mut writer, &mut reader).await?;
         Ok(received.response)
     }

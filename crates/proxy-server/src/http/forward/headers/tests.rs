@@ -3,6 +3,8 @@
 use http::HeaderName;
 use proxy_config::RequestPath;
 
+use http::HeaderMap;
+
 use super::*;
 
 fn map(fields: &[(&'static str, &str)]) -> HeaderMap {

@@ -1,8 +1,6 @@
 //! A token bucket for events that are normal now and then, and an attack in bulk.
 
-use std::time::Duration;
-
-use tokio::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Events that may occur at once: ten times the stream limit.
 const BURST: u32 = 1000;
@@ -11,7 +9,7 @@ const REFILL: Duration = Duration::from_millis(10);
 
 /// How many more events a peer may cause.
 #[derive(Debug, Default)]
-pub(crate) struct TokenBucket {
+pub struct TokenBucket {
     spent: u32,
     /// The time up to which tokens were refilled.
     refilled: Option<Instant>,
@@ -19,7 +17,7 @@ pub(crate) struct TokenBucket {
 
 impl TokenBucket {
     /// Takes a token; false if there is none.
-    pub(crate) fn try_take(&mut self, now: Instant) -> bool {
+    pub fn try_take(&mut self, now: Instant) -> bool {
         let since = self.refilled.unwrap_or(now);
         let due = now.saturating_duration_since(since).as_nanos() / REFILL.as_nanos();
         let due = u32::try_from(due).unwrap_or(u32::MAX);
@@ -34,7 +32,7 @@ impl TokenBucket {
     }
 
     /// Returns a token for useful work, so that the rate grows with a connection's traffic.
-    pub(crate) fn refund(&mut self) {
+    pub fn refund(&mut self) {
         self.spent = self.spent.saturating_sub(1);
     }
 }

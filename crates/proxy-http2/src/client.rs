@@ -1,0 +1,47 @@
+//! The handle that opens streams on a client connection.
+
+use crate::error::StreamError;
+use crate::hpack::FieldWriter;
+use crate::message::RequestLine;
+use crate::state::{Phase, Shared};
+use crate::stream::Stream;
+
+/// Opens streams. After it is dropped, the connection closes when its last stream has ended.
+#[derive(Debug)]
+pub struct Client(pub(crate) Shared);
+
+impl Client {
+    /// Sends a request head, whose regular fields `write` adds. Fails with
+    /// [`StreamError::NotProcessed`] if the connection is closing or has no capacity.
+    pub fn send_request(
+        &self,
+        line: RequestLine<'_>,
+        end_stream: bool,
+        write: impl FnOnce(&mut FieldWriter<'_>),
+    ) -> Result<Stream, StreamError> {
+        let key = self.0.borrow_mut().send_request(line, end_stream, write)?;
+        Ok(Stream::new(self.0.clone(), key))
+    }
+
+    /// False after a GOAWAY or a close, and when the connection should be replaced.
+    pub fn is_usable(&self) -> bool {
+        let state = self.0.borrow();
+        state.phase == Phase::Open && !state.should_retire()
+    }
+
+    /// How many streams may have handles at once. `None` until the server's SETTINGS have arrived.
+    pub fn stream_limit(&self) -> Option<usize> {
+        self.0.borrow().stream_limit()
+    }
+
+    /// Whether the server's SETTINGS have enabled extended CONNECT (RFC 8441).
+    pub fn supports_extended_connect(&self) -> bool {
+        self.0.borrow().peer.supports_extended_connect
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.0.borrow_mut().drain();
+    }
+}

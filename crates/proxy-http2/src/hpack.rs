@@ -1,0 +1,16 @@
+//! Header compression (RFC 7541).
+
+mod decoder;
+mod encoder;
+mod field;
+mod huffman;
+mod integer;
+mod table;
+
+pub(crate) use decoder::Decoder;
+pub(crate) use encoder::Encoder;
+pub use encoder::FieldWriter;
+pub(crate) use field::{Defect, Field, Name};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,109 @@
+//! Tests of integers, the Huffman code and the dynamic tables. `crate::tests` compares them with
+//! another implementation.
+
+use http::{HeaderName, HeaderValue};
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::{Decoder, Encoder, huffman, integer};
+use crate::fuzz::decode;
+use crate::tests::seeded;
+
+fn encode(encoder: &mut Encoder, fields: &[(&str, &str)]) -> Vec<u8> {
+    let mut block = Vec::new();
+    let mut out = encoder.start_block(&mut block);
+    for (name, value) in fields {
+        out.add(name, value.as_bytes());
+    }
+    block
+}
+
+#[test]
+fn huffman_padding_is_less_than_a_byte_of_ones() {
+    let decoded = |input: &[u8]| {
+        let mut out = Vec::new();
+        huffman::decode(input, &mut out).map(|()| out)
+    };
+    // The code of `a` is 00011.
+    assert_eq!(decoded(&[0b0001_1111]).unwrap(), b"a");
+    assert_eq!(decoded(&[]).unwrap(), b"");
+    assert_eq!(decoded(&[0b0001_1110]), None);
+    assert_eq!(decoded(&[0b0001_1111, 0xff]), None);
+    assert_eq!(decoded(&[0xff; 4]), None, "the end-of-string symbol");
+}
+
+#[test]
+fn an_endless_integer_is_refused() {
+    assert_eq!(integer::decode(&mut &[0xff; 20][..], 7), None);
+    assert_eq!(integer::decode(&mut &[0xff, 0x80][..], 7), None);
+}
+
+#[test]
+fn unique_values_do_not_evict_repeated_ones() {
+    let mut encoder = Encoder::default();
+    let repeated = [("content-type", "application/grpc"), ("x-tenant", "blue")];
+    encode(&mut encoder, &repeated);
+    encode(&mut encoder, &repeated);
+    for id in 0..1000 {
+        encode(&mut encoder, &[("x-request-id", &format!("{id:036}"))]);
+    }
+    assert_eq!(encode(&mut encoder, &repeated).len(), 2);
+}
+
+#[test]
+fn credentials_are_never_indexed() {
+    let mut encoder = Encoder::default();
+    for field in [
+        ("authorization", "a"),
+        ("cookie", "a=b"),
+        (":path", "/?key=a"),
+    ] {
+        for _ in 0..3 {
+            assert_eq!(encode(&mut encoder, &[field])[0] >> 4, 1, "{field:?}");
+        }
+    }
+}
+
+#[test]
+fn a_never_indexed_field_is_forwarded_as_one() {
+    let block = b"\x10\x01a\x01b";
+    let mut value = HeaderValue::from_static("");
+    let decoded = Decoder::default().decode(block, |field| {
+        value = field.value.clone();
+        Ok(())
+    });
+    decoded.unwrap();
+    let (mut encoder, mut forwarded) = (Encoder::default(), Vec::new());
+    encoder
+        .start_block(&mut forwarded)
+        .forward(&HeaderName::from_static("a"), &value);
+    assert_eq!(forwarded, block);
+}
+
+proptest! {
+    #![proptest_config(seeded(128))]
+
+    #[test]
+    fn integers_round_trip(value in 0_usize..1 << 28, shift in 0..28, bits in 4_u32..8) {
+        let (value, mut bytes) = (value >> shift, Vec::new());
+        integer::encode(&mut bytes, u8::MAX << bits, bits, value);
+        let input = &mut &bytes[..];
+        prop_assert_eq!(integer::decode(input, bits), Some(value));
+        prop_assert!(input.is_empty());
+    }
+
+    /// The values have equal ends, so their hashes collide.
+    #[test]
+    fn the_tables_stay_in_step(
+        blocks in vec((vec(0_usize..5000, 0..3), vec(("[ab]|age|te", "x{8}[yz]{0,2}x{8}|w{0,900}"), 0..8)), 1..30),
+    ) {
+        let (mut encoder, mut decoder) = (Encoder::default(), Decoder::default());
+        for (limits, fields) in blocks {
+            limits.into_iter().for_each(|bytes| encoder.limit_table(bytes));
+            let texts: Vec<_> = fields.iter().map(|(name, value)| (&**name, &**value)).collect();
+            let decoded = decode(&mut decoder, &encode(&mut encoder, &texts));
+            let expected = fields.into_iter().map(|(name, value)| (name.into(), value.into()));
+            prop_assert_eq!(decoded, Some(expected.collect()));
+        }
+    }
+}

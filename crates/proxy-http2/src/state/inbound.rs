@@ -1,0 +1,167 @@
+//! The receiving half of a stream: the order of a message's parts, and those not yet read.
+
+use std::collections::VecDeque;
+use std::mem;
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, StatusCode};
+
+use super::wakeup::Wakeup;
+use crate::error::StreamError;
+use crate::message::Response;
+use crate::section::Section;
+use crate::window::ReceiveWindow;
+
+/// Unread data is joined into pieces of up to this size, so that short frames take no more memory
+/// than they have bytes, and the window is released gradually.
+const PIECE_BYTES: usize = 64 * 1024;
+/// Interim responses beyond this total are dropped. Flow control does not apply to them.
+const INTERIM_BYTES_MAX: usize = 256 * 1024;
+
+/// What the peer may send next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Expected {
+    /// The response to a request with this method.
+    Response(Method),
+    /// DATA or trailers, with the number of bytes that remain if a length was declared.
+    Body(Option<u64>),
+    Nothing,
+}
+
+/// What a stream has received.
+#[derive(Debug)]
+pub(crate) struct Inbound {
+    expected: Expected,
+    pub(super) window: ReceiveWindow,
+    /// Received data that still counts against the windows.
+    pub(super) unreleased: usize,
+    interim: VecDeque<Response>,
+    interim_bytes: usize,
+    response: Option<Response>,
+    /// Full pieces, oldest first. `piece` follows them.
+    pieces: VecDeque<Vec<u8>>,
+    piece: Vec<u8>,
+    pub(crate) trailers: Option<HeaderMap>,
+    pub(crate) wakeup: Wakeup,
+}
+
+impl Inbound {
+    pub(super) fn new(expected: Expected, window: u32) -> Self {
+        Self {
+            expected,
+            window: ReceiveWindow::new(window),
+            unreleased: 0,
+            interim: VecDeque::new(),
+            interim_bytes: 0,
+            response: None,
+            pieces: VecDeque::new(),
+            piece: Vec::new(),
+            trailers: None,
+            wakeup: Wakeup::default(),
+        }
+    }
+
+    /// Whether the peer has ended the stream.
+    pub(crate) fn is_ended(&self) -> bool {
+        matches!(self.expected, Expected::Nothing)
+    }
+
+    /// Whether the stream has ended, and all its data and trailers have been taken.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.is_ended() && self.piece.is_empty() && self.trailers.is_none()
+    }
+
+    pub(crate) fn take_response(&mut self) -> Option<Response> {
+        self.interim.pop_front().or_else(|| self.response.take())
+    }
+
+    pub(crate) fn take_data(&mut self) -> Option<Bytes> {
+        let piece = self.pieces.pop_front();
+        let piece = piece.unwrap_or_else(|| mem::take(&mut self.piece));
+        (!piece.is_empty()).then(|| piece.into())
+    }
+
+    /// Takes in a response head or trailers.
+    pub(super) fn on_section(
+        &mut self,
+        section: Section,
+        end_stream: bool,
+        trailer_bytes_max: usize,
+    ) -> Result<(), StreamError> {
+        self.wakeup.wake();
+        let Expected::Response(method) = &self.expected else {
+            if !end_stream {
+                return Err(StreamError::Violation("the trailers do not end the stream"));
+            }
+            let trailers = section.into_trailers(trailer_bytes_max)?;
+            self.end()?;
+            self.trailers = Some(trailers);
+            return Ok(());
+        };
+        let size = section.size;
+        let response = section.into_response()?;
+        if response.status.is_informational() {
+            if end_stream {
+                return Err(StreamError::Violation(
+                    "an interim response ends the stream",
+                ));
+            }
+            self.interim_bytes = self.interim_bytes.saturating_add(size);
+            if self.interim_bytes <= INTERIM_BYTES_MAX {
+                self.interim.push_back(response);
+            }
+            return Ok(());
+        }
+        self.expected = Expected::Body(body_length(method, &response));
+        if end_stream {
+            self.end()?;
+        }
+        self.response = Some(response);
+        Ok(())
+    }
+
+    pub(super) fn on_data(&mut self, data: &[u8], end_stream: bool) -> Result<(), StreamError> {
+        let Expected::Body(remaining) = &mut self.expected else {
+            return Err(StreamError::Violation("DATA precedes the response head"));
+        };
+        if let Some(remaining) = remaining {
+            *remaining = remaining
+                .checked_sub(data.len() as u64)
+                .ok_or(WRONG_LENGTH)?;
+        }
+        if end_stream {
+            self.end()?;
+        }
+        if self.piece.len() + data.len() > PIECE_BYTES {
+            self.pieces.push_back(mem::take(&mut self.piece));
+        }
+        self.piece.extend_from_slice(data);
+        self.wakeup.wake();
+        Ok(())
+    }
+
+    fn end(&mut self) -> Result<(), StreamError> {
+        if let Expected::Body(Some(1..)) = self.expected {
+            return Err(WRONG_LENGTH);
+        }
+        self.expected = Expected::Nothing;
+        Ok(())
+    }
+
+    /// Frees data that no reader will take.
+    pub(super) fn discard(&mut self) {
+        self.pieces.clear();
+        self.piece = Vec::new();
+    }
+}
+
+const WRONG_LENGTH: StreamError = StreamError::Violation("the body contradicts its content-length");
+
+/// The length that the body of a final response must have, if it is known (RFC 9110, 6.4.1).
+fn body_length(method: &Method, response: &Response) -> Option<u64> {
+    match (method, response.status) {
+        (&Method::CONNECT, status) if status.is_success() => None,
+        (&Method::HEAD, _) | (_, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) => None,
+        _ => response.content_length,
+    }
+}

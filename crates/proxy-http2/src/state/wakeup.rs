@@ -1,0 +1,32 @@
+//! The waker of a task that waits for a stream or a PING.
+
+use std::task::{Context, Poll, Waker};
+
+/// A waker that is kept after it is woken, because the same task usually waits again.
+#[derive(Debug, Default)]
+pub(crate) struct Wakeup {
+    waker: Option<Waker>,
+    is_waiting: bool,
+}
+
+impl Wakeup {
+    pub(crate) fn wait<T>(&mut self, cx: &Context<'_>) -> Poll<T> {
+        if !self
+            .waker
+            .as_ref()
+            .is_some_and(|it| it.will_wake(cx.waker()))
+        {
+            self.waker = Some(cx.waker().clone());
+        }
+        self.is_waiting = true;
+        Poll::Pending
+    }
+
+    pub(crate) fn wake(&mut self) {
+        if std::mem::take(&mut self.is_waiting)
+            && let Some(waker) = &self.waker
+        {
+            waker.wake_by_ref();
+        }
+    }
+}
