@@ -1,9 +1,7 @@
 //! Tests of the request head that upstreams receive.
 
-use http::HeaderName;
+use http::{HeaderMap, HeaderName};
 use proxy_config::RequestPath;
-
-use http::HeaderMap;
 
 use super::*;
 
