@@ -84,6 +84,8 @@ pub(crate) struct State {
     partial_block: Option<PartialBlock>,
     /// The number of complete header blocks.
     blocks: u64,
+    /// An idle stream cannot be reset, so its invalid PRIORITY frame is remembered until it opens.
+    self_dependent: Option<u32>,
     decoder: Decoder,
     empty_frames: TokenBucket,
     receive_window: ReceiveWindow,
@@ -115,6 +117,7 @@ impl State {
             partial_frame: Vec::new(),
             partial_block: None,
             blocks: 0,
+            self_dependent: None,
             decoder: Decoder::default(),
             empty_frames: TokenBucket::default(),
             receive_window: ReceiveWindow::new(config.connection_window),

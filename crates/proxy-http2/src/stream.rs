@@ -72,6 +72,14 @@ impl Stream {
             .take()
     }
 
+    /// Whether the peer's head ended the stream. Unlike [`Self::is_end_stream`], this does not depend
+    /// on how soon an empty body follows.
+    pub fn ended_with_head(&self) -> bool {
+        self.state.borrow().streams[self.key]
+            .inbound
+            .ended_with_head
+    }
+
     /// Whether nothing more can be read: neither data nor trailers.
     pub fn is_end_stream(&self) -> bool {
         self.state.borrow().streams[self.key].inbound.is_exhausted()

@@ -77,6 +77,10 @@ impl Field {
                 (trimmed, name_defect(name, value).or(padding))
             }
             Name::Method if Method::from_bytes(value).is_err() => return Err(invalid()),
+            // It becomes an `Upgrade` field, which may be a list.
+            Name::Protocol if value.split(|byte| *byte == b' ').all(is_pseudo_value) => {
+                (value, None)
+            }
             _ if is_pseudo_value(value) => (value, None),
             _ => (&[][..], Some(Defect::InvalidPseudoValue)),
         };

@@ -84,7 +84,7 @@ proptest! {
     #![proptest_config(seeded(128))]
 
     #[test]
-    fn integers_round_trip(value in 0_usize..1 << 28, shift in 0..28, bits in 4_u32..8) {
+    fn integers_round_trip(value in 0_usize..1 << 28, shift in 0_usize..28, bits in 4_u32..8) {
         let (value, mut bytes) = (value >> shift, Vec::new());
         integer::encode(&mut bytes, u8::MAX << bits, bits, value);
         let input = &mut &bytes[..];

@@ -66,9 +66,12 @@ impl State {
             ));
         }
         block.frames += 1;
-        if block.frames > self.config.block_frames_max()
-            || block.bytes.len() + frame.payload.len() > self.config.block_bytes_max()
-        {
+        if block.frames > self.config.block_frames_max() {
+            return Err(ConnectionError::overload(
+                "a header block has too many frames",
+            ));
+        }
+        if block.bytes.len() + frame.payload.len() > self.config.block_bytes_max() {
             self.blame_size(frame.stream);
             return Err(ConnectionError::overload("a header block is far too large"));
         }
@@ -82,7 +85,11 @@ impl State {
 
     pub(super) fn on_priority(&mut self, frame: Frame<'_>) -> Result<(), ConnectionError> {
         let id = frame.stream;
-        if dependency(frame.fixed()?) != id || self.streams.find_open(id).is_none() {
+        if dependency(frame.fixed()?) != id {
+            return Ok(());
+        }
+        if self.streams.find_open(id).is_none() {
+            self.self_dependent = Some(id);
             return Ok(());
         }
         self.stream_error(
@@ -96,13 +103,8 @@ impl State {
         self.blocks += 1;
         self.empty_frames.refund();
         let mut section = Section::default();
-        if let Err(error) = section.decode(&mut self.decoder, block, &self.config) {
-            if error.reason == Reason::ENHANCE_YOUR_CALM {
-                self.blame_size(start.stream);
-            }
-            return Err(error);
-        }
-        if start.depends_on_itself {
+        section.decode(&mut self.decoder, block, &self.config)?;
+        if start.depends_on_itself || self.self_dependent == Some(start.stream) {
             section.fail(SELF_DEPENDENCY);
         }
         let id = start.stream;

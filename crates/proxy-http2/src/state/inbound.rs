@@ -32,6 +32,8 @@ pub(super) enum Expected {
 #[derive(Debug)]
 pub(crate) struct Inbound {
     expected: Expected,
+    /// The head had END_STREAM.
+    pub(crate) ended_with_head: bool,
     pub(super) window: ReceiveWindow,
     /// Received data that still counts against the windows.
     pub(super) unreleased: usize,
@@ -48,6 +50,7 @@ pub(crate) struct Inbound {
 impl Inbound {
     pub(super) fn new(expected: Expected, window: u32) -> Self {
         Self {
+            ended_with_head: expected == Expected::Nothing,
             expected,
             window: ReceiveWindow::new(window),
             unreleased: 0,
@@ -116,6 +119,7 @@ impl Inbound {
         if end_stream {
             self.end()?;
         }
+        self.ended_with_head = end_stream;
         self.response = Some(response);
         Ok(())
     }

@@ -48,7 +48,7 @@ proptest! {
     #[test]
     fn bodies_arrive_whole_in_any_order_of_events(
         lengths in vec((0_usize..200_000, 0_usize..200_000), 1..5),
-        events in vec((0..4, 0_usize..8, 1_usize..100_000, 0..16), 0..200),
+        events in vec((0..4, 0_usize..8, 1_usize..100_000, 0_usize..16), 0..200),
     ) {
         let pair = Pair::new();
         let mut transfers = Vec::new();
@@ -59,7 +59,7 @@ proptest! {
             transfers.push(Transfer::new(accepted, request, down));
         }
         for (event, at, size, shift) in events {
-            let (at, size) = (at % transfers.len(), 1 + (size >> shift));
+            let (at, size) = (at % transfers.len(), 1_usize + (size >> shift));
             let transfer = &mut transfers[at];
             match event {
                 0 => transfer.write(size),

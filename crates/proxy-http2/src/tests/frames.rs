@@ -4,7 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::frame::{self, *};
+use crate::frame::*;
 use crate::fuzz::{check_client, check_server};
 use crate::{Reason, StreamError};
 
@@ -13,11 +13,7 @@ const GET: &[u8] = b"\x82\x86\x84";
 const OK: &[u8] = b"\x88";
 
 fn encode(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    [
-        &frame::header(kind, flags, stream, payload.len())[..],
-        payload,
-    ]
-    .concat()
+    [&header(kind, flags, stream, payload.len())[..], payload].concat()
 }
 
 fn receive(connection: &Connection, kind: u8, flags: u8, stream: u32, payload: &[u8]) {

@@ -27,7 +27,7 @@ pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
             let Incoming::Request(request, stream) = incoming else {
                 continue;
             };
-            let (head, checked) = request_head(request, stream.is_end_stream(), HEAD_BYTES_MAX);
+            let (head, checked) = request_head(request, stream.ended_with_head(), HEAD_BYTES_MAX);
             // A request without a host is rejected during routing.
             let is_forwarded = checked.is_ok() && head.headers.contains_key(header::HOST);
             if is_forwarded && head.method != Method::CONNECT {

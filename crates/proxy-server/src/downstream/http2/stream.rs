@@ -82,7 +82,7 @@ async fn serve_request(
     let peer = connection.service_peer.as_deref();
     peer.inspect(|peer| peer.counters.count_start());
 
-    let end_stream = stream.is_end_stream();
+    let end_stream = stream.ended_with_head();
     let mut body = body_reader(&request.method, stream.clone());
     let mut writer = Http2ResponseWriter::new(stream);
     let (head, framing) = request_head(request, end_stream, routing.config.defaults.max_head_bytes);

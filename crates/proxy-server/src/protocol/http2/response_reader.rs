@@ -47,7 +47,7 @@ impl Http2ResponseReader {
     fn framing(&self, method: &Method, response: &Response) -> Framing {
         let status = response.status.as_u16();
         let bodyless = method == Method::HEAD || matches!(status, 100..=199 | 204 | 304);
-        if bodyless || self.stream.is_end_stream() {
+        if bodyless || self.stream.ended_with_head() {
             return Framing::Empty;
         }
         match response.content_length {
