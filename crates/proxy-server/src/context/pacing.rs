@@ -25,8 +25,6 @@ pub(crate) struct RequestPacer {
     credits: Cell<usize>,
     queue: RefCell<VecDeque<oneshot::Sender<()>>>,
     enqueued: Notify,
-    /// The HTTP/2 streams that have started since the last admission.
-    streams: Cell<usize>,
 }
 
 impl RequestPacer {
@@ -41,14 +39,6 @@ impl RequestPacer {
         let _ = admitted.await;
     }
 
-    /// Lets one more queued request start. HTTP/2 streams are not paced, so without this they would
-    /// crowd out HTTP/1 clients on a saturated worker.
-    pub(crate) fn note_stream(&self) {
-        if !self.queue.borrow().is_empty() {
-            self.streams.update(|streams| streams + 1);
-        }
-    }
-
     /// Admits queued requests forever. `interval` is [`ADMIT_INTERVAL`] except in tests.
     pub(crate) async fn run(&self, interval: Duration) {
         loop {
@@ -60,7 +50,7 @@ impl RequestPacer {
             yield_now().await;
             let mut queue = self.queue.borrow_mut();
             let due = started.elapsed().div_duration_f32(interval) as usize;
-            let admitted = (BATCH_MIN.max(due) + self.streams.take()).min(queue.len());
+            let admitted = BATCH_MIN.max(due).min(queue.len());
             self.credits.set(BATCH_MIN.saturating_sub(admitted));
             for waiter in queue.drain(..admitted) {
                 let _ = waiter.send(());
@@ -79,9 +69,9 @@ mod tests {
 
     use super::*;
 
-    /// Starts `count` requests at once, of which the first gets an immediate response, and then
-    /// `streams` HTTP/2 streams. Returns how many requests start before that response is seen.
-    fn started_before_first_response(count: usize, streams: usize, interval: Duration) -> usize {
+    /// Starts `count` requests at once, of which the first gets an immediate response. Returns how
+    /// many start before that response is seen.
+    fn started_before_first_response(count: usize, interval: Duration) -> usize {
         let mut builder = Builder::new_current_thread();
         let runtime = builder.enable_io().build_local(LocalOptions::default());
         runtime.unwrap().block_on(async {
@@ -102,7 +92,6 @@ mod tests {
                     }
                 });
             }
-            spawn_local(async move { (0..streams).for_each(|_| pacer.note_stream()) });
             let response = spawn_local(async move {
                 here.readable().await.unwrap();
                 started.get()
@@ -114,23 +103,14 @@ mod tests {
 
     #[test]
     fn a_response_does_not_wait_for_the_whole_burst() {
-        assert_eq!(started_before_first_response(1, 0, Duration::MAX), 1);
-        assert_eq!(
-            started_before_first_response(40, 0, Duration::MAX),
-            BATCH_MIN
-        );
-    }
-
-    #[test]
-    fn admits_one_more_request_for_each_http2_stream() {
-        let started = started_before_first_response(40, 5, Duration::MAX);
-        assert_eq!(started, BATCH_MIN + 5);
+        assert_eq!(started_before_first_response(1, Duration::MAX), 1);
+        assert_eq!(started_before_first_response(40, Duration::MAX), BATCH_MIN);
     }
 
     #[test]
     fn admits_more_requests_after_a_long_poll_interval() {
         assert_eq!(
-            started_before_first_response(40, 0, Duration::from_nanos(1)),
+            started_before_first_response(40, Duration::from_nanos(1)),
             40
         );
     }

@@ -352,7 +352,6 @@ fn accept<S: Future>(
             Some(Incoming::Request(request, stream)) => {
                 client.state.has_served.set(true);
                 client.state.idle_since.set(None);
-                client.info.worker.pacer.note_stream();
                 streams.push(start(request, stream));
             }
             Some(Incoming::Malformed) => {
