@@ -166,7 +166,10 @@ fn bad_changes_stop_at_one_node_and_revert_themselves() {
     mesh.skein(&["get", "/skein/config/default/Cluster/dead"])
         .exits(4);
     let metric = "skein_rollout_reverted_unix_seconds";
-    assert!(mesh.nodes[0].metric(metric) > 0.0);
+    // The node that crashed may still be restarting, and then has no store metrics.
+    until("the metric reports the revert", || {
+        mesh.nodes[0].metric(metric) > 0.0
+    });
 }
 
 #[test]
