@@ -1,16 +1,20 @@
 //! Encodes fields directly into the output.
 //!
 //! A value enters the dynamic table when it is seen for the second time, so request ids and other
-//! unique values do not evict those that repeat. Literals are not Huffman-coded: that would save a
-//! fifth of the few bytes that remain, and cost CPU on both sides.
+//! unique values do not evict those that repeat. Only long values are Huffman-coded: for the others
+//! that would save a fifth of a few bytes, and cost CPU on both sides.
 
 use std::collections::VecDeque;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::field::is_connection_specific;
-use super::integer;
 use super::table::{FIRST_DYNAMIC, STATIC, TABLE_BYTES, field_size};
+use super::{huffman, integer};
+
+/// Values from this length are Huffman-coded. nginx applies its limit of 8 KiB to the coded length,
+/// and closes the connection if it is exceeded.
+const HUFFMAN_BYTES_MIN: usize = 1024;
 
 /// The sending side of a connection's compression state.
 #[derive(Debug)]
@@ -204,8 +208,14 @@ fn literal(out: &mut Vec<u8>, name_index: usize, name: &[u8], value: &[u8]) {
         integer::encode(out, 0, 7, name.len());
         out.extend_from_slice(name);
     }
-    integer::encode(out, 0, 7, value.len());
-    out.extend_from_slice(value);
+    let coded = (value.len() >= HUFFMAN_BYTES_MIN).then(|| huffman::encoded_len(value));
+    if let Some(length) = coded.filter(|length| *length < value.len()) {
+        integer::encode(out, 0x80, 7, length);
+        huffman::encode(value, out);
+    } else {
+        integer::encode(out, 0, 7, value.len());
+        out.extend_from_slice(value);
+    }
 }
 
 /// Hashes only the length and both ends. A collision costs a comparison, or a needless entry.

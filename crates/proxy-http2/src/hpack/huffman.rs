@@ -1,4 +1,4 @@
-//! Decodes HPACK's Huffman code (RFC 7541, 5.2).
+//! HPACK's Huffman code (RFC 7541, 5.2).
 //!
 //! The code is canonical: sorted by length and then by symbol, each code is the successor of the
 //! previous one. The lengths therefore define it.
@@ -25,6 +25,8 @@ static CODE: Code = Code::new();
 struct Code {
     /// The symbol whose code is a prefix of the index, if it is short.
     short: [Option<Symbol>; 1 << SHORT_BITS],
+    /// The code of each symbol.
+    codes: [u32; LENGTHS.len()],
     /// The symbols in the order of their codes.
     sorted: [u16; LENGTHS.len()],
     by_length: [Run; LENGTH_MAX + 1],
@@ -49,6 +51,7 @@ impl Code {
     const fn new() -> Self {
         let mut table = Self {
             short: [None; _],
+            codes: [0; _],
             sorted: [0; _],
             by_length: [Run {
                 first_code: 0,
@@ -63,6 +66,7 @@ impl Code {
             let mut value = 0;
             while value < LENGTHS.len() {
                 if LENGTHS[value] as usize == bits {
+                    table.codes[value] = code as u32;
                     table.sorted[position] = value as u16;
                     table.by_length[bits].count += 1;
                     table.add_short(code, bits, value as u16);
@@ -102,6 +106,29 @@ impl Code {
                 })
             })
         })
+    }
+}
+
+/// The size of the encoded `input`, in bytes.
+pub(super) fn encoded_len(input: &[u8]) -> usize {
+    let lengths = input.iter().map(|byte| LENGTHS[usize::from(*byte)]);
+    lengths.map(usize::from).sum::<usize>().div_ceil(8)
+}
+
+/// Appends the encoded `input` to `out`.
+pub(super) fn encode(input: &[u8], out: &mut Vec<u8>) {
+    // The lowest `filled` bits of `window` are not written yet.
+    let (mut window, mut filled) = (0_u64, 0_u8);
+    for symbol in input.iter().copied().map(usize::from) {
+        window = window << LENGTHS[symbol] | u64::from(CODE.codes[symbol]);
+        filled += LENGTHS[symbol];
+        while filled >= 8 {
+            filled -= 8;
+            out.push((window >> filled) as u8);
+        }
+    }
+    if filled > 0 {
+        out.push((window << (8 - filled)) as u8 | u8::MAX >> filled);
     }
 }
 

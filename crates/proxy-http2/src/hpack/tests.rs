@@ -51,6 +51,16 @@ fn unique_values_do_not_evict_repeated_ones() {
 }
 
 #[test]
+fn a_long_value_is_huffman_coded_if_that_is_shorter() {
+    for (value, bytes_max) in [("Ab1+".repeat(2_150), 8_192), ("{".repeat(8_600), 8_610)] {
+        let block = encode(&mut Encoder::default(), &[("cookie", &value)]);
+        assert!(block.len() < bytes_max, "{}", block.len());
+        let expected = vec![("cookie".into(), value.into())];
+        assert_eq!(decode(&mut Decoder::default(), &block), Some(expected));
+    }
+}
+
+#[test]
 fn credentials_are_never_indexed() {
     let mut encoder = Encoder::default();
     for field in [
@@ -90,6 +100,15 @@ proptest! {
         let input = &mut &bytes[..];
         prop_assert_eq!(integer::decode(input, bits), Some(value));
         prop_assert!(input.is_empty());
+    }
+
+    #[test]
+    fn huffman_strings_round_trip(input in vec(any::<u8>(), 0..200)) {
+        let (mut encoded, mut decoded) = (Vec::new(), Vec::new());
+        huffman::encode(&input, &mut encoded);
+        prop_assert_eq!(encoded.len(), huffman::encoded_len(&input));
+        prop_assert_eq!(huffman::decode(&encoded, &mut decoded), Some(()));
+        prop_assert_eq!(decoded, input);
     }
 
     /// The values have equal ends, so their hashes collide.
