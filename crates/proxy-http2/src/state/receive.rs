@@ -139,6 +139,9 @@ impl State {
             self.release(key, length);
         } else if data.len() < length {
             self.release(key, length - data.len());
+        } else {
+            // With less of the window left, bytes that were consumed earlier may now be due.
+            self.release_connection(0);
         }
         self.close_if_done(key);
         Ok(())

@@ -108,6 +108,28 @@ fn a_stalled_reader_holds_its_window_in_few_pieces_and_blocks_no_other() {
 }
 
 #[test]
+fn consumed_bytes_are_returned_when_stalled_streams_take_the_rest_of_the_window() {
+    let pair = Pair::new();
+    let (healthy, reader) = pair.open();
+    assert_eq!(send(&healthy, &[0; 20_000], false), 20_000);
+    pair.settle();
+    read(&reader, &mut Vec::new());
+    let mut rest = CONFIG.connection_window as usize - 20_000;
+    let mut stalled = Vec::new();
+    while rest > 0 {
+        let (request, unread) = pair.open();
+        rest -= send(&request, &vec![0; rest.min(30_000)], false);
+        pair.settle();
+        stalled.push((request, unread));
+    }
+    assert_eq!(send(&healthy, &[0; 20_000], false), 20_000);
+    pair.settle();
+    let mut body = Vec::new();
+    read(&reader, &mut body);
+    assert_eq!(body.len(), 20_000);
+}
+
+#[test]
 fn unread_data_of_dropped_streams_returns_to_the_connections_window() {
     let pair = Pair::new();
     for _ in 0..20 {
