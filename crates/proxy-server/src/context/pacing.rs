@@ -1,9 +1,12 @@
-//! Paces new HTTP/1 requests, so that a busy worker also makes progress on those in flight.
+//! Paces new requests, so that a busy worker also makes progress on those in flight.
 //!
 //! After a burst or a stall, many requests are ready at once. If all were forwarded before any
 //! response, the first would wait for the last. The pacer limits how many start between two polls
 //! of the sockets. It never rejects a request, and on an otherwise idle worker it adds no more
 //! delay than the polls take.
+//!
+//! HTTP/2 streams are cheapest when they start together, so they are paced only while HTTP/1
+//! requests wait.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -23,20 +26,41 @@ pub(crate) const ADMIT_INTERVAL: Duration = Duration::from_micros(50);
 pub(crate) struct RequestPacer {
     /// How many more requests may start before the next poll. Zero while any are queued.
     credits: Cell<usize>,
-    queue: RefCell<VecDeque<oneshot::Sender<()>>>,
+    queue: RefCell<VecDeque<Waiter>>,
     enqueued: Notify,
+    /// How many of the queued requests are HTTP/1.
+    http1_queued: Cell<usize>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    admit: oneshot::Sender<()>,
+    is_http1: bool,
 }
 
 impl RequestPacer {
-    /// Waits until a request may start. Requests are admitted in arrival order.
+    /// Waits until an HTTP/1 request may start. Requests are admitted in arrival order.
     pub(crate) async fn admit(&self) {
         if let Some(credits) = self.credits.get().checked_sub(1) {
             return self.credits.set(credits);
         }
+        let _ = self.enqueue(true).await;
+    }
+
+    /// Queues an HTTP/2 stream if HTTP/1 requests are waiting, so that it does not overtake them.
+    pub(crate) fn queue_stream(&self) -> Option<oneshot::Receiver<()>> {
+        (self.http1_queued.get() > 0).then(|| self.enqueue(false))
+    }
+
+    fn enqueue(&self, is_http1: bool) -> oneshot::Receiver<()> {
         let (admit, admitted) = oneshot::channel();
-        self.queue.borrow_mut().push_back(admit);
+        self.http1_queued
+            .update(|count| count + usize::from(is_http1));
+        self.queue
+            .borrow_mut()
+            .push_back(Waiter { admit, is_http1 });
         self.enqueued.notify_one();
-        let _ = admitted.await;
+        admitted
     }
 
     /// Admits queued requests forever. `interval` is [`ADMIT_INTERVAL`] except in tests.
@@ -52,8 +76,10 @@ impl RequestPacer {
             let due = started.elapsed().div_duration_f32(interval) as usize;
             let admitted = BATCH_MIN.max(due).min(queue.len());
             self.credits.set(BATCH_MIN.saturating_sub(admitted));
-            for waiter in queue.drain(..admitted) {
-                let _ = waiter.send(());
+            for Waiter { admit, is_http1 } in queue.drain(..admitted) {
+                self.http1_queued
+                    .update(|count| count - usize::from(is_http1));
+                let _ = admit.send(());
             }
         }
     }
@@ -105,6 +131,25 @@ mod tests {
     fn a_response_does_not_wait_for_the_whole_burst() {
         assert_eq!(started_before_first_response(1, Duration::MAX), 1);
         assert_eq!(started_before_first_response(40, Duration::MAX), BATCH_MIN);
+    }
+
+    #[tokio::test]
+    async fn streams_queue_only_while_http1_requests_wait() {
+        let pacer = RequestPacer::default();
+        assert!(pacer.queue_stream().is_none());
+        let mut requests: Vec<_> = (0..BATCH_MIN).map(|_| pacer.enqueue(true)).collect();
+        let mut stream = pacer.queue_stream().unwrap();
+        let checks = async {
+            requests.pop().unwrap().await.unwrap();
+            assert!(stream.try_recv().is_err(), "it is in the next batch");
+            assert!(pacer.queue_stream().is_none());
+            stream.await.unwrap();
+        };
+        tokio::select! {
+            biased;
+            () = checks => {}
+            () = pacer.run(Duration::MAX) => {}
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! One stream of a downstream HTTP/2 connection: passes its request to the pipeline, and ends the
 //! stream with a local reply or a reset if no response was relayed.
 
+use std::future::poll_fn;
 use std::rc::Rc;
 
 use http::Method;
@@ -39,6 +40,14 @@ pub(super) async fn serve(
     if !accepts_streams(&connection, now) {
         stream.reset(Reason::REFUSED_STREAM);
         return StreamOutcome::Refused;
+    }
+    if let Some(admitted) = connection.info.worker.pacer.queue_stream() {
+        tokio::select! {
+            biased;
+            _ = admitted => {}
+            // A reset stream must finish now, or it would count against the connection's limit.
+            _ = poll_fn(|cx| stream.poll_error(cx)) => {}
+        }
     }
     let mut timer = connection.take_timer(now);
     let mut unread = None;
