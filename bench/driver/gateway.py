@@ -43,6 +43,18 @@ def measure_plugin(run: Run) -> Section:
     return Section("a plugin that reads and sets a header", ["Envoy"], _figures(found, 0.5))
 
 
+def train(run: Run, seconds: int) -> None:
+    """Sends requests through the filters, tracing and a plugin for `bench/pgo`."""
+    with Collector() as collector:
+        for row, feature in (("filters", features.filters(run.folder("filters"))),
+                             ("tracing", features.tracing(collector.port, collector.port)),
+                             ("plugin", features.plugin())):
+            with run.stage() as stage:
+                _, url = _start(run, stage, row, feature)[OURS]
+                for _ in range(seconds):
+                    _wrk(run, url, feature.headers)
+
+
 def _compare(run: Run, stage: Stage, row: str, feature: Feature) -> Measurements:
     """Alternates between the proxies in rounds of one second. The first round is the warm-up."""
     running = _start(run, stage, row, feature)

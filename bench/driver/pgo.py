@@ -23,7 +23,7 @@ def build():
     host = re.search(r"^host: (\S+)", rustc, re.M).group(1)
     profdata = _profdata(host, re.search(r"^LLVM version: (\d+)", rustc, re.M).group(1))
     # Before the builds, which are long.
-    for name in ("nginx", "h2load"):
+    for name in ("nginx", "h2load", "wrk"):
         tools.Tools(None, None).need(name)
     profile = FOLDER / "skein.profdata"
     with tempfile.TemporaryDirectory(prefix="skein-pgo-") as name:

@@ -86,9 +86,7 @@ def measure_calls(run: Run) -> Section:
     """One call through both nodes, with mutual TLS and a policy."""
     folder, upstream = run.folder("services"), free_port()
     with run.stage() as stage:
-        server, agent = _mesh(run, stage, folder, [_service("web"), _service("api"), _policy("web", "api")])
-        _start_instance(run, stage, folder, upstream, agent.wrapper("api", "--port", str(upstream)))
-        routes = {OURS: Route(server.proxy, "api", server.wrapper("web"), [server.process, agent.process])}
+        routes = {OURS: _start_services(run, stage, folder, upstream)}
         if run.tools.has("Envoy"):
             web, api = Sidecar("web"), Sidecar("api")
             web.call(api, upstream, PATH_PREFIX)
@@ -135,6 +133,22 @@ def measure_memory(run: Run) -> Section:
         figures.append(total.reach("≤ 0.05 × Envoy", 0.05, of="Envoy"))
         figures += [Figure(f"{field.upper()}: {part}", "MB", {OURS: memory[field]}) for part, memory in parts.items()]
     return Section(f"{SERVICES} services on one machine", ["Envoy"], figures)
+
+
+def train(run: Run, seconds: int) -> None:
+    """Makes service calls for `bench/pgo`."""
+    with run.stage() as stage:
+        route = _start_services(run, stage, run.folder("services"), free_port())
+        _check(OURS, route)
+        for _ in range(seconds):
+            _closed_loop(run, route)
+
+
+def _start_services(run: Run, stage: Stage, folder: pathlib.Path, upstream: int) -> Route:
+    """Starts `api` on an agent, and returns the route to it from `web` on a server."""
+    server, agent = _mesh(run, stage, folder, [_service("web"), _service("api"), _policy("web", "api")])
+    _start_instance(run, stage, folder, upstream, agent.wrapper("api", "--port", str(upstream)))
+    return Route(server.proxy, "api", server.wrapper("web"), [server.process, agent.process])
 
 
 def _proxy_port(unused_ip: str) -> int:

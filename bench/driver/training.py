@@ -11,7 +11,7 @@ import socket
 import subprocess
 from urllib.parse import urljoin
 
-from . import members, store
+from . import gateway, members, services, store
 from .process import BenchError, wait_for
 from .proxies import Job, Lineup
 from .table import OURS
@@ -58,6 +58,9 @@ def exercise(run):
                 load(arguments)
     with _node(run, "tcp", Job(tcp=True, file="page"), files) as (load, _):
         load([])
+    run.say("training: gateway features and service calls")
+    gateway.train(run, 2 * SECONDS)
+    services.train(run, 3 * SECONDS)
     _store(run)
 
 
