@@ -26,7 +26,7 @@ LARGE = 100_000_000
 
 def measure(run):
     """HTTP/1.1, 48 bytes, 64 connections."""
-    found, cpu = _second_by_second(run, "http", Job(), {"nginx": 1.2, "Envoy": 0.35}, direct=True)
+    found, cpu = _second_by_second(run, "http", Job(), {"nginx": 0.75, "Envoy": 0.35}, direct=True)
     return Section("HTTP/1.1", ["direct", *PEERS], [cpu, *_rates(found)])
 
 
@@ -76,6 +76,8 @@ def measure_mixed(run):
     shown = (("HTTP/2: requests", "1/s", "h2_per_second"), ("HTTP/1.1: requests", "1/s", "per_second"),
              ("HTTP/1.1: p50", "ms", "p50"), ("HTTP/1.1: p99", "ms", "p99"))
     figures = [Figure(words, unit, _values(found, field)) for words, unit, field in shown]
+    shares = {name: 100 * one["per_second"] / (one["per_second"] + one["h2_per_second"]) for name, one in found.items()}
+    figures.append(Figure("HTTP/1.1: share of the responses", "%", shares))
     return Section("64 connections of HTTP/1.1 beside 128 streams of HTTP/2", PEERS, [_cpu(found), *figures])
 
 
@@ -93,6 +95,7 @@ def measure_grpc(run):
             process, lambda seconds: _h2load(run, lineup.job.url(port), seconds, call),
             run.seconds))
     cpu = _cpu(found, "CPU per call").reach("≤ 0.4 × Envoy", 0.4, of="Envoy")
+    cpu.reach("≤ HAProxy", 1, of="HAProxy")
     return Section("gRPC unary calls, 8 connections of 16 streams", PEERS,
                    [cpu, Figure("calls", "1/s", _values(found, "per_second"))])
 

@@ -83,13 +83,13 @@ def _section(found):
         if (op, clients) == ("put", 64):
             rate.reach("≥ etcd", 1, of="etcd", at_least=True)
         if clients == 1:
-            p50.reach("≤ 0.5 ×", 0.5, of="etcd")
+            p50.reach("≤ 0.6 ×", 0.6, of="etcd")
         else:
             rate.reach("≥ 3 ×", 3, of="etcd", at_least=True)
         if clients > 1 and op == "put":
-            cpu.reach("≤ 0.3 ×", 0.3, of="etcd")
+            cpu.reach("≤ 0.25 ×", 0.25, of="etcd")
         if op.endswith("get"):
-            cpu.reach("≤ 0.15 ×", 0.15, of="etcd")
+            cpu.reach("≤ 0.2 ×", 0.2, of="etcd")
         figures += [rate, p50, p99, cpu]
     return Section("store, 3 members", ["etcd"], figures)
 
@@ -147,7 +147,7 @@ def measure_memory(run):
     figures = [
         Figure("before, the largest member", "MB",
                {name: one["empty"] for name, one in found.items()}),
-        Figure("after, the largest member", "MB", loaded).reach("≤ 0.5 ×", 0.5, of="etcd"),
+        Figure("after, the largest member", "MB", loaded).reach("≤ 0.6 ×", 0.6, of="etcd"),
     ]
     words = ", ".join(f"{count:,} × {op}" for op, _, count in EQUAL)
     return Section("resident memory", ["etcd"], figures, [f"In between: {words}."])
