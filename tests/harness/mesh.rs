@@ -381,11 +381,10 @@ impl Node {
 
     /// Waits for the exit status.
     pub(crate) fn wait(&mut self) -> ExitStatus {
-        self.child
-            .take()
-            .expect("the process is running")
-            .wait()
-            .expect("it exits")
+        let child = self.child.as_mut().expect("the process is running");
+        let status = until_some("the node exits", || child.try_wait().expect("a status"));
+        self.child = None;
+        status
     }
 
     /// Sends a signal.

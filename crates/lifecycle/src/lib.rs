@@ -12,5 +12,7 @@ mod tasks;
 pub use blocking::block_in_place;
 pub use executor::Executor;
 pub use priority::{lower_thread_priority, run_low_priority};
-pub use shutdown::{Shutdown, ShutdownTrigger, ignore_reload_signals, terminate_signal};
+pub use shutdown::{
+    Shutdown, ShutdownTrigger, TerminateSignals, ignore_reload_signals, terminate_signal,
+};
 pub use tasks::{TaskFailure, Tasks};

@@ -2,7 +2,7 @@
 //!
 //! Shutdown is cooperative: each component enforces its own drain deadline.
 
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
 /// Notifies every paired [`Shutdown`], when requested or when dropped.
@@ -50,19 +50,43 @@ impl Shutdown {
     }
 }
 
+/// Listens for SIGTERM, SIGINT and SIGQUIT. A signal that arrives while nobody waits is kept.
+#[derive(Debug)]
+pub struct TerminateSignals {
+    term: Signal,
+    int: Signal,
+    quit: Signal,
+}
+
+impl TerminateSignals {
+    /// Starts listening. Call it on a runtime.
+    ///
+    /// # Errors
+    /// When the process cannot install signal handlers.
+    pub fn listen() -> std::io::Result<Self> {
+        Ok(Self {
+            term: signal(SignalKind::terminate())?,
+            int: signal(SignalKind::interrupt())?,
+            quit: signal(SignalKind::quit())?,
+        })
+    }
+
+    /// Waits for the next signal and returns its name.
+    pub async fn recv(&mut self) -> &'static str {
+        tokio::select! {
+            _ = self.term.recv() => "SIGTERM",
+            _ = self.int.recv() => "SIGINT",
+            _ = self.quit.recv() => "SIGQUIT",
+        }
+    }
+}
+
 /// Waits for SIGTERM, SIGINT or SIGQUIT and returns its name.
 ///
 /// # Errors
 /// When the process cannot install signal handlers.
 pub async fn terminate_signal() -> std::io::Result<&'static str> {
-    let mut term = signal(SignalKind::terminate())?;
-    let mut int = signal(SignalKind::interrupt())?;
-    let mut quit = signal(SignalKind::quit())?;
-    tokio::select! {
-        _ = term.recv() => Ok("SIGTERM"),
-        _ = int.recv() => Ok("SIGINT"),
-        _ = quit.recv() => Ok("SIGQUIT"),
-    }
+    Ok(TerminateSignals::listen()?.recv().await)
 }
 
 /// From now on, the signals that make other daemons reload or reopen their logs do not end the
@@ -109,5 +133,18 @@ mod tests {
         let (trigger, mut shutdown) = ShutdownTrigger::new();
         drop(trigger);
         shutdown.requested().await;
+    }
+
+    #[tokio::test]
+    async fn a_signal_between_two_waits_is_kept() {
+        let mut signals = TerminateSignals::listen().unwrap();
+        for _ in 0..2 {
+            // Once another listener has seen the signal, it has been delivered.
+            let mut witness = TerminateSignals::listen().unwrap();
+            let process = rustix::process::getpid();
+            rustix::process::kill_process(process, rustix::process::Signal::TERM).unwrap();
+            witness.recv().await;
+            assert_eq!(signals.recv().await, "SIGTERM");
+        }
     }
 }

@@ -105,7 +105,6 @@ impl<'a> Agent<'a> {
         if let Ok(signal) = &signal {
             tracing::info!(signal, "stopping");
         }
-        tokio::spawn(shutdown::exit_on_second_signal());
         node.phase.send_replace(Phase::Stopping);
         let drain = shutdown::drain(&node.data_plane.proxy, options.drain_time);
         tokio::join!(node.gossip.leave(), drain);

@@ -49,7 +49,7 @@ pub(super) async fn run(
     }
     let is_final = !matches!(result, Ok(Exit::Rejoin(_) | Exit::DiskSpaceRecovered));
     if is_final {
-        tokio::spawn(shutdown::exit_on_second_signal());
+        tokio::spawn(shutdown::exit_on_next_signal());
         node.phase.send_replace(Phase::Stopping);
     }
     let was_leader = is_final && shutdown::transfer_leadership(node).await;

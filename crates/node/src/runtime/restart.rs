@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lifecycle::{supervisor, terminate_signal};
+use lifecycle::supervisor;
 
 use crate::net::sockets::{AddressError, close_stored_ports};
 use crate::options::NodeOptions;
@@ -22,7 +22,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Runs the control plane, as often as it takes, until the node is stopped.
 pub(super) async fn run(options: NodeOptions) -> Result<(), RunError> {
     // One future for all runs, so that a signal between two of them is not lost.
-    let mut signal = pin!(terminate_signal());
+    let mut signal = pin!(shutdown::first_signal());
     let mut handover: Option<Handover> = None;
     let mut logged = String::new();
     loop {
@@ -73,7 +73,6 @@ pub(super) async fn run(options: NodeOptions) -> Result<(), RunError> {
             signal = signal.as_mut() => {
                 tracing::info!(signal = signal?, "stopping");
                 supervisor::stopping();
-                tokio::spawn(shutdown::exit_on_second_signal());
                 shutdown::drain(&data_plane.proxy, options.drain_time).await;
                 return Err(error);
             }

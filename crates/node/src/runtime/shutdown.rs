@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lifecycle::{ShutdownTrigger, supervisor, terminate_signal};
+use lifecycle::{ShutdownTrigger, TerminateSignals, supervisor, terminate_signal};
 use proxy_server::ProxyServer;
 use store_raft::{Role, Store};
 
@@ -17,6 +17,18 @@ const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// How long the proxy's workers get to exit after the drain time.
 const WORKER_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Waits for the signal to stop, and returns its name. A second one exits the process immediately.
+pub(super) async fn first_signal() -> std::io::Result<&'static str> {
+    // One listener for both: a new one would miss a signal that came before it was created.
+    let mut signals = TerminateSignals::listen()?;
+    let name = signals.recv().await;
+    tokio::spawn(async move {
+        signals.recv().await;
+        std::process::exit(1);
+    });
+    Ok(name)
+}
+
 /// Waits for `signal`, then fails `/ready` for the drain delay while everything else keeps running.
 pub(super) async fn signal_and_drain_delay(
     node: &Node,
@@ -30,16 +42,13 @@ pub(super) async fn signal_and_drain_delay(
     if !delay.is_zero() {
         node.phase.send_replace(Phase::LameDuck);
         tracing::info!(signal, ?delay, "stopping after the drain delay");
-        tokio::select! {
-            () = tokio::time::sleep(delay) => {}
-            () = exit_on_second_signal() => {}
-        }
+        tokio::time::sleep(delay).await;
     }
     Ok(signal)
 }
 
-/// Exits the process immediately on another signal.
-pub(super) async fn exit_on_second_signal() {
+/// Exits the process immediately on a signal, for a node that is already stopping.
+pub(super) async fn exit_on_next_signal() {
     if terminate_signal().await.is_ok() {
         std::process::exit(1);
     }
