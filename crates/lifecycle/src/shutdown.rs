@@ -50,7 +50,7 @@ impl Shutdown {
     }
 }
 
-/// Listens for SIGTERM, SIGINT and SIGQUIT. A signal that arrives while nobody waits is kept.
+/// Listens for SIGTERM, SIGINT and SIGQUIT. Signals are buffered between calls to `recv`.
 #[derive(Debug)]
 pub struct TerminateSignals {
     term: Signal,
