@@ -13,8 +13,7 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(5);
 const TRIGGER_BYTES: usize = 4 * 1024 * 1024;
 
 /// Disables transparent huge pages. Each 2 MB page that holds a few small objects would be fully
-/// resident, which triples the memory of an idle node, and traffic gains nothing from them
-/// (`bench/README.md`).
+/// resident, which triples the memory of an idle node, and traffic gains nothing from them.
 pub(crate) fn disable_huge_pages() {
     // A kernel without this call has no transparent huge pages either.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
