@@ -6,10 +6,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 
+use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::Signal;
 
 use crate::harness::skein::command;
-use crate::harness::{CommandOutput, Connection, Mesh, Node, Subnet, skein, until};
+use crate::harness::{CommandOutput, Connection, Mesh, Node, Subnet, skein, until, until_some};
 
 /// Configures a standalone node without starting it.
 fn lone(name: &str, subnet: &Subnet, last: u8, dir: &Path) -> Node {
@@ -317,6 +318,33 @@ fn a_stopping_node_keeps_serving_during_the_drain_delay() {
         Some(1),
         "a second signal stops the node immediately"
     );
+}
+
+#[test]
+fn a_signal_during_the_start_is_graceful_and_a_second_one_is_not() {
+    let mut mesh = Mesh::start(1);
+    let node = &mut mesh.nodes[0];
+    assert!(node.stop().success());
+    // The node reads this file after its proxy has started, so a FIFO holds it at that point.
+    let fifo = node.data.join("known-peers");
+    mkfifoat(CWD, &fifo, Mode::RWXU).unwrap();
+    let start_and_hold = |node: &mut Node| {
+        node.start();
+        until_some("the node reads the FIFO", || {
+            let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+            rustix::fs::open(&fifo, flags, Mode::empty()).ok()
+        })
+    };
+
+    let hold = start_and_hold(node);
+    node.signal(Signal::TERM);
+    drop(hold);
+    assert_eq!(node.wait().code(), Some(0));
+
+    let _hold = start_and_hold(node);
+    // Two signals of the same kind could be merged into one.
+    node.signal(Signal::INT);
+    assert_eq!(node.stop().code(), Some(1));
 }
 
 #[test]

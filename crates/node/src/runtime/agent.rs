@@ -14,7 +14,6 @@ use crate::identity::keeper::{Keeper, Source};
 use crate::identity::local::LocalIdentity;
 use crate::options::NodeOptions;
 use crate::reports::attach_to_servers;
-use crate::runtime::error::RunError;
 use crate::runtime::node::{Exit, Node, Startup};
 use crate::runtime::{shutdown, tasks};
 use crate::state::feed::FeedStatus;
@@ -79,8 +78,8 @@ impl<'a> Agent<'a> {
         self,
         node: &Node,
         startup: Startup,
-        signal: Pin<&mut impl Future<Output = std::io::Result<&'static str>>>,
-    ) -> Result<Exit, RunError> {
+        signal: Pin<&mut impl Future<Output = &'static str>>,
+    ) -> Exit {
         let Startup {
             sockets,
             api,
@@ -102,17 +101,14 @@ impl<'a> Agent<'a> {
         );
 
         let signal = shutdown::signal_and_drain_delay(node, signal).await;
-        if let Ok(signal) = &signal {
-            tracing::info!(signal, "stopping");
-        }
+        tracing::info!(signal, "stopping");
         node.phase.send_replace(Phase::Stopping);
         let drain = shutdown::drain(&node.data_plane.proxy, options.drain_time);
         tokio::join!(node.gossip.leave(), drain);
         node.tasks.expect_exits();
         node.tasks.stop();
         persist::compact(node.config_writer.clone()).await;
-        signal?;
-        Ok(Exit::Stopped)
+        Exit::Stopped
     }
 
     /// Starts the tasks that follow the servers.

@@ -20,7 +20,7 @@ use crate::state::store::StoreState;
 pub(super) async fn run(
     node: &Node,
     mut startup: Startup,
-    signal: Pin<&mut impl Future<Output = std::io::Result<&'static str>>>,
+    signal: Pin<&mut impl Future<Output = &'static str>>,
 ) -> Result<Exit, RunError> {
     let (stop, stopped) = ShutdownTrigger::new();
     let _xds_threads = xds::start(node, &mut startup, &stopped)?;
@@ -69,8 +69,8 @@ pub(super) async fn run(
     result
 }
 
-fn exit_on_signal(node: &Node, signal: std::io::Result<&'static str>) -> Result<Exit, RunError> {
-    tracing::info!(signal = signal?, "stopping");
+fn exit_on_signal(node: &Node, signal: &str) -> Result<Exit, RunError> {
+    tracing::info!(signal, "stopping");
     match &*node.store.borrow() {
         StoreState::Failed(error) => Err(RunError::NoStore(error.clone())),
         StoreState::Opening | StoreState::Open(_) => Ok(Exit::Stopped),

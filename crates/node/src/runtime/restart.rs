@@ -21,15 +21,16 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs the control plane, as often as it takes, until the node is stopped.
 pub(super) async fn run(options: NodeOptions) -> Result<(), RunError> {
-    // One future for all runs, so that a signal between two of them is not lost.
-    let mut signal = pin!(shutdown::first_signal());
+    // Listen before the proxy starts, so that a signal never ends it without a drain. One future
+    // serves all runs, so that a signal between two of them is not lost.
+    let mut signal = pin!(shutdown::first_signal()?);
     let mut handover: Option<Handover> = None;
     let mut logged = String::new();
     loop {
         let result = match assemble(&options, handover.as_ref()).await {
             Ok((node, startup)) => {
                 let exit = match Agent::of(&node) {
-                    Some(agent) => agent.run(&node, startup, signal.as_mut()).await?,
+                    Some(agent) => agent.run(&node, startup, signal.as_mut()).await,
                     None => control_plane::run(&node, startup, signal.as_mut()).await?,
                 };
                 let rejoin = match exit {
@@ -71,7 +72,7 @@ pub(super) async fn run(options: NodeOptions) -> Result<(), RunError> {
         }
         tokio::select! {
             signal = signal.as_mut() => {
-                tracing::info!(signal = signal?, "stopping");
+                tracing::info!(signal, "stopping");
                 supervisor::stopping();
                 shutdown::drain(&data_plane.proxy, options.drain_time).await;
                 return Err(error);

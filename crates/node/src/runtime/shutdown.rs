@@ -17,24 +17,28 @@ const ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// How long the proxy's workers get to exit after the drain time.
 const WORKER_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Waits for the signal to stop, and returns its name. A second one exits the process immediately.
-pub(super) async fn first_signal() -> std::io::Result<&'static str> {
+/// Listens for the signal to stop from now on, and returns a future of its name. A second signal
+/// exits the process immediately, even if that future is not being polled.
+pub(super) fn first_signal() -> std::io::Result<impl Future<Output = &'static str>> {
     // One listener for both: a new one would miss a signal that came before it was created.
     let mut signals = TerminateSignals::listen()?;
-    let name = signals.recv().await;
-    tokio::spawn(async move {
-        signals.recv().await;
-        std::process::exit(1);
+    let first = tokio::spawn(async move {
+        let name = signals.recv().await;
+        tokio::spawn(async move {
+            signals.recv().await;
+            std::process::exit(1);
+        });
+        name
     });
-    Ok(name)
+    Ok(async { first.await.expect("the runtime outlives the node") })
 }
 
 /// Waits for `signal`, then fails `/ready` for the drain delay while everything else keeps running.
 pub(super) async fn signal_and_drain_delay(
     node: &Node,
-    signal: impl Future<Output = std::io::Result<&'static str>>,
-) -> std::io::Result<&'static str> {
-    let signal = signal.await?;
+    signal: impl Future<Output = &'static str>,
+) -> &'static str {
+    let signal = signal.await;
     supervisor::stopping();
     let configs = node.data_plane.supervisor.clone();
     tokio::task::spawn_blocking(move || configs.stop());
@@ -44,7 +48,7 @@ pub(super) async fn signal_and_drain_delay(
         tracing::info!(signal, ?delay, "stopping after the drain delay");
         tokio::time::sleep(delay).await;
     }
-    Ok(signal)
+    signal
 }
 
 /// Exits the process immediately on a signal, for a node that is already stopping.
