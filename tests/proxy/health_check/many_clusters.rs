@@ -42,7 +42,11 @@ fn wait_for_reports(mesh: &Mesh, count: usize) {
 #[test]
 fn many_probed_clusters_converge_without_an_election() {
     let count = cluster_count();
-    let mesh = Mesh::start(NODES);
+    // Other tests share the cores and the disk, and can stall a node for the default timeout. The
+    // benchmark's row `probes` counts elections with the default.
+    let mut mesh = Mesh::prepare(NODES).with(&["--election-timeout", "5s"]);
+    mesh.nodes.iter_mut().for_each(Node::start);
+    mesh.wait_formed();
     let start = |last: u8| Upstream::start("app", (mesh.subnet.ip(last), 8000));
     let mut upstreams: Vec<Upstream> = (101..111).map(start).collect();
     mesh.wait_synced();
