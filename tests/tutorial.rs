@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/getting-started.md` in one shell, as a reader would.
+//! Runs the commands of `docs/start/getting-started.md` in one shell, as a reader would.
 //!
 //! Every command in an `sh` block must succeed, and a `text` block after it is its exact output.
 //! Only the loopback subnet is replaced, so that the test can run beside others.
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::harness::skein::command_of;
 use crate::harness::{Subnet, until};
 
-const TUTORIAL: &str = include_str!("../docs/getting-started.md");
+const TUTORIAL: &str = include_str!("../docs/start/getting-started.md");
 
 /// A block of commands, and the output that the page shows for it.
 struct Step {

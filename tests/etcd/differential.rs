@@ -1,7 +1,7 @@
 //! Differential test: runs the same random operations on etcd and Skein and compares each response.
 //!
 //! Ids, terms, Raft indexes, remaining lease TTLs and the base revision are ignored.
-//! `docs/etcd-compatibility.md` lists the intended differences.
+//! `docs/store/etcd-compatibility.md` lists the intended differences.
 //!
 //! It runs 30 sequences, or `SKEIN_SEQUENCES`. A failing sequence is shrunk.
 

@@ -1,6 +1,6 @@
-//! Runs the commands of `docs/migrate-from-istio.md`.
+//! Runs the commands of `docs/migrate/istio.md`.
 
 #[test]
 fn every_command_of_the_guide_works() {
-    crate::tutorial::follow(include_str!("../../docs/migrate-from-istio.md"), 2);
+    crate::tutorial::follow(include_str!("../../docs/migrate/istio.md"), 2);
 }

@@ -8,7 +8,7 @@ use super::{SourceFile, assert_none, files_below, root};
 
 #[test]
 fn every_test_named_in_the_guarantees_exists() {
-    let page = read_to_string(root().join("docs/guarantees.md")).unwrap();
+    let page = read_to_string(root().join("docs/store/guarantees.md")).unwrap();
     // Test names are sentences, which tells them from other code spans.
     let names: Vec<&str> = page
         .split('`')
@@ -28,7 +28,7 @@ fn every_test_named_in_the_guarantees_exists() {
 
 #[test]
 fn the_metrics_reference_lists_exactly_the_metrics_of_filters() {
-    let page = read_to_string(root().join("docs/metrics.md")).unwrap();
+    let page = read_to_string(root().join("docs/reference/metrics.md")).unwrap();
     let (_, section) = page.split_once("## Filters").unwrap();
     let rows = section.lines().take_while(|line| !line.starts_with("## "));
     let listed: BTreeSet<&str> = rows

@@ -348,7 +348,7 @@ fn services(facts: &Facts) -> Vec<Finding> {
     let mut check = Check::new("services");
     for node in &facts.nodes {
         for problem in &node.service_problems {
-            let remedy = "see the node's log and docs/services.md; the node keeps trying";
+            let remedy = "see the node's log and docs/services/services.md; the node keeps trying";
             check.add(Outcome::Warning, Some(node), problem.clone(), remedy);
         }
     }

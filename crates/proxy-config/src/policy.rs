@@ -5,7 +5,7 @@
 //! shows. Those methods destructure the spec without `..`, so a new field does not compile until it
 //! is handled.
 //!
-//! The doc comments of a spec become the JSON Schema and `docs/resources/`. The comment of an
+//! The doc comments of a spec become the JSON Schema and `docs/reference/resources/`. The comment of an
 //! optional field ends with a `Default:` paragraph.
 
 pub(crate) mod access_log;

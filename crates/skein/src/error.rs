@@ -1,4 +1,4 @@
-//! Command errors, with the exit codes and `error.reason` values documented in docs/cli.md.
+//! Command errors, with the exit codes and `error.reason` values documented in docs/reference/cli.md.
 
 use std::io;
 

@@ -23,7 +23,7 @@ pub(crate) enum Format {
     /// Human-readable text.
     #[default]
     Text,
-    /// JSON with the fields in docs/cli.md.
+    /// JSON with the fields in docs/reference/cli.md.
     Json,
 }
 

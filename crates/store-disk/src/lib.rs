@@ -1,7 +1,7 @@
 //! A node's on-disk storage: identity, write-ahead log, snapshot files and backend.
 //!
 //! Whatever this crate reports as durable survives a crash. Payloads are opaque: it knows nothing
-//! of Raft's types, protobuf or MVCC. See `docs/storage.md`.
+//! of Raft's types, protobuf or MVCC. See `docs/internals/storage.md`.
 //!
 //! ```text
 //! LOCK            held by the process that uses the directory

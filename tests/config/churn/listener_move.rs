@@ -1,7 +1,7 @@
 //! A listener that moves back and forth between two ports while clients keep using both.
 //!
 //! The old port accepts no new connections. An accepted connection is served until a response has
-//! `connection: close`, or is closed after one idle second (see draining in docs/tls.md).
+//! `connection: close`, or is closed after one idle second (see draining in docs/traffic/tls.md).
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

@@ -159,7 +159,7 @@ fn process_settings(bootstrap: Field<'_>) {
         (
             "overload_manager",
             Behavior,
-            "overload protection is a node setting; see docs/limits.md",
+            "overload protection is a node setting; see docs/reference/limits.md",
         ),
         (
             "runtime",

@@ -1,7 +1,7 @@
 //! Removing identities, and rotating the keys that they held.
 //!
 //! A server leaves in four steps: its departure is recorded, it leaves the store cluster, the
-//! leader revokes it, and the leader rotates the keys. `docs/decisions/0009-identity.md` explains
+//! leader revokes it, and the leader rotates the keys. `docs/internals/decisions/0009-identity.md` explains
 //! the order.
 
 use std::collections::BTreeMap;

@@ -242,7 +242,7 @@ impl Reader {
             let text = match tree.field("static_resources") {
                 Some(_) => {
                     "this is an Envoy bootstrap file; write one document for each Listener, \
-                            VirtualHost and Cluster, as docs/coming-from.md shows"
+                            VirtualHost and Cluster, as docs/migrate/coming-from.md shows"
                         .to_owned()
                 }
                 None => format!("`kind` is missing; {}", Kind::suggest("")),

@@ -97,7 +97,7 @@ fn the_shipped_schema_is_current() {
 
 #[test]
 fn the_examples_of_the_migration_guide_are_valid() {
-    let page = fs::read_to_string(examples_directory().join("../docs/coming-from.md")).unwrap();
+    let page = fs::read_to_string(examples_directory().join("../docs/migrate/coming-from.md")).unwrap();
     let blocks: Vec<&str> = page
         .split("\n**Skein**\n\n```yaml\n")
         .skip(1)

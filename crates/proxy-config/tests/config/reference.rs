@@ -1,4 +1,4 @@
-//! Generates `docs/resources/` from the JSON Schema and `config-examples/`, and checks that the
+//! Generates `docs/reference/resources/` from the JSON Schema and `config-examples/`, and checks that the
 //! committed pages are up to date.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -303,7 +303,7 @@ fn the_reference_pages_are_up_to_date() {
             .chain([FILTER])
             .map(|kind| (file_name(kind), reference.page(kind))),
     );
-    let directory = root().join("docs/resources");
+    let directory = root().join("docs/reference/resources");
     if std::env::var_os("SKEIN_WRITE_SCHEMA").is_some() {
         fs::create_dir_all(&directory).unwrap();
         for (name, page) in &pages {
@@ -314,7 +314,7 @@ fn the_reference_pages_are_up_to_date() {
         let shipped = fs::read_to_string(directory.join(&name)).unwrap_or_default();
         assert!(
             shipped == page,
-            "docs/resources/{name}: run the tests of this crate once with SKEIN_WRITE_SCHEMA=1 and \
+            "docs/reference/resources/{name}: run the tests of this crate once with SKEIN_WRITE_SCHEMA=1 and \
              commit the file"
         );
     }

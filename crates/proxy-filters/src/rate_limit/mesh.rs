@@ -3,7 +3,7 @@
 //! Every node has a copy of each bucket. It takes a token for its own requests at once, and for
 //! those of other nodes when they are reported. Whatever the delay lets through overdraws the
 //! bucket and is paid back, so the long-term rate is exact.
-//! `docs/decisions/0008-mesh-rate-limits.md` has the design.
+//! `docs/internals/decisions/0008-mesh-rate-limits.md` has the design.
 
 #[cfg(test)]
 mod simulation;

@@ -2,7 +2,7 @@
 //!
 //! [`chain`] selects and runs the [`stage`]s of a request, and [`body`] passes a body through them.
 //! [`configured`] is the stage for an entry of `filters`, which `proxy-filters` or `proxy-wasm`
-//! implements and which sees the request through [`view`]. `docs/writing-filters.md` explains the
+//! implements and which sees the request through [`view`]. `docs/internals/writing-filters.md` explains the
 //! phases and how to add a filter.
 
 pub(crate) mod body;

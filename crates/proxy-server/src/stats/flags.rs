@@ -153,10 +153,10 @@ mod tests {
 
     #[test]
     fn operators_can_look_up_every_flag() {
-        let page = include_str!("../../../../docs/access-logs.md");
+        let page = include_str!("../../../../docs/operate/access-logs.md");
         for flag in ResponseFlag::ALL {
             let row = format!("\n| `{}` |", flag.code());
-            assert!(page.contains(&row), "docs/access-logs.md lacks {flag:?}");
+            assert!(page.contains(&row), "docs/operate/access-logs.md lacks {flag:?}");
         }
     }
 }

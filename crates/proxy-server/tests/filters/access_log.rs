@@ -60,7 +60,7 @@ fn without_numbers(line: &str) -> String {
 #[tokio::test]
 async fn the_example_of_the_guide_writes_its_logs() {
     let logs = Logs::new();
-    let example = guide_example(include_str!("../../../../docs/access-logs.md"));
+    let example = guide_example(include_str!("../../../../docs/operate/access-logs.md"));
     let example = example.replace("/var/log/skein", logs.0.path().to_str().unwrap());
     let gateway = Gateway::start(&example).await;
     for path in ["/orders", "/v1/orders"] {

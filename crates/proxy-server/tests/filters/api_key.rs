@@ -4,7 +4,7 @@ use proxy_config::filter::api_key::KeyHash;
 
 use crate::support::{Gateway, PROTOCOLS, with_filters};
 
-const GUIDE: &str = include_str!("../../../../docs/filters/api-key.md");
+const GUIDE: &str = include_str!("../../../../docs/traffic/filters/api-key.md");
 const UNAUTHENTICATED: u16 = 16;
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use crate::harness::{Backend, TIMEOUT, TestProxy, eventually};
 use crate::pki::{Authority, connect};
 use crate::support::{Gateway, PROTOCOLS, Protocol, with_filters};
 
-const GUIDE: &str = include_str!("../../../../docs/filters/authorize.md");
+const GUIDE: &str = include_str!("../../../../docs/traffic/filters/authorize.md");
 const BILLING: &[(&str, &str)] = &[("x-team", "billing")];
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 
 use crate::support::{Gateway, PROTOCOLS, Protocol, with_filters};
 
-const GUIDE: &str = include_str!("../../../../docs/filters/basic-auth.md");
+const GUIDE: &str = include_str!("../../../../docs/traffic/filters/basic-auth.md");
 const UNAUTHENTICATED: u16 = 16;
 
 fn basic(login: &str) -> String {

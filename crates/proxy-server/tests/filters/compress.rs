@@ -52,7 +52,7 @@ async fn document_gateway() -> Gateway {
         };
         async { response.unwrap() }
     });
-    let yaml = guide_example(include_str!("../../../../docs/filters/compress.md"));
+    let yaml = guide_example(include_str!("../../../../docs/traffic/filters/compress.md"));
     Gateway::start_with(ProxyOptions::default(), upstream.await, yaml).await
 }
 

@@ -9,7 +9,7 @@ use crate::harness::{Backend, ok, status};
 use crate::pki::Authority;
 use crate::support::{Gateway, PROTOCOLS, Protocol, guide_example, with_filters, with_host};
 
-const GUIDE: &str = include_str!("../../../../docs/filters/jwt.md");
+const GUIDE: &str = include_str!("../../../../docs/traffic/filters/jwt.md");
 const UNAVAILABLE: u16 = 14;
 const UNAUTHENTICATED: u16 = 16;
 

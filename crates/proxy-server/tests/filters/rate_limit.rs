@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 
 use crate::support::{Gateway, PROTOCOLS, Protocol, with_filters, with_host};
 
-const GUIDE: &str = include_str!("../../../../docs/filters/rate-limit.md");
+const GUIDE: &str = include_str!("../../../../docs/traffic/filters/rate-limit.md");
 
 #[tokio::test]
 async fn the_example_of_the_guide_limits_each_api_key() {

@@ -146,7 +146,7 @@ impl Gateway {
         Self::start_with(ProxyOptions::default(), Server::ok().await, yaml).await
     }
 
-    /// Applies the example of a guide, such as `include_str!("../../../../docs/filters/cors.md")`.
+    /// Applies the example of a guide, such as `include_str!("../../../../docs/traffic/filters/cors.md")`.
     pub(crate) async fn from_guide(markdown: &str) -> Self {
         Self::start(guide_example(markdown)).await
     }

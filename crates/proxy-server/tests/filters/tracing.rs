@@ -65,7 +65,7 @@ fn request_and_attempts(mut spans: Vec<Span>) -> (Span, Vec<Span>) {
 async fn the_guide_traces_a_request_in_each_protocol() {
     for protocol in PROTOCOLS {
         let collector = collector().await;
-        let example = guide_example(include_str!("../../../../docs/tracing.md"));
+        let example = guide_example(include_str!("../../../../docs/operate/tracing.md"));
         let mut yaml = example.replace("127.0.0.1:4318", &collector.address().to_string());
         if protocol != Protocol::Http1 {
             yaml = yaml.replace("endpoints:", "http: h2\nendpoints:");

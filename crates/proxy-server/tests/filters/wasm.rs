@@ -12,7 +12,7 @@ use crate::support::{Gateway, PROTOCOLS, Protocol, Server, body, guide_example, 
 
 const SHOWCASE: &[u8] =
     include_bytes!("../../../../config-examples/plugins/showcase/showcase.wasm");
-const GUIDE: &str = include_str!("../../../../docs/filters/wasm.md");
+const GUIDE: &str = include_str!("../../../../docs/traffic/filters/wasm.md");
 
 struct Showcase;
 

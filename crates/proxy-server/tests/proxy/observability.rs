@@ -2,8 +2,8 @@
 
 use crate::harness::{Backend, TestProxy, config, eventually, fresh_address};
 
-const METRICS_PAGE: &str = include_str!("../../../../docs/metrics.md");
-const ACCESS_LOG_PAGE: &str = include_str!("../../../../docs/access-logs.md");
+const METRICS_PAGE: &str = include_str!("../../../../docs/reference/metrics.md");
+const ACCESS_LOG_PAGE: &str = include_str!("../../../../docs/operate/access-logs.md");
 
 #[tokio::test]
 async fn the_page_has_every_metric() {
@@ -26,7 +26,7 @@ async fn the_page_has_every_metric() {
             Some(replacement) => format!("| `{name}` | `{}` |", replacement.trim_end_matches('.')),
             None => format!("| `{name}{total}` | {kind} |"),
         };
-        assert!(METRICS_PAGE.contains(&row), "docs/metrics.md lacks {row}");
+        assert!(METRICS_PAGE.contains(&row), "docs/reference/metrics.md lacks {row}");
     }
 }
 

@@ -7,8 +7,8 @@ use clap_complete::Shell;
 
 use super::*;
 
-const CLI_PAGE: &str = include_str!("../../../../docs/cli.md");
-const NODE_FLAGS_PAGE: &str = include_str!("../../../../docs/node-flags.md");
+const CLI_PAGE: &str = include_str!("../../../../docs/reference/cli.md");
+const NODE_FLAGS_PAGE: &str = include_str!("../../../../docs/reference/node-flags.md");
 
 fn parse(arguments: &[&str]) -> Command {
     let line = ["skein"].iter().chain(arguments);
@@ -158,7 +158,7 @@ fn the_reference_lists_exactly_the_visible_commands() {
         .collect();
     let mut listed = first_column(CLI_PAGE);
     listed.retain(|span| span.starts_with("skein "));
-    assert_eq!(listed, visible, "update docs/cli.md");
+    assert_eq!(listed, visible, "update docs/reference/cli.md");
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn the_reference_mentions_every_flag_and_environment_variable() {
             for name in flag.into_iter().chain(variable) {
                 assert!(
                     CLI_PAGE.contains(&name),
-                    "docs/cli.md lacks {name} of {path}"
+                    "docs/reference/cli.md lacks {name} of {path}"
                 );
             }
         }
@@ -200,12 +200,12 @@ fn the_node_reference_lists_exactly_the_flags_of_the_node() {
         .collect();
     let listed = first_column(NODE_FLAGS_PAGE).into_iter();
     let listed: BTreeSet<&str> = listed.filter_map(|span| span.strip_prefix("--")).collect();
-    assert_eq!(listed, flags, "update docs/node-flags.md");
+    assert_eq!(listed, flags, "update docs/reference/node-flags.md");
     for argument in node.get_arguments() {
         assert_eq!(argument.get_env(), None, "document its variable");
         for alias in argument.get_all_aliases().unwrap_or_default() {
             let is_listed = NODE_FLAGS_PAGE.contains(&format!("`--{alias}`"));
-            assert!(is_listed, "docs/node-flags.md lacks the alias --{alias}");
+            assert!(is_listed, "docs/reference/node-flags.md lacks the alias --{alias}");
         }
     }
 }

@@ -75,7 +75,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "NAME")]
     pub(crate) namespace: Option<String>,
 
-    /// Output format for results and errors; JSON fields are stable (docs/cli.md)
+    /// Output format for results and errors; JSON fields are stable (docs/reference/cli.md)
     #[arg(
         short,
         long,

@@ -1,4 +1,4 @@
-//! Checks `docs/metrics.md` against the metrics of a running node.
+//! Checks `docs/reference/metrics.md` against the metrics of a running node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -14,7 +14,7 @@ use crate::options::{NodeOptions, SnapshotSchedule};
 use crate::runtime::node::Node;
 use crate::runtime::{control_plane, control_runtime};
 
-const PAGE: &str = include_str!("../../../../../docs/metrics.md");
+const PAGE: &str = include_str!("../../../../../docs/reference/metrics.md");
 
 /// Metrics that are omitted until they have a sample, which needs a peer or a health check.
 const OMITTED_WHILE_EMPTY: [&str; 3] = [

@@ -297,7 +297,7 @@ fn misuse(name: &str) -> ValueError {
         (None, Some(near)) if near == name => format!("`%{name}%` takes no argument; remove it"),
         (None, Some(near)) => format!("unknown operator `%{name}%`; did you mean `%{near}%`?"),
         (None, None) => format!(
-            "unknown operator `%{name}%`; use one that docs/access-logs.md lists, such as \
+            "unknown operator `%{name}%`; use one that docs/operate/access-logs.md lists, such as \
              `%RESPONSE_CODE%` or `%REQ(user-agent)%`"
         ),
     })

@@ -209,7 +209,7 @@ fn the_fields_of_a_condition_must_all_hold_and_one_condition_is_enough() {
 
 #[test]
 fn the_guide_lists_every_operator_and_field() {
-    let page = include_str!("../../../../../docs/access-logs.md");
+    let page = include_str!("../../../../../docs/operate/access-logs.md");
     for name in Operator::names() {
         let is_listed = |end| page.contains(&format!("`%{name}{end}"));
         assert!(is_listed('%') || is_listed('('), "{name}");

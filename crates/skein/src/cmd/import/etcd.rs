@@ -48,7 +48,7 @@ Examples:
 The store must have no keys outside /skein/. Until the cut-over it refuses all other writes, and
 reads of other keys. A run without --follow copies what is missing, compares both sides, checks that
 no client still writes to etcd, and opens the store. An interrupted import resumes when you run the
-command again. Nothing is written to etcd. See docs/migrate-from-etcd.md.")]
+command again. Nothing is written to etcd. See docs/migrate/etcd.md.")]
 pub(crate) struct Etcd {
     #[command(flatten)]
     source: SourceFlags,

@@ -1,6 +1,6 @@
 //! The flags of `skein node`, which are also the keys of its config file.
 //!
-//! Defaults are applied later, when the options are resolved. docs/node-flags.md lists every flag.
+//! Defaults are applied later, when the options are resolved. docs/reference/node-flags.md lists every flag.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -63,7 +63,7 @@ pub(super) async fn viewer_warning(
     Ok((!without_reserved(&permissions).is_empty()).then(|| {
         format!(
             "every viewer login can read imported keys; to prevent that, limit the role \
-             `{VIEWER}` to {RESERVED_PREFIX}, as in docs/migrate-from-etcd.md"
+             `{VIEWER}` to {RESERVED_PREFIX}, as in docs/migrate/etcd.md"
         )
     }))
 }

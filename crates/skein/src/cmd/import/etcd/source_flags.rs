@@ -96,7 +96,7 @@ fn check_url(url: &str) -> Result<(), CommandError> {
         return Err(CommandError::usage(format!(
             "--from takes the URL of a running etcd, not a snapshot file; restore {url} with \
              `etcdutl snapshot restore`, start a temporary etcd on the result, and import from \
-             that (see docs/migrate-from-etcd.md)"
+             that (see docs/migrate/etcd.md)"
         )));
     }
     // Errors quote the URL, so it must not hold a password.
