@@ -48,6 +48,7 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("skein", 9, ""),
     ("bench", 9, ""),
     ("jepsen", 9, ""),
+    ("tidy", 9, ""),
 ];
 
 /// The layer of the crates that do no I/O.

@@ -4,7 +4,7 @@
 // Test helpers may panic too; the lint's own exception covers test functions only.
 #![allow(clippy::unwrap_used)]
 
-#[path = "../../../tests/harness/dns.rs"]
+#[path = "../../../tests/integration/harness/dns.rs"]
 mod dns;
 
 use std::sync::{Arc, Mutex};

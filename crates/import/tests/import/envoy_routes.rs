@@ -40,8 +40,8 @@ pub(crate) fn each(imported: &Imported, field: &str) -> Value {
 fn the_configs_that_are_compared_with_envoy_import_completely() {
     let key = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","x":"NMfFk-lAJ2_jD7cxFwWK5YOklB18OC88vueNiUfWKCU"}]}"#;
     for template in [
-        include_str!("../../../../tests/fixtures/beside-envoy/routes.yaml"),
-        include_str!("../../../../tests/fixtures/beside-envoy/filters.yaml"),
+        include_str!("../../../../tests/system/envoy/fixtures/import/routes.yaml"),
+        include_str!("../../../../tests/system/envoy/fixtures/import/filters.yaml"),
     ] {
         let template = template
             .replace("KEY_SET", key)

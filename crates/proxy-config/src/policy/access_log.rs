@@ -38,7 +38,7 @@ const LOGS_MAX: usize = 8;
 pub struct AccessLogsSpec(Vec<AccessLogSpec>);
 
 /// One access log. It has a line for each request, TCP connection and UDP session. The operators
-/// and field names are listed in [the guide](../access-logs.md).
+/// and field names are listed in [the guide](../../operate/access-logs.md).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AccessLogSpec {

@@ -1,6 +1,6 @@
 //! Tests of the hosts file and the search list.
 
-#[path = "../../../../tests/harness/dns.rs"]
+#[path = "../../../../tests/integration/harness/dns.rs"]
 mod dns;
 mod servers;
 

@@ -2,5 +2,5 @@
 
 #[test]
 fn every_command_of_the_guide_works() {
-    crate::tutorial::follow(include_str!("../../docs/migrate/istio.md"), 2);
+    crate::tutorial::follow(include_str!("../../../docs/migrate/istio.md"), 2);
 }

@@ -21,5 +21,4 @@ mod proxy;
 mod security;
 mod services;
 mod store;
-mod tidy;
 mod tutorial;

@@ -2,5 +2,5 @@
 
 #[test]
 fn every_command_of_the_envoy_guide_works() {
-    crate::tutorial::follow(include_str!("../../docs/migrate/envoy.md"), 3);
+    crate::tutorial::follow(include_str!("../../../docs/migrate/envoy.md"), 3);
 }

@@ -43,7 +43,7 @@ fn assert_metrics_are_documented(server: &Node, agent: &Node) {
         .filter(|line| line.starts_with("skein_agent_") || line.starts_with("skein_feed_"))
         .filter_map(|line| line.split(' ').next())
         .collect();
-    let (_, rest) = include_str!("../../docs/reference/metrics.md")
+    let (_, rest) = include_str!("../../../docs/reference/metrics.md")
         .split_once("## Agents")
         .unwrap();
     let rows = rest.lines().take_while(|line| !line.starts_with("## "));

@@ -6,7 +6,7 @@ use mesh_identity::{Credentials, CredentialsDir, Fingerprint, unix_now};
 
 use crate::harness::{Node, SecureMesh, Traffic, Upstream, https_get, until};
 
-const METRICS_PAGE: &str = include_str!("../../docs/reference/metrics.md");
+const METRICS_PAGE: &str = include_str!("../../../docs/reference/metrics.md");
 
 /// The credentials that `node` has saved.
 fn saved(node: &Node) -> Credentials {

@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 
 use crate::harness::{CommandOutput, Mesh, Node, Traffic, Upstream, get, skein, until};
 
-const SHOWCASE: &[u8] = include_bytes!("../../config-examples/plugins/showcase/showcase.wasm");
+const SHOWCASE: &[u8] = include_bytes!("../../../config-examples/plugins/showcase/showcase.wasm");
 const TEAPOT: &str = "I'm a teapot\n";
 const KETTLE: &str = "I'm a kettle\n";
 

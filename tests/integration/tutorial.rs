@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::harness::skein::command_of;
 use crate::harness::{Subnet, until};
 
-const TUTORIAL: &str = include_str!("../docs/start/getting-started.md");
+const TUTORIAL: &str = include_str!("../../docs/start/getting-started.md");
 
 /// A block of commands, and the output that the page shows for it.
 struct Step {

@@ -1,5 +1,5 @@
 //! On-disk compatibility. This build opens the data directories of earlier builds, which
-//! `tests/fixtures/make` created, and refuses newer formats.
+//! `tests/compat/record-data` created, and refuses newer formats.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,7 @@ use crate::harness::{Mesh, until};
 
 #[test]
 fn opens_data_directories_of_every_earlier_format() {
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/0.1");
     let files = std::fs::read_dir(fixtures).unwrap();
     let files = files.map(|entry| entry.unwrap().path());
     let archives: Vec<_> = files

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::harness::{Connection, Mesh, Node, send_raw, until};
 
-const GUIDE: &str = include_str!("../../docs/traffic/filters.md");
+const GUIDE: &str = include_str!("../../../docs/traffic/filters.md");
 const ORIGIN: &str = "origin: https://app.example.com\r\n";
 
 /// Starts a server that responds to `/keys` with `keys`, and to everything else with 4 kB of text.

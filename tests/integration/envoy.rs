@@ -276,7 +276,7 @@ fn skein_matches_recorded_behaviour() {
     let (mut cases, mut cases2) = (cases::all(), http2::all());
     let mesh = Mesh::start(1);
     let upstream = upstream_of(&mesh);
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/envoy/skein.json");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/integration/envoy/skein.json");
     if std::env::var_os("SKEIN_WRITE_TREATMENT").is_some() {
         let now = record(&mesh, &upstream, &cases, &cases2);
         let text = serde_json::to_string_pretty(&now).expect("JSON");

@@ -1,6 +1,9 @@
 //! Structural rules that the compiler does not check: dependency directions between crates and
 //! between modules, file headers and sizes, and references in the documentation.
 
+// Test helpers also fail by panicking.
+#![allow(clippy::unwrap_used)]
+
 mod crates;
 mod docs;
 mod files;
