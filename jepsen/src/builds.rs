@@ -69,7 +69,7 @@ impl Builds {
             anyhow::ensure!(
                 *found == (major, minor + 1),
                 "{} is version {}.{}, but the next minor version after {major}.{minor} is \
-                 required; tests/next-version builds it",
+                 required; tests/compat/next-version builds it",
                 next.path.display(),
                 found.0,
                 found.1

@@ -67,7 +67,7 @@ pub(crate) struct Arguments {
     #[arg(long, default_value = builds::RELEASE, value_name = "FILE")]
     pub(crate) program: PathBuf,
 
-    /// A build of the next minor version, from `tests/next-version`, for the `upgrade` fault
+    /// A build of the next minor version (`tests/compat/next-version`), for the `upgrade` fault
     #[arg(long, value_name = "FILE")]
     pub(crate) next: Option<PathBuf>,
 

@@ -176,7 +176,7 @@ fn kinds(arguments: &Arguments) -> anyhow::Result<Vec<FaultKind>> {
         (
             FaultKind::Upgrade,
             arguments.next.is_some(),
-            "the fault `upgrade` needs --next, a build from tests/next-version",
+            "the fault `upgrade` needs --next, a build from tests/compat/next-version",
         ),
         (
             FaultKind::Upgrade,

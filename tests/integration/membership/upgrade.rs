@@ -1,25 +1,30 @@
-//! Rolling upgrades and downgrades between two builds.
+//! Rolling upgrades and downgrades of a mesh that was set up manually.
 //!
-//! Each test needs a second build. `tests/two-versions` makes one that differs only in its version;
-//! `tests/upgrade-from-0.1` builds the previous release.
+//! Each test needs other builds. `tests/compat/two-versions` makes one that differs only in its
+//! version; `tests/compat/upgrade-from-0.1` builds the releases.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use model::Version;
 
 use crate::harness::{Authority, Mesh, Node, Traffic, Upstream, Writers, get, until};
 
-/// The previous release's version, ours, and the next build's.
-const PREVIOUS: &str = "0.1";
-const NOW: &str = "0.2";
-const NEXT: &str = "0.3";
+const NOW: Version = Version::CURRENT;
+const NEXT: Version = Version {
+    minor: NOW.minor + 1,
+    ..NOW
+};
 
-/// The other build.
-fn next_build() -> PathBuf {
-    let path = std::env::var_os("SKEIN_NEXT");
-    PathBuf::from(path.expect("SKEIN_NEXT names the next build; `tests/next-version` makes it"))
+fn version_of(binary: &Path) -> Version {
+    let output = Command::new(binary).arg("--version").output().unwrap();
+    let line = String::from_utf8(output.stdout).unwrap();
+    line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
 /// Waits until all nodes report this cluster version and downgrade state.
-fn wait_for_version(mesh: &Mesh, version: &str, downgrade: bool) {
+fn wait_for_version(mesh: &Mesh, version: Version, downgrade: bool) {
+    let version = version.to_string();
     until(&format!("the mesh is at {version}"), || {
         mesh.running().all(|node| {
             node.overview().is_some_and(|status| {
@@ -62,9 +67,10 @@ fn starts_as(binary: &Path) -> impl Fn(&mut Node) {
 }
 
 #[test]
-#[ignore = "needs a second build: tests/two-versions makes it and runs this"]
+#[ignore = "needs a second build: tests/compat/two-versions makes it and runs this"]
 fn a_rolling_upgrade_and_downgrade_lose_no_write() {
-    let next = next_build();
+    let next = std::env::var_os("SKEIN_NEXT").expect("SKEIN_NEXT names the next build");
+    let (now, next) = (NOW.to_string(), PathBuf::from(next));
     let mut mesh = Mesh::start(3);
     let upstream = Upstream::start("one", (mesh.subnet.ip(9), 0));
     wait_for_version(&mesh, NOW, false);
@@ -103,20 +109,20 @@ fn a_rolling_upgrade_and_downgrade_lose_no_write() {
     mesh.nodes[0].start_as(&next);
     mesh.wait_formed();
 
-    mesh.skein(&["downgrade", "validate", NOW]).ok();
+    mesh.skein(&["downgrade", "validate", &now]).ok();
     wait_for_version(&mesh, NEXT, false);
     let enabled = mesh
-        .skein(&["downgrade", "enable", NOW, "-o", "json"])
+        .skein(&["downgrade", "enable", &now, "-o", "json"])
         .ok()
         .json();
     assert_eq!(
         (&enabled["from"], &enabled["target"]),
-        (&NEXT.into(), &NOW.into())
+        (&NEXT.to_string().into(), &now.as_str().into())
     );
     wait_for_version(&mesh, NOW, true);
     mesh.skein(&["downgrade", "cancel"]).ok();
     wait_for_version(&mesh, NEXT, false);
-    mesh.skein(&["downgrade", "enable", NOW]).ok();
+    mesh.skein(&["downgrade", "enable", &now]).ok();
     wait_for_version(&mesh, NOW, true);
     replace_all(&mut mesh, &writers, Node::start, &upstream);
     wait_for_version(&mesh, NOW, false);
@@ -152,21 +158,23 @@ fn apply_probed(mesh: &Mesh, upstreams: &[Upstream; 2], round: usize) {
 }
 
 #[test]
-#[ignore = "needs the previous release: tests/upgrade-from-0.1 builds it and runs this"]
-fn a_mesh_of_the_previous_release_is_upgraded_and_downgraded_under_traffic() {
-    let previous = std::env::var_os("SKEIN_PREVIOUS").expect("SKEIN_PREVIOUS names a 0.1 binary");
-    let previous = PathBuf::from(previous);
+#[ignore = "needs the releases: tests/compat/upgrade-from-0.1 builds them and runs this"]
+fn a_mesh_is_upgraded_through_every_release_and_downgraded_under_traffic() {
+    let releases = std::env::var_os("SKEIN_RELEASES");
+    let releases = releases.expect("SKEIN_RELEASES lists a binary of each release, oldest first");
+    let mut builds: Vec<PathBuf> = std::env::split_paths(&releases).collect();
+    builds.push(env!("CARGO_BIN_EXE_skein").into());
     let mut mesh = Mesh::prepare(3);
-    mesh.nodes.iter_mut().for_each(starts_as(&previous));
+    mesh.nodes.iter_mut().for_each(starts_as(&builds[0]));
     mesh.wait_formed();
-    wait_for_version(&mesh, PREVIOUS, false);
+    wait_for_version(&mesh, Version::FIRST, false);
     let mut upstreams = ["good", "bad"].map(|name| Upstream::start(name, (mesh.subnet.ip(9), 0)));
     upstreams[1].die();
     apply_probed(&mesh, &upstreams, 0);
     let writers = Writers::start(&mesh);
 
     let mut round = 0;
-    let mut replace_each = |mesh: &mut Mesh, start: &dyn Fn(&mut Node)| {
+    let mut replace_each = |mesh: &mut Mesh, binary: &Path| {
         let leader = mesh.leader();
         for index in [leader + 1, leader + 2, leader].map(|index| index % 3) {
             let others = [1, 2].map(|step| mesh.nodes[(index + step) % 3].address(8080));
@@ -176,7 +184,7 @@ fn a_mesh_of_the_previous_release_is_upgraded_and_downgraded_under_traffic() {
             traffic.iter().for_each(|it| it.wait_for(10));
             assert!(mesh.nodes[index].stop().success());
             writers.wait_for(100);
-            start(&mut mesh.nodes[index]);
+            mesh.nodes[index].start_as(binary);
             mesh.wait_formed();
             round += 1;
             apply_probed(mesh, &upstreams, round);
@@ -185,12 +193,17 @@ fn a_mesh_of_the_previous_release_is_upgraded_and_downgraded_under_traffic() {
                 traffic.stop_without_failures();
             }
         }
+        wait_for_version(mesh, version_of(binary), false);
     };
-    replace_each(&mut mesh, &Node::start);
-    wait_for_version(&mesh, NOW, false);
-    mesh.skein(&["downgrade", "enable", PREVIOUS]).ok();
-    wait_for_version(&mesh, PREVIOUS, true);
-    replace_each(&mut mesh, &starts_as(&previous));
-    wait_for_version(&mesh, PREVIOUS, false);
+    for newer in &builds[1..] {
+        replace_each(&mut mesh, newer);
+    }
+    for older in builds.iter().rev().skip(1) {
+        let version = version_of(older);
+        mesh.skein(&["downgrade", "enable", &version.to_string()])
+            .ok();
+        wait_for_version(&mesh, version, true);
+        replace_each(&mut mesh, older);
+    }
     writers.end(&mesh.nodes[0]);
 }

@@ -8,11 +8,11 @@ use crate::harness::{Mesh, until};
 
 #[test]
 fn opens_data_directories_of_every_earlier_format() {
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/0.1");
-    let files = std::fs::read_dir(fixtures).unwrap();
-    let files = files.map(|entry| entry.unwrap().path());
-    let archives: Vec<_> = files
-        .filter(|path| path.extension().is_some_and(|it| it == "gz"))
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat");
+    let releases = std::fs::read_dir(fixtures).unwrap();
+    let archives: Vec<_> = releases
+        .map(|release| release.unwrap().path().join("data.tar.gz"))
+        .filter(|archive| archive.exists())
         .collect();
     assert!(!archives.is_empty());
     for archive in archives {
