@@ -3,11 +3,11 @@
 //! Each target panics if its invariant is violated. They are not part of a release.
 
 use crate::agent::wire::check_record_round_trip;
-use crate::last_known_good::file::framed;
-use crate::last_known_good::journal::{self, first_line, frame_line};
-use crate::last_known_good::{ConfigWriter, FILE, HEADER, LastKnownGood};
-use crate::reports::wire::check_report;
-use crate::secrets::data_keys::check_round_trip;
+use crate::base::last_known_good::file::framed;
+use crate::base::last_known_good::journal::{self, first_line, frame_line};
+use crate::base::last_known_good::{ConfigWriter, FILE, HEADER, LastKnownGood};
+use crate::mesh::reports::wire::check_report;
+use crate::trust::secrets::data_keys::check_round_trip;
 
 type Feed = fn(&[u8]);
 

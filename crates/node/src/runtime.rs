@@ -25,7 +25,7 @@ use lifecycle::supervisor;
 use mesh_identity::CredentialsDir;
 use tokio::runtime::Runtime;
 
-use crate::options::NodeOptions;
+use crate::base::options::NodeOptions;
 use crate::runtime::error::RunError;
 
 /// How long the process waits at exit for blocking work, such as a write to a slow disk.

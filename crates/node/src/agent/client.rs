@@ -23,11 +23,11 @@ use tonic::{Status, Streaming};
 
 use crate::agent::replica::{Replica, Update};
 use crate::agent::wire::HEARTBEAT_INTERVAL;
-use crate::blocking;
-use crate::identity::local::LocalIdentity;
-use crate::secrets::data_keys::{DataKeyError, DataKeys};
-use crate::state::feed::FeedStatus;
-use crate::state::phase::PhaseHandle;
+use crate::base::blocking;
+use crate::base::state::feed::FeedStatus;
+use crate::base::state::phase::PhaseHandle;
+use crate::trust::identity::local::LocalIdentity;
+use crate::trust::secrets::data_keys::{DataKeyError, DataKeys};
 
 use failover::Failover;
 

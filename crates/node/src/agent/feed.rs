@@ -31,12 +31,12 @@ use telemetry::Registry;
 use tokio::sync::{Notify, watch};
 use tonic::{Request, Response, Status};
 
-use crate::blocking;
+use crate::base::blocking;
+use crate::base::state::images::{ImageStream, VerifiedImage};
 use crate::config::cache::ConfigCache;
-use crate::identity::verifier::MeshCaller;
-use crate::secrets::data_keys::{AgentKey, DataKeys};
-use crate::staging::record::{self, Current};
-use crate::state::images::{ImageStream, VerifiedImage};
+use crate::config::staging::record::{self, Current};
+use crate::trust::identity::verifier::MeshCaller;
+use crate::trust::secrets::data_keys::{AgentKey, DataKeys};
 
 use catalog::Catalog;
 use entry::Resealer;

@@ -14,10 +14,10 @@ use tokio::sync::watch;
 
 use crate::agent::source::{FeedSource, ReceivedConfig};
 use crate::agent::wire::{self, Section};
-use crate::discovery::registrations::Registrations;
-use crate::plugins::cache::ModuleCache;
-use crate::records::RecordSet;
-use crate::state::active_config::ActiveConfig;
+use crate::base::state::active_config::ActiveConfig;
+use crate::config::plugins::cache::ModuleCache;
+use crate::mesh::discovery::registrations::Registrations;
+use crate::trust::records::RecordSet;
 
 /// How long deletions wait for the config that no longer needs them to become active.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use proxy_config::PrivateKey;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::records::Record;
+use crate::trust::records::Record;
 
 /// How often a server sends a response while nothing changes.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);

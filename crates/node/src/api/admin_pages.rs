@@ -15,12 +15,12 @@ use telemetry::Registry;
 use tokio::sync::watch;
 
 use crate::api::readiness::Conditions;
-use crate::state::active_config::ActiveConfig;
-use crate::state::phase::{Phase, PhaseHandle};
-use crate::state::store::StoreHandle;
-use crate::status::board::failure_tolerance;
-use crate::status::handle::StatusHandle;
-use crate::views::Views;
+use crate::base::state::active_config::ActiveConfig;
+use crate::base::state::phase::{Phase, PhaseHandle};
+use crate::base::state::store::StoreHandle;
+use crate::observe::status::board::failure_tolerance;
+use crate::observe::status::handle::StatusHandle;
+use crate::observe::views::Views;
 
 pub(crate) struct AdminPages {
     pub(crate) status: StatusHandle,

@@ -19,14 +19,14 @@ use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp};
 use store_server::{Admission, AdmissionError, Admitted, ChangeContext};
 use tonic::Extensions;
 
+use crate::base::state::records;
 use crate::config::admission::recording::Recording;
 use crate::config::cache::ConfigCache;
-use crate::history::{Author, ChangeRequest, Delivery, Retention};
-use crate::plugins;
-use crate::secrets::data_keys::DataKeys;
-use crate::secrets::seal::{self, Purpose};
-use crate::staging::gate;
-use crate::state::records;
+use crate::config::history::{Author, ChangeRequest, Delivery, Retention};
+use crate::config::plugins;
+use crate::config::staging::gate;
+use crate::trust::secrets::data_keys::DataKeys;
+use crate::trust::secrets::seal::{self, Purpose};
 
 /// The most errors listed in one rejection; the rest are only counted.
 const REPORTED_ERRORS_MAX: usize = 20;

@@ -11,8 +11,8 @@ use planted::Bug;
 use proxy_config::{Change, ConfigSet, Validated};
 use store_mvcc::{Image, KeyRange};
 
-use crate::history;
-use crate::staging::record::{self, Current};
+use crate::config::history;
+use crate::config::staging::record::{self, Current};
 
 /// The newest committed config requested on this node. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -186,7 +186,7 @@ mod tests {
 
     use super::*;
     use crate::config::admission::ConfigAdmission;
-    use crate::secrets::data_keys::DataKeys;
+    use crate::trust::secrets::data_keys::DataKeys;
 
     const KEY: &str = "/skein/config/default/Cluster/a";
 

@@ -11,14 +11,14 @@ use proxy_config::{ConfigSet, Kind, Resource, compile};
 use proxy_server::PrivateKeys;
 use tokio::sync::watch;
 
+use crate::base::last_known_good::previous::{self, KeptConfig};
+use crate::base::last_known_good::{ConfigWriter, LastKnownGood};
+use crate::base::state::active_config::ActiveConfig;
+use crate::base::state::info::NodeInfo;
+use crate::config::plugins::cache::ModuleCache;
+use crate::config::safety::restrictions::Restrictions;
+use crate::config::safety::supervisor::ConfigSupervisor;
 use crate::config::source::LoadedConfig;
-use crate::last_known_good::previous::{self, KeptConfig};
-use crate::last_known_good::{ConfigWriter, LastKnownGood};
-use crate::plugins::cache::ModuleCache;
-use crate::safety::restrictions::Restrictions;
-use crate::safety::supervisor::ConfigSupervisor;
-use crate::state::active_config::ActiveConfig;
-use crate::state::info::NodeInfo;
 
 /// The delay before retrying a failed save.
 const RETRY_DELAY: Duration = Duration::from_secs(5);

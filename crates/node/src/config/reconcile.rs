@@ -17,15 +17,15 @@ use tokio::sync::watch;
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{Interval, MissedTickBehavior};
 
+use crate::base::state::active_config::ActiveConfig;
+use crate::base::state::hold::RESOURCE;
+use crate::base::state::phase::{Phase, PhaseHandle};
 use crate::config::persist::{self, DisplacedConfig};
+use crate::config::safety::digest::ContentDigest;
+use crate::config::safety::restrictions::Restrictions;
+use crate::config::safety::supervisor::ConfigSupervisor;
 use crate::config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
-use crate::discovery::dns;
-use crate::safety::digest::ContentDigest;
-use crate::safety::restrictions::Restrictions;
-use crate::safety::supervisor::ConfigSupervisor;
-use crate::state::active_config::ActiveConfig;
-use crate::state::hold::RESOURCE;
-use crate::state::phase::{Phase, PhaseHandle};
+use crate::mesh::discovery::dns;
 
 /// How often a listener that failed to open is retried. Its port may have become free.
 const LISTENER_RETRY_INTERVAL: Duration = Duration::from_secs(2);

@@ -9,13 +9,13 @@ use model::NodeName;
 use store_mvcc::Image;
 use tokio::sync::watch;
 
+use crate::base::state::images::{ImageStream, VerifiedImage};
+use crate::base::state::info::NodeInfo;
+use crate::base::state::store::StoreHandle;
 use crate::config::cache::ConfigCache;
+use crate::config::plugins::cache::ModuleCache;
 use crate::config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
-use crate::plugins::cache::ModuleCache;
-use crate::staging::record::{self, Current};
-use crate::state::images::{ImageStream, VerifiedImage};
-use crate::state::info::NodeInfo;
-use crate::state::store::StoreHandle;
+use crate::config::staging::record::{self, Current};
 
 /// How long a joining node waits to catch up before it serves an older config.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -124,9 +124,9 @@ mod tests {
     use store_mvcc::{Command, Machine, Proposal, PutOp};
 
     use super::*;
-    use crate::history::testing::Recorder;
-    use crate::staging::testing::{in_first_stage, name, preparing};
-    use crate::state::records::Change;
+    use crate::base::state::records::Change;
+    use crate::config::history::testing::Recorder;
+    use crate::config::staging::testing::{in_first_stage, name, preparing};
 
     fn image_with_config() -> Image {
         let mut machine = Machine::new();

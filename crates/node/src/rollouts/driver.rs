@@ -12,12 +12,12 @@ use store_server::{LeaderDeadline, Limits, StoreServer};
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
-use crate::blocking;
-use crate::history::{self, Author, Undo};
-use crate::records::Records;
+use crate::base::blocking;
+use crate::config::history::{self, Author, Undo};
+use crate::config::staging::record::{self, Current};
 use crate::rollouts::observer::Observer;
 pub(crate) use crate::rollouts::observer::Sources;
-use crate::staging::record::{self, Current};
+use crate::trust::records::Records;
 
 /// How often the task looks for a roll-out.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);

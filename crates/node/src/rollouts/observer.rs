@@ -14,12 +14,12 @@ use proxy_config::ConfigSet;
 use rollout::{Endpoints, Node, Rollout};
 use tokio::sync::watch;
 
+use crate::base::state::hold;
+use crate::base::state::info::NodeInfo;
 use crate::config::cache::{CachedConfig, ConfigCache};
-use crate::reports::Reporters;
+use crate::mesh::reports::Reporters;
+use crate::observe::status::handle::StatusHandle;
 use crate::rollouts::traffic::Totals;
-use crate::state::hold;
-use crate::state::info::NodeInfo;
-use crate::status::handle::StatusHandle;
 
 /// The most nodes with the new version, and without it, whose reports one step fetches.
 const STAGED_SAMPLE_MAX: usize = 32;

@@ -11,10 +11,10 @@ use store_mvcc::Image;
 use store_server::{StoreServer, caller_of};
 use tonic::{Request, Response, Status};
 
-use crate::history::{self, Author, Undo};
-use crate::records::Records;
-use crate::staging::record::{self, Current};
-use crate::status::handle::StatusHandle;
+use crate::config::history::{self, Author, Undo};
+use crate::config::staging::record::{self, Current};
+use crate::observe::status::handle::StatusHandle;
+use crate::trust::records::Records;
 
 /// How often a command is tried while the leader updates the record.
 const ATTEMPTS_MAX: usize = 10;

@@ -9,15 +9,15 @@ use tokio::sync::watch;
 
 use crate::agent::client::{Client, ClientMetrics};
 use crate::agent::replica::{Consumers, Replica};
+use crate::base::options::NodeOptions;
+use crate::base::state::feed::FeedStatus;
+use crate::base::state::phase::{Phase, PhaseHandle};
 use crate::config::persist;
-use crate::identity::keeper::{Keeper, Source};
-use crate::identity::local::LocalIdentity;
-use crate::options::NodeOptions;
-use crate::reports::attach_to_servers;
+use crate::mesh::reports::attach_to_servers;
 use crate::runtime::node::{Exit, Node, Startup};
 use crate::runtime::{shutdown, tasks};
-use crate::state::feed::FeedStatus;
-use crate::state::phase::{Phase, PhaseHandle};
+use crate::trust::identity::keeper::{Keeper, Source};
+use crate::trust::identity::local::LocalIdentity;
 
 /// What only an agent has.
 pub(super) struct Agent<'a> {

@@ -6,14 +6,14 @@ use std::pin::Pin;
 use lifecycle::{ShutdownTrigger, supervisor};
 use mesh_gossip::WrongKeyError;
 
+use crate::base::state::phase::Phase;
+use crate::base::state::store::StoreState;
 use crate::config::persist;
-use crate::membership::rejoin;
+use crate::mesh::membership::rejoin;
 use crate::runtime::data_dir::RejoinCause;
 use crate::runtime::error::RunError;
 use crate::runtime::node::{Exit, Node, Startup};
 use crate::runtime::{shutdown, store, tasks, xds};
-use crate::state::phase::Phase;
-use crate::state::store::StoreState;
 
 /// Runs the control plane until `signal` arrives, it fails, or it needs a restart. The proxy is
 /// drained unless a restart follows.

@@ -15,23 +15,23 @@ use tls::service::ServiceCertificates;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-use crate::certificates::local::LocalCertificates;
+use crate::acme::local::LocalCertificates;
+use crate::base::options::NodeOptions;
+use crate::base::state::active_config::ActiveConfig;
+use crate::base::state::event_log::EventLog;
 use crate::config::persist;
-use crate::discovery::dns;
-use crate::discovery::registrations::Registrations;
-use crate::options::NodeOptions;
-use crate::plugins::cache::ModuleCache;
-use crate::reports::{LocalReports, TrafficLog};
+use crate::config::plugins::cache::ModuleCache;
+use crate::config::safety::supervisor::ConfigSupervisor;
+use crate::config::safety::watchdog;
+use crate::mesh::discovery::dns;
+use crate::mesh::discovery::registrations::Registrations;
+use crate::mesh::reports::{LocalReports, TrafficLog};
 use crate::runtime::error::RunError;
 use crate::runtime::file_limit;
-use crate::safety::supervisor::ConfigSupervisor;
-use crate::safety::watchdog;
-use crate::secrets::data_keys::DataKeys;
 use crate::services::certificates::CertificateKeeper;
 use crate::services::host::{HostSources, ServiceHost};
 use crate::services::sessions::Sessions;
-use crate::state::active_config::ActiveConfig;
-use crate::state::event_log::EventLog;
+use crate::trust::secrets::data_keys::DataKeys;
 
 /// Clones share the same proxy.
 #[derive(Clone)]

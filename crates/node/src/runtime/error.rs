@@ -5,9 +5,9 @@ use std::sync::Arc;
 use mesh_gossip::{KeyError, WrongKeyError};
 use model::NodeName;
 
-use crate::identity::founding::FoundingError;
-use crate::identity::local::IdentityError;
-use crate::net::sockets::AddressError;
+use crate::base::net::sockets::AddressError;
+use crate::trust::identity::founding::FoundingError;
+use crate::trust::identity::local::IdentityError;
 
 /// A node failed to start, or could not continue.
 #[derive(Debug, thiserror::Error)]

@@ -6,10 +6,10 @@ use mesh_health::HealthView;
 use mesh_report::event::{Event, EventKind};
 use tokio::sync::watch;
 
-use crate::events::{certificates, config, endpoints};
+use crate::observe::events::{certificates, config, endpoints};
+use crate::observe::status::events::STARTED;
+use crate::observe::vitals::{self, VitalsPart};
 use crate::runtime::node::Node;
-use crate::status::events::STARTED;
-use crate::vitals::{self, VitalsPart};
 
 /// Starts the tasks that record events, and adds the report parts.
 pub(super) fn start(node: &Node, health: watch::Receiver<Arc<HealthView>>) {

@@ -11,24 +11,24 @@ use store_server::StoreServer;
 use tokio::sync::watch;
 
 use crate::api::ports::Guards;
+use crate::base::net::certificates::Certificates;
+use crate::base::options::NodeOptions;
+use crate::base::state::feed::FeedStatus;
+use crate::base::state::info::NodeInfo;
 use crate::config::cache::ConfigCache;
-use crate::identity::adoption::Transition;
-use crate::identity::authority::Authority;
-use crate::identity::enrollment::{EnrollmentService, ServedConfigs};
-use crate::identity::founding::Founding;
-use crate::identity::key_rotation::KeyRotation;
-use crate::identity::local::LocalIdentity;
-use crate::identity::service::IdentityService;
-use crate::identity::verifier::Verifier;
-use crate::identity::{own_record, registry, removal};
-use crate::membership::secure::Enrolled;
-use crate::net::certificates::Certificates;
-use crate::options::NodeOptions;
-use crate::records::Records;
+use crate::mesh::membership::secure::Enrolled;
 use crate::runtime::error::RunError;
-use crate::secrets::data_keys::DataKeys;
-use crate::state::feed::FeedStatus;
-use crate::state::info::NodeInfo;
+use crate::trust::identity::adoption::Transition;
+use crate::trust::identity::authority::Authority;
+use crate::trust::identity::enrollment::{EnrollmentService, ServedConfigs};
+use crate::trust::identity::founding::Founding;
+use crate::trust::identity::key_rotation::KeyRotation;
+use crate::trust::identity::local::LocalIdentity;
+use crate::trust::identity::service::IdentityService;
+use crate::trust::identity::verifier::Verifier;
+use crate::trust::identity::{own_record, registry, removal};
+use crate::trust::records::Records;
+use crate::trust::secrets::data_keys::DataKeys;
 
 /// `Enrollment` is open to anonymous callers, whose requests are small.
 const ENROLLMENT_MESSAGES: MessageLimits = MessageLimits {

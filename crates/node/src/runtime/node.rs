@@ -13,34 +13,34 @@ use store_server::StoreServer;
 use telemetry::Registry;
 use tokio::sync::watch;
 
+use crate::acme;
 use crate::api::admin_pages::AdminPages;
 use crate::api::control::mesh::MeshService;
 use crate::api::ports::Api;
-use crate::backup::BackupStats;
-use crate::certificates;
+use crate::base::last_known_good::ConfigWriter;
+use crate::base::net::certificates::Certificates;
+use crate::base::net::sockets::Sockets;
+use crate::base::options::NodeOptions;
+use crate::base::state::info::NodeInfo;
+use crate::base::state::phase::{Phase, PhaseHandle};
+use crate::base::state::store::{StoreHandle, StoreState};
 use crate::config::admission::ConfigAdmission;
 use crate::config::cache::ConfigCache;
-use crate::identity::adoption::Adoption;
-use crate::last_known_good::ConfigWriter;
-use crate::membership::{MembershipStatus, generation, known_peers};
-use crate::net::certificates::Certificates;
-use crate::net::sockets::Sockets;
-use crate::options::NodeOptions;
-use crate::records::Records;
-use crate::reports::Reporters;
+use crate::config::safety;
+use crate::mesh::backup::BackupStats;
+use crate::mesh::membership::{MembershipStatus, generation, known_peers};
+use crate::mesh::reports::Reporters;
+use crate::observe::status::handle::{StatusHandle, StatusSources};
+use crate::observe::status::load::Load;
+use crate::observe::status::{metadata, metrics};
+use crate::observe::views::{CertificatesPart, ViewSources, Views};
 use crate::runtime::data_dir::{self, RejoinCause};
 use crate::runtime::data_plane::DataPlane;
 use crate::runtime::error::RunError;
 use crate::runtime::identity::NodeIdentity;
-use crate::safety;
-use crate::secrets::data_keys::Transit;
-use crate::state::info::NodeInfo;
-use crate::state::phase::{Phase, PhaseHandle};
-use crate::state::store::{StoreHandle, StoreState};
-use crate::status::handle::{StatusHandle, StatusSources};
-use crate::status::load::Load;
-use crate::status::{metadata, metrics};
-use crate::views::{CertificatesPart, ViewSources, Views};
+use crate::trust::identity::adoption::Adoption;
+use crate::trust::records::Records;
+use crate::trust::secrets::data_keys::Transit;
 
 /// One run of the control plane, with the data plane that it drives.
 pub(super) struct Node {
@@ -246,7 +246,7 @@ impl Node {
             data_plane.certificates.clone(),
             data_plane.active.subscribe(),
         );
-        certificates::metrics::register(&mut registry, managed, active);
+        acme::metrics::register(&mut registry, managed, active);
         if let Some(identity) = &self.identity {
             identity.local.register(&mut registry);
         }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use lifecycle::supervisor;
 
-use crate::net::sockets::{AddressError, close_stored_ports};
-use crate::options::NodeOptions;
+use crate::base::net::sockets::{AddressError, close_stored_ports};
+use crate::base::options::NodeOptions;
 use crate::runtime::agent::Agent;
 use crate::runtime::data_plane::DataPlane;
 use crate::runtime::error::RunError;

@@ -7,8 +7,8 @@ use proxy_server::ProxyServer;
 use store_raft::{Role, Store};
 
 use crate::api::ports::Servers;
+use crate::base::state::phase::Phase;
 use crate::runtime::node::Node;
-use crate::state::phase::Phase;
 
 /// How long a leadership transfer may take. If it fails, the other members hold an election.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);

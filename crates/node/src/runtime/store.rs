@@ -9,15 +9,15 @@ use store_raft::{Store, StoreConfig};
 use store_server::StoreServer;
 
 use crate::api::ports::Ports;
-use crate::membership::liveness::MemberLiveness;
-use crate::membership::rejoin;
+use crate::base::state::store::StoreState;
+use crate::mesh::membership::liveness::MemberLiveness;
+use crate::mesh::membership::rejoin;
 use crate::runtime::data_dir::RejoinCause;
 use crate::runtime::error::RunError;
 use crate::runtime::identity::NodeIdentity;
 use crate::runtime::node::{Exit, Node};
 use crate::runtime::tasks;
 use crate::services::registration::RegistrationService;
-use crate::state::store::StoreState;
 
 /// A disk that is full again this soon after a restart has no usable space, whatever it reports.
 const FULL_AGAIN_WINDOW: Duration = Duration::from_secs(60);

@@ -20,10 +20,10 @@ use tonic::body::Body;
 use tonic::codegen::http;
 
 use super::*;
-use crate::last_known_good::ConfigWriter;
-use crate::options::addresses::{Addresses, PortAddresses};
+use crate::base::last_known_good::ConfigWriter;
+use crate::base::options::addresses::{Addresses, PortAddresses};
+use crate::observe::status::publish;
 use crate::runtime::node::Node;
-use crate::status::publish;
 
 /// Options with ephemeral ports, and a last-known-good config with one listener.
 fn options(dir: &std::path::Path) -> NodeOptions {

@@ -13,9 +13,9 @@ use tls::Acceptor;
 use tokio::net::TcpListener;
 use xds_server::Server;
 
+use crate::base::state::phase::Phase;
 use crate::runtime::error::RunError;
 use crate::runtime::node::{Node, Startup, TaskOutputs};
-use crate::state::phase::Phase;
 use crate::xds::access::{self, Authentication, XdsGuard};
 use crate::xds::credentials::NodeCredentials;
 use crate::xds::endpoints::Endpoints;

@@ -8,8 +8,8 @@ use proxy_config::compiled::{CompiledConfig, Endpoint, Labels, Service};
 use proxy_server::{ProxyServer, ServiceListeners};
 use tokio::sync::watch;
 
+use crate::base::state::active_config::ActiveConfig;
 use crate::services::health::Conditions;
-use crate::state::active_config::ActiveConfig;
 
 /// Cheap to clone. No call blocks.
 #[derive(Clone)]

@@ -20,12 +20,12 @@ use telemetry::Registry;
 use tls::service::ServiceCertificates;
 use tokio::sync::watch;
 
-use crate::blocking;
-use crate::identity::local::LocalIdentity;
-use crate::options::NodeOptions;
-use crate::reports::ReportPart;
+use crate::base::blocking;
+use crate::base::options::NodeOptions;
+use crate::base::state::active_config::ActiveConfig;
+use crate::mesh::reports::ReportPart;
 use crate::services::permission::{Candidate, LocalUser};
-use crate::state::active_config::ActiveConfig;
+use crate::trust::identity::local::LocalIdentity;
 
 pub(crate) use hold::Hold;
 pub(crate) use issuer::Issuer;

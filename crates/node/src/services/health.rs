@@ -16,7 +16,7 @@ use proxy_config::compiled::{Cluster, CompiledConfig, Instance};
 use proxy_server::ProxyServer;
 use tokio::sync::watch;
 
-use crate::discovery::health::HostedHealth;
+use crate::mesh::discovery::health::HostedHealth;
 use crate::services::instances::{Phase, RESUME_TIME, Table};
 
 /// The condition of each instance, by outbound cluster and endpoint address.

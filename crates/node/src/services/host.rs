@@ -12,9 +12,9 @@ use lifecycle::{Executor, Tasks};
 use proxy_server::ProxyServer;
 use tokio::sync::watch;
 
-use crate::discovery::registrations::Registrations;
-use crate::identity::local::LocalIdentity;
-use crate::options::NodeOptions;
+use crate::base::options::NodeOptions;
+use crate::base::state::active_config::ActiveConfig;
+use crate::mesh::discovery::registrations::Registrations;
 use crate::services::catalog::Catalog;
 use crate::services::certificates::CertificateKeeper;
 use crate::services::dns::DnsTask;
@@ -24,7 +24,7 @@ use crate::services::problems::Problems;
 use crate::services::registrar::Registrar;
 use crate::services::sessions::{SessionHandles, Sessions};
 use crate::services::statics::StaticInstances;
-use crate::state::active_config::ActiveConfig;
+use crate::trust::identity::local::LocalIdentity;
 
 /// The wait after one of the proxy's service sockets could not be bound.
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(2);

@@ -17,9 +17,9 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
+use crate::base::state::active_config::ActiveConfig;
 use crate::services::ids::instance_id;
 use crate::services::permission::LocalUser;
-use crate::state::active_config::ActiveConfig;
 
 /// The most instances on one node.
 pub(super) const INSTANCES_MAX: usize = 1024;

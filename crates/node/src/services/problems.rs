@@ -9,7 +9,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use telemetry::Registry;
 use tokio::sync::watch;
 
-use crate::reports::ReportPart;
+use crate::mesh::reports::ReportPart;
 use crate::services::catalog::Catalog;
 use crate::services::instances::{InstanceState, Phase, Table};
 use crate::services::permission::Refusal;

@@ -15,11 +15,11 @@ use proxy_server::ServiceListeners;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::discovery::registrations::Registrations;
-use crate::identity::local::LocalIdentity;
+use crate::mesh::discovery::registrations::Registrations;
 use crate::services::instances::{Entry, InstanceState, Phase, RESUME_TIME, Table};
 use crate::services::registration::LEASE_TTL;
 use crate::services::servers::call_any;
+use crate::trust::identity::local::LocalIdentity;
 
 /// Several renewals in a row may fail before the lease expires.
 const RENEW_INTERVAL: Duration = Duration::from_secs(LEASE_TTL.as_secs() / 8);

@@ -19,13 +19,13 @@ use store_mvcc::{
 use store_server::LeaderDeadline;
 use tonic::{Request, Response, Status};
 
-use crate::blocking;
+use crate::base::blocking;
 use crate::config::cache::ConfigCache;
-use crate::identity::authority::Authority;
-use crate::identity::verifier::MeshCaller;
 use crate::services::ids::{instance_id, lease_id};
 use crate::services::instances::INSTANCES_MAX;
 use crate::services::permission::{self, Candidate, LocalUser};
+use crate::trust::identity::authority::Authority;
+use crate::trust::identity::verifier::MeshCaller;
 
 /// How long registrations outlive their node's last call. It can be long, because gossip takes the
 /// instances of a failed node out of rotation within seconds.

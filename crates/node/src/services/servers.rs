@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::identity::local::LocalIdentity;
+use crate::trust::identity::local::LocalIdentity;
 
 /// How long a server may take to accept a connection before the next is dialled beside it. A dead
 /// server must not use up the seconds in which a retired root is still accepted.

@@ -26,9 +26,9 @@ use self::callers::CallerTable;
 use self::quota::UserQuota;
 use self::session::Session;
 use self::static_callers::StaticCallers;
+use crate::base::state::active_config::ActiveConfig;
 use crate::services::certificates::CertificateKeeper;
 use crate::services::instances::LocalInstances;
-use crate::state::active_config::ActiveConfig;
 
 const MAX_SESSIONS_PER_USER: usize = 1024;
 /// Root's sessions do not count, so that other users cannot lock it out.

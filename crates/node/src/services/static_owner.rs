@@ -15,8 +15,8 @@ use service_local::owner;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::blocking;
-use crate::state::active_config::ActiveConfig;
+use crate::base::blocking;
+use crate::base::state::active_config::ActiveConfig;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

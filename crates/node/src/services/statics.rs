@@ -10,12 +10,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::base::state::active_config::ActiveConfig;
 use crate::services::catalog::label_map;
 use crate::services::certificates::{CertificateKeeper, Hold};
 use crate::services::instances::{InstanceSpec, LocalInstance, LocalInstances};
 use crate::services::permission::LocalUser;
 use crate::services::static_owner::StaticOwner;
-use crate::state::active_config::ActiveConfig;
 
 /// The wait after an instance could not be added.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -11,8 +11,8 @@ use tls::{Acceptor, ClientIdentity, LoadError, MeshCredentials, MeshMaterial};
 use tonic::Status;
 use tonic::codegen::http::Extensions;
 
-use crate::identity::local::LocalIdentity;
-use crate::identity::verifier::{Verdict, Verifier};
+use crate::trust::identity::local::LocalIdentity;
+use crate::trust::identity::verifier::{Verdict, Verifier};
 
 /// How the port authenticates its clients.
 #[derive(Clone)]

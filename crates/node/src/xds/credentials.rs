@@ -5,8 +5,8 @@ use proxy_config::compiled::{CertificateId, ResourceName};
 use proxy_server::PrivateKeys;
 use xds_resources::{Credentials, KeyPair};
 
-use crate::certificates::local::LocalCertificates;
-use crate::secrets::data_keys::DataKeys;
+use crate::acme::local::LocalCertificates;
+use crate::trust::secrets::data_keys::DataKeys;
 
 /// This node's data keys and managed certificates.
 pub(crate) struct NodeCredentials {

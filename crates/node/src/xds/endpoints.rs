@@ -15,7 +15,7 @@ use proxy_server::{ClusterUpdates, ProxyServer};
 use tokio::sync::watch;
 use xds_resources::Health;
 
-use crate::discovery::registrations::Registrations;
+use crate::mesh::discovery::registrations::Registrations;
 
 /// How long an update waits for the first lookup of a new name, as the reconciler does.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use tonic::Status;
 use xds_resources::Flavor;
 use xds_server::Snapshot;
 
-use crate::state::active_config::ActiveConfig;
+use crate::base::state::active_config::ActiveConfig;
 use crate::xds::credentials::NodeCredentials;
 use crate::xds::endpoints::Endpoints;
 use crate::xds::profile::{Profile, ViewKey};

@@ -10,8 +10,8 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;
 use xds_server::{ClientStatus, Nack, Server};
 
-use crate::reports::ReportPart;
-use crate::staging::record::unix_ms;
+use crate::config::staging::record::unix_ms;
+use crate::mesh::reports::ReportPart;
 use crate::xds::source::NodeSource;
 
 /// The most clients in one report. The others are counted.

@@ -10,10 +10,10 @@ use tonic::Status;
 use tonic::codegen::http::Extensions;
 use xds_server::{Admission, ClientInfo, ClientKind, Source};
 
-use crate::staging::record;
-use crate::state::active_config::ActiveConfig;
-use crate::state::info::NodeInfo;
-use crate::state::store::StoreHandle;
+use crate::base::state::active_config::ActiveConfig;
+use crate::base::state::info::NodeInfo;
+use crate::base::state::store::StoreHandle;
+use crate::config::staging::record;
 use crate::xds::access::Authentication;
 use crate::xds::profile::Profile;
 use crate::xds::publisher::PublisherHandle;

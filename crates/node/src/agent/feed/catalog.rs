@@ -6,10 +6,11 @@ use model::{ConfigRevision, ENDPOINT_PREFIX, INTERNAL_PREFIX, NodeName};
 use proxy_config::{ConfigSet, SelectorTerms, Validated};
 use store_mvcc::{Image, KeyRange, KeyValue};
 
+use crate::acme;
 use crate::agent::feed::entry::{Entries, Entry};
 use crate::config::cache::CachedConfig;
-use crate::staging::record::Current;
-use crate::{certificates, records};
+use crate::config::staging::record::Current;
+use crate::trust::records;
 
 /// Cheap to clone.
 #[derive(Clone, Default)]
@@ -40,7 +41,7 @@ pub(super) fn is_changed(before: &Image, after: &Image) -> bool {
     };
     let mut events = changes.flat_map(|changes| &changes.events);
     events.any(|event| event.kv.key.starts_with(ENDPOINT_PREFIX.as_bytes()))
-        || records::changed(before, after, certificates::PREFIX)
+        || records::changed(before, after, acme::PREFIX)
 }
 
 impl Catalog {
@@ -100,7 +101,7 @@ impl Catalog {
 
     /// Reads the endpoints and certificates.
     fn read_entries(&mut self, before: Option<&Image>, image: &Image) {
-        let certificates = format!("{INTERNAL_PREFIX}{}", certificates::PREFIX);
+        let certificates = format!("{INTERNAL_PREFIX}{}", acme::PREFIX);
         let mut apply = |kv: &KeyValue| {
             if kv.key.starts_with(ENDPOINT_PREFIX.as_bytes()) {
                 let entry = || Entry::plain(kv.value.clone(), kv.mod_revision);

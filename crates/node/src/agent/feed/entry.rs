@@ -11,8 +11,8 @@ use proxy_config::{PrivateKey, Resource};
 use proxy_server::PrivateKeys;
 
 use crate::agent::wire::{self, Section};
-use crate::records::{self, Record};
-use crate::secrets::data_keys::{AgentKey, DataKeys};
+use crate::trust::records::{self, Record};
+use crate::trust::secrets::data_keys::{AgentKey, DataKeys};
 
 /// Entries by store key. Two versions of the map are compared in time proportional to the change.
 pub(super) type Entries = OrdMap<Arc<str>, Entry>;

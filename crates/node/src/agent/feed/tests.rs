@@ -10,9 +10,9 @@ use store_mvcc::{Command, DeleteOp, KeyRange, Machine, Proposal, PutOp};
 
 use super::*;
 use crate::agent::wire;
+use crate::base::state::records::Change;
 use crate::config::cache::CachedConfig;
-use crate::staging::testing::{in_first_stage, preparing};
-use crate::state::records::Change;
+use crate::config::staging::testing::{in_first_stage, preparing};
 
 const CERTIFICATE: &str = r#""-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----""#;
 

@@ -7,10 +7,10 @@ use model::{ENDPOINT_PREFIX, MODULE_PREFIX};
 use proxy_config::compiled::{ResourceName, TargetNode};
 use proxy_config::{Compiled, Kind, NodeClass, Selection};
 
+use crate::acme;
 use crate::agent::feed::catalog::Catalog;
 use crate::agent::feed::entry::{Entries, Entry};
 use crate::agent::wire::Section;
-use crate::certificates;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -121,7 +121,7 @@ impl View {
                         .certificates
                         .contains_key(format!("{prefix}{other}").as_str())
                 };
-                if certificates::is_needed_by(relative, &compiled.config, exists) {
+                if acme::is_needed_by(relative, &compiled.config, exists) {
                     needed.insert(key.clone(), entry.clone());
                 }
             }

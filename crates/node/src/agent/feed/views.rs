@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use crate::agent::feed::catalog::Catalog;
 use crate::agent::feed::view::View;
-use crate::blocking;
+use crate::base::blocking;
 
 type SharedView = tokio::sync::Mutex<Arc<View>>;
 

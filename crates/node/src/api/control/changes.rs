@@ -18,10 +18,10 @@ use tonic::{Request, Response, Status};
 use crate::api::control::changes::apply::Apply;
 use crate::api::control::plan::{Plan, describe, refused};
 use crate::api::control::writer::{ConfigWrite, ConfigWriter};
-use crate::blocking;
+use crate::base::blocking;
 use crate::config::admission::ConfigAdmission;
-use crate::history::{self, Delivery, MESSAGE_BYTES_MAX, Version};
-use crate::secrets::data_keys::DataKeys;
+use crate::config::history::{self, Delivery, MESSAGE_BYTES_MAX, Version};
+use crate::trust::secrets::data_keys::DataKeys;
 
 /// How long a call waits for a new mesh to agree on its version.
 const FIRST_VERSION_WAIT: Duration = Duration::from_secs(2);

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use crate::api::control::plan::DesiredState;
 use crate::api::control::writer::{ConfigWrite, ConfigWriter};
 use crate::config::admission::ConfigAdmission;
-use crate::secrets::data_keys::DataKeys;
+use crate::trust::secrets::data_keys::DataKeys;
 
 /// Applies config through one node's store.
 #[derive(Clone)]

@@ -7,7 +7,7 @@ use store_mvcc::Caller;
 use store_server::StoreServer;
 use tonic::{Request, Response, Status};
 
-use crate::secrets::data_keys::DataKeys;
+use crate::trust::secrets::data_keys::DataKeys;
 
 /// Exports one server's data keys.
 #[derive(Clone)]

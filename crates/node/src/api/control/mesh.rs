@@ -18,12 +18,12 @@ use proxy_server::ProxyServer;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
-use crate::discovery::registrations::Registrations;
-use crate::discovery::{dns, health};
-use crate::state::active_config::ActiveConfig;
-use crate::state::info::NodeInfo;
-use crate::status::board::{addresses, unix_seconds};
-use crate::status::handle::StatusHandle;
+use crate::base::state::active_config::ActiveConfig;
+use crate::base::state::info::NodeInfo;
+use crate::mesh::discovery::registrations::Registrations;
+use crate::mesh::discovery::{dns, health};
+use crate::observe::status::board::{addresses, unix_seconds};
+use crate::observe::status::handle::StatusHandle;
 
 /// Serves this node's view of the mesh. Needs neither a quorum nor an open store.
 #[derive(Clone)]

@@ -11,9 +11,9 @@ use store_mvcc::{
 };
 use tonic::Status;
 
-use crate::history::{self, Action, Difference};
-use crate::secrets::data_keys::DataKeys;
-use crate::secrets::seal::prepare_secret;
+use crate::config::history::{self, Action, Difference};
+use crate::trust::secrets::data_keys::DataKeys;
+use crate::trust::secrets::seal::prepare_secret;
 
 pub(super) fn refused(message: &str) -> Status {
     Status::invalid_argument(format!("{}{message}", control_api::REFUSAL_PREFIX))

@@ -10,9 +10,9 @@ use store_server::{LeaderDeadline, StoreServer, caller_of};
 use tonic::{Request, Status};
 
 use crate::api::control::plan::{Plan, refused};
-use crate::blocking;
+use crate::base::blocking;
 use crate::config::admission::ConfigAdmission;
-use crate::history::{self, Author, ChangeRequest, Origin};
+use crate::config::history::{self, Author, ChangeRequest, Origin};
 
 /// How often a change is planned when its resources are modified concurrently.
 const ATTEMPTS_MAX: usize = 5;

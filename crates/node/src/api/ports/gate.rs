@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::http;
 
-use crate::state::store::{StoreHandle, StoreState};
+use crate::base::state::store::{StoreHandle, StoreState};
 
 /// The request handler of one port. Clones share the state.
 #[derive(Clone)]

@@ -6,10 +6,10 @@ use admin::AdminGuard;
 use rpc::Handler;
 
 use super::gate::Gate;
-use crate::identity::guard::{AdminPortGuard, ClientGuard, PeerGuard};
-use crate::identity::local::LocalIdentity;
-use crate::identity::verifier::Verifier;
-use crate::state::store::StoreHandle;
+use crate::base::state::store::StoreHandle;
+use crate::trust::identity::guard::{AdminPortGuard, ClientGuard, PeerGuard};
+use crate::trust::identity::local::LocalIdentity;
+use crate::trust::identity::verifier::Verifier;
 
 /// What the guards of one node share.
 pub(crate) struct Guards {

@@ -12,7 +12,7 @@ use proxy_config::{
 use store_mvcc::{Command, Image, Op, PutOp, TxnOp};
 
 use super::is_config;
-use crate::secrets::data_keys::DataKeys;
+use crate::trust::secrets::data_keys::DataKeys;
 
 /// Rewrites the config and registrations in `command` to the stored form. Returns `None` if nothing
 /// needed rewriting.

@@ -13,12 +13,12 @@ use store_mvcc::{Command, HistoryOp, Image, KeyRange, Op, VersionOp, touches_con
 use store_server::AdmissionError;
 
 use super::{Branch, is_config, refusal};
-use crate::history::{
+use crate::config::history::{
     self, ChangeRequest, Delivery, Difference, Origin, Retention, UNDO_BYTES_MAX, Version,
 };
-use crate::plugins;
-use crate::staging::gate::{self, Proposed};
-use crate::staging::record;
+use crate::config::plugins;
+use crate::config::staging::gate::{self, Proposed};
+use crate::config::staging::record;
 
 /// The circumstances of one change.
 pub(super) struct Recording<'a> {

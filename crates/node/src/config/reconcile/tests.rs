@@ -8,8 +8,8 @@ use proxy_server::{PlaintextKeys, ProxyOptions};
 use tokio::sync::{mpsc, oneshot};
 
 use super::*;
-use crate::options::NodeOptions;
-use crate::state::event_log::EventLog;
+use crate::base::options::NodeOptions;
+use crate::base::state::event_log::EventLog;
 
 const MESH: Option<MeshId> = Some(MeshId(7));
 const TIMEOUT: Duration = Duration::from_secs(30);

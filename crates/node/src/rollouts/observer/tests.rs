@@ -3,8 +3,8 @@
 use mesh_report::report::{Counters, Traffic};
 
 use super::*;
-use crate::staging::testing::{in_first_stage, name, preparing};
-use crate::state::hold::{Failure, Hold, Quarantine};
+use crate::base::state::hold::{Failure, Hold, Quarantine};
+use crate::config::staging::testing::{in_first_stage, name, preparing};
 
 fn live(node: &str, generation: u64) -> Gossiped {
     Gossiped {

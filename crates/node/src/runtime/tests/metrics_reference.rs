@@ -9,8 +9,8 @@ use std::time::Duration;
 use admin::AdminSource;
 
 use super::options;
-use crate::options::addresses::PortAddresses;
-use crate::options::{NodeOptions, SnapshotSchedule};
+use crate::base::options::addresses::PortAddresses;
+use crate::base::options::{NodeOptions, SnapshotSchedule};
 use crate::runtime::node::Node;
 use crate::runtime::{control_plane, control_runtime};
 

@@ -8,13 +8,13 @@ use proxy_config::compiled::ResourceName;
 use tls::service::{Holder, ServiceId};
 use tonic::{Request, Response, Status};
 
-use crate::blocking;
+use crate::base::blocking;
+use crate::base::state::store::StoreHandle;
 use crate::config::cache::ConfigCache;
-use crate::identity::ca_state;
-use crate::identity::verifier::MeshCaller;
-use crate::secrets::data_keys::DataKeys;
 use crate::services::permission::{self, Candidate, LocalUser};
-use crate::state::store::StoreHandle;
+use crate::trust::identity::ca_state;
+use crate::trust::identity::verifier::MeshCaller;
+use crate::trust::secrets::data_keys::DataKeys;
 
 /// The most certificates in one request.
 pub(super) const BATCH_MAX: usize = 64;

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::issuer::{BATCH_MAX, Issuer};
 use super::table::{Needed, Table};
-use crate::identity::local::LocalIdentity;
 use crate::services::permission::{Candidate, service_name};
 use crate::services::servers;
+use crate::trust::identity::local::LocalIdentity;
 
 /// How often to read the wall clock, which can jump, and which runs while the machine is suspended.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);

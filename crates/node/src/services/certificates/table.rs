@@ -13,8 +13,8 @@ use tls::service::{ServiceCertificates, ServiceId};
 use tokio::sync::watch;
 
 use super::revocation;
+use crate::base::state::active_config::ActiveConfig;
 use crate::services::permission::{self, Candidate, LocalUser, Refusal, service_name};
-use crate::state::active_config::ActiveConfig;
 
 pub(super) struct Table {
     /// `None` in a mesh without the built-in CA.

@@ -18,10 +18,10 @@ use tokio::sync::watch;
 use super::hold::Hold;
 use super::table::Table;
 use super::{issuer, revocation};
-use crate::identity::founding::server_record;
-use crate::options::NodeOptions;
+use crate::base::options::NodeOptions;
+use crate::base::state::active_config::ActiveConfig;
 use crate::services::permission::{Candidate, LocalUser, Refusal};
-use crate::state::active_config::ActiveConfig;
+use crate::trust::identity::founding::server_record;
 
 const API: &str = "{ kind: Service, name: api, nodes: { tier: back }, user: ann }";
 const API_ELSEWHERE: &str = "{ kind: Service, name: api, nodes: [m9], user: ann }";

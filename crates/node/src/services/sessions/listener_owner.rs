@@ -20,7 +20,7 @@ use service_local::protocol::Listen;
 use tokio::net::UnixStream;
 
 use super::peer::Peer;
-use crate::blocking;
+use crate::base::blocking;
 
 /// How long a socket file stays open after its instance has stopped using it.
 const RETIREMENT_DELAY: Duration = Duration::from_secs(30);

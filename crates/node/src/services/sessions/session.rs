@@ -14,11 +14,11 @@ use tokio::time::timeout;
 use super::callers::CallerTable;
 use super::hosting::{self, Hosting};
 use super::peer::Peer;
-use crate::blocking;
+use crate::base::blocking;
+use crate::base::state::active_config::ActiveConfig;
 use crate::services::certificates::{CertificateKeeper, Hold};
 use crate::services::instances::LocalInstances;
 use crate::services::permission::{self, LocalUser};
-use crate::state::active_config::ActiveConfig;
 
 /// How long a client may take to send its request.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);

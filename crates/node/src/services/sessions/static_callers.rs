@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::callers::CallerTable;
-use crate::blocking;
-use crate::state::active_config::ActiveConfig;
+use crate::base::blocking;
+use crate::base::state::active_config::ActiveConfig;
 
 /// How soon a change to the machine's users is noticed.
 const USER_LOOKUP_INTERVAL: Duration = Duration::from_secs(10);

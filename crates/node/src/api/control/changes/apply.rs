@@ -13,9 +13,9 @@ use store_server::auth_error;
 use tonic::Status;
 
 use crate::api::control::plan::{DesiredState, Plan, label, refused};
-use crate::history::{self, Delivery};
-use crate::secrets::data_keys::DataKeys;
-use crate::staging::record;
+use crate::config::history::{self, Delivery};
+use crate::config::staging::record;
+use crate::trust::secrets::data_keys::DataKeys;
 
 /// The longest time that a change may wait for confirmation, and block other changes.
 const CONFIRM_WITHIN_MAX: Duration = Duration::from_secs(7 * 24 * 3600);

@@ -4,7 +4,7 @@ use control_api::{change as pb, v1};
 use proxy_config::ResourceId;
 
 use crate::api::control::plan::{action, reference};
-use crate::history::{Origin, Version};
+use crate::config::history::{Origin, Version};
 
 pub(super) fn version(version: Version) -> pb::Version {
     let origin = match version.origin {

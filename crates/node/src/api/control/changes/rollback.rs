@@ -5,8 +5,8 @@ use store_mvcc::Image;
 use tonic::Status;
 
 use crate::api::control::plan::{Plan, describe, refused};
-use crate::history;
-use crate::staging::record;
+use crate::config::history;
+use crate::config::staging::record;
 
 /// Restores the config of `target`, or undoes the last change.
 pub(super) fn plan(image: &Image, target: Option<ConfigRevision>) -> Result<Plan, Status> {

@@ -7,7 +7,7 @@ use store_server::{Admission, Admitted};
 use super::*;
 use crate::config::admission::ConfigAdmission;
 use crate::config::cache::ConfigCache;
-use crate::secrets::data_keys::DataKeys;
+use crate::trust::secrets::data_keys::DataKeys;
 
 struct Leader {
     machine: Machine,

@@ -1,0 +1,34 @@
+//! Managed certificates: those of listeners with `tls: auto` or `tls: internal`.
+//!
+//! They are records rather than config, so a renewal is no config revision. The leader obtains
+//! them, and stores every step so that its successor can continue. Every node serves the challenges
+//! and the results.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `record` | The keys and values of the records |
+//! | `local` | Every node: loads the records into the proxy, and keeps a copy on disk |
+//! | `metrics` | Expiry and failures |
+//! | `source` | Servers: follows the records in the store |
+//! | `plan` | What is due, and what can be deleted |
+//! | `attempt` | The writes of one attempt to obtain a certificate |
+//! | `propagation` | Waiting until every node has a challenge |
+//! | `external`, `internal` | The two issuers |
+//! | `manager` | The leader's task |
+//! | `events` | The outcomes of orders, for `skein events` |
+//! | `service` | The gRPC service behind `skein cert` |
+
+mod attempt;
+pub(crate) mod events;
+mod external;
+mod internal;
+pub(crate) mod local;
+pub(crate) mod manager;
+pub(crate) mod metrics;
+mod plan;
+pub(crate) mod propagation;
+mod record;
+pub(crate) mod service;
+pub(crate) mod source;
+
+pub(crate) use record::{PREFIX, is_needed_by};

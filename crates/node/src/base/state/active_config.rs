@@ -1,0 +1,74 @@
+//! The config that the proxy is running, and the state of its listeners.
+
+use std::collections::BTreeSet;
+
+use model::{ConfigRevision, MeshId};
+use proxy_config::Compiled;
+use proxy_config::compiled::ResourceName;
+use proxy_server::ListenerOutcome;
+
+use crate::base::state::hold::Hold;
+
+/// The config that the proxy is running.
+#[derive(Clone)]
+pub(crate) struct ActiveConfig {
+    /// The compiled config, with the diagnostics of resources that failed to compile.
+    pub(crate) compiled: Compiled,
+    /// The mesh that the config belongs to.
+    pub(crate) mesh_id: Option<MeshId>,
+    /// It is from the node's disk, which does not record which resources were rejected.
+    pub(crate) is_from_disk: bool,
+    /// Why the node does not run a newer config.
+    pub(crate) hold: Option<Hold>,
+    /// The result of opening each listener.
+    pub(crate) listeners: Vec<ListenerOutcome>,
+    /// The listeners that have never been open in this process.
+    pub(crate) never_opened: BTreeSet<ResourceName>,
+}
+
+impl ActiveConfig {
+    /// A last-known-good config whose listeners are yet to be opened.
+    pub(crate) fn from_disk(compiled: Compiled, mesh_id: Option<MeshId>) -> Self {
+        Self {
+            compiled,
+            mesh_id,
+            is_from_disk: true,
+            hold: None,
+            listeners: Vec::new(),
+            never_opened: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn revision(&self) -> ConfigRevision {
+        self.compiled.config.config_revision
+    }
+
+    /// Whether this is a committed config, as opposed to the empty one of a new node.
+    pub(crate) fn has_config(&self) -> bool {
+        self.revision().0 > 0
+    }
+
+    pub(crate) fn has_failed_listeners(&self) -> bool {
+        self.listeners.iter().any(|it| it.result.is_err())
+    }
+
+    /// Records new listener results. A listener that fails to change keeps serving its previous
+    /// version, so it still counts as opened.
+    pub(crate) fn set_listeners(&mut self, listeners: Vec<ListenerOutcome>) {
+        let was_open = |name: &ResourceName| {
+            self.listeners.iter().any(|it| it.name == *name) && !self.never_opened.contains(name)
+        };
+        let failed = listeners.iter().filter(|it| it.result.is_err());
+        let never_opened = failed.map(|it| &it.name).filter(|name| !was_open(name));
+        self.never_opened = never_opened.cloned().collect();
+        self.listeners = listeners;
+    }
+
+    pub(crate) fn log_failed_listeners(&self) {
+        for outcome in &self.listeners {
+            if let Err(error) = &outcome.result {
+                tracing::error!(listener = %outcome.name, fault = %error, "a listener is not open");
+            }
+        }
+    }
+}

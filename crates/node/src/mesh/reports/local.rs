@@ -1,0 +1,92 @@
+//! Builds this node's report.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use mesh_health::Reports;
+use mesh_report::report::{Report, ReportRequest};
+use tokio::sync::watch;
+
+use super::traffic_log::TrafficLog;
+use super::wire::{self, FetchError};
+use crate::base::blocking;
+use crate::base::state::active_config::ActiveConfig;
+
+/// Fills in parts of the report that do not come from the proxy.
+pub(crate) trait ReportPart: Send + Sync {
+    /// Sets its parts if `request` selects them. Runs on the blocking pool.
+    fn fill(&self, request: &ReportRequest, report: &mut Report);
+}
+
+/// The sources of this node's report. Clones share them.
+#[derive(Clone)]
+pub(crate) struct LocalReports {
+    traffic: TrafficLog,
+    active: watch::Receiver<Arc<ActiveConfig>>,
+    /// The results of this node's own health checks.
+    verdicts: watch::Receiver<Arc<Reports>>,
+    parts: Arc<Mutex<Vec<Arc<dyn ReportPart>>>>,
+}
+
+impl LocalReports {
+    pub(crate) fn new(
+        traffic: TrafficLog,
+        active: watch::Receiver<Arc<ActiveConfig>>,
+        verdicts: watch::Receiver<Arc<Reports>>,
+    ) -> Self {
+        Self {
+            traffic,
+            active,
+            verdicts,
+            parts: Arc::default(),
+        }
+    }
+
+    pub(crate) fn add_part(&self, part: Arc<dyn ReportPart>) {
+        self.parts().push(part);
+    }
+
+    /// Builds the report on the blocking pool, because the work grows with the config.
+    pub(super) async fn report(&self, request: &ReportRequest) -> Report {
+        let (local, request) = (self.clone(), request.clone());
+        blocking::run(move || local.build(&request)).await
+    }
+
+    /// Responds to another node's request, with both in their wire form.
+    pub(super) async fn respond(&self, request: Bytes) -> Result<Bytes, FetchError> {
+        let local = self.clone();
+        blocking::run(move || wire::encode(&local.build(&serde_json::from_slice(&request)?))).await
+    }
+
+    fn build(&self, request: &ReportRequest) -> Report {
+        // Read first, so that a caller knows that all later traffic saw this revision.
+        let config_revision = self.active.borrow().revision();
+        let mut report = Report {
+            config_revision,
+            ..self.traffic.report(request)
+        };
+        let proxy = &self.traffic.proxy;
+        if request.availability {
+            report.availability = proxy.availability(&request.clusters);
+        }
+        if request.endpoints {
+            let verdicts = self.verdicts.borrow().clone();
+            report.endpoints = proxy.endpoints(request, &verdicts);
+        }
+        if let Some(query) = &request.failures {
+            report.failures = proxy.failures(query);
+        }
+        if request.observed {
+            report.observed = proxy.observed_calls();
+        }
+        let parts = self.parts().clone();
+        for part in parts {
+            part.fill(request, &mut report);
+        }
+        report
+    }
+
+    fn parts(&self) -> MutexGuard<'_, Vec<Arc<dyn ReportPart>>> {
+        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,81 @@
+//! Samples the proxy's counters, so that a report can show the traffic of the recent past.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use mesh_report::report::{POINT_INTERVAL, Recorder, Report, ReportRequest};
+use proxy_server::ProxyMetrics;
+
+use crate::base::blocking;
+
+/// The traffic of this process. Like the proxy, it outlives restarts of the control plane. Clones
+/// share it.
+#[derive(Clone)]
+pub(crate) struct TrafficLog {
+    pub(super) proxy: ProxyMetrics,
+    incarnation: u64,
+    started: Instant,
+    recorder: Arc<Mutex<Recorder>>,
+}
+
+impl TrafficLog {
+    pub(crate) fn new(proxy: ProxyMetrics) -> Self {
+        Self {
+            proxy,
+            incarnation: rand::random(),
+            started: Instant::now(),
+            recorder: Arc::default(),
+        }
+    }
+
+    /// Takes a reading at every multiple of the interval on the wall clock, so that the points of
+    /// all nodes line up. Never returns.
+    pub(crate) async fn sample(self) {
+        let interval_ms = POINT_INTERVAL.as_millis() as u64;
+        loop {
+            let wait_ms = interval_ms - unix_ms() % interval_ms;
+            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+            let log = self.clone();
+            blocking::run(move || {
+                let mut recorder = log.recorder();
+                recorder.record(unix_ms(), log.proxy.counters());
+            })
+            .await;
+        }
+    }
+
+    /// A report with the header's times and the requested parts about traffic.
+    pub(super) fn report(&self, request: &ReportRequest) -> Report {
+        let mut report = Report {
+            time_ms: unix_ms(),
+            incarnation: self.incarnation,
+            uptime_ms: self.started.elapsed().as_millis() as u64,
+            ..Report::default()
+        };
+        if request.timeline {
+            report.timeline = self.recorder().timeline();
+        }
+        if request.counters || request.recent_secs.is_some() {
+            // Read under the lock: a reading older than the recorder's would look like a restart.
+            let recorder = self.recorder();
+            let counters = self.proxy.counters();
+            if let Some(seconds) = request.recent_secs {
+                report.recent = recorder.recent(&counters, Duration::from_secs(seconds));
+            }
+            if request.counters {
+                report.counters = counters;
+            }
+        }
+        report
+    }
+
+    fn recorder(&self) -> MutexGuard<'_, Recorder> {
+        self.recorder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The wall clock, in milliseconds since the Unix epoch.
+pub(super) fn unix_ms() -> u64 {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    since_epoch.unwrap_or_default().as_millis() as u64
+}

@@ -1,0 +1,69 @@
+//! The `services` view.
+
+use dashboard::graph::{self, ServicesQuery, ShowCalls};
+use mesh_report::report::{Counters, ReportRequest};
+use mesh_report::view::{ObservedRow, Origin, Services, ViewError};
+use proxy_config::compiled::Caller;
+
+use crate::mesh::reports::Fetched;
+use crate::observe::views::context::Context;
+use crate::observe::views::parameters::Parameters;
+use crate::observe::views::snapshot::RATE_WINDOW_SECS;
+
+const ROWS: usize = 500;
+
+pub(super) fn request(parameters: &Parameters) -> Result<ReportRequest, ViewError> {
+    let observed = parameters.choice("observed", &[("true", true), ("false", false)])?;
+    Ok(ReportRequest {
+        counters: true,
+        recent_secs: Some(RATE_WINDOW_SECS),
+        observed: observed.unwrap_or(false),
+        ..ReportRequest::default()
+    })
+}
+
+pub(super) fn build(
+    context: &Context,
+    origin: Origin,
+    fetched: &Fetched,
+    parameters: &Parameters,
+) -> Result<Services, ViewError> {
+    let choices = [
+        ("all", ShowCalls::All),
+        ("active", ShowCalls::Active),
+        ("denied", ShowCalls::Denied),
+    ];
+    let focus = parameters.text("focus");
+    let query = ServicesQuery {
+        search: parameters.search(),
+        focus: focus.map(|name| name.strip_prefix("default/").unwrap_or(name).to_owned()),
+        show: parameters
+            .choice("show", &choices)?
+            .unwrap_or(ShowCalls::All),
+        limit: parameters.limit(ROWS)?,
+    };
+    let reports = || fetched.reports.values();
+    let total = Counters::sum(reports().map(|report| &report.counters));
+    let recent = Counters::sum(reports().map(|report| &report.recent));
+    let config = &context.active.compiled.config;
+    let observed = reports().flat_map(|report| &report.observed);
+    // An Authorization for a Service that was deleted since could not be applied.
+    let observed = observed.filter(|call| match call.service.parse() {
+        Ok(Caller::Service(name)) => config.services.get(&name).is_some(),
+        _ => false,
+    });
+    let observed = observed.map(|call| ObservedRow {
+        caller: call.caller.to_string(),
+        service: call.service.to_string(),
+        method: call.method.clone(),
+        path_prefix: call.path_prefix.clone(),
+    });
+    let mut observed: Vec<_> = observed.collect();
+    observed.sort();
+    observed.dedup();
+    Ok(Services {
+        origin,
+        observed,
+        ..graph::services(config, &total, &recent, &query)
+    })
+}

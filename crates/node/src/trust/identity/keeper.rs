@@ -1,0 +1,110 @@
+//! Keeps this node's credentials current: follows the trust document and the gossip keys, renews
+//! the certificate, and saves the result.
+
+mod backoff;
+mod local_ca;
+mod renewal;
+mod subscription;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_gossip::Gossip;
+use model::NodeId;
+
+use crate::base::blocking;
+use crate::base::state::store::StoreHandle;
+use crate::trust::identity::keeper::local_ca::LocalCa;
+use crate::trust::identity::local::LocalIdentity;
+use crate::trust::secrets::data_keys::DataKeys;
+
+/// The delay before another attempt to save the credentials.
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Where a node learns of changes.
+pub(crate) enum Source {
+    /// A server reads its own store.
+    Store {
+        store: StoreHandle,
+        keys: DataKeys,
+        /// The hosts that it advertises, for its certificate.
+        hosts: Vec<String>,
+    },
+    /// An agent subscribes to a server.
+    Servers { node_id: NodeId },
+}
+
+/// The task that maintains a node's credentials.
+pub(crate) struct Keeper {
+    pub(crate) identity: LocalIdentity,
+    pub(crate) gossip: Arc<Gossip>,
+    pub(crate) source: Source,
+}
+
+impl Keeper {
+    pub(crate) async fn run(self) {
+        let identity = &self.identity;
+        let follow_and_renew = async {
+            match self.source {
+                Source::Store { store, keys, hosts } => {
+                    let ca = LocalCa { store, keys, hosts };
+                    tokio::join!(ca.follow(identity), renewal::run_on_server(identity, &ca));
+                }
+                Source::Servers { node_id } => {
+                    let subscription = subscription::run(identity, node_id);
+                    tokio::join!(subscription, renewal::run_on_agent(identity));
+                }
+            }
+        };
+        tokio::join!(
+            Box::pin(follow_and_renew),
+            apply(identity, &self.gossip),
+            save(identity)
+        );
+    }
+}
+
+/// Passes the keys and the removed nodes to gossip, and notices this node's own removal.
+async fn apply(identity: &LocalIdentity, gossip: &Gossip) {
+    let mut changes = identity.watch_credentials();
+    loop {
+        gossip.set_keys(identity.gossip_key_ring());
+        let trust = identity.trust();
+        let removed = trust.removals.iter().filter_map(|removal| removal.node_id);
+        let mut removed: BTreeSet<_> = removed.collect();
+        // An agent reports its own node id, so its removal must not hide a server with that id.
+        for id in trust.servers.iter().filter_map(|server| server.node_id) {
+            removed.remove(&id);
+        }
+        gossip.set_removed(removed);
+        if trust.removals.get(identity.profile().id).is_some() {
+            identity.set_removed(true);
+        }
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Saves the credentials after each change. A node that cannot save keeps running.
+async fn save(identity: &LocalIdentity) {
+    let mut changes = identity.watch_credentials();
+    loop {
+        let credentials = changes.borrow_and_update().clone();
+        let directory = identity.directory().clone();
+        let Err(error) = blocking::run(move || directory.save(&credentials)).await else {
+            identity.problems().save = None;
+            if changes.changed().await.is_err() {
+                return;
+            }
+            continue;
+        };
+        let problem = format!("{error}; this node's new credentials are only in memory");
+        let previous = identity.problems().save.replace(problem);
+        if previous.is_none() {
+            tracing::error!(fault = %error, "failed to save this node's credentials; retrying");
+        }
+        tokio::time::sleep(SAVE_RETRY_DELAY).await;
+    }
+}

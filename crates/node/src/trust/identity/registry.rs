@@ -1,0 +1,93 @@
+//! An index of the identity records, rebuilt once per change and shared by all connections.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mesh_identity::{GossipKeys, IdentityId, IdentityRecord, SpiffeId, Trust, record_key};
+use model::MeshId;
+use store_mvcc::Image;
+use store_raft::Store;
+use tls::{KeyHash, PeerCertificate};
+use tokio::sync::watch;
+
+use crate::base::blocking;
+use crate::base::state::images::ImageStream;
+use crate::trust::identity::{ca_state, stored};
+use crate::trust::records;
+use crate::trust::secrets::data_keys::DataKeys;
+
+/// The newest registry; `None` until the local store has the mesh's CA.
+pub(crate) type RegistryWatch = watch::Receiver<Option<Arc<Registry>>>;
+
+/// The identities and keys of one image.
+pub(crate) struct Registry {
+    pub(crate) trust: Trust,
+    pub(crate) trust_json: Bytes,
+    /// `None` while this server lacks the data key that they are sealed under.
+    pub(crate) gossip_keys: Option<GossipKeys>,
+    /// The servers whose removal has been requested.
+    pub(crate) departures: BTreeSet<IdentityId>,
+    by_key: HashMap<KeyHash, Entry>,
+}
+
+struct Entry {
+    spiffe_id: String,
+    record: Arc<IdentityRecord>,
+}
+
+impl Registry {
+    /// Returns `None` if `image` has no CA.
+    pub(crate) fn of(image: &Image, mesh: MeshId, keys: &DataKeys) -> Option<Self> {
+        let trust = ca_state::trust(image, mesh).ok()?;
+        let entry = |record: IdentityRecord| {
+            let spiffe_id = SpiffeId {
+                trust_domain: trust.trust_domain.clone(),
+                role: record.role,
+                id: record.id,
+            };
+            let key = record.public_key.fingerprint().0;
+            let (spiffe_id, record) = (spiffe_id.to_string(), Arc::new(record));
+            (key, Entry { spiffe_id, record })
+        };
+        Some(Self {
+            by_key: stored::identities(image).into_iter().map(entry).collect(),
+            departures: stored::departures(image).collect(),
+            gossip_keys: ca_state::gossip_keys(image, keys).ok(),
+            trust_json: trust.to_json().into(),
+            trust,
+        })
+    }
+
+    /// The identity that has both the certificate's SPIFFE id and its key.
+    pub(crate) fn find(&self, peer: &PeerCertificate) -> Option<&Arc<IdentityRecord>> {
+        let entry = self.by_key.get(&peer.key_hash)?;
+        (entry.spiffe_id == peer.uri).then_some(&entry.record)
+    }
+}
+
+/// Publishes a registry after each change of the identity records or the data keys. Never returns.
+pub(crate) async fn follow(
+    store: Store,
+    keys: DataKeys,
+    registry: watch::Sender<Option<Arc<Registry>>>,
+) {
+    let (mut images, mut key_changes) = (ImageStream::of(&store), keys.changes());
+    let mut image = images.next().await.image;
+    let mut is_stale = true;
+    loop {
+        if let Some(mesh) = store.mesh_id().filter(|_| is_stale) {
+            let (image, keys) = (image.clone(), keys.clone());
+            let built = blocking::run(move || Registry::of(&image, mesh, &keys)).await;
+            registry.send_replace(built.map(Arc::new));
+            is_stale = false;
+        }
+        tokio::select! {
+            next = images.next() => {
+                is_stale |= next.repaired || records::changed(&image, &next.image, record_key::PREFIX);
+                image = next.image;
+            }
+            Ok(()) = key_changes.changed() => is_stale = true,
+        }
+    }
+}
