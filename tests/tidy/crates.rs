@@ -8,6 +8,7 @@ use super::{assert_none, root};
 /// The layer and family of every crate. A crate may depend only on lower layers, and on no other
 /// family.
 const LAYERS: &[(&str, u8, &str)] = &[
+    ("atomic-file", 0, ""),
     ("base2histogram", 0, ""),
     ("model", 0, ""),
     ("lifecycle", 0, ""),

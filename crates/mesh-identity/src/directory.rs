@@ -4,9 +4,9 @@
 //! set up once that exists. A crash can leave a certificate and a trust document of different ages,
 //! which the next renewal repairs, because it needs only the key.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -149,31 +149,31 @@ impl CredentialsDir {
     /// Returns the saved key, after generating one if there is none. A join that is repeated after
     /// a lost response thus presents the same key.
     pub fn load_or_create_key(&self) -> Result<KeyPair, DirectoryError> {
-        let directory = self.lock()?;
+        let _lock = self.lock()?;
         if self.key_file().exists() {
             return self.read(KEY_FILE, KeyPair::from_pem);
         }
         let key = KeyPair::generate();
-        self.write(&directory, KEY_FILE, &key.to_pem())?;
+        self.write(KEY_FILE, &key.to_pem())?;
         Ok(key)
     }
 
     /// Writes the files that have changed, creating the directory if necessary. Several processes
     /// may save at once.
     pub fn save(&self, credentials: &Credentials) -> Result<(), DirectoryError> {
-        let directory = self.lock()?;
-        self.write(&directory, KEY_FILE, &credentials.key.to_pem())?;
-        self.write(&directory, CA_FILE, &credentials.trust.roots_pem())?;
-        self.write(&directory, CERTIFICATE_FILE, credentials.certificate.pem())?;
+        let _lock = self.lock()?;
+        self.write(KEY_FILE, &credentials.key.to_pem())?;
+        self.write(CA_FILE, &credentials.trust.roots_pem())?;
+        self.write(CERTIFICATE_FILE, credentials.certificate.pem())?;
         if let Some(keys) = &credentials.gossip_keys {
-            self.write(&directory, GOSSIP_KEYS_FILE, &keys.to_secret())?;
+            self.write(GOSSIP_KEYS_FILE, &keys.to_secret())?;
         }
         let identity = IdentityFile {
             profile: credentials.profile.clone(),
             trust: credentials.trust.clone(),
         };
         let json = serde_json::to_string_pretty(&identity).expect("the identity is plain JSON");
-        self.write(&directory, IDENTITY_FILE, &json)
+        self.write(IDENTITY_FILE, &json)
     }
 
     /// Reads the saved credentials of the node's services. Those that are damaged or no longer
@@ -213,11 +213,9 @@ impl CredentialsDir {
                     .recursive(true)
                     .mode(0o700)
                     .create(&self.0)?;
-                File::open(self.0.join(".."))?.sync_all()?;
+                atomic_file::sync_parent(&self.0)?;
             }
-            let directory = File::open(&self.0)?;
-            directory.lock()?;
-            Ok(directory)
+            atomic_file::lock_dir(&self.0)
         };
         lock().map_err(|error| write_error(&self.0, error))
     }
@@ -237,22 +235,13 @@ impl CredentialsDir {
         }
     }
 
-    fn write(&self, directory: &File, name: &str, text: &str) -> Result<(), DirectoryError> {
+    /// The caller holds the lock.
+    fn write(&self, name: &str, text: &str) -> Result<(), DirectoryError> {
         let path = self.0.join(name);
         if fs::read(&path).is_ok_and(|current| current == text.as_bytes()) {
             return Ok(());
         }
-        let temporary = self.0.join(format!("{name}.tmp"));
-        let replace = || {
-            let mut options = OpenOptions::new();
-            options.write(true).create(true).truncate(true).mode(0o600);
-            let mut file = options.open(&temporary)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&temporary, &path)?;
-            directory.sync_all()
-        };
-        replace().map_err(|error| write_error(&path, error))
+        atomic_file::replace(&path, text.as_bytes()).map_err(|error| write_error(&path, error))
     }
 }
 

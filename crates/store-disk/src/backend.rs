@@ -161,7 +161,7 @@ impl Backend {
         if let Err(source) = durable::create_dir(&path) {
             return fail("create", &path, source);
         }
-        if let Err(source) = durable::replace_file(&marker, b"") {
+        if let Err(source) = atomic_file::replace(&marker, b"") {
             return fail("write", &marker, source);
         }
         let written = data_dir.path().join(WRITTEN_FILE);
@@ -241,7 +241,7 @@ impl Backend {
             return Ok(());
         }
         if attempts.len() < OPEN_ATTEMPTS_MAX {
-            durable::replace_file(&retries_file, &[&attempts[..], b"."].concat())?;
+            atomic_file::replace(&retries_file, &[&attempts[..], b"."].concat())?;
         } else {
             let unreadable_dir = data_dir.path().join(UNREADABLE_DIR);
             if unreadable_dir.exists() {
@@ -260,7 +260,7 @@ impl Backend {
     pub fn wipe(data_dir: &DataDir) -> io::Result<()> {
         let dir = data_dir.path().join(DIR_NAME);
         remove_with_retries(|| fs::remove_dir_all(&dir))?;
-        durable::sync_dir(data_dir.path())?;
+        atomic_file::sync_dir(data_dir.path())?;
         durable::remove_file(&data_dir.path().join(OPENING_FILE))?;
         durable::remove_file(&data_dir.path().join(WRITTEN_FILE))
     }

@@ -14,7 +14,6 @@ use model::{MeshId, NodeId};
 
 use crate::codec::{self, CodecError, Format};
 use crate::data_dir::corruption_marker::CORRUPTION_MARKER_FILE;
-use crate::file::durable;
 
 pub(crate) mod corruption_marker;
 mod error;
@@ -144,7 +143,7 @@ impl DataDir {
                 }
             });
         // A rename just before a process crash may not be durable yet.
-        durable::sync_dir(&path).map_err(|source| OpenError::Io {
+        atomic_file::sync_dir(&path).map_err(|source| OpenError::Io {
             action: "sync",
             path: path.clone(),
             source,
@@ -243,7 +242,7 @@ impl DataDir {
 
     fn save(&self, name: &str, bytes: &[u8]) -> Result<(), SaveError> {
         let path = self.inner.path.join(name);
-        durable::replace_file(&path, bytes).map_err(|source| SaveError::Io { path, source })
+        atomic_file::replace(&path, bytes).map_err(|source| SaveError::Io { path, source })
     }
 
     fn metadata(&self) -> MutexGuard<'_, Metadata> {
@@ -281,7 +280,7 @@ fn create(path: &Path) -> Result<(), OpenError> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .and_then(|()| durable::sync_dir(durable::parent(path)))
+        .and_then(|()| atomic_file::sync_parent(path))
         .map_err(|error| open_error("create", path, path, error))
 }
 
@@ -328,7 +327,7 @@ fn create_identity(dir: &Path) -> Result<Identity, OpenError> {
     }
     // Too many protocols use zero for "no node".
     let node_id = rand::random_range(1..=u64::MAX);
-    durable::replace_file(
+    atomic_file::replace(
         &path,
         &codec::encode(IDENTITY_FORMAT, &IdentityRecord { node_id }),
     )

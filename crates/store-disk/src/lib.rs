@@ -38,7 +38,6 @@ pub use data_dir::corruption_marker::CorruptionMarker;
 pub use data_dir::{
     BootstrapCommitment, DataDir, Identity, OpenError, SaveError, StagedDataDir, StagingError,
 };
-pub use file::durable::replace_file;
 pub use file::partial::PartialFile;
 pub use file::space::is_disk_full;
 pub use histogram::{Histogram, SharedHistogram};

@@ -103,7 +103,7 @@ impl SnapshotStore {
         let found = list(&dir)?;
         // The listed files are relied on from now on, but their names may not be durable if the
         // process died between the rename and the sync.
-        durable::sync_dir(&dir)?;
+        atomic_file::sync_dir(&dir)?;
         for path in found {
             match Snapshot::open(&path) {
                 Ok(snapshot) => catalog.intact.push(snapshot),
@@ -159,7 +159,7 @@ impl SnapshotStore {
     pub fn begin(&self, index: u64, meta: &[u8]) -> io::Result<SnapshotWriter> {
         let ordinal = self.inner.writers.fetch_add(1, Ordering::Relaxed);
         let path = self.inner.dir.join(format!("{index:016x}.{EXTENSION}"));
-        let temp = durable::temp_path(&path.with_extension(format!("{ordinal}")));
+        let temp = atomic_file::temp_path(&path.with_extension(format!("{ordinal}")));
         SnapshotWriter::begin(
             self,
             path,
@@ -228,7 +228,7 @@ fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
         let Some(name) = path.file_name().and_then(|name| name.to_str()) else {
             continue;
         };
-        if name.ends_with(durable::TEMP_SUFFIX) {
+        if name.ends_with(atomic_file::TEMP_SUFFIX) {
             durable::remove_file(&path)?;
         } else if name
             .strip_suffix(EXTENSION)

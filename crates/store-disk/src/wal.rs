@@ -137,7 +137,7 @@ impl Wal {
         let dir = data_dir.path().join(DIR_NAME);
         durable::create_dir(&dir).map_err(io_error("create", &dir))?;
         // The previous process may have died before the directory entries were durable.
-        durable::sync_dir(&dir).map_err(io_error("sync", &dir))?;
+        atomic_file::sync_dir(&dir).map_err(io_error("sync", &dir))?;
         let created_marker = data_dir.path().join(CREATED_FILE);
         let Recovery {
             log_index,
@@ -156,7 +156,7 @@ impl Wal {
             None => create_first_segment(&dir, &options).map_err(io_error("write", &dir))?,
         };
         if !created_marker.exists() {
-            durable::replace_file(&created_marker, b"")
+            atomic_file::replace(&created_marker, b"")
                 .map_err(io_error("write", &created_marker))?;
         }
         let summary = log_index.summary().clone();

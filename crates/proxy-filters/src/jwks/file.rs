@@ -1,7 +1,7 @@
 //! The copy of a fetched key set on disk, which lets a node restart while the key server is down.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -69,20 +69,9 @@ impl KeyFile {
 
     fn write(&self, keys: &KeySet) -> io::Result<()> {
         fs::create_dir_all(&self.dir)?;
-        // The name is random because filters with different intervals write the same file.
-        let temporary = self
-            .path
-            .with_extension(format!("{:x}.tmp", rand::random::<u64>()));
-        let written = File::create_new(&temporary).and_then(|mut file| {
-            file.write_all(&serde_json::to_vec(keys)?)?;
-            file.sync_all()?;
-            fs::rename(&temporary, &self.path)
-        });
-        if written.is_err() {
-            let _ = fs::remove_file(&temporary);
-        }
-        written?;
-        File::open(&self.dir)?.sync_all()?;
+        // Filters with different intervals write the same file.
+        let _lock = atomic_file::lock_dir(&self.dir)?;
+        atomic_file::replace(&self.path, &serde_json::to_vec(keys)?)?;
         prune(&self.dir, FILES_MAX)
     }
 }

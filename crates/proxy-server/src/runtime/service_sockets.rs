@@ -8,8 +8,8 @@
 //! only on request, and a port that another program has is not tried again until the next request.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -150,7 +150,8 @@ impl ServiceSockets {
             return;
         };
         let text = self.addresses.to_text();
-        if let Ok(Err(error)) = spawn_blocking(move || replace_file(&file, &text)).await {
+        let save = move || atomic_file::replace(&file, text.as_bytes());
+        if let Ok(Err(error)) = spawn_blocking(save).await {
             tracing::warn!(
                 %error,
                 "failed to save the addresses of services; some may change at the next restart"
@@ -349,12 +350,4 @@ fn log_new_errors(before: &[ServiceListenerError], now: &[ServiceListenerError])
     if let Some(error) = errors.find(|it| !known.contains(&(&it.purpose, &it.message))) {
         tracing::warn!(%error, errors = now.len(), "failed to listen for service calls");
     }
-}
-
-fn replace_file(path: &Path, text: &str) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    let mut file = File::create(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_data()?;
-    fs::rename(temporary, path)
 }

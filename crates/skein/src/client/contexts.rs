@@ -4,7 +4,7 @@
 
 use std::fmt;
 use std::fs;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -113,9 +113,8 @@ impl Contexts {
     pub(crate) fn set_current(&self, name: &ContextName) -> Result<(), CommandError> {
         let path = self.current_file();
         let replace = || {
-            let mut file = tempfile::NamedTempFile::new_in(&self.root)?;
-            writeln!(file, "{name}")?;
-            file.persist(&path).map(drop).map_err(io::Error::from)
+            let _lock = atomic_file::lock_dir(&self.root)?;
+            atomic_file::replace(&path, format!("{name}\n").as_bytes())
         };
         replace().map_err(|error| file_error("write", &path, &error))
     }

@@ -155,11 +155,9 @@ impl Deployment {
         for (index, process) in self.upstreams.iter().enumerate() {
             all["upstreams"][index]["pid"] = json!(pid(process));
         }
-        // Replace the file atomically, so that readers never see a partial one.
-        let next = self.layout.dir.join("demo.json.next");
-        write(&next, &format!("{all:#}\n"))?;
-        std::fs::rename(&next, self.layout.manifest_path())?;
-        Ok(())
+        let path = self.layout.manifest_path();
+        atomic_file::replace_unsynced(&path, format!("{all:#}\n").as_bytes())
+            .map_err(|error| write_error(&path, &error))
     }
 }
 

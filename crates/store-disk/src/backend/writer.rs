@@ -8,7 +8,6 @@ use super::db::{STALL_POLLS, STALL_POLLS_AFTER_FAILURE, Watchdog, catch_panic};
 use super::error::TreeError;
 use super::queue::{Changes, Shared};
 use super::tree::LsmTree;
-use crate::file::durable;
 use crate::histogram::SharedHistogram;
 
 pub(super) struct Writer {
@@ -63,7 +62,7 @@ impl Writer {
         }
         if writes && let Some(written) = self.written_marker.take() {
             self.tree.flush()?;
-            durable::replace_file(&written, b"")?;
+            atomic_file::replace(&written, b"")?;
         }
         // Otherwise sled flushes on its own schedule: the backend may lag, and the log needs the
         // disk.
@@ -83,7 +82,7 @@ fn fail(shared: &Shared, marker: &Path, failure: &TreeError) {
     if shared.failure().is_some() {
         return;
     }
-    if let Err(error) = durable::replace_file(marker, b"") {
+    if let Err(error) = atomic_file::replace(marker, b"") {
         tracing::error!(path = %marker.display(), %error, "failed to mark the backend as incomplete");
     }
     tracing::error!(

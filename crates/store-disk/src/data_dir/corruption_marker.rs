@@ -47,7 +47,7 @@ impl CorruptionMarker {
             }
             Self::Backend => "rows\nThe rows are made anew at the next start.\n",
         };
-        durable::replace_file(&data.path().join(CORRUPTION_MARKER_FILE), text.as_bytes())
+        atomic_file::replace(&data.path().join(CORRUPTION_MARKER_FILE), text.as_bytes())
     }
 
     /// Removes the marker durably.

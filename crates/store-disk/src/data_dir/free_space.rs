@@ -14,7 +14,7 @@ impl DataDir {
     /// # Errors
     /// Any I/O error other than a full disk.
     pub fn has_space(&self, bytes: u64) -> io::Result<bool> {
-        let path = durable::temp_path(&self.path().join("room"));
+        let path = atomic_file::temp_path(&self.path().join("room"));
         // A probe file left by a crash would occupy the space being checked for.
         durable::remove_file(&path)?;
         let stats = rustix::fs::statvfs(self.path())?;

@@ -122,7 +122,7 @@ fn write_marker(path: &Path, phase: Phase, backup_dir: &str) -> io::Result<()> {
         "{keyword} {backup_dir}\nThe content of this data directory is being exchanged. If that was interrupted, \
          the node finishes it when it starts.\n"
     );
-    durable::replace_file(&path.join(REPLACING_FILE), text.as_bytes())
+    atomic_file::replace(&path.join(REPLACING_FILE), text.as_bytes())
 }
 
 fn parse_marker(text: &str) -> Option<(Phase, &str)> {
@@ -147,7 +147,7 @@ fn swap(path: &Path, phase: Phase, backup_dir: &str) -> io::Result<()> {
     move_content(&new, path)?;
     match fs::remove_dir_all(&new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => durable::sync_dir(path)?,
+        _ => atomic_file::sync_dir(path)?,
     }
     durable::remove_file(&path.join(REPLACING_FILE))
 }
@@ -159,9 +159,9 @@ fn move_content(from: &Path, to: &Path) -> io::Result<()> {
             _ => {}
         }
     }
-    durable::sync_dir(to)?;
+    atomic_file::sync_dir(to)?;
     if from.exists() {
-        durable::sync_dir(from)?;
+        atomic_file::sync_dir(from)?;
     }
     Ok(())
 }

@@ -72,7 +72,7 @@ impl DataDir {
             path: path.clone(),
             source,
         };
-        durable::replace_file(&path.join(UNFINISHED_FILE), MARKER_TEXT.as_bytes()).map_err(fail)?;
+        atomic_file::replace(&path.join(UNFINISHED_FILE), MARKER_TEXT.as_bytes()).map_err(fail)?;
         for name in STATE_FILES.iter().chain([&IDENTITY_FILE]) {
             remove(&path.join(name)).map_err(fail)?;
         }
@@ -93,7 +93,7 @@ impl StagedDataDir {
     /// An I/O error. The directory then stays unfinished.
     pub fn finish(self) -> Result<(), StagingError> {
         let path = self.data.path();
-        durable::sync_dir(path)
+        atomic_file::sync_dir(path)
             .and_then(|()| durable::remove_file(&path.join(UNFINISHED_FILE)))
             .map_err(|source| StagingError::Io {
                 path: path.to_owned(),

@@ -5,8 +5,6 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::file::durable;
-
 /// Sync after this many bytes, so that other users of the disk do not wait for the whole file.
 const SYNC_BYTES: usize = 4 * 1024 * 1024;
 
@@ -73,7 +71,7 @@ impl PartialFile {
     pub fn finish(mut self, path: &Path) -> io::Result<()> {
         fs::rename(&self.temp, path)?;
         self.finished = true;
-        durable::sync_dir(durable::parent(path))
+        atomic_file::sync_parent(path)
     }
 }
 

@@ -136,7 +136,7 @@ impl SealedSnapshot {
         let writer = &mut self.writer;
         // The planted bug skips the rename, so the snapshot works until a crash loses it.
         if !planted::is(Bug::EarlyPurge) {
-            durable::publish(&writer.temp, &writer.path)?;
+            atomic_file::publish(&writer.temp, &writer.path)?;
         }
         writer.finished = true;
         let snapshot = self.snapshot.renamed(&writer.path);

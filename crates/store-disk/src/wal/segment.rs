@@ -74,7 +74,7 @@ impl Segment {
         disk: &dyn Disk,
     ) -> io::Result<Self> {
         let path = dir.join(format!("{:016x}.{EXTENSION}", start.number));
-        let temp = durable::temp_path(&path);
+        let temp = atomic_file::temp_path(&path);
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -97,7 +97,7 @@ impl Segment {
         disk.sync_data(&file)?;
         // A full fsync, once per file: recovery relies on the file's length.
         file.sync_all()?;
-        durable::publish(&temp, &path)?;
+        atomic_file::publish(&temp, &path)?;
         let SegmentStart {
             number,
             start_index: opens_at,
@@ -200,7 +200,7 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
         let Some(name) = path.file_name().and_then(|name| name.to_str()) else {
             continue;
         };
-        if name.ends_with(durable::TEMP_SUFFIX) {
+        if name.ends_with(atomic_file::TEMP_SUFFIX) {
             durable::remove_file(&path)?;
             continue;
         }

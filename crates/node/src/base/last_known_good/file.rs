@@ -54,7 +54,7 @@ pub(super) fn write<T: Serialize>(
     content: &T,
 ) -> std::io::Result<(u32, usize)> {
     let (bytes, checksum) = framed(header, &serde_json::to_vec(content)?);
-    store_disk::replace_file(path, &bytes)?;
+    atomic_file::replace(path, &bytes)?;
     Ok((checksum, bytes.len()))
 }
 

@@ -39,7 +39,7 @@ impl Journal {
     /// Replaces the journal with an empty one for the given base file.
     pub(super) fn create(data_dir: &Path, base_checksum: u32) -> io::Result<Self> {
         let path = data_dir.join(FILE);
-        store_disk::replace_file(&path, first_line(base_checksum).as_bytes())?;
+        atomic_file::replace(&path, first_line(base_checksum).as_bytes())?;
         let file = OpenOptions::new().append(true).open(path)?;
         Ok(Self { file, bytes: 0 })
     }

@@ -56,7 +56,7 @@ impl ModuleCache {
         for digest in digests(config).filter(|digest| !self.path(digest).exists()) {
             let saved = self.read_from_store(&digest).and_then(|module| {
                 fs::create_dir_all(&self.directory)?;
-                store_disk::replace_file(&self.path(&digest), &module)
+                atomic_file::replace(&self.path(&digest), &module)
             });
             if let Err(error) = saved {
                 tracing::warn!(

@@ -63,9 +63,7 @@ impl Ledger {
     /// Does not sync, because this delays a config and needs to outlive only the process.
     pub(super) fn save(&self, data_dir: &Path) -> io::Result<()> {
         let (bytes, _) = file::framed(HEADER, &serde_json::to_vec(self)?);
-        let temporary = data_dir.join(format!("{FILE}.tmp"));
-        std::fs::write(&temporary, bytes)?;
-        std::fs::rename(temporary, data_dir.join(FILE))
+        atomic_file::replace_unsynced(&data_dir.join(FILE), &bytes)
     }
 
     /// Puts a revision on probation that is new to this node. If it only repeats the content of a

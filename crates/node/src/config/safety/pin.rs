@@ -3,9 +3,8 @@
 //!
 //! They hold no secret and are world-readable, so a node can read what root has written.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::fs;
+use std::io;
 use std::path::Path;
 
 use model::ConfigRevision;
@@ -24,18 +23,18 @@ pub(super) fn load(data_dir: &Path) -> Result<Option<ConfigRevision>, LoadError>
 
 pub(super) fn save(data_dir: &Path, revision: ConfigRevision) -> io::Result<()> {
     let (bytes, _) = file::framed(HEADER, revision.to_string().as_bytes());
-    replace(data_dir, PIN_FILE, &bytes)
+    atomic_file::replace_world_readable(&data_dir.join(PIN_FILE), &bytes)
 }
 
 /// Returns whether there was a pin.
 pub(super) fn remove(data_dir: &Path) -> io::Result<bool> {
     let existed = remove_file(&data_dir.join(PIN_FILE))?;
-    File::open(data_dir)?.sync_all()?;
+    atomic_file::sync_dir(data_dir)?;
     Ok(existed)
 }
 
 pub(super) fn request_retry(data_dir: &Path) -> io::Result<()> {
-    replace(data_dir, RETRY_FILE, b"")
+    atomic_file::replace_world_readable(&data_dir.join(RETRY_FILE), b"")
 }
 
 pub(super) fn is_retry_requested(data_dir: &Path) -> bool {
@@ -45,18 +44,6 @@ pub(super) fn is_retry_requested(data_dir: &Path) -> bool {
 /// Returns whether there was a request, and it is gone now.
 pub(super) fn take_retry_request(data_dir: &Path) -> bool {
     is_retry_requested(data_dir) && remove_file(&data_dir.join(RETRY_FILE)).unwrap_or(false)
-}
-
-/// Replaces a file atomically and durably. It follows no link that the node's user has placed.
-fn replace(data_dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let temporary = data_dir.join(format!("{name}.tmp"));
-    remove_file(&temporary)?;
-    let mut file = File::create_new(&temporary)?;
-    file.set_permissions(Permissions::from_mode(0o644))?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(temporary, data_dir.join(name))?;
-    File::open(data_dir)?.sync_all()
 }
 
 fn remove_file(path: &Path) -> io::Result<bool> {

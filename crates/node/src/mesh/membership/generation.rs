@@ -19,7 +19,7 @@ pub(crate) fn next(data_dir: &Path, started: SystemTime) -> u64 {
     let text = std::fs::read_to_string(&path).unwrap_or_default();
     let stored: u64 = text.trim().parse().unwrap_or(0);
     let generation = by_clock.max(stored.saturating_add(MARGIN));
-    if let Err(error) = store_disk::replace_file(&path, format!("{generation}\n").as_bytes()) {
+    if let Err(error) = atomic_file::replace(&path, format!("{generation}\n").as_bytes()) {
         tracing::warn!(%error, "failed to save the gossip generation");
     }
     generation

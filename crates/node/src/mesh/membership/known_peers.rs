@@ -43,7 +43,7 @@ pub(crate) async fn persist(mut peers: watch::Receiver<Arc<Peers>>, info: Arc<No
             .collect();
         if !alive.is_empty() && !alive.is_subset(&saved) {
             let text: String = alive.iter().map(|address| format!("{address}\n")).collect();
-            let save = move |dir: &Path| store_disk::replace_file(&dir.join(FILE), text.as_bytes());
+            let save = move |dir: &Path| atomic_file::replace(&dir.join(FILE), text.as_bytes());
             match info.with_data_dir(save).await {
                 Ok(()) => saved = alive,
                 Err(error) => tracing::warn!(fault = %error, "failed to save the known peers"),

@@ -167,7 +167,7 @@ impl Founding {
 
     fn save(&self, data_dir: &Path) -> Result<(), FoundingError> {
         let (path, json) = (data_dir.join(FILE), serde_json::to_vec(self));
-        let saved = store_disk::replace_file(&path, &json.expect("records are plain data"));
+        let saved = atomic_file::replace(&path, &json.expect("records are plain data"));
         saved.map_err(|source| FoundingError::File { path, source })
     }
 

@@ -341,7 +341,7 @@ fn quarantine(data_dir: &Path) -> io::Result<PathBuf> {
 }
 
 fn write(path: &Path, ring: &DataKeyRing) -> Result<(), DataKeyError> {
-    let written = store_disk::replace_file(path, ring.text().as_bytes());
+    let written = atomic_file::replace(path, ring.text().as_bytes());
     written.map_err(|source| DataKeyError::Io {
         path: path.to_owned(),
         source,
