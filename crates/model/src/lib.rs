@@ -2,13 +2,17 @@
 //! reserved key prefixes. This crate does no I/O.
 
 mod address;
+mod certificates;
 mod ids;
 mod reserved;
+mod resource_name;
 mod version;
 
 pub use address::{Host, HostPort, ParseAddressError};
+pub use certificates::{CaSource, ChallengeType};
 pub use ids::{ConfigRevision, MeshId, NodeId, NodeName, ParseIdError, ParseNameError};
 pub use reserved::{
     CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, MODULE_PREFIX, RESERVED_PREFIX,
 };
+pub use resource_name::ResourceName;
 pub use version::{ParseVersionError, Version};

@@ -3,8 +3,8 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use instant_acme::{AccountBuilder, ExternalAccountKey, Identifier, NewAccount, NewOrder};
+use model::CaSource;
 use proxy_client::{Client, ClientOptions};
-use proxy_config::compiled::CaSource;
 
 use crate::error::Error;
 use crate::order::Order;

@@ -1,6 +1,6 @@
 //! A challenge, as nodes need it to respond to the CA.
 
-use proxy_config::compiled::ChallengeType;
+use model::ChallengeType;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, ErrorKind};

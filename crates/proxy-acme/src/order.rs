@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use instant_acme::{AuthorizationStatus, ChallengeStatus, OrderStatus, RetryPolicy};
-use proxy_config::compiled::ChallengeType;
+use model::ChallengeType;
 
 use crate::certificate::{Certificate, CertificateKey};
 use crate::challenge::Challenge;

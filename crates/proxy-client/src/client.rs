@@ -10,7 +10,7 @@ use http::uri::{Authority, Scheme};
 use http::{HeaderValue, Method, Request, Uri, header};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
-use proxy_config::compiled::CaSource;
+use model::CaSource;
 
 use crate::connect::{Connector, Origin};
 use crate::message::{Error, Limits, Response};

@@ -4,7 +4,7 @@
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Instant;
 
-use proxy_config::compiled::CaSource;
+use model::CaSource;
 use tls::{ClientContext, ClientSettings, PemSource, RELOAD_INTERVAL, Version};
 use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
@@ -30,7 +30,7 @@ impl Trust {
         let source = match ca {
             CaSource::File(path) => PemSource::new("trusted_ca", &**path),
             CaSource::Secret { name, trusted_ca } => {
-                let text = trusted_ca.text().clone();
+                let text = trusted_ca.clone();
                 PemSource::inline("trusted_ca", &format!("Secret/{name}"), text)
             }
         };

@@ -293,7 +293,7 @@ fn ca(source: &CaSource) -> Value {
         CaSource::Secret {
             name: _,
             trusted_ca,
-        } => json!({"inline_string": trusted_ca.text().to_string()}),
+        } => json!({"inline_string": trusted_ca.to_string()}),
     }
 }
 

@@ -53,7 +53,7 @@ pub(super) fn settings_checksum(issuer: &Issuer) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(format!("{acme:?}").as_bytes());
     if let Some(CaSource::Secret { trusted_ca, .. }) = &acme.trusted_ca {
-        hasher.update(trusted_ca.text().as_bytes());
+        hasher.update(trusted_ca.as_bytes());
     }
     hasher.finalize()
 }

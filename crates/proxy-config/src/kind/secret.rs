@@ -125,7 +125,8 @@ impl SecretLookup for CompileContext<'_> {
 
     fn trusted_ca(&self, name: &Name) -> Option<CaSource> {
         let name = name.within(self.resource.namespace());
-        let trusted_ca = self.outputs.get::<SecretSpec>(&name)?.trusted_ca.clone()?;
+        let secret = self.outputs.get::<SecretSpec>(&name)?;
+        let trusted_ca = secret.trusted_ca.as_ref()?.text().clone();
         Some(CaSource::Secret { name, trusted_ca })
     }
 }

@@ -8,6 +8,7 @@ pub(crate) mod upstream;
 
 use std::fmt;
 
+pub use model::CaSource;
 use schemars::JsonSchema;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
@@ -138,29 +139,6 @@ impl fmt::Display for CertificateSource {
             Self::Files {
                 certificate_chain, ..
             } => f.write_str(certificate_chain),
-            Self::Secret { name, .. } => write!(f, "Secret/{name}"),
-        }
-    }
-}
-
-/// Where trusted CAs come from.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CaSource {
-    /// A PEM file on the node.
-    File(Box<str>),
-    /// A Secret.
-    Secret {
-        /// The Secret's name.
-        name: ResourceName,
-        /// The CAs.
-        trusted_ca: CertificatePem,
-    },
-}
-
-impl fmt::Display for CaSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File(path) => f.write_str(path),
             Self::Secret { name, .. } => write!(f, "Secret/{name}"),
         }
     }

@@ -4,29 +4,13 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+pub use model::ResourceName;
+
 use super::{ValueError, text_form};
 
 /// The namespace of resources that specify none.
 pub const DEFAULT_NAMESPACE: &str = "default";
-/// A resource's namespace and name. Displayed as `namespace/name`, or as `name` in the namespace
-/// `default`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ResourceName {
-    /// The namespace.
-    pub namespace: Arc<str>,
-    /// The name, unique for its kind in the namespace.
-    pub name: Arc<str>,
-}
 
-impl fmt::Display for ResourceName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if &*self.namespace == "default" {
-            f.write_str(&self.name)
-        } else {
-            write!(f, "{}/{}", self.namespace, self.name)
-        }
-    }
-}
 /// The name of a resource or namespace: 1 to 63 letters, digits, `-`, `_` or `.`, starting with a
 /// letter or digit.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

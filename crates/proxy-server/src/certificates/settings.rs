@@ -78,7 +78,7 @@ fn trusted_ca(source: &CaSource) -> PemSource {
     match source {
         CaSource::File(path) => PemSource::new("trusted_ca", &**path),
         CaSource::Secret { name, trusted_ca } => {
-            let text = trusted_ca.text().clone();
+            let text = trusted_ca.clone();
             PemSource::inline("trusted_ca", &format!("Secret/{name}"), text)
         }
     }

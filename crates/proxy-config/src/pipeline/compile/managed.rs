@@ -205,6 +205,6 @@ fn ca_source(set: &ConfigSet, ca: &TrustedCa, namespace: &Arc<str>) -> Option<Ca
     let Spec::Secret(secret) = &set.resource(&id)?.spec else {
         return None;
     };
-    let trusted_ca = secret.trusted_ca.clone()?;
+    let trusted_ca = secret.trusted_ca.as_ref()?.text().clone();
     Some(CaSource::Secret { name, trusted_ca })
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+pub use model::ChallengeType;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -76,35 +77,6 @@ pub struct ExternalAccountSpec {
     pub key_id: String,
     /// A file on every server with the HMAC key from the CA, in base64url.
     pub key_file: FilePath,
-}
-
-/// How the CA verifies control of a name.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
-)]
-pub enum ChallengeType {
-    /// A request to port 80, which any http listener serves before routing.
-    #[serde(rename = "http-01")]
-    Http01,
-    /// A handshake on port 443, which any listener with `tls: auto` completes.
-    #[serde(rename = "tls-alpn-01")]
-    TlsAlpn01,
-}
-
-impl ChallengeType {
-    /// The name in the config and in ACME.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Http01 => "http-01",
-            Self::TlsAlpn01 => "tls-alpn-01",
-        }
-    }
-}
-
-impl fmt::Display for ChallengeType {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
 }
 
 impl AcmeSpec {
