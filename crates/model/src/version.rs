@@ -35,8 +35,8 @@ impl Version {
         Some(Self { minor, ..self }).filter(|before| *before >= Self::FIRST)
     }
 
-    /// Whether a node of this version can run at the cluster version `cluster`: it must understand
-    /// everything the cluster writes, and be at most one minor version ahead.
+    /// Whether a node of this version can run beside nodes of the cluster version `cluster`: it must
+    /// understand everything that they write, and be at most one minor version ahead.
     pub fn is_compatible_with(self, cluster: Self) -> bool {
         self == cluster || self.previous() == Some(cluster)
     }

@@ -16,11 +16,11 @@ use crate::convert;
 use crate::error::StartError;
 use crate::log::LogStore;
 
-/// This binary's version is incompatible with the cluster version.
+/// This binary's version is older than the cluster version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this node runs version {local}, but the cluster version is {cluster}: {}",
-    remedy(*.local, *.cluster)
+    "this node runs version {local}, but the cluster version is {cluster}: run version {cluster} \
+     or the next minor version"
 )]
 pub(crate) struct VersionMismatch {
     local: Version,
@@ -41,19 +41,11 @@ pub(super) fn start_error(error: io::Error) -> StartError {
     }
 }
 
-fn remedy(local: Version, cluster: Version) -> String {
-    if local < cluster {
-        format!("run version {cluster} or the next minor version")
-    } else {
-        "upgrade every node, including this one, one minor version at a time".to_owned()
-    }
-}
-
 /// Checks that version `local` can continue from `image`. Any version can until a cluster version
-/// is set.
+/// is set, and the data and backups of every earlier version stay readable.
 pub(crate) fn check_version(local: Version, image: &Image) -> Result<(), VersionMismatch> {
     match image.meta().version {
-        Some(agreed) if !local.is_compatible_with(agreed.version) => Err(VersionMismatch {
+        Some(agreed) if local < agreed.version => Err(VersionMismatch {
             local,
             cluster: agreed.version,
         }),

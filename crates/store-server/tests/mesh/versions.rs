@@ -124,7 +124,7 @@ async fn only_the_same_or_the_next_minor_version_can_join() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_too_old_or_too_new_does_not_start() {
+async fn only_a_node_that_is_older_than_its_data_does_not_start() {
     let mut mesh = mesh_of(1, v(2)).await;
     agreed(&mesh, v(2), false).await;
     let store = mesh.node(0).store.clone();
@@ -139,33 +139,21 @@ async fn a_node_that_is_too_old_or_too_new_does_not_start() {
         DataDir::open(mesh.dirs[0].path()).ok()
     })
     .await;
-    for (version, expected) in [
-        (
-            v(1),
-            "this node runs version 0.1, but the cluster version is 0.2: run version 0.2 or the \
-             next minor version",
-        ),
-        (
-            v(4),
-            "this node runs version 0.4, but the cluster version is 0.2: upgrade every node, \
-             including this one, one minor version at a time",
-        ),
-    ] {
-        let config = StoreConfig {
-            version,
-            ..StoreConfig::new(data.clone())
-        };
-        match Store::start(config).await {
-            Err(StartError::Version(text)) => assert_eq!(text, expected),
-            Err(other) => panic!("{other}"),
-            Ok(_) => panic!("it starts"),
-        }
-    }
-    let config = StoreConfig {
-        version: v(3),
-        ..StoreConfig::new(data)
+    let config = |version| StoreConfig {
+        version,
+        ..StoreConfig::new(data.clone())
     };
-    Store::start(config).await.unwrap();
+    match Store::start(config(v(1))).await {
+        Err(StartError::Version(text)) => assert_eq!(
+            text,
+            "this node runs version 0.1, but the cluster version is 0.2: run version 0.2 or the \
+             next minor version"
+        ),
+        Err(other) => panic!("{other}"),
+        Ok(_) => panic!("it starts"),
+    }
+    let store = Store::start(config(v(4))).await.unwrap();
+    assert_eq!(store.image().cluster_version(), v(2));
 }
 
 /// After a crash the backend may be incomplete, and the snapshot may predate the downgrade.
