@@ -190,7 +190,8 @@ impl CredentialsDir {
     /// Replaces the saved credentials of the node's services.
     pub fn save_services(&self, services: &[ServiceCredentials]) -> Result<(), DirectoryError> {
         let pem: String = services.iter().map(ServiceCredentials::to_pem).collect();
-        self.write(&self.lock()?, SERVICES_FILE, &pem)
+        let _lock = self.lock()?;
+        self.write(SERVICES_FILE, &pem)
     }
 
     /// Deletes the directory, if it exists.
