@@ -1,0 +1,9 @@
+"""Where the repository, the binary under test and the installed programs are."""
+
+import os
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+SKEIN = Path(os.environ.get("SKEIN", TARGET / "debug/skein"))
+TOOLS = TARGET / "system"
