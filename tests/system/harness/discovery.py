@@ -71,4 +71,5 @@ def _parse(path: Path, fields: dict[str, str]) -> Check:
         raise ValueError("its timeout must look like 30s or 10m")
     seconds = int(timeout[1]) * {"s": 1, "m": 60}[timeout[2]]
     needs = [Need.parse(it) for it in fields.get("needs", "").split()]
-    return Check(path.stem.replace("_", "-"), path, fields["tier"], fields["summary"], needs, seconds)
+    name = path.parent.name if path.stem == "main" else path.stem
+    return Check(name.replace("_", "-"), path, fields["tier"], fields["summary"], needs, seconds)

@@ -1,5 +1,10 @@
 """Machines: network namespaces with host names, on one bridge."""
 
+import contextlib
+import os
+import signal
+from pathlib import Path
+
 from .checks import check
 from .hosts import Host
 from .isolation import is_isolated
@@ -26,15 +31,17 @@ class Machine(Host):
         name, box = name or f"m{number}", bridge.box
         super().__init__(name, box.home / name, box.environment)
         self.bridge, self.address = bridge, f"{bridge.subnet}.{number}"
-        box.cleanup.callback(self.kill_all)
         hold = f"echo {name} > /proc/sys/kernel/hostname && echo created && exec sleep infinity"
         holder = box.start(f"{name}-namespaces", "unshare", "--net", "--uts", "sh", "-c", hold)
         holder.wait_for("created")
+        self._namespace = Path(f"/proc/{holder.pid}/ns/net")
+        box.cleanup.callback(self.kill_all)
         self.enter = ("nsenter", f"--target={holder.pid}", "--net", "--uts")
         box.ip(f"link add name to-{name} type veth peer name eth0 netns {holder.pid}")
         self.connect()
         self.ip("link set lo up")
-        self.ip("link set eth0 up")
+        # A machine that replaces another at its address is reachable at once, despite the others' ARP caches.
+        self.ip(f"link set eth0 address 02:00:00:00:00:{number:02x} up")
         self.ip(f"address add {self.address}/24 dev eth0")
         self.ip(f"route add default via {bridge.gateway}")
 
@@ -49,3 +56,11 @@ class Machine(Host):
         """Kills its processes so that no peer gets a reset. `connect` makes the machine usable again."""
         self.disconnect()
         self.kill_all()
+
+    def kill_all(self) -> None:
+        """Also kills descendants that have left their process group. /proc lists only this check's processes."""
+        super().kill_all()
+        for namespace in {it / "ns/net" for it in Path("/proc").glob("[0-9]*")} - {self._namespace}:
+            with contextlib.suppress(OSError):
+                if namespace.samefile(self._namespace):
+                    os.kill(int(namespace.parts[2]), signal.SIGKILL)

@@ -7,3 +7,4 @@ ROOT = Path(__file__).resolve().parents[3]
 TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
 SKEIN = Path(os.environ.get("SKEIN", TARGET / "debug/skein"))
 TOOLS = TARGET / "system"
+NODE_MODULES = TOOLS / "npm/node_modules"

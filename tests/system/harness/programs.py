@@ -8,7 +8,7 @@ import tempfile
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from .paths import TOOLS
+from .paths import NODE_MODULES, TOOLS
 
 # `deb` unpacks a Debian package whose installation would start a service.
 SOURCES = {
@@ -25,6 +25,7 @@ SOURCES = {
     # Its service does not start, because the package has no config file.
     "keepalived": "apt:keepalived",
     "kube-apiserver": "conda:kubernetes-server",
+    "node": "apt:nodejs",
     "nsenter": "apt:util-linux",
     "openssl": "apt:openssl",
     "pebble": "apt:pebble",
@@ -45,7 +46,7 @@ SOURCES = {
 
 @dataclass(frozen=True)
 class Need:
-    """A program, an absolute path, `python:MODULE` or `root`, with the installers and packages that provide it."""
+    """A program, an absolute path, `python:MODULE`, `node:PACKAGE` or `root`, with the packages that provide it."""
 
     name: str
     sources: tuple[tuple[str, str], ...]
@@ -65,6 +66,8 @@ class Need:
             command = ["python3", "-c", f"import {self.name.removeprefix('python:')}"]
             environment = {**os.environ, "PATH": search_path()}
             return subprocess.run(command, env=environment, capture_output=True).returncode == 0
+        if self.name.startswith("node:"):
+            return (NODE_MODULES / self.name.removeprefix("node:")).is_dir()
         if self.name.startswith("/"):
             return os.path.exists(self.name)
         return shutil.which(self.name, path=search_path()) is not None
@@ -117,10 +120,16 @@ def _pip(packages: list[str]) -> None:
     _run(pip, "install", "--quiet", "--disable-pip-version-check", *packages)
 
 
+def _npm(packages: list[str]) -> None:
+    if not shutil.which("npm"):
+        _apt(["npm"])
+    _run("npm", "install", "--ignore-scripts", "--prefix", NODE_MODULES.parent, *packages)
+
+
 def _conda(packages: list[str]) -> None:
     for package in packages:
         prefix = TOOLS / "conda" / package.partition("=")[0]
         _run("micromamba", "create", "--yes", "--quiet", "--prefix", prefix, "--channel", "conda-forge", package)
 
 
-INSTALLERS = {"apt": _apt, "deb": _deb, "pip": _pip, "conda": _conda}
+INSTALLERS = {"apt": _apt, "deb": _deb, "pip": _pip, "npm": _npm, "conda": _conda}

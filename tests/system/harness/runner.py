@@ -11,7 +11,7 @@ from pathlib import Path
 
 from .checks import SKIP_EXIT_CODE
 from .discovery import Check
-from .paths import ROOT
+from .paths import NODE_MODULES, ROOT
 from .programs import search_path
 
 CLEANUP_SECONDS = 20
@@ -40,6 +40,7 @@ def run_check(check: Check, skein: Path, arguments: list[str]) -> Result:
     started = time.monotonic()
     with tempfile.NamedTemporaryFile("r") as skipped:
         environment = os.environ | {
+            "NODE_PATH": str(NODE_MODULES),
             "PATH": search_path(),
             "PYTHONPATH": str(ROOT / "tests/system"),
             "PYTHONDONTWRITEBYTECODE": "1",

@@ -15,7 +15,7 @@ from .hosts import Host
 from .isolation import is_isolated, isolate
 from .paths import SKEIN
 
-INHERITED = ("PYTHONPATH", "PYTHONDONTWRITEBYTECODE")
+INHERITED = ("NODE_PATH", "PYTHONPATH", "PYTHONDONTWRITEBYTECODE")
 LOG_LINES = 20
 
 
