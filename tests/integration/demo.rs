@@ -1,9 +1,10 @@
-//! Runs `skein demo --smoke`.
+//! Runs `skein demo --smoke`. Its rate limit and roll-out depend on the pace of its traffic.
 
-use crate::harness::skein;
+use crate::harness::{run_alone, skein};
 
 #[test]
 fn the_smoke_test_passes() {
+    run_alone();
     let result = skein(&["demo", "--smoke"]).ok();
     for step in [
         "a mesh-wide rate limit of 5 admits",
@@ -18,6 +19,7 @@ fn the_smoke_test_passes() {
 
 #[test]
 fn the_smoke_test_of_the_shop_passes() {
+    run_alone();
     let result = skein(&["demo", "--services", "--smoke"]).ok();
     for step in [
         "each service knows its caller",

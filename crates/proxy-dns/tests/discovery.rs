@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use dns::{DnsBehavior, DnsServer};
+use futures_util::FutureExt as _;
 use proxy_config::compiled::{DiscoveryTarget, Endpoint, TargetNode};
 use proxy_config::{DnsName, ENDPOINTS_MAX, compile, parse_documents};
 use proxy_dns::{DnsDiscovery, RefreshTimings, Resolver, SavedName};
@@ -312,9 +313,12 @@ async fn saved_results_are_restored_and_unused_names_are_dropped() {
     let fixture = Fixture::start(&server, Vec::new(), &["api.test:80"]).await;
     let saved = fixture.discovery.saved();
     server.set_behavior(DnsBehavior::Silent);
-    let started = Instant::now();
+    let resolver = Resolver::new(vec![server.address]);
+    let idle = DnsDiscovery::new(resolver, TIMES, fixture.discovery.saved(), |_| {});
+    let names = parsed(&["api.test:80"]);
+    let added = idle.add_and_wait(&names, TIMEOUT).now_or_never();
+    assert!(added.is_some(), "it waited for DNS");
     let again = Fixture::start(&server, saved, &["api.test:80"]).await;
-    assert!(started.elapsed() < TIMEOUT / 4, "it waited for DNS");
     assert_eq!(again.endpoints("api.test:80"), ["10.0.0.1:80"]);
     // Two clusters use the name.
     let name = parsed(&["api.test:80"]);

@@ -1,5 +1,5 @@
 //! The xDS port of real nodes: who gets which config, what operators see, and roll-outs.
-//! `tests/xds-clients` runs the real Envoy and gRPC against it.
+//! `tests/system/run xds-clients` runs the real Envoy and gRPC against it.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 
 use rustix::process::Signal;
 
-use crate::harness::{Authority, Mesh, Node, Writers, until};
+use crate::harness::{Authority, Mesh, Node, Writers, run_alone, until};
 
 fn logged(node: &Node, parts: &[&str]) -> bool {
     let log = node.log();
@@ -61,6 +61,8 @@ fn a_node_that_joins_opens_a_listener_whose_secret_exists() {
 
 #[test]
 fn failures_are_logged_with_names_and_counted_in_the_status() {
+    // An election of its own would change the names in the log.
+    run_alone();
     let mut mesh = Mesh::start(3);
     let tolerance = |node: &Node| node.status().map(|it| it["failure_tolerance"].clone());
     let first = mesh.leader();
@@ -75,15 +77,22 @@ fn failures_are_logged_with_names_and_counted_in_the_status() {
         logged(observer, &["leader elected", &leader])
     });
 
+    // With only the leader stopped, the other follower could be elected before this one notices.
+    mesh.nodes[third].signal(Signal::STOP);
     mesh.nodes[first].signal(Signal::STOP);
     until("the peer is down", || {
         logged(observer, &["peer is down", &peer])
     });
+    until("the quorum is lost", || {
+        logged(observer, &["quorum lost", &leader])
+    });
+    mesh.nodes[third].signal(Signal::CONT);
     until("the quorum returns", || {
         logged(observer, &["quorum regained"])
     });
-    assert!(logged(observer, &["quorum lost", &leader]));
-    assert_eq!(tolerance(observer), Some(0.into()));
+    until("no failure is tolerated", || {
+        tolerance(observer) == Some(0.into())
+    });
     let status = observer.skein(&["status"]).ok().stdout;
     assert!(status.contains("cannot tolerate"), "{status}");
 

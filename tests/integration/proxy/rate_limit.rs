@@ -1,4 +1,4 @@
-//! A mesh-wide rate limit on three real nodes. `tests/rate-limit-accuracy` measures its accuracy.
+//! A mesh-wide rate limit on three real nodes. `tests/system/run rate-limit-accuracy` measures its accuracy.
 
 use crate::harness::{Connection, Mesh, Node, until};
 

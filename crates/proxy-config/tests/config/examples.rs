@@ -97,7 +97,8 @@ fn the_shipped_schema_is_current() {
 
 #[test]
 fn the_examples_of_the_migration_guide_are_valid() {
-    let page = fs::read_to_string(examples_directory().join("../docs/migrate/coming-from.md")).unwrap();
+    let page =
+        fs::read_to_string(examples_directory().join("../docs/migrate/coming-from.md")).unwrap();
     let blocks: Vec<&str> = page
         .split("\n**Skein**\n\n```yaml\n")
         .skip(1)
@@ -120,5 +121,24 @@ fn the_examples_of_the_migration_guide_are_valid() {
             .unwrap_or_else(|errors| panic!("{}: {:#?}", index + 1, texts(&errors)));
         let warnings = texts(&checked.warnings());
         assert!(warnings.is_empty(), "{}: {warnings:#?}", index + 1);
+    }
+}
+
+#[test]
+fn the_examples_of_the_traffic_guides_are_valid() {
+    for guide in ["routing", "resilience"] {
+        let path = examples_directory().join(format!("../docs/traffic/{guide}.md"));
+        let page = fs::read_to_string(path).unwrap();
+        let blocks: Vec<&str> = page.split("```yaml\n").skip(1).collect();
+        assert!(!blocks.is_empty(), "{guide} has no examples");
+        for rest in blocks {
+            let block = rest.split("\n```").next().unwrap();
+            let documents = parse_documents(guide, block)
+                .unwrap_or_else(|errors| panic!("{block}: {:#?}", texts(&errors)));
+            let set: proxy_config::ConfigSet = documents.into_iter().collect();
+            if let Err(errors) = validate_config(&set) {
+                panic!("{block}: {:#?}", texts(&errors));
+            }
+        }
     }
 }

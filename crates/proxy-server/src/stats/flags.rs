@@ -156,7 +156,10 @@ mod tests {
         let page = include_str!("../../../../docs/operate/access-logs.md");
         for flag in ResponseFlag::ALL {
             let row = format!("\n| `{}` |", flag.code());
-            assert!(page.contains(&row), "docs/operate/access-logs.md lacks {flag:?}");
+            assert!(
+                page.contains(&row),
+                "docs/operate/access-logs.md lacks {flag:?}"
+            );
         }
     }
 }

@@ -22,7 +22,8 @@ async fn preflight(gateway: &Gateway, protocol: Protocol, target: &str, origin: 
 
 #[tokio::test]
 async fn the_guide_example_serves_a_browser_app() {
-    let gateway = Gateway::from_guide(include_str!("../../../../docs/traffic/filters/cors.md")).await;
+    let gateway =
+        Gateway::from_guide(include_str!("../../../../docs/traffic/filters/cors.md")).await;
     for protocol in [Protocol::Http1, Protocol::Http2] {
         let reply = preflight(&gateway, protocol, "/", APP).await;
         assert_eq!((reply.status, reply.header(ALLOW_ORIGIN)), (200, APP));

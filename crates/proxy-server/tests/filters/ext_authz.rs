@@ -107,7 +107,9 @@ fn configs(service: &Server, settings: &str) -> [String; 5] {
 #[tokio::test]
 async fn the_example_of_the_guide_works() {
     let service = service().await;
-    let example = guide_example(include_str!("../../../../docs/traffic/filters/ext-authz.md"));
+    let example = guide_example(include_str!(
+        "../../../../docs/traffic/filters/ext-authz.md"
+    ));
     let example = example.replace("127.0.0.1:9191", &service.address().to_string());
     // The default timeout is too short for a loaded test machine.
     let example = example.replace("cluster: authz,", "cluster: authz, timeout: 1m,");

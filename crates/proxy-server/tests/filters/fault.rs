@@ -4,7 +4,8 @@ use crate::support::{Gateway, PROTOCOLS, Protocol, with_filters, with_host};
 
 #[tokio::test]
 async fn the_guide_example_aborts_and_delays() {
-    let gateway = Gateway::from_guide(include_str!("../../../../docs/traffic/filters/fault.md")).await;
+    let gateway =
+        Gateway::from_guide(include_str!("../../../../docs/traffic/filters/fault.md")).await;
     for protocol in PROTOCOLS {
         let reply = gateway.get(protocol, "/chaos", &[]).await;
         reply.assert_rejected(protocol, 503, 14);

@@ -1,5 +1,8 @@
 //! The test harness: a proxy, scripted upstreams, and a byte-level HTTP/1 client.
 
+#[path = "../../../../tests/integration/harness/machine.rs"]
+pub(crate) mod machine;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
@@ -20,6 +23,12 @@ use tokio::time::{Instant, sleep, timeout};
 /// An upper bound for any operation that succeeds.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Whether the config has a timeout in milliseconds, which the load of other tests could set off.
+fn has_short_timeout(yaml: &str) -> bool {
+    let mut values = yaml.split("timeout: ").skip(1);
+    values.any(|value| value.trim_start_matches(char::is_numeric).starts_with("ms"))
+}
+
 /// A running proxy with a config.
 pub(crate) struct TestProxy {
     pub(crate) server: ProxyServer,
@@ -38,6 +47,11 @@ impl TestProxy {
 
     /// Like [`Self::start`], with custom options.
     pub(crate) async fn start_with(options: ProxyOptions, yaml: &str) -> Self {
+        if has_short_timeout(yaml) {
+            machine::run_alone();
+        } else {
+            machine::share();
+        }
         let log = Log::default();
         let server = ProxyServer::start(ProxyOptions {
             workers: match options.workers {

@@ -23,12 +23,9 @@ fn listener_config(settings: &str, backend: &Backend) -> String {
 #[tokio::test]
 async fn a_listener_has_its_own_timeouts() {
     let backend = Backend::with_body("ok").await;
-    let proxy = TestProxy::start(&listener_config(
-        "idle_timeout: 100ms\nhead_timeout: 100ms",
-        &backend,
-    ))
-    .await;
-    let started = Instant::now();
+    let yaml = listener_config("idle_timeout: 100ms\nhead_timeout: 100ms", &backend);
+    let defaults = "---\n{kind: Defaults, idle_timeout: 1h, head_timeout: 1h}\n";
+    let proxy = TestProxy::start(&(yaml + defaults)).await;
     let mut client = proxy.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(client.response().await.text(), "ok");
@@ -39,7 +36,6 @@ async fn a_listener_has_its_own_timeouts() {
     let mut client = proxy.connect().await;
     client.send("GET / HT").await;
     assert_eq!(client.response().await.status, 408);
-    assert!(started.elapsed() < SOON);
 }
 
 #[tokio::test]
@@ -57,15 +53,14 @@ async fn closes_an_http2_connection_after_a_ping_timeout() {
     );
     let active = || proxy.metric("http_downstream_cx_active", "");
     assert_eq!(active(), 1.0);
-    let silent = Instant::now();
     eventually("the connection to close", || active() == 0.0).await;
-    assert!(silent.elapsed() < SOON);
 }
 
 /// On a slow link a PING waits behind a large response, while the client keeps sending
 /// WINDOW_UPDATE.
 #[tokio::test]
 async fn any_http2_frame_postpones_the_ping_timeout() {
+    crate::harness::machine::run_alone();
     let backend = Backend::with_body("ok").await;
     let keepalive = "connection_keepalive: { interval: 20ms, timeout: 1s }";
     let proxy = TestProxy::start(&listener_config(keepalive, &backend)).await;

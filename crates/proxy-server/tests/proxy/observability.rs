@@ -26,7 +26,10 @@ async fn the_page_has_every_metric() {
             Some(replacement) => format!("| `{name}` | `{}` |", replacement.trim_end_matches('.')),
             None => format!("| `{name}{total}` | {kind} |"),
         };
-        assert!(METRICS_PAGE.contains(&row), "docs/reference/metrics.md lacks {row}");
+        assert!(
+            METRICS_PAGE.contains(&row),
+            "docs/reference/metrics.md lacks {row}"
+        );
     }
 }
 

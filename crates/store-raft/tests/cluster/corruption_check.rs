@@ -96,6 +96,7 @@ fn assert_images_equal(mesh: &Mesh) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_follower_is_detected_and_repaired_during_writes() {
+    crate::machine::run_alone();
     let mut mesh = cluster_with_keys(Options::default()).await;
     let index = (mesh.leader().await + 1) % 3;
     corrupt(&mut mesh, index, "k3", "wrong").await;

@@ -101,6 +101,7 @@ impl Options {
 
 impl Node {
     pub(crate) async fn start(dir: &Path, addr: Option<SocketAddr>, options: &Options) -> Self {
+        crate::machine::share();
         let data = until("the directory to be free", async || DataDir::open(dir).ok()).await;
         let addr = addr.unwrap_or_else(|| "127.0.0.1:0".parse().unwrap());
         let listener = until("the port to be free", async || {

@@ -4,7 +4,7 @@
 
 use std::fmt::Write;
 
-use crate::harness::{Mesh, Node, Upstream, until};
+use crate::harness::{Mesh, Node, Upstream, run_alone, until};
 
 const CLUSTERS: usize = 300;
 
@@ -41,12 +41,9 @@ fn wait_for_reports(mesh: &Mesh, count: usize) {
 
 #[test]
 fn many_probed_clusters_converge_without_an_election() {
+    run_alone();
     let count = cluster_count();
-    // Other tests share the cores and the disk, and can stall a node for the default timeout. The
-    // benchmark's row `probes` counts elections with the default.
-    let mut mesh = Mesh::prepare(NODES).with(&["--election-timeout", "5s"]);
-    mesh.nodes.iter_mut().for_each(Node::start);
-    mesh.wait_formed();
+    let mesh = Mesh::start(NODES);
     let start = |last: u8| Upstream::start("app", (mesh.subnet.ip(last), 8000));
     let mut upstreams: Vec<Upstream> = (101..111).map(start).collect();
     mesh.wait_synced();

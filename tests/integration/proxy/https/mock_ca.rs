@@ -1,6 +1,6 @@
 //! A small ACME CA that validates HTTP-01 on every node, and can stall, rate limit and forget.
 //!
-//! It does not verify signatures; `tests/pebble` runs against a real CA.
+//! It does not verify signatures; `tests/system/run pebble` runs against a real CA.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
