@@ -2,8 +2,8 @@
 //! upstream and the client receive.
 //!
 //! `docs/internals/envoy-cases.md` lists every intended difference with its reason. An unlisted difference
-//! fails the test, and so does a listed one that no longer exists. `tests/system/run beside-envoy` installs
-//! Envoy and runs the comparison.
+//! fails the test, and so does a listed one that no longer exists. `tests/system/run beside-envoy`
+//! runs the comparison.
 //!
 //! Skein's own behaviour is recorded in `envoy/skein.json`, which is checked without Envoy.
 
@@ -312,13 +312,13 @@ fn skein_matches_recorded_behaviour() {
         cases2.retain(|case| is_other(&case.name));
     }
     panic!(
-        "some cases changed; if that is intended, compare with Envoy (tests/system/run beside-envoy), and \
-         run this test with SKEIN_WRITE_TREATMENT=1"
+        "some cases changed; if that is intended, compare with Envoy \
+         (tests/system/run beside-envoy), and run this test with SKEIN_WRITE_TREATMENT=1"
     );
 }
 
 #[test]
-#[ignore = "needs Envoy: tests/system/run beside-envoy gets it and runs this"]
+#[ignore = "needs Envoy: tests/system/run beside-envoy runs this"]
 fn envoy_and_skein_treat_the_same_bytes_alike() {
     let mesh = Mesh::start(1);
     let ip = mesh.subnet.ip(9);

@@ -1,6 +1,6 @@
 //! The resources that clients get, read back with the message types of `envoy-types`.
 //!
-//! `tests/export-beside-envoy` checks how a real Envoy behaves with them.
+//! `tests/system/run export-beside-envoy` checks how a real Envoy behaves with them.
 
 #![cfg(test)]
 

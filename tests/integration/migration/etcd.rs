@@ -1,4 +1,6 @@
-//! `skein import etcd`, with another Skein as the source. `tests/system/run move-from-etcd` uses a real etcd.
+//! `skein import etcd`, with another Skein as the source.
+//!
+//! `tests/system/run move-from-etcd` uses a real etcd.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};

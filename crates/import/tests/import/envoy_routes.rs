@@ -1,4 +1,6 @@
-//! Envoy's virtual hosts and routes. `tests/system/run import-beside-envoy` compares them with Envoy itself.
+//! Envoy's virtual hosts and routes.
+//!
+//! `tests/system/run import-beside-envoy` compares them with Envoy itself.
 
 use serde_json::{Value, json};
 
