@@ -32,7 +32,7 @@ SOURCES = {
     "pebble-challtestsrv": "apt:pebble",
     "prometheus": "deb:prometheus",
     "promtool": "deb:prometheus",
-    "protoc": "apt:protobuf-compiler,apt:libprotobuf-dev",
+    "protoc": "apt:protobuf-compiler",
     "python:grpc": "pip:grpcio==1.86.*",
     "python:yaml": "pip:PyYAML==6.*",
     "redis-cli": "apt:redis-tools",

@@ -1,35 +1,35 @@
 #!/usr/bin/env python3
+# tier: long
+# summary: Every dashboard query and alert of the examples, in a real Prometheus
+# needs: openssl prometheus promtool
 """Runs every query in config-examples/monitoring against a real Prometheus that scrapes a mesh.
 
-    tests/monitoring target/debug/skein
-
-Needs prometheus, promtool and openssl on PATH. Fails if a query is invalid, if it names a metric, label or label value
-that the mesh does not export, or if a panel has no data. The mesh has some deliberate problems, and then loses two of
-its three nodes; exactly the alerts for those must fire. Everything runs on loopback.
+Fails if a query is invalid, if it names a metric, label or label value that the mesh does not export, or if a panel has
+no data. The mesh has some deliberate problems, and then loses two of its three nodes; exactly the alerts for those must
+fire.
 """
 
-import argparse
 import contextlib
 import functools
-import http.client
-import http.server
 import json
 import random
 import re
-import shutil
-import socket
-import subprocess
-import sys
-import tempfile
-import threading
-import time
 import urllib.parse
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-MONITORING = Path(__file__).resolve().parent.parent / "config-examples/monitoring"
-TIMEOUT_SECONDS = 90
+from harness.addresses import Ports
+from harness.certificates import make_certificate
+from harness.checks import Failure, Fatal, until
+from harness.client import request
+from harness.meshes import Mesh, loopback_nodes
+from harness.paths import ROOT
+from harness.sandbox import Sandbox, sandbox
+from harness.traffic import Traffic
+from harness.upstreams import Handler, Upstream
+
+MONITORING = ROOT / "config-examples/monitoring"
 
 CONFIG = """
 kind: Defaults
@@ -68,7 +68,7 @@ kind: Cluster
 name: down
 endpoints: ["{closed}"]
 probe: {{ tcp: true, every: 200ms }}
-tls: {{ sni: localhost, trusted_ca: {folder}/cert.pem, certificate: {certificate} }}
+tls: {{ sni: localhost, trusted_ca: {folder}/localhost.pem, certificate: {certificate} }}
 """
 
 # The alerts for the problems in CONFIG.
@@ -92,147 +92,63 @@ SELECTOR = re.compile(
 )
 
 
-class Failure(Exception):
-    """A check does not hold, at least not yet."""
-
-
-def until(check: Callable[[], object]) -> None:
-    """Repeats `check` until it raises nothing."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while True:
-        try:
-            check()
-            return
-        except (Failure, OSError, http.client.HTTPException):
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.5)
-
-
-def run(*command: object) -> str:
-    done = subprocess.run([str(part) for part in command], capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
-    if done.returncode:
-        raise Failure(f"{command} failed:\n{done.stdout}{done.stderr}")
-    return done.stdout
-
-
-def start(stack: contextlib.ExitStack, log: Path, *command: object) -> subprocess.Popen[bytes]:
-    output = stack.enter_context(log.open("w"))
-    process = subprocess.Popen([str(part) for part in command], stdout=output, stderr=output)
-    stack.callback(process.wait)
-    stack.callback(process.kill)
-    return process
-
-
-def request(address: str, path: str, body: str | None = None) -> tuple[int, bytes]:
-    with contextlib.closing(http.client.HTTPConnection(address, timeout=10)) as connection:
-        connection.request("POST" if body else "GET", path, body)
-        response = connection.getresponse()
-        return response.status, response.read()
-
-
-def free_ports(ip: str, *names: str) -> dict[str, int]:
-    with contextlib.ExitStack() as stack:
-        return {name: stack.enter_context(socket.create_server((ip, 0))).getsockname()[1] for name in names}
-
-
-class Upstream(http.server.BaseHTTPRequestHandler):
+class Application(Handler):
     """Serves the proxy's requests, and rejects its spans."""
 
     def do_GET(self) -> None:
-        self.respond(404 if self.path == "/missing" else 200)
+        self.respond(404 if self.path == "/missing" else 200, "hello", {"connection": "close"})
 
     def do_POST(self) -> None:
         self.rfile.read(int(self.headers["content-length"]))
         self.respond(400)
 
-    def respond(self, status: int) -> None:
-        self.send_response(status)
-        self.send_header("connection", "close")
-        self.end_headers()
-        self.wfile.write(b"hello")
 
-    def log_message(self, format: str, *arguments: object) -> None:
-        pass
-
-
-class Mesh:
+def start_mesh(box: Sandbox) -> Mesh:
     """Three nodes with CONFIG, and traffic to their proxies and their store."""
+    first, _, last = nodes = loopback_nodes(box, 3)
+    cert, key = make_certificate(box, "localhost", f"DNS:localhost,IP:{last.ip}", days=2)
+    # Some metrics exist only with these flags.
+    last.flags += ["--client-cert-file", cert, "--client-key-file", key, "--snapshot-dir", box.home / "snapshots"]
+    mesh, ports = Mesh(nodes).bootstrap(), Ports(first.ip)
+    config = CONFIG.format(
+        folder=box.home,
+        ports=ports,
+        upstream=Upstream(ip=first.ip, handler=Application).address,
+        closed=ports.address("closed"),
+        certificate=f"{{ certificate_chain: {cert}, private_key: {key} }}",
+    )
+    box.skein("config", "validate", "-f", box.write("config.yaml", config))
+    until("the config is applied", lambda: first.apply(config, "--wait"))
 
-    def __init__(self, stack: contextlib.ExitStack, skein: Path, folder: Path) -> None:
-        block = f"127.{random.randrange(128, 255)}.{random.randrange(255)}"
-        self.ips = [f"{block}.{number}" for number in (1, 2, 3)]
-        self.ports = free_ports(self.ips[0], "client", "peer", "gossip", "admin", "edge", "secure", "closed")
-        cert, key = folder / "cert.pem", folder / "key.pem"
-        run(
-            "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", 2,
-            "-subj", "/CN=localhost", "-addext", f"subjectAltName=DNS:localhost,IP:{self.ips[2]}",
-            "-addext", "basicConstraints=CA:FALSE", "-out", cert, "-keyout", key,
-        )
-        # Some metrics exist only with these flags.
-        optional = ["--client-cert-file", cert, "--client-key-file", key, "--snapshot-dir", folder / "snapshots"]
-        self.nodes = [
-            start(
-                stack, folder / f"n{index}.log", skein, "node", "--name", f"n{index}", "--proxy-ip", ip,
-                "--data-dir", folder / f"n{index}", "--workers", 1,
-                "--bootstrap-expect", 3, "--join", ",".join(self.addresses("gossip")),
-                *(f"--{port}-addr={ip}:{self.ports[port]}" for port in ("client", "peer", "gossip", "admin")),
-                *(optional if index == 2 else []),
-            )
-            for index, ip in enumerate(self.ips)
-        ]
-        upstream = stack.enter_context(http.server.ThreadingHTTPServer((self.ips[0], 0), Upstream))
-        threading.Thread(target=upstream.serve_forever, daemon=True).start()
-        stack.callback(upstream.shutdown)
-        config = folder / "config.yaml"
-        config.write_text(
-            CONFIG.format(
-                folder=folder,
-                ports=self.ports,
-                upstream=f"{self.ips[0]}:{upstream.server_port}",
-                closed=self.addresses("closed")[0],
-                certificate=f"{{ certificate_chain: {cert}, private_key: {key} }}",
-            )
-        )
-        run(skein, "config", "validate", "-f", config)
-        until(lambda: run(skein, "apply", "--wait", "-f", config, "--endpoints", self.addresses("client")[0]))
-        stopped = threading.Event()
-        stack.callback(stopped.set)
-        threading.Thread(target=self.send_traffic, args=[stopped], daemon=True).start()
+    def send() -> None:
+        edge = f"http://{random.choice(nodes).ip}:{ports['edge']}"
+        for path in ("/", "/missing", "/down", "/guarded"):
+            request(edge + path, seconds=10)
+        request(f"http://{first.address('client')}/v3/kv/put", "POST", '{"key": "YQ==", "value": "Yg=="}', seconds=10)
 
-    def addresses(self, port: str) -> list[str]:
-        return [f"{ip}:{self.ports[port]}" for ip in self.ips]
-
-    def send_traffic(self, stopped: threading.Event) -> None:
-        while not stopped.wait(0.05):
-            with contextlib.suppress(OSError, http.client.HTTPException):
-                edge = random.choice(self.addresses("edge"))
-                for path in ("/", "/missing", "/down", "/guarded"):
-                    request(edge, path)
-                request(self.addresses("client")[0], "/v3/kv/put", '{"key": "YQ==", "value": "Yg=="}')
+    Traffic("requests", send, 0.05)
+    return mesh
 
 
 class Prometheus:
     """Runs the sample config against `targets`, with every interval and `for` cut to a second."""
 
-    def __init__(self, stack: contextlib.ExitStack, folder: Path, targets: list[str]) -> None:
+    def __init__(self, box: Sandbox, targets: list[str]) -> None:
         config = (MONITORING / "prometheus.yml").read_text()
         config, count = re.subn(r"targets: .*", f"targets: {json.dumps(targets)}", config)
         if count != 1:
             raise Failure("prometheus.yml must have one list of targets")
-        (folder / "prometheus.yml").write_text(re.sub(r"_interval: \w+", "_interval: 1s", config))
+        box.write("prometheus.yml", re.sub(r"_interval: \w+", "_interval: 1s", config))
         rules = (MONITORING / "alerts.yml").read_text()
-        (folder / "alerts.yml").write_text(re.sub(r"(?m)^( +for): \w+$", r"\1: 1s", rules))
-        self.address = f"127.0.0.1:{free_ports('127.0.0.1', 'web')['web']}"
-        start(
-            stack, folder / "prometheus.log", "prometheus", "--config.file", folder / "prometheus.yml",
-            "--storage.tsdb.path", folder / "tsdb", "--web.listen-address", self.address,
-        )
+        box.write("alerts.yml", re.sub(r"(?m)^( +for): \w+$", r"\1: 1s", rules))
+        self.address = Ports().address("web")
+        flags = ["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={self.address}"]
+        box.start("prometheus", "prometheus", *flags)
 
     def get(self, path: str, parameters: dict[str, str] | None = None) -> Any:
-        status, body = request(self.address, f"/api/v1/{path}?{urllib.parse.urlencode(parameters or {})}")
+        status, body, _ = request(f"http://{self.address}/api/v1/{path}?{urllib.parse.urlencode(parameters or {})}")
         if status != 200:
-            raise Failure(f"{path} returned {status}: {body.decode()}")
+            raise Failure(f"{path} returned {status}: {body}")
         return json.loads(body)["data"]
 
     def series(self, selector: str) -> list[dict[str, str]]:
@@ -328,44 +244,38 @@ def check_the_checks(prometheus: Prometheus) -> None:
     ):
         with contextlib.suppress(Failure):
             prometheus.query(mistake, [])
-            sys.exit(f"this test does not notice the mistake in {mistake}")
+            raise Fatal(f"this test does not notice the mistake in {mistake}")
 
 
-def test(stack: contextlib.ExitStack, skein: Path, folder: Path) -> None:
-    run("promtool", "check", "config", MONITORING / "prometheus.yml")
+def retry(step: Callable[[], None]) -> None:
+    until("Prometheus has the expected data", lambda: step() is None)
+
+
+def run(box: Sandbox) -> None:
+    box.run("promtool", "check", "config", MONITORING / "prometheus.yml")
     dashboards = sorted(MONITORING.glob("dashboard-*.json"))
     if not dashboards:
         raise Failure("there are no dashboards")
-    mesh = Mesh(stack, skein, folder)
-    prometheus = Prometheus(stack, folder, mesh.addresses("admin"))
-    until(lambda: prometheus.expect_alerts(EXPECTED_ALERTS, exactly=True))
+    mesh = start_mesh(box)
+    prometheus = Prometheus(box, mesh.addresses("admin"))
+    retry(lambda: prometheus.expect_alerts(EXPECTED_ALERTS, exactly=True))
     print("firing:", *sorted(EXPECTED_ALERTS))
     check_the_checks(prometheus)
     for file in dashboards:
-        until(functools.partial(check_dashboard, prometheus, file))
-    until(lambda: check_rules(prometheus))
+        retry(functools.partial(check_dashboard, prometheus, file))
+    retry(lambda: check_rules(prometheus))
     for node, alerts in (
         (mesh.nodes[2], {"SkeinNodeDown", "SkeinPeerUnreachable", "SkeinQuorumAtRisk"}),
         (mesh.nodes[1], {"SkeinNoLeader"}),
     ):
         node.kill()
-        until(functools.partial(prometheus.expect_alerts, alerts, exactly=False))
+        retry(functools.partial(prometheus.expect_alerts, alerts, exactly=False))
         print("firing after a node was killed:", *sorted(alerts))
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("skein", type=Path, help="the binary to test")
-    skein = parser.parse_args().skein.resolve()
-    if missing := [program for program in ("prometheus", "promtool", "openssl") if not shutil.which(program)]:
-        sys.exit(f"not on PATH: {', '.join(missing)}")
-    folder = Path(tempfile.mkdtemp(prefix="skein-monitoring-"))
-    try:
-        with contextlib.ExitStack() as stack:
-            test(stack, skein, folder)
-    except (Failure, OSError) as failure:
-        sys.exit(f"{failure}\nthe logs are in {folder}")
-    shutil.rmtree(folder)
+    with sandbox() as box:
+        run(box)
 
 
 if __name__ == "__main__":

@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Measures a mesh-wide rate limit on three real nodes: tests/rate-limit-accuracy target/release/skein
+# tier: long
+# summary: A mesh-wide rate limit on three nodes, under eight loads
+"""Measures a mesh-wide rate limit on three real nodes.
 
 Each scenario is a new client that sends for 10 s, so it starts with a full bucket. Fails if a client over the limit
 is not admitted within 10 % of it, or if a client below the limit is rejected. Needs an otherwise idle machine.
@@ -8,12 +10,11 @@ is not admitted within 10 % of it, or if a client below the limit is rejected. N
 import argparse
 import http.client
 import json
-import subprocess
-import sys
-import tempfile
 import time
 from collections.abc import Callable
-from pathlib import Path
+
+from harness.checks import check
+from harness.sandbox import sandbox
 
 LIMIT = 100
 SECONDS = 10
@@ -49,8 +50,7 @@ def send(addresses: list[str], client: str, rate: int, split: Split) -> tuple[in
         connection.request("GET", "/")
         response = connection.getresponse()
         response.read()
-        if response.status not in (200, 429):
-            sys.exit(f"unexpected status {response.status}")
+        check(response.status in (200, 429), f"unexpected status {response.status}")
         sent += 1
         admitted += response.status == 200
     for connection in connections:
@@ -71,25 +71,18 @@ def measure(addresses: list[str], rates: list[int]) -> bool:
     return has_passed
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("skein", help="the binary to measure")
     parser.add_argument("--rates", type=int, nargs="+", default=[80, 1000], help="requests per second to send")
     arguments = parser.parse_args()
-    with (
-        tempfile.TemporaryDirectory() as directory,
-        subprocess.Popen([arguments.skein, "demo", "--dir", directory], stdout=subprocess.PIPE, text=True) as demo,
-    ):
-        try:
-            if not any("mesh is ready" in line for line in demo.stdout or []):
-                sys.exit("the demo did not start")
-            manifest = json.loads(Path(directory, "demo.json").read_text())
-            apply = [arguments.skein, "apply", "--endpoints", ",".join(manifest["endpoints"]), "--wait", "-f", "-"]
-            subprocess.run(apply, input=CONFIG, text=True, check=True, stdout=subprocess.DEVNULL)
-            return 0 if measure([node["web"] for node in manifest["nodes"]], arguments.rates) else 1
-        finally:
-            demo.terminate()
+    with sandbox() as box:
+        demo = box.start("demo", "skein", "demo", "--dir", box.home / "demo")
+        box.cleanup.callback(demo.stop)
+        demo.wait_for("mesh is ready")
+        manifest = json.loads((box.home / "demo/demo.json").read_text())
+        box.skein("apply", "--endpoints", ",".join(manifest["endpoints"]), "--wait", "-f", "-", stdin=CONFIG)
+        check(measure([node["web"] for node in manifest["nodes"]], arguments.rates), "a scenario missed its target")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,23 +1,26 @@
 #!/usr/bin/env python3
-"""Checks job control through `skein run` in an interactive bash: tests/run-terminal target/debug/skein
+# tier: ci
+# summary: `skein run` under a shell's job control
+"""Checks job control through `skein run` in an interactive bash.
 
 A stand-in for the node accepts every session, and lets a drain finish when the test has seen it start.
 """
 
 import json
 import os
-import pathlib
 import pty
 import queue
 import select
 import signal
 import socket
 import sys
-import tempfile
 import threading
 import time
+from pathlib import Path
 
-TIMEOUT = 30
+from harness.checks import TIMEOUT_SECONDS, Failure, passed, until
+from harness.sandbox import sandbox
+
 CTRL_C, CTRL_Z = "\x03", "\x1a"
 # Reports signals, and reads a line from the terminal if it has an argument.
 COMMAND = """
@@ -36,7 +39,7 @@ time.sleep(60)
 """
 
 
-class Node:
+class FakeNode:
     def __init__(self, path: str) -> None:
         self.listener = socket.socket(socket.AF_UNIX)
         self.listener.bind(path)
@@ -62,14 +65,14 @@ class Shell:
                 signal.signal(inherited, signal.SIG_DFL)
             os.execvpe("bash", ["bash", "--norc", "--noprofile", "--noediting", "-ib"], environment)
         self.unread = ""
-        self.pid_file = pathlib.Path(environment["HOME"], "pid")
+        self.pid_file = Path(environment["HOME"], "pid")
         self.expect("<prompt")
 
     def expect(self, text: str) -> None:
-        deadline = time.monotonic() + TIMEOUT
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while text not in self.unread:
             if not select.select([self.terminal], [], [], max(0, deadline - time.monotonic()))[0]:
-                sys.exit(f"expected {text!r} in {self.unread!r}")
+                raise Failure(f"expected {text!r} in {self.unread!r}")
             self.unread += os.read(self.terminal, 4096).decode()
         self.unread = self.unread.split(text, 1)[1]
 
@@ -81,23 +84,19 @@ class Shell:
     def suspend(self) -> None:
         """Waits until the command itself has stopped. Before that, it could read what is typed for the shell."""
         self.type(CTRL_Z, "Stopped", "<prompt")
-        status = pathlib.Path("/proc", self.pid_file.read_text(), "status")
-        deadline = time.monotonic() + TIMEOUT
-        while "T (stopped)" not in status.read_text():
-            if time.monotonic() > deadline:
-                sys.exit("the command did not stop")
-            time.sleep(0.01)
+        status = Path("/proc", self.pid_file.read_text(), "status")
+        until("the command stops", lambda: "T (stopped)" in status.read_text())
 
 
-def check(shell: Shell, node: Node) -> None:
+def check_job_control(shell: Shell, node: FakeNode) -> None:
     for flags in "", "--port 1":
-        run = f'"$SKEIN" run api {flags} -- "$PYTHON" -c "$COMMAND"'
+        run = f'skein run api {flags} -- "$PYTHON" -c "$COMMAND"'
         shell.type(f"{run}\n", "<started>")
         shell.suspend()
         shell.type("fg\n", "<continued>")
         shell.type(CTRL_C)
         if flags:
-            session = node.draining.get(timeout=TIMEOUT)
+            session = node.draining.get(timeout=TIMEOUT_SECONDS)
             shell.expect("draining")
             assert "<interrupted>" not in shell.unread
             session.sendall(b'{"type":"drained"}\n')
@@ -111,29 +110,17 @@ def check(shell: Shell, node: Node) -> None:
         shell.type("fg\n", "<continued>")
         shell.type("two\n", "<read two>")
         shell.type(CTRL_C, "<interrupted>", "<prompt 9>")
-        print(f"ok: {'an instance' if flags else 'a caller'}")
+        passed("an instance" if flags else "a caller")
 
 
 def main() -> None:
-    with tempfile.TemporaryDirectory() as directory:
-        path = f"{directory}/socket"
-        shell = Shell(
-            {
-                "PATH": os.environ["PATH"],
-                "HOME": directory,
-                "HISTFILE": "",
-                "PS1": "<prompt $?>",
-                "SKEIN": os.path.abspath(sys.argv[1]),
-                "SKEIN_SERVICE_SOCKET": path,
-                "PYTHON": sys.executable,
-                "COMMAND": COMMAND,
-            }
-        )
-        try:
-            check(shell, Node(path))
-        finally:
-            os.kill(shell.pid, signal.SIGHUP)
-            os.waitpid(shell.pid, 0)
+    with sandbox() as box:
+        path = str(box.home / "socket")
+        variables = {"SKEIN_SERVICE_SOCKET": path, "PYTHON": sys.executable, "COMMAND": COMMAND}
+        shell = Shell({**box.environment, **variables, "HISTFILE": "", "PS1": "<prompt $?>"})
+        box.cleanup.callback(os.waitpid, shell.pid, 0)
+        box.cleanup.callback(os.kill, shell.pid, signal.SIGHUP)
+        check_job_control(shell, FakeNode(path))
 
 
 if __name__ == "__main__":

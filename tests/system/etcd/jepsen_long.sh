@@ -1,0 +1,10 @@
+#!/usr/bin/env bash
+# tier: long
+# summary: Fault injection for two minutes, 200 crash points, and failing disks
+# needs: cc ip unshare nsenter setpriv faketime
+# timeout: 30m
+set -euo pipefail
+jepsen=$(dirname "$0")/with_jepsen.sh
+"$jepsen" --time 2m --seed "${JEPSEN_SEED:-1}"
+"$jepsen" crash-points --points 200
+"$jepsen" failing-disk --points 10

@@ -1,0 +1,11 @@
+#!/usr/bin/env bash
+# part-of: jepsen-short jepsen-long jepsen-planted
+#
+# Runs the jepsen binary that lies beside the binary under test, and reports the faults that it skips.
+set -euo pipefail
+jepsen=$(dirname "$SKEIN")/jepsen
+[[ -x $jepsen ]] || { echo "FAILED: $jepsen does not exist; run cargo build --workspace" >&2; exit 1; }
+"$jepsen" "$@" --program "$SKEIN" | while IFS= read -r line; do
+  printf '%s\n' "$line"
+  [[ $line != 'skipped: '* ]] || echo "${line#skipped: }" >>"$SKEIN_SKIPPED"
+done

@@ -1,0 +1,6 @@
+#!/usr/bin/env bash
+# tier: long
+# summary: Every fuzz target, for ten seconds each
+# needs: cargo c++=apt:g++
+# timeout: 60m
+exec fuzz/run --seconds 10 "$@"

@@ -1,0 +1,114 @@
+"""A Debian virtual machine with systemd. It is emulated, so it needs no KVM."""
+
+import shlex
+import shutil
+import subprocess
+import zlib
+from pathlib import Path
+from typing import Any
+
+from harness.checks import Fatal, until
+from harness.hosts import Host
+from harness.machines import Bridge
+from harness.paths import TARGET
+
+SUITE = "bookworm"
+PACKAGES = "systemd,systemd-sysv,udev,dbus,linux-image-cloud-amd64,openssh-server,sudo"
+CACHE = TARGET / "systemd-guest"
+# Emulation on a busy machine is very slow.
+GUEST_SECONDS = 600
+
+
+def bootstrap() -> Path:
+    """Returns the guest's root directory, which it downloads the first time."""
+    root = CACHE / f"{SUITE}-{zlib.crc32(PACKAGES.encode()):08x}"
+    if not root.exists():
+        partial = CACHE / "partial"
+        shutil.rmtree(partial, ignore_errors=True)
+        partial.mkdir(parents=True)
+        # In its own mount namespace, an interrupted debootstrap leaves no /proc mounted.
+        debootstrap = ["debootstrap", "--variant=minbase", f"--include={PACKAGES}", SUITE, partial]
+        subprocess.run(["unshare", "--mount", *debootstrap], check=True)
+        partial.rename(root)
+    return root
+
+
+class Guest(Host):
+    """Boots from a copy of `root`, and reaches only the bridge. `run` and `attempt` run commands in it, as root."""
+
+    def __init__(self, bridge: Bridge, root: Path) -> None:
+        box = self.box = bridge.box
+        super().__init__("guest", box.home / "guest", box.environment)
+        self.address = f"{bridge.subnet}.1"
+        box.run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.home / "key")
+        self._make_disk(root, bridge.gateway)
+        box.ip("tuntap add tap0 mode tap")
+        box.ip(f"link set tap0 master {Bridge.DEVICE} up")
+        self.qemu = box.start(
+            "qemu",
+            *"qemu-system-x86_64 -accel tcg -cpu Westmere -m 1024 -nodefaults -display none".split(),
+            *("-serial", "file:console.log", "-device", "virtio-rng-pci"),
+            *("-kernel", root / "vmlinuz", "-initrd", root / "initrd.img"),
+            *("-append", "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off quiet"),
+            *("-drive", "file=disk.img,format=raw,if=virtio,cache=unsafe"),
+            *("-nic", "tap,ifname=tap0,script=no,downscript=no,model=virtio-net-pci"),
+        )
+        self.write(
+            "ssh-config",
+            f"HostName {self.address}\nUser root\nIdentityFile key\nBatchMode yes\nLogLevel error\n"
+            "UserKnownHostsFile known-hosts\nStrictHostKeyChecking accept-new\nKexAlgorithms curve25519-sha256\n"
+            "ControlMaster auto\nControlPath ssh-socket\nControlPersist yes\n"
+            "ConnectTimeout 60\nServerAliveInterval 5\nServerAliveCountMax 24\n",
+        )
+        self.enter = ("ssh", "-F", "ssh-config", self.name)
+        self._wait_for_boot()
+
+    def attempt(self, *command: object, **options: Any) -> subprocess.CompletedProcess[str]:
+        if self.qemu.poll() is not None:
+            raise Fatal(f"QEMU exited with {self.qemu.returncode}")
+        return super().attempt(shlex.join(map(str, command)), **{"seconds": GUEST_SECONDS, **options})
+
+    def shell(self, script: str, **options: Any) -> str:
+        return self.run("sh", "-ec", script, **options)
+
+    def upload(self, source: Path, target: str) -> None:
+        self.run("mkdir", "-p", Path(target).parent)
+        with source.open("rb") as file:
+            subprocess.run([*self.enter, f"cat >{shlex.quote(target)}"], cwd=self.home, stdin=file, check=True)
+
+    def reboot(self) -> None:
+        previous = self._boot_id()
+        # The connection may close before the command returns.
+        self.attempt("systemctl", "reboot")
+        self._wait_for_boot(previous)
+
+    def _boot_id(self) -> str:
+        return self.run("cat", "/proc/sys/kernel/random/boot_id")
+
+    def _wait_for_boot(self, previous: str = "") -> None:
+        until("the guest has booted", lambda: self._boot_id() != previous, GUEST_SECONDS)
+
+    def _make_disk(self, root: Path, gateway: str) -> None:
+        copy = self.box.home / "guest-root"
+        self.box.run("cp", "--archive", root, copy, seconds=GUEST_SECONDS)
+        network = f"[Match]\nName=eth0\n[Network]\nAddress={self.address}/24\nGateway={gateway}\nIPv6AcceptRA=no\n"
+        files = {
+            "root/.ssh/authorized_keys": (self.home / "key.pub").read_text(),
+            "etc/hostname": f"{self.name}\n",
+            "etc/hosts": f"127.0.0.1 localhost\n127.0.1.1 {self.name}\n",
+            "etc/systemd/network/eth0.network": network,
+            "etc/resolv.conf": "",
+            "etc/apt/sources.list": "",
+            # The default of 5 s can expire under emulation.
+            "etc/environment": "SKEIN_TIMEOUT=120s\n",
+            "etc/sudoers.d/skein": "Defaults env_keep += SKEIN_TIMEOUT\n",
+        }
+        for name, text in files.items():
+            (copy / name).parent.mkdir(exist_ok=True)
+            (copy / name).unlink(missing_ok=True)
+            (copy / name).write_text(text)
+        self.box.run("chroot", copy, "systemctl", "enable", "systemd-networkd")
+        self.box.run("chroot", copy, "systemctl", "mask", "timers.target")
+        self.box.run("mke2fs", "-q", "-t", "ext4", "-d", copy, "disk.img", "3G", seconds=GUEST_SECONDS)
+        self.box.cleanup.callback((self.box.home / "disk.img").unlink)
+        shutil.rmtree(copy)
