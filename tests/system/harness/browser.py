@@ -28,7 +28,7 @@ class Browser:
         flags = [
             "--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
             "--disable-component-update", "--disable-sync", f"--user-data-dir={box.home / 'chromium'}",
-            *(["--no-box"] if os.geteuid() == 0 else []),
+            *(["--no-sandbox"] if os.geteuid() == 0 else []),
         ]
         capabilities = {
             "goog:chromeOptions": {"binary": shutil.which("chromium"), "args": flags},

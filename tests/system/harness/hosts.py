@@ -110,5 +110,6 @@ class Host:
         return path
 
     def kill_all(self) -> None:
-        for process in self.processes:
+        # Clients end before the servers that they use.
+        for process in reversed(self.processes):
             process.kill()

@@ -65,6 +65,8 @@ def measure(addresses: list[str], rates: list[int]) -> bool:
     has_passed = True
     for number, (rate, name) in enumerate(scenarios, 1):
         sent, admitted = send(addresses, f"127.0.1.{number}", rate, SPLITS[name])
+        needed = min(rate, 2 * LIMIT) * SECONDS * 0.9
+        check(sent >= needed, f"only {sent} of {rate * SECONDS} requests could be sent; is the machine busy?")
         is_met = admitted == sent if rate < LIMIT else abs(admitted - LIMIT * SECONDS) <= LIMIT * SECONDS / 10
         print(f"{name:<18}{sent:>8}{admitted:>10}{'' if is_met else '  FAILED'}", flush=True)
         has_passed &= is_met
