@@ -15,6 +15,7 @@ mod provider;
 mod proxy;
 pub mod service;
 mod source;
+mod v0_1;
 mod verify;
 mod version;
 mod x509;
@@ -35,6 +36,8 @@ pub use proxy::managed::{ACME_ALPN, ChallengeContext, ServerCertificate};
 pub use proxy::session::{Negotiated, Session};
 pub use proxy::upstream::{ClientContext, ClientSettings};
 pub use source::{LoadError, PemSource, TlsFiles};
+#[doc(hidden)]
+pub use v0_1::{Fault, Files, LOOK_EVERY, Named, Standing, Use};
 pub use version::Version;
 pub use x509::validity::date;
 pub use x509::xfcc::PeerIdentity;

@@ -93,7 +93,7 @@ impl fmt::Display for PemSource {
 impl fmt::Debug for PemSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The text is omitted because it may be a private key.
-        write!(f, "Named({self})")
+        write!(f, "PemSource({self})")
     }
 }
 
