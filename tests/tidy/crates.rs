@@ -49,6 +49,7 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("skein", 9, ""),
     ("bench", 9, ""),
     ("jepsen", 9, ""),
+    ("released-clients", 9, ""),
     ("tidy", 9, ""),
 ];
 
