@@ -80,14 +80,20 @@ fn unavailable(tried: &[Tried]) -> String {
         let reason = it.reason.strip_prefix("skein: ")?;
         reason.starts_with("an import from etcd").then_some(reason)
     });
-    match importing {
-        Some(reason) => reason.to_owned(),
-        None => format!(
-            "no endpoint is available: {}; check --endpoints, that a node is running there, and \
-             that `skein status` shows a quorum",
-            list(tried)
-        ),
+    if let Some(reason) = importing {
+        return reason.to_owned();
     }
+    // `skein status` can help only if a node has responded.
+    let is_from_store = |it: &Tried| {
+        let marks = ["etcdserver:", "leader", "quorum"];
+        marks.iter().any(|mark| it.reason.contains(mark))
+    };
+    let remedy = if tried.iter().any(is_from_store) {
+        "check that `skein status` shows a quorum"
+    } else {
+        "check --endpoints, and that a node is running there"
+    };
+    format!("no endpoint is available: {}; {remedy}", list(tried))
 }
 
 fn list(tried: &[Tried]) -> String {
