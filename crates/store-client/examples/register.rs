@@ -1,0 +1,52 @@
+//! Registers an endpoint with a service until Ctrl-C, as a server would register itself.
+//!
+//! ```sh
+//! eval "$(skein env)"
+//! cargo run -p store-client --example register -- web 127.0.0.1:8000
+//! ```
+
+#![allow(clippy::print_stdout)]
+
+use std::error::Error;
+use std::net::SocketAddr;
+
+use store_client::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use store_client::{Client, ClientError};
+use tokio::signal::unix::{SignalKind, signal};
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let arguments: Vec<String> = std::env::args().collect();
+    let [_, service, address] = &arguments[..] else {
+        return Err("usage: register SERVICE IP:PORT".into());
+    };
+    let address: SocketAddr = address.parse()?;
+    let key = format!("/skein/endpoints/default/{service}/{address}");
+    let client = Client::from_env()?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+
+    loop {
+        // If this process dies, the lease expires after 10 s, which deletes the key.
+        let request = LeaseGrantRequest { ttl: 10, id: 0 };
+        let lease = client.lease_grant(request).await?.id;
+        let request = PutRequest {
+            key: key.clone().into(),
+            value: format!(r#"{{"address":"{address}"}}"#).into(),
+            lease,
+            ..Default::default()
+        };
+        client.put(request).await?;
+        println!("registered as {key}");
+
+        tokio::select! {
+            error = client.keep_lease(lease) => match error {
+                ClientError::NotFound { .. } => println!("the lease was lost"),
+                error => return Err(error.into()),
+            },
+            _ = interrupt.recv() => {
+                client.lease_revoke(lease).await?;
+                return Ok(());
+            }
+        }
+    }
+}
