@@ -1,11 +1,16 @@
-//! The top-level command line: parsing, dispatch and usage errors.
+//! The top-level command line: parsing and dispatch.
 //!
 //! Each command defines its own flags and help text.
 
-use std::ffi::{OsStr, OsString};
+mod arguments;
+mod help;
+mod namespace;
+mod usage;
+
+use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::client::runner::{Remote, run_local};
 use crate::cmd::auth::role::RoleCommand;
@@ -55,13 +60,15 @@ use crate::cmd::secret::SecretCommand;
 use crate::cmd::xds::XdsCommand;
 use crate::demo::Demo;
 use crate::demo::upstream::Upstream;
-use crate::error::CommandError;
 use crate::output::{Format, Output};
 
-/// An etcd-compatible store, gossip membership and a proxy in one binary
+/// A proxy, a service mesh and an etcd-compatible store in one binary
 #[derive(Debug, Parser)]
 #[command(name = "skein", version = telemetry::VERSION, max_term_width = 100)]
 #[command(after_help = "\
+`skein COMMAND --help` shows flags and examples. Connection flags, such as --endpoints and
+--context, may also come before the command.
+
 Exit codes:
   0  success
   1  error
@@ -80,7 +87,7 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// The top-level commands, in the order of `--help`.
+/// The top-level commands. Each needs a place in the groups of [`help`].
 #[derive(Debug, Subcommand)]
 #[allow(
     clippy::large_enum_variant,
@@ -161,6 +168,9 @@ pub(crate) enum Command {
     Hash(HashCommand),
     Completions(Completions),
     Man(Man),
+    /// Print the version of this binary
+    #[command(after_help = "Example:\n  skein version")]
+    Version,
 }
 
 impl Command {
@@ -220,54 +230,60 @@ impl Command {
             Self::Export(command) => command.run(),
             Self::Hash(command) => command.run(),
             Self::Completions(command) => {
-                run_local(Format::Text, |output| command.run(Cli::command(), output))
+                run_local(Format::Text, |output| command.run(tree(), output))
             }
-            Self::Man(command) => run_local(Format::Text, |_| command.run(Cli::command())),
+            Self::Man(command) => run_local(Format::Text, |_| command.run(tree())),
+            Self::Version => run_local(Format::Text, |output| {
+                output.raw(tree().render_version().as_bytes())
+            }),
         }
     }
 }
 
-/// Prints help or a usage error, and returns the exit code.
-pub(crate) fn report_usage_error(error: &clap::Error, arguments: &[OsString]) -> ExitCode {
-    if error.use_stderr() && requested_format(arguments) == Format::Json {
-        return Output::standard(Format::Json)
-            .finish(Err(CommandError::usage(first_paragraph(error))));
+/// Runs a command line and returns the exit code.
+pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
+    let (command, warning) = match parse(arguments) {
+        Ok(parsed) => parsed,
+        Err(error) => return usage::report(&error, arguments),
+    };
+    // The descriptors that `skein run` inherits are meant for its child.
+    if !matches!(command, Command::Run(_)) {
+        socket_store::inherit();
     }
-    // A closed output does not change the exit code.
-    let _ = error.print();
-    u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from)
+    if let Some(warning) = warning {
+        Output::standard(usage::requested_format(arguments)).note(&warning);
+    }
+    command.run()
 }
 
-/// Returns clap's error message without the usage text that follows it.
-fn first_paragraph(error: &clap::Error) -> String {
-    let text = error.render().to_string();
-    let paragraph = text.split("\n\n").next().unwrap_or_default();
-    paragraph
-        .strip_prefix("error: ")
-        .unwrap_or(paragraph)
-        .trim()
-        .to_owned()
+/// Returns the command, and a warning about a flag that it ignores.
+fn parse(line: &[OsString]) -> Result<(Command, Option<String>), clap::Error> {
+    let mut root = tree();
+    let line = arguments::move_connection_flags(&root, line);
+    let mut matches = root.try_get_matches_from_mut(&line);
+    if matches.is_err()
+        && let Some(line) = arguments::attach_wait_duration(&line)
+    {
+        matches = root.try_get_matches_from_mut(line);
+    }
+    let matches = matches.map_err(|error| usage::suggest_nested_commands(error, &root, &line))?;
+    let command = Cli::from_arg_matches(&matches)?.command;
+    Ok((command, namespace::warning(&matches)))
 }
 
-/// Finds `-o json` in a command line that failed to parse.
-fn requested_format(arguments: &[OsString]) -> Format {
-    let options: Vec<&OsStr> = arguments
-        .iter()
-        .map(OsString::as_os_str)
-        .take_while(|argument| *argument != "--")
-        .collect();
-    let separate = options
-        .windows(2)
-        .any(|pair| (pair[0] == "-o" || pair[0] == "--output") && pair[1] == "json");
-    let spellings = ["-ojson", "-o=json", "--output=json"];
-    let joined = options
-        .iter()
-        .any(|option| spellings.iter().any(|form| option == form));
-    if separate || joined {
-        Format::Json
-    } else {
-        Format::Text
+/// All commands, as the parser, the help, the completions and the manual pages see them.
+fn tree() -> clap::Command {
+    let root = namespace::hide_where_unused(Cli::command(), "skein");
+    help::group_commands(help::shorten_init_and_join(alias_deletions(root)))
+}
+
+/// Makes `del`, `delete` and `remove` interchangeable.
+fn alias_deletions(mut command: clap::Command) -> clap::Command {
+    let verbs = ["del", "delete", "remove"];
+    if let Some(own) = verbs.into_iter().find(|verb| *verb == command.get_name()) {
+        command = command.aliases(verbs.into_iter().filter(|verb| *verb != own));
     }
+    command.mut_subcommands(alias_deletions)
 }
 
 #[cfg(test)]

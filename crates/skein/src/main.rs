@@ -3,8 +3,6 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::Parser;
-
 mod allocator;
 mod cli;
 mod client;
@@ -17,12 +15,5 @@ mod prompt;
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    if let Some(exit_code) = cmd::run::dispatch(&arguments) {
-        return exit_code;
-    }
-    socket_store::inherit();
-    match cli::Cli::try_parse_from(&arguments) {
-        Ok(cli) => cli.command.run(),
-        Err(error) => cli::report_usage_error(&error, &arguments),
-    }
+    cmd::run::dispatch(&arguments).unwrap_or_else(|| cli::run(&arguments))
 }

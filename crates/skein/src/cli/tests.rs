@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use clap::ValueEnum;
 use clap_complete::Shell;
 
+use super::usage::{first_paragraph, requested_format};
 use super::*;
 
 const CLI_PAGE: &str = include_str!("../../../../docs/reference/cli.md");
@@ -38,7 +39,7 @@ fn first_column(page: &str) -> BTreeSet<&str> {
 
 #[test]
 fn the_command_line_is_consistent() {
-    Cli::command().debug_assert();
+    tree().debug_assert();
 }
 
 #[test]
@@ -60,7 +61,7 @@ fn every_command_has_an_example() {
             );
         }
     }
-    for command in Cli::command().get_subcommands() {
+    for command in tree().get_subcommands() {
         check(command, "skein");
     }
 }
@@ -72,6 +73,7 @@ fn the_format_of_usage_errors_is_found_in_every_spelling() {
     for json in [
         "skein get -o json",
         "skein get -ojson",
+        "skein get -o JSON",
         "skein --output=json",
         "skein --output json",
     ] {
@@ -110,7 +112,7 @@ fn every_shell_gets_a_script_with_the_flags() {
         let Command::Completions(command) = parse(&["completions", &shell.to_string()]) else {
             panic!("not completions")
         };
-        command.run(Cli::command(), &mut output).unwrap();
+        command.run(tree(), &mut output).unwrap();
         drop(output);
         let script = String::from_utf8(out).unwrap();
         assert!(script.contains("keys-only"), "{shell}");
@@ -124,7 +126,7 @@ fn every_visible_command_has_a_page_with_its_flags_and_examples() {
     let Command::Man(command) = parse(&["man", dir.to_str().unwrap()]) else {
         panic!("not man")
     };
-    command.run(Cli::command()).unwrap();
+    command.run(tree()).unwrap();
     let page = |name: &str| std::fs::read_to_string(dir.join(name));
     assert!(page("skein.1").unwrap().contains("skein\\-node(1)"));
     assert!(page("skein-node.1").unwrap().contains("\\-\\-data\\-dir"));
@@ -139,7 +141,7 @@ fn every_visible_command_has_a_page_with_its_flags_and_examples() {
 #[test]
 fn every_command_has_its_own_summary() {
     let mut summaries = BTreeSet::new();
-    for (path, command) in descendants(&Cli::command(), "skein") {
+    for (path, command) in descendants(&tree(), "skein") {
         let summary = command.get_about().expect(&path).to_string();
         assert_eq!(command.get_long_about(), None, "{path}");
         // `members` is a shorthand for `member list`.
@@ -150,7 +152,7 @@ fn every_command_has_its_own_summary() {
 
 #[test]
 fn the_reference_lists_exactly_the_visible_commands() {
-    let commands = descendants(&Cli::command(), "skein");
+    let commands = descendants(&tree(), "skein");
     let visible: BTreeSet<&str> = commands
         .iter()
         .filter(|(_, command)| !command.has_subcommands() && !command.is_hide_set())
@@ -163,7 +165,7 @@ fn the_reference_lists_exactly_the_visible_commands() {
 
 #[test]
 fn the_reference_mentions_every_flag_and_environment_variable() {
-    let root = Cli::command();
+    let root = tree();
     let node = root.find_subcommand("node").unwrap();
     for (path, command) in descendants(&root, "skein") {
         if command.is_hide_set() {
@@ -192,7 +194,7 @@ fn the_reference_mentions_every_flag_and_environment_variable() {
 
 #[test]
 fn the_node_reference_lists_exactly_the_flags_of_the_node() {
-    let root = Cli::command();
+    let root = tree();
     let node = root.find_subcommand("node").unwrap();
     let flags: BTreeSet<&str> = node
         .get_arguments()
@@ -205,7 +207,158 @@ fn the_node_reference_lists_exactly_the_flags_of_the_node() {
         assert_eq!(argument.get_env(), None, "document its variable");
         for alias in argument.get_all_aliases().unwrap_or_default() {
             let is_listed = NODE_FLAGS_PAGE.contains(&format!("`--{alias}`"));
-            assert!(is_listed, "docs/reference/node-flags.md lacks the alias --{alias}");
+            assert!(
+                is_listed,
+                "docs/reference/node-flags.md lacks the alias --{alias}"
+            );
         }
     }
+}
+
+fn parse_line(line: &str) -> Result<(Command, Option<String>), clap::Error> {
+    let words = ["skein"].into_iter().chain(line.split(' '));
+    super::parse(&words.map(OsString::from).collect::<Vec<_>>())
+}
+
+/// Returns the help or the usage error that `line` prints.
+fn message(line: &str) -> String {
+    parse_line(line).unwrap_err().to_string()
+}
+
+/// Checks that `line` means what `canonical` means without aliases and rewriting.
+#[track_caller]
+fn assert_means(line: &str, canonical: &str) {
+    let expected = parse(&canonical.split(' ').collect::<Vec<_>>());
+    let (command, _) = parse_line(line).unwrap();
+    assert_eq!(format!("{command:?}"), format!("{expected:?}"));
+}
+
+#[test]
+fn the_help_lists_every_visible_command_once_under_a_heading() {
+    let help = message("--help");
+    assert!(help.lines().all(|it| it.chars().count() <= 100), "{help}");
+    let (_, list) = help.split_once("Commands:\n  [Set up]\n").expect(&help);
+    let rows = list.lines().map_while(|row| row.strip_prefix("  "));
+    let rows = rows.filter(|row| row.starts_with(char::is_alphabetic));
+    let mut listed: Vec<_> = rows.filter_map(|row| row.split(' ').next()).collect();
+    let root = tree();
+    let visible = root.get_subcommands().filter(|it| !it.is_hide_set());
+    let mut visible: Vec<_> = visible.map(clap::Command::get_name).collect();
+    listed.sort_unstable();
+    visible.sort_unstable();
+    assert_eq!(listed, visible, "update GROUPS");
+}
+
+#[test]
+fn init_and_join_show_few_node_flags_and_accept_the_others() {
+    for command in ["init", "join"] {
+        for flag in ["-h", "--help"] {
+            let help = message(&format!("{command} {flag}"));
+            assert!(help.lines().count() < 70, "{help}");
+            assert!(help.contains("--advertise <HOST>"), "{help}");
+            assert!(!help.contains("--gossip-key-file"), "{help}");
+        }
+        let line = format!("{command} --bootstrap-expect 1 --gossip-key-file k --quota 1GiB");
+        assert_means(&line, &line);
+    }
+    assert!(message("node -h").contains("--gossip-key-file <FILE>"));
+}
+
+#[test]
+fn connection_flags_may_precede_the_command() {
+    assert_means("--endpoints a:1 status", "status --endpoints a:1");
+    assert_means("--user=a:b -ojson get k", "get k --user a:b -o json");
+    assert_means("--password-file f get k", "get k --password-file f");
+    assert_means("--context get get get", "get get --context get");
+    assert_means("-o json put -- -o json", "put -o json -- -o json");
+    assert_means(
+        "-o json member --timeout 1s list",
+        "member list -o json --timeout 1s",
+    );
+    assert_means("--data-dir d config unpin", "config unpin --data-dir d");
+    assert_eq!(message("--endpoints a:1 --help"), message("--help"));
+}
+
+#[test]
+fn other_flags_may_not_precede_the_command() {
+    for line in [
+        "--prefix get k",
+        "--keys-only get k",
+        "--user a man d",
+        "--endpoints",
+    ] {
+        assert_eq!(parse_line(line).unwrap_err().exit_code(), 2, "{line}");
+    }
+}
+
+#[test]
+fn the_verbs_for_deleting_are_interchangeable() {
+    for verb in ["del", "delete", "remove"] {
+        assert_means(&format!("{verb} k"), "del k");
+        assert_means(&format!("user {verb} a"), "user delete a");
+        assert_means(
+            &format!("-o json member {verb} a"),
+            "member remove a -o json",
+        );
+    }
+}
+
+#[test]
+fn a_duration_after_wait_is_its_value_unless_the_command_needs_it_as_a_name() {
+    assert_means("apply --wait 1m -f a", "apply -f a --wait=1m");
+    assert_means("config rollback --wait 1m", "config rollback --wait=1m");
+    assert_means("config rollback --wait 7", "config rollback 7 --wait");
+    assert_means("plugin remove --wait 1m", "plugin remove 1m --wait");
+    assert_means(
+        "config delete cluster --wait 1m",
+        "config delete cluster 1m --wait",
+    );
+    assert_means(
+        "config delete cluster a --wait 1m",
+        "config delete cluster a --wait=1m",
+    );
+    assert!(message("apply -f a --wait soon").contains("'soon'"));
+}
+
+#[test]
+fn a_nested_command_without_its_parent_is_pointed_out() {
+    for name in ["rollback", "diff", "validate"] {
+        let text = message(&format!("--endpoints a:1 {name}"));
+        assert!(text.contains(&format!("'skein config {name}'")), "{text}");
+        assert!(!text.contains("similar"), "{text}");
+    }
+    assert!(message("statsu").contains("'status'"));
+    assert!(!message("user rollback").contains("skein config"));
+}
+
+#[test]
+fn the_namespace_flag_is_offered_exactly_where_it_has_an_effect() {
+    let mut offered = 0;
+    for (path, command) in descendants(&tree(), "skein") {
+        let find = |id: &str| command.get_arguments().find(|it| it.get_id() == id);
+        if find("namespace").is_some_and(|flag| !flag.is_hide_set()) {
+            let entry = namespace::NAMESPACED.iter().find(|entry| entry.0 == path);
+            let (_, qualified) = entry.expect(&path);
+            assert!(qualified.iter().all(|id| find(id).is_some()), "{path}");
+            offered += 1;
+        }
+    }
+    assert_eq!(offered, namespace::NAMESPACED.len());
+}
+
+#[test]
+fn an_ignored_namespace_causes_a_warning() {
+    let warning = |line| parse_line(&format!("{line} --namespace a")).unwrap().1;
+    for line in ["put k v", "env", "services", "errors", "config diff 1"] {
+        assert!(warning(line).is_some(), "{line}");
+    }
+    for line in [
+        "config del cluster a",
+        "services a",
+        "config diff -f a",
+        "config rollback",
+    ] {
+        assert_eq!(warning(line), None, "{line}");
+    }
+    assert_eq!(parse_line("put k v").unwrap().1, None);
 }

@@ -15,7 +15,7 @@ use tls::Dialer;
 
 use crate::client::identity::Identity;
 use crate::client::options::Options;
-use crate::error::CommandError;
+use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
 
 /// The endpoint without `--endpoints`, a login or a data directory.
@@ -54,8 +54,24 @@ pub(crate) fn run(
         let session = Session::resolve(options).await?;
         let result = command.run(&session, output).await;
         session.report_failover(output);
-        result
+        let is_default = options.endpoints.is_empty() && session.tls.is_none();
+        result.map_err(|error| {
+            if is_default {
+                with_first_steps(error)
+            } else {
+                error
+            }
+        })
     }))
+}
+
+/// Adds advice for a user who has selected no mesh, and has no node at the default endpoint.
+fn with_first_steps(mut error: CommandError) -> CommandError {
+    if error.kind == ErrorKind::Unreachable && error.message.contains("Connection refused") {
+        error.message += "; to use an existing mesh, run `skein login TOKEN`; to start one, run \
+                          `skein init` or `skein demo`";
+    }
+    error
 }
 
 /// Runs `work` in a new runtime. It is boxed, so that this is not monomorphized for every command.
@@ -196,7 +212,7 @@ impl Session {
         self.timeout
     }
 
-    /// The value of `--namespace`.
+    /// The value of `--namespace`. A command that uses it must be listed in `cli/namespace.rs`.
     pub(crate) fn namespace(&self) -> Option<&str> {
         self.namespace.as_deref()
     }
@@ -322,4 +338,17 @@ fn connect(
 
 fn mesh(channel: CallChannel) -> MeshClient<CallChannel> {
     MeshClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_steps_are_suggested_only_if_nothing_listens() {
+        let advice = |reason| with_first_steps(CommandError::new(ErrorKind::Unreachable, reason));
+        let refused = advice(rustix::io::Errno::CONNREFUSED.to_string());
+        assert!(refused.message.contains("skein login"), "{refused}");
+        assert_eq!(advice("no leader".to_owned()).message, "no leader");
+    }
 }

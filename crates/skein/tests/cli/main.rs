@@ -484,6 +484,45 @@ fn the_timeout_may_come_from_the_environment() {
 }
 
 #[test]
+fn version_is_a_command_and_a_flag() {
+    let result = finish(&mut skein(&["version"]));
+    assert_eq!(result.code, 0);
+    assert_eq!(result.text(), finish(&mut skein(&["--version"])).text());
+}
+
+#[test]
+fn status_without_a_node_does_not_suggest_itself() {
+    let address = dead_address();
+    let CommandOutput { code, err, .. } = finish(&mut skein(&["--endpoints", &address, "status"]));
+    assert_eq!(code, 1, "{err}");
+    assert!(
+        err.contains(&address) && !err.contains("skein status"),
+        "{err}"
+    );
+}
+
+#[test]
+fn an_ignored_namespace_is_reported_except_beside_json_errors() {
+    let address = dead_address();
+    let line = ["get", "k", "--namespace", "a", "--endpoints", &address];
+    let text = finish(&mut skein(&line)).err;
+    assert!(
+        text.starts_with("warning: `skein get` ignores --namespace\n"),
+        "{text}"
+    );
+    let json = finish(skein(&line).arg("-ojson"));
+    assert_eq!(json.error()["reason"], "unreachable");
+}
+
+#[test]
+fn a_wait_duration_in_the_place_of_a_name_is_explained() {
+    let line = ["config", "delete", "Cluster/api", "--wait", "30s"];
+    let result = finish(skein(&line).env("SKEIN_ENDPOINTS", dead_address()));
+    assert_eq!(result.code, 2, "{}", result.err);
+    assert!(result.err.contains("--wait=30s"), "{}", result.err);
+}
+
+#[test]
 fn help_exits_with_0() {
     let result = finish(&mut skein(&["apply", "--help"]));
     assert_eq!(result.code, 0);

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use control_api::v1;
 use proxy_config::{DEFAULT_NAMESPACE, Kind, ParseKindError, ResourceId};
 
+use crate::client::options::duration;
 use crate::client::session::Session;
 use crate::error::CommandError;
 
@@ -21,6 +22,13 @@ pub(super) struct Selector {
 impl Selector {
     pub(super) fn reference(self, session: &Session) -> Result<v1::ResourceRef, CommandError> {
         let Label { kind, path } = self.kind;
+        if let (Some(_), Some(name)) = (&path, &self.name)
+            && duration(name).is_ok()
+        {
+            return Err(CommandError::usage(format!(
+                "`{name}` was read as a second name; to wait that long, write --wait={name}"
+            )));
+        }
         let Some(path) = self.name.xor(path) else {
             return Err(CommandError::usage(format!(
                 "expected exactly one name, as in `{kind} api` or `{kind}/api`; run `skein \

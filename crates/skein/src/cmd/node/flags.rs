@@ -230,10 +230,8 @@ pub(crate) struct Node {
     #[arg(long, alias = "experimental-watch-progress-notify-interval", value_name = "DURATION", help_heading = STORE_LIMITS)]
     pub(super) watch_progress_notify_interval: Option<Time>,
 
-    /// Maximum size of the keys and their history; 0B selects the default [default: 2GiB]
-    ///
-    /// At the quota, only deletes, compactions and writes that do not grow a value are accepted.
-    /// Use the same value on all nodes.
+    /// Maximum size of the keys and their history, beyond which writes that add data fail; use the
+    /// same value on all nodes. 0B selects the default [default: 2GiB]
     #[arg(long, value_name = "SIZE", help_heading = STORE_LIMITS)]
     pub(super) quota: Option<Size>,
 

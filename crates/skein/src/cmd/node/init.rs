@@ -28,7 +28,9 @@ It prints the `skein join` command for the other servers. All ports are authenti
 default listen on all interfaces, or only on the advertised address if that is loopback. The name
 and the advertised host are remembered.
 
-On a data directory that is already set up, it just runs the node.")]
+On a data directory that is already set up, it just runs the node.
+
+For ports, limits, snapshots and more, it also takes the flags in `skein node --help`.")]
 pub(crate) struct Init {
     /// Trust domain of the mesh's SPIFFE ids [default: random]
     #[arg(long, value_name = "DOMAIN")]

@@ -29,7 +29,9 @@ The token decides whether the node is a server or an agent. All ports are authen
 default listen on all interfaces, or only on the advertised address if that is loopback. The name
 and the advertised host are remembered.
 
-On a data directory that is already set up, it just runs the node, and does not read the token.")]
+On a data directory that is already set up, it just runs the node, and does not read the token.
+
+For ports, limits, snapshots and more, it also takes the flags in `skein node --help`.")]
 pub(crate) struct Join {
     #[command(flatten)]
     token: TokenSource,
