@@ -1,0 +1,42 @@
+kind: Listener
+name: https
+bind: ":443"
+protocol: http
+tls: internal
+---
+kind: Listener
+name: http
+bind: ":80"
+protocol: http
+---
+kind: VirtualHost
+name: redirect
+listeners: [http]
+domains: [shop.internal]
+filters:
+  - authorize: { deny: [{ path_prefix: /admin }] }
+routes: [{ redirect: { scheme: https } }]
+---
+kind: VirtualHost
+name: shop
+listeners: [https]
+domains: [shop.internal]
+headers:
+  # Each roll-out raises the number.
+  response: { set: { x-release: release-1 } }
+filters:
+  - cors: { origins: ["https://app.internal"] }
+  - rate_limit: { requests: 1000, per: 1s, by: client_ip, scope: mesh }
+routes:
+  - name: api
+    match: { path_prefix: /v1 }
+    filters:
+      - api_key:
+          # The key is "reference-partner-key".
+          keys: { partner: "sha256:dfa3587c0209c38cf6f00ccd3514ead17d3970a97e32cc50fd07dd18fbaeebfe" }
+          from: [{ header: x-api-key }]
+          name_header: x-client
+    to: { service: api }
+  - name: pages
+    filters: [{ compress: {} }]
+    to: { service: web }

@@ -1,0 +1,21 @@
+# The probes' timeouts allow for a busy test machine. The connect timeouts leave a call time to try another instance.
+kind: Service
+name: web
+probe: { http: /healthz, timeout: 5s }
+connect_timeout: 2s
+---
+kind: Service
+name: api
+probe: { http: /healthz, timeout: 5s }
+connect_timeout: 2s
+---
+kind: Service
+name: billing
+---
+kind: Service
+name: cache
+protocol: tcp
+ports: [6379]
+---
+kind: Service
+name: worker

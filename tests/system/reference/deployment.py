@@ -1,0 +1,140 @@
+"""The machines and what runs on them, set up as docs/start/deployment.md describes."""
+
+import json
+import secrets
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+from clients import AGENT, PLACES, SERVERS, Clients
+from harness.checks import check, check_equal, until
+from harness.client import request
+from harness.machines import Bridge, Machine
+from harness.meshes import Mesh
+from harness.nodes import Node
+from harness.sandbox import Sandbox
+
+HERE = Path(__file__).parent
+SCHEDULED_SNAPSHOTS = ("--snapshot-dir=snapshots", "--snapshot-interval=5s", "--snapshot-keep=6")
+# Each service's places, its port, and its command, which takes the port as its last argument.
+INSTANCES = {
+    "web": (PLACES, 8000, ("python3", HERE / "apps/web.py")),
+    "api": (PLACES, 8001, ("node", HERE / "apps/api.js")),
+    "billing": (("m2",), 8002, ("node", HERE / "apps/api.js")),
+    "cache": ((AGENT,), 6380, ("redis-server", "--bind", "127.0.0.1", "--save", "", "--port")),
+}
+
+
+class Deployment:
+    """`laptop` is the operator's machine. It also runs the clients that are outside the mesh."""
+
+    def __init__(self, box: Sandbox) -> None:
+        box.resolve_services()
+        self.laptop, self.bridge = box, Bridge(box)
+        self.clients = Clients()
+        self.password = secrets.token_hex(12)
+        self.release = 1
+        self.dashboard_url = ""
+        self.removed_nodes: list[str] = []
+        self.nodes = {place: self._new_node(place, place) for place in PLACES}
+
+    @property
+    def mesh(self) -> Mesh:
+        return Mesh([self.nodes[it] for it in SERVERS], [self.nodes[AGENT]])
+
+    def leader(self) -> str:
+        leader = self.mesh.leader()
+        return next(place for place, node in self.nodes.items() if node is leader)
+
+    def set_up(self) -> None:
+        laptop, first = self.laptop, self.mesh.init().server()
+        laptop.skein("login", first.token("admin"))
+        shutil.copy(first.data_dir / "data-keys", laptop.home)
+        shutil.copytree(HERE / "config/mesh", laptop.home / "config")
+        self.apply("--wait")
+        for place in PLACES:
+            self.start_instances(place)
+        self._add_store_user()
+        laptop.write("site-root.pem", until("the internal root exists", lambda: laptop.skein("cert", "root")))
+        dashboard = laptop.start("ui", "skein", "ui", "--no-open", "-o", "json")
+        dashboard.wait_for("}")
+        self.dashboard_url = json.loads(dashboard.output())["url"]
+        self.wait_for_instances()
+        for place in PLACES:
+            self.start_worker(place)
+        for program in ("visitors", "orders"):
+            self.clients.start(program, laptop, {place: node.ip for place, node in self.nodes.items()})
+
+    def operate(self, *arguments: object) -> str:
+        """Runs a command of the operator, with patience for a busy test machine."""
+        return self.laptop.skein(*arguments, "--timeout=60s")
+
+    def apply(self, *flags: str) -> None:
+        self.operate("apply", "-f", "config", "--owner=git", "--prune", *flags)
+
+    def export_ca(self) -> None:
+        roots = json.loads(self.operate("ca", "status", "-o", "json"))["roots"]
+        self.laptop.write("ca.new", "".join(it["certificate"] for it in roots)).replace(self.laptop.home / "ca.pem")
+
+    def replace_machine(self, place: str) -> None:
+        """The new machine has the same address, and another name."""
+        self.nodes[place].host.power_off()
+        self.removed_nodes.append(self.nodes[place].name)
+        self.nodes[place] = self._new_node(place, f"{place}-{len(self.removed_nodes)}")
+
+    def crash(self, place: str) -> None:
+        """Kills every process of the machine, and closes the stored sockets."""
+        node = self.nodes[place]
+        node.host.kill_all()
+        node.store.clear()
+
+    def boot(self, place: str, *arguments: str) -> None:
+        """Starts the node, with its last arguments by default, and then the services."""
+        node = self.nodes[place].start(*arguments).wait_until_ready()
+        until(f"{node.name} runs services", lambda: node.host.skein("run", "worker", "--", "echo"))
+        until(f"{node.name} is ready for traffic", node.is_ready)
+        self.start_instances(place)
+        self.wait_for_instances([place])
+        self.start_worker(place)
+
+    def join(self, place: str) -> None:
+        self.boot(place, "join", self.operate("token", "create", "--role=server").strip())
+
+    def start_instances(self, place: str) -> None:
+        for name, (places, port, command) in INSTANCES.items():
+            if place in places:
+                self.nodes[place].host.start(name, "skein", "run", name, f"--port={port}", "--", *command, port)
+
+    def start_worker(self, place: str) -> None:
+        node = self.nodes[place]
+        self.clients.start("worker", node.host, {place: node.ip})
+
+    def wait_for_instances(self, places: Sequence[str] = PLACES) -> None:
+        """Waits until the instances at `places` are healthy, as the first of them, a server, sees it."""
+        wanted = {(name, self.nodes[it].name) for name, (at, *_) in INSTANCES.items() for it in at if it in places}
+
+        def are_healthy() -> bool:
+            services = self.nodes[places[0]].json("services")["services"]
+            instances = [(service["name"].split("/")[1], it) for service in services for it in service["instances"]]
+            healthy = {(name, it["node"]) for name, it in instances if it["state"] == "healthy"}
+            check(wanted <= healthy, f"not {sorted(wanted - healthy)}")
+            return True
+
+        until("all instances are healthy", are_healthy)
+
+    def dashboard(self, page: str) -> dict:
+        response = request(f"{self.dashboard_url}api/{page}")
+        check_equal(f"the dashboard's status ({response.text[:200]})", response.status, 200)
+        return response.json()
+
+    def _new_node(self, place: str, name: str) -> Node:
+        machine = Machine(self.bridge, int(place.removeprefix("m")), name)
+        flags = SCHEDULED_SNAPSHOTS if place in SERVERS else ()
+        return Node(machine, f"--config={HERE / 'config/node.yaml'}", *flags, supervised=True)
+
+    def _add_store_user(self) -> None:
+        self.operate("user", "add", "shop", "--new-password-file", self.laptop.write("shop.password", self.password))
+        self.operate("role", "add", "shop")
+        self.operate("role", "grant-permission", "shop", "readwrite", "/shop/", "--prefix")
+        self.operate("user", "grant-role", "shop", "shop")
+        self.export_ca()

@@ -1,0 +1,54 @@
+// Clients of the store, with the npm package etcd3 and a password. Each writes through one server, so that a broken
+// server cannot hide behind the others. clients.py describes the arguments and the output.
+const { randomUUID } = require("node:crypto");
+const { readFileSync } = require("node:fs");
+const { setTimeout: sleep } = require("node:timers/promises");
+const { Etcd3, GRPCUnavailableError } = require("etcd3");
+
+// Without another server to turn to, a write has to wait until a restarted one has opened its store.
+const TIMEOUT_SECONDS = 2 * Number(process.env.TIMEOUT_SECONDS);
+const ONCE = { execute: (call) => call() };
+
+const now = () => Number(process.hrtime.bigint()) / 1e9;
+
+function connect(address, roots) {
+  return new Etcd3({
+    hosts: `https://${address}:2379`,
+    credentials: { rootCertificate: roots },
+    auth: { username: "shop", password: readFileSync("shop.password", "utf8") },
+    defaultCallOptions: () => ({ deadline: Date.now() + TIMEOUT_SECONDS * 1000 }),
+    // The library's circuit breaker and back-off would prolong an outage, and its retries would hide errors.
+    faultHandling: { global: ONCE, host: () => ONCE },
+    grpcOptions: { "grpc.use_local_subchannel_pool": 1, "grpc.max_reconnect_backoff_ms": 1000 },
+  });
+}
+
+// As with etcd, a write may have to be repeated after a leader change or on a new connection.
+async function write(store, order, deadline) {
+  for (;;) {
+    try {
+      return await store.put(`/shop/orders/${order}`).value(order).options({ deadline });
+    } catch (error) {
+      if (!(error instanceof GRPCUnavailableError)) throw error;
+      if (Date.now() > deadline) throw new Error(`timed out: ${error.message}`);
+      await sleep(250);
+    }
+  }
+}
+
+async function run({ name, address, pause }) {
+  let store, trusted;
+  for (;;) {
+    const roots = readFileSync("ca.pem");
+    if (!trusted?.equals(roots)) {
+      store?.close();
+      [store, trusted] = [connect(address, roots), roots];
+    }
+    const [order, started] = [randomUUID(), now()];
+    const error = await write(store, order, Date.now() + TIMEOUT_SECONDS * 1000).then(() => "", String);
+    console.log(JSON.stringify([name, started, now(), order, error]));
+    await sleep(pause * 1000);
+  }
+}
+
+JSON.parse(process.argv[2]).forEach(run);

@@ -1,0 +1,81 @@
+# part-of: reference
+"""Clients of the edge listeners."""
+
+import gzip
+import http.client
+import json
+import ssl
+from contextlib import closing, suppress
+
+from steady import TIMEOUT_SECONDS, Send, fetch, require, run
+
+DOMAIN = "shop.internal"
+ORIGIN = "https://app.internal"
+TLS = ssl.create_default_context(cafile="site-root.pem")
+
+
+class Connection(http.client.HTTPConnection):
+    """A connection to the shop on one node."""
+
+    def __init__(self, address: str, port: int) -> None:
+        super().__init__(address, port, timeout=TIMEOUT_SECONDS)
+
+    def connect(self) -> None:
+        super().connect()
+        if self.port == 443:
+            self.sock = TLS.wrap_socket(self.sock, server_hostname=DOMAIN)
+
+
+def page(address: str) -> Send:
+    """Edge, web, api, on a new connection. The result is the release."""
+
+    def send() -> str:
+        with closing(Connection(address, 443)) as connection:
+            headers, body = fetch(connection, "/", 200, {"host": DOMAIN, "accept-encoding": "gzip"})
+        require(headers["content-encoding"] == "gzip", "the page is not compressed")
+        require(gzip.decompress(body) == b"<p>Items for web</p>" * 100, "the page has other content")
+        return headers["x-release"]
+
+    return send
+
+
+def partner(address: str) -> Send:
+    """Edge, api, on a keep-alive connection: once with a wrong key, and once with the right one."""
+    connection = Connection(address, 443)
+
+    def exchange() -> None:
+        common = {"host": DOMAIN, "origin": ORIGIN}
+        try:
+            fetch(connection, "/v1/items", 401, {**common, "x-api-key": "wrong"})
+            headers, body = fetch(connection, "/v1/items", 200, {**common, "x-api-key": "reference-partner-key"})
+        except Exception:
+            connection.close()
+            raise
+        require(json.loads(body) == {"caller": "edge", "client": "partner"}, f"api saw {body!r}")
+        require(headers["access-control-allow-origin"] == ORIGIN, "there is no CORS header")
+
+    def send() -> None:
+        if connection.sock:
+            # A server may close an idle connection at any time (RFC 9112, 9.5).
+            with suppress(ConnectionError, ssl.SSLEOFError):
+                return exchange()
+        exchange()
+
+    return send
+
+
+def port_80(address: str) -> Send:
+    """A redirect to HTTPS, and a path that a filter denies."""
+
+    def send() -> None:
+        with closing(Connection(address, 80)) as connection:
+            headers, _ = fetch(connection, "/cart", 301, {"host": DOMAIN})
+        require(headers["location"] == f"https://{DOMAIN}/cart", f"redirected to {headers['location']}")
+        with closing(Connection(address, 80)) as connection:
+            fetch(connection, "/admin", 403, {"host": DOMAIN})
+
+    return send
+
+
+if __name__ == "__main__":
+    run({"page": page, "partner": partner, "port-80": port_80})

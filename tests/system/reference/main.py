@@ -1,0 +1,51 @@
+#!/usr/bin/env python3
+# tier: ci
+# summary: All features together under steady clients, through restarts, failures, a rotation, a roll-out and a restore
+# needs: root ip unshare nsenter node etcdctl redis-server redis-cli node:etcd3=npm:etcd3@1.1
+# needs: python:redis=pip:redis==8.* patronictl=pip:patroni[etcd3]==4.1.* python:psycopg2=pip:psycopg2-binary==2.*
+# timeout: 15m
+"""Runs the reference deployment. README.md describes it."""
+
+import argparse
+
+import by_hand
+import soak
+import steps
+from deployment import Deployment
+from expected import FAULTS
+from harness.checks import check
+from harness.sandbox import sandbox
+from judge import Judge
+
+
+def main() -> None:
+    all_steps = steps.one_round()
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--keep", action="store_true", help="leave it running after the set-up and any --steps")
+    plan = parser.add_mutually_exclusive_group()
+    plan.add_argument("--steps", nargs="+", choices=all_steps, metavar="STEP", help="run only these of: %(choices)s")
+    plan.add_argument(
+        "--soak", nargs="?", type=float, const=30, metavar="MINUTES", help="repeat for 30 minutes, and report growth"
+    )
+    options = parser.parse_args()
+    by_hand.remember_outer_pid()
+    with sandbox(isolated=True) as box:
+        deployment = Deployment(box)
+        judge = Judge(deployment)
+        steps.run({"set-up": steps.set_up}, deployment, judge)
+        if options.soak is not None:
+            soak.run(deployment, judge, options.soak)
+        else:
+            for name in options.steps or ([] if options.keep else all_steps):
+                steps.run({name: all_steps[name]}, deployment, judge)
+        print("\n== expected failures, with the number of steps that showed each")
+        for fault in FAULTS:
+            timing = " (depends on timing)" if fault.depends_on_timing else ""
+            print(f"{judge.faults_seen[fault.id]:>3}  {fault.id}: {fault.description}{timing}")
+        if options.keep:
+            by_hand.keep_running(deployment)
+        check(not judge.problems, "\n  ".join(["the reference deployment has problems:", *judge.problems]))
+
+
+if __name__ == "__main__":
+    main()

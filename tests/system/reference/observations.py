@@ -1,0 +1,84 @@
+"""What an operator sees: the complaints of `status`, `doctor` and the dashboard, and the stored data."""
+
+import json
+import re
+from collections.abc import Iterator
+
+from clients import AGENT, SERVERS
+from deployment import INSTANCES, Deployment
+from harness.checks import check, check_equal, until
+
+# The clients send requests there that must be refused, and the dashboard is right to point that out.
+REFUSING = re.compile(
+    r"listener:.*|virtual_host:default/(redirect|shop|service:(web|api)|_service-port)"
+    r"|cluster:default/service:(web|api)|route:default/((redirect|shop|service:(web|api))/0|_service-port/~rejected)"
+)
+CLIENT_ERRORS = re.compile(r"\d+ % of the requests end in a client error")
+
+
+def status(deployment: Deployment) -> Iterator[str]:
+    report = deployment.laptop.json("status")
+    if not report["has_quorum"] or report["failure_tolerance"] != 1:
+        yield f"quorum: {report['has_quorum']}, failure tolerance: {report['failure_tolerance']}"
+    names = [node["name"] for node in report["nodes"]]
+    if sorted(names) != sorted(node.name for node in deployment.nodes.values()):
+        yield f"the nodes are {names}"
+    for node in report["nodes"]:
+        if node["state"] != "SYNCED":
+            yield f"{node['name']} is {node['state'].lower()}"
+        listeners = [it for it in node["listeners"] if it["state"] != "listening"]
+        for problem in filter(None, [node["store_error"], *node["refused"], *node["warnings"], *listeners]):
+            yield f"{node['name']}: {problem}"
+
+
+def doctor(deployment: Deployment) -> Iterator[str]:
+    done = deployment.laptop.attempt("skein", "doctor", "-o", "json")
+    check('"findings"' in done.stdout, f"doctor: {done.stdout}{done.stderr}")
+    report = json.loads(done.stdout)
+    check_equal("doctor's exit code", done.returncode, int(report["outcome"] == "failure"))
+    for finding in report["findings"]:
+        # The fsync check is right to complain about the disk of a busy test machine.
+        if finding["outcome"] != "ok" and finding["check"] != "fsync":
+            yield f"{finding['node'] or finding['check']} {finding['message']}"
+
+
+def dashboard(deployment: Deployment) -> Iterator[str]:
+    overview = deployment.dashboard("overview")
+    # The overview lists only the worst routes and clusters, so those come from the graph.
+    for problem in overview["problems"]:
+        if not problem["graph_node"] and "routes and clusters have problems" not in problem["message"]:
+            yield problem["message"]
+    for box in deployment.dashboard("graph?show=problems")["nodes"]:
+        if box["reason"] and not (REFUSING.fullmatch(box["id"]) and CLIENT_ERRORS.fullmatch(box["reason"])):
+            is_removed = any(f"/{name}/" in box["id"] for name in deployment.removed_nodes)
+            yield f"{box['id']}{' on a removed node' if is_removed else ''}: {box['reason']}"
+    yield from (f"no figures from {node}" for node in overview["origin"]["missing"])
+
+
+OBSERVERS = {"dashboard": dashboard, "status": status, "doctor": doctor}
+
+
+def stored_orders(deployment: Deployment, place: str) -> set[str]:
+    """What etcdctl reads from one server, as the application's user."""
+    flags = [f"--endpoints=https://{deployment.nodes[place].address('client')}", "--cacert=ca.pem"]
+    flags += [f"--user=shop:{deployment.password}", "--dial-timeout=30s", "--command-timeout=30s"]
+    values = deployment.laptop.run("etcdctl", *flags, "get", "/shop/orders/", "--prefix", "--print-value-only")
+    return set(values.split())
+
+
+def stored_jobs(deployment: Deployment) -> set[str]:
+    """What Redis holds, read without the mesh."""
+    _, port, _ = INSTANCES["cache"]
+    return set(deployment.nodes[AGENT].host.run("redis-cli", "-p", port, "smembers", "jobs").split())
+
+
+def patroni(deployment: Deployment) -> Iterator[str]:
+    """Patroni uses the JSON gateway. It retries forever, so its first error ends the attempt."""
+    etcd = {"hosts": [deployment.nodes[it].address("client") for it in SERVERS], "protocol": "https"}
+    etcd |= {"cacert": "ca.pem", "username": "shop", "password": deployment.password}
+    config = deployment.laptop.write("patroni.json", json.dumps({"scope": "db", "namespace": "/shop/", "etcd3": etcd}))
+    process = deployment.laptop.start("patroni", "patronictl", "-c", config, "list")
+    until("patronictl ends or reports an error", lambda: process.poll() is not None or "ERROR" in process.log())
+    process.kill()
+    if process.returncode != 0 or "Cluster: db" not in process.output():
+        yield " ".join((process.log() + process.output()).split())
