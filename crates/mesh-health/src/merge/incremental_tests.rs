@@ -187,7 +187,7 @@ fn work_is_proportional_to_the_changes() {
     for cluster in 0..CLUSTERS {
         world.apply(Step::Assign(cluster, [(1, true)].into(), [1].into()));
     }
-    assert_eq!(world.merge(), CLUSTERS.into());
+    assert_eq!(world.merge(), usize::from(CLUSTERS));
     for cluster in 0..CLUSTERS {
         world.apply(verdict(1, cluster, true));
         assert_eq!(world.merge(), 1, "a first result merges only its cluster");
@@ -198,14 +198,14 @@ fn work_is_proportional_to_the_changes() {
         assert_eq!(world.merge(), 0, "a renewal merges no cluster");
     }
     let before = world.merger.view().clone();
-    assert_eq!(before.clusters.len(), CLUSTERS.into());
+    assert_eq!(before.clusters.len(), usize::from(CLUSTERS));
     world.apply(verdict(1, 7, false));
     assert_eq!(world.merge(), 1);
     let changes = world.merger.view().clusters.changed_since(&before.clusters);
     assert!(changes.map(|change| change.cluster).eq([&key(7)]));
 
     world.apply(Step::Wait(REPORT_LEASE.as_secs() + 1));
-    assert_eq!(world.merge(), CLUSTERS.into());
+    assert_eq!(world.merge(), usize::from(CLUSTERS));
     assert!(world.merger.view().clusters.is_empty(), "the lease expired");
     assert_eq!(world.merge(), 0);
     assert!(world.merger.expiries.is_empty());

@@ -59,7 +59,7 @@ fn a_purge_past_the_end_empties_the_log_durably() {
     log.append(0..100, "old");
     log.purge_to(500);
     for _ in 0..2 {
-        assert_eq!(log.indices(), []);
+        assert_eq!(log.indices(), [0_u64; 0]);
     }
     let log = log.reopen();
     let state = log.wal.state();
@@ -82,7 +82,7 @@ fn a_truncation_and_a_shorter_append_survive_a_restart() {
     expected.extend(entries(10..12, "new"));
     assert_eq!(log.read_all(), expected);
     log.truncate_after(None);
-    assert_eq!(log.reopen().indices(), []);
+    assert_eq!(log.reopen().indices(), [0_u64; 0]);
 }
 
 #[test]
