@@ -1,7 +1,7 @@
 //! Rolling upgrades and downgrades of a mesh that was set up manually.
 //!
 //! Each test needs other builds. `tests/compat/two-versions` makes one that differs only in its
-//! version; `tests/compat/upgrade-from-0.1` builds the releases.
+//! version; `tests/compat/upgrade-from-0.1.sh` builds the releases.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -158,7 +158,7 @@ fn apply_probed(mesh: &Mesh, upstreams: &[Upstream; 2], round: usize) {
 }
 
 #[test]
-#[ignore = "needs the releases: tests/compat/upgrade-from-0.1 builds them and runs this"]
+#[ignore = "needs the releases: tests/compat/upgrade-from-0.1.sh builds them and runs this"]
 fn a_mesh_is_upgraded_through_every_release_and_downgraded_under_traffic() {
     let releases = std::env::var_os("SKEIN_RELEASES");
     let releases = releases.expect("SKEIN_RELEASES lists a binary of each release, oldest first");

@@ -1,0 +1,159 @@
+#!/usr/bin/env python3
+# tier: long
+# summary: A rolling upgrade from real binaries of the latest release, and back, with an agent and services
+# needs: root ip unshare nsenter openssl
+# timeout: 40m
+"""Follows Upgrade and Downgrade in docs/operate/operations.md, under traffic and writes.
+
+The laptop's commands and every `skein run` stay on the release throughout. `tests/compat/release` provides its binary.
+"""
+
+import itertools
+import json
+import os
+import ssl
+import subprocess
+from functools import partial
+
+from harness.checks import check, check_equal, confirm, eventually, passed, until
+from harness.client import request
+from harness.nodes import Node
+from harness.sandbox import sandbox
+from harness.traffic import Traffic
+from shop import HERE, SITE, Shop, check_policy, web_calls_api
+
+RELEASE = "0.2"
+PAUSE_SECONDS = 0.1
+
+
+class Writer:
+    """Writes new keys, and watches them."""
+
+    def __init__(self, shop: Shop) -> None:
+        self.shop, self.numbers = shop, itertools.count()
+        revision = json.loads(shop.skein("put", "start", "", "-o", "json"))["revision"]
+        self.watch = shop.laptop.start("watch", shop.program, "watch", "orders/", "--prefix", f"--rev={revision}")
+        self.writes = Traffic("writes", self._write, PAUSE_SECONDS)
+
+    def check_copy(self, server: Node) -> None:
+        acknowledged = {it.result for it in self.writes.successes()}
+        stored = self.shop.skein("get", "orders/", "--prefix", f"--endpoints={server.address('client')}")
+        check_equal(f"the writes that {server.name} lost", acknowledged - set(stored.splitlines()), set())
+
+    def finish(self) -> None:
+        self.writes.stop()
+        # A write that is in flight when its node stops may get no response.
+        check_equal("failed writes", [it for it in self.writes.errors() if "outcome_unknown" not in it], [])
+        for server in self.shop.mesh.servers:
+            self.check_copy(server)
+        passed(f"every server has the {len(self.writes.successes())} acknowledged of {next(self.numbers)} writes")
+        events = sorted(f"put\t{row}" for row in self.shop.skein("get", "orders/", "--prefix").splitlines())
+        eventually("the watch has each write once", lambda: sorted(self.watch.output().splitlines()) == events)
+
+    def _write(self) -> str:
+        number = next(self.numbers)
+        self.shop.skein("put", f"orders/{number}", number, "-o", "json")
+        return f"orders/{number}\t{number}"
+
+
+class Upgrade:
+    """Starts the services and their clients, and replaces the nodes beneath them."""
+
+    def __init__(self, shop: Shop) -> None:
+        self.shop, self.mesh = shop, shop.mesh
+        self.tls = ssl.create_default_context(cafile=shop.laptop.home / "ca.pem")
+        self.tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        self.instances = [shop.start_api(node) for node in (self.mesh.servers[1], *self.mesh.agents)]
+        self.callers = [shop.start_web(node) for node in self.mesh.nodes]
+        self.wait_for_services()
+        self.writer = Writer(shop)
+        # The descriptor store carries these across the restart of their own node too.
+        self.visitors = [
+            Traffic(f"HTTPS requests to {node.name}", partial(self.serves, node, "/", "pages"), PAUSE_SECONDS)
+            for node in self.mesh.nodes
+        ]
+
+    def serves(self, node: Node, path: str, body: str) -> bool:
+        response = request(f"https://{node.ip}{path}", host=SITE, tls=self.tls)
+        check_equal(f"{path} on {node.name}", (response.status, response.text), (200, body))
+        return True
+
+    def calls_api(self, node: Node) -> bool:
+        return web_calls_api(node) and self.serves(node, "/api", "edge")
+
+    def wait_for_services(self) -> None:
+        def has_all_instances(server: Node) -> bool:
+            instances = server.json("services", "api")["services"][0]["instances"]
+            return [it["state"] for it in instances] == ["healthy"] * len(self.instances)
+
+        until("all instances are healthy", lambda: all(map(has_all_instances, self.mesh.servers)))
+        until("every node can call the API", lambda: all(map(self.calls_api, self.mesh.nodes)))
+        for node in self.mesh.nodes:
+            check_policy(node)
+
+    def is_at(self, version: str, *, downgrade: bool = False) -> bool:
+        status = json.loads(self.shop.skein("status", "-o", "json"))
+        return (status["cluster_version"], status["downgrade"]) == (version, downgrade)
+
+    def replace_all(self, program: str, version: str, *, downgrade: bool) -> None:
+        """The agent comes last in both directions, so that it meets both newer and older servers."""
+        leader = self.mesh.leader()
+        for server in sorted(self.mesh.servers, key=lambda it: it is leader):
+            check(self.is_at(RELEASE, downgrade=downgrade), "the cluster version changed before the last server")
+            self.replace(server, program, version)
+            self.writer.check_copy(server)
+        eventually(f"the cluster version is {version}", lambda: self.is_at(version))
+        for agent in self.mesh.agents:
+            self.replace(agent, program, version)
+
+    def replace(self, node: Node, program: str, version: str) -> None:
+        # A service cannot call while its own node is down.
+        others = itertools.cycle(it for it in self.mesh.nodes if it is not node)
+        calls = Traffic("service calls from the other nodes", lambda: self.calls_api(next(others)))
+        calls.wait_for_successes(6)
+        check_equal(f"the exit code of {node.name}", node.stop(), 0)
+        calls.wait_for_successes(6)
+        self.writer.writes.wait_for_successes(3)
+        node.program = program
+        node.start().wait_until_ready()
+        until(f"{node.name} reports {version}", lambda: self.versions()[node.name].startswith(f"{version}."))
+        self.mesh.wait_until_synced()
+        self.wait_for_services()
+        edition = f"{node.name} runs {version}"
+        self.shop.publish(edition)
+        confirm(all(self.serves(it, "/edition", edition) for it in self.mesh.nodes), f"{edition}, and changes apply")
+        calls.finish()
+
+    def versions(self) -> dict[str, str]:
+        return {it["name"]: it["version"] or "" for it in self.mesh.server().json("status")["nodes"]}
+
+    def finish(self) -> None:
+        for visitor in self.visitors:
+            visitor.finish()
+        self.writer.finish()
+        confirm(all(it.poll() is None for it in self.instances + self.callers), "no `skein run` has ended")
+
+
+def main() -> None:
+    # Before the isolation, because a build needs the network.
+    previous = subprocess.check_output([HERE / "release", RELEASE], text=True).strip()
+    os.environ["SKEIN_PREVIOUS"] = previous
+    with sandbox(isolated=True) as box:
+        version = ".".join(box.skein("--version").split()[1].split(".")[:2])
+        check(version != RELEASE, f"this build is {RELEASE} too")
+        shop = Shop(box, program=previous, supervised=True)
+        # Short enough for certificates to be renewed while the versions are mixed.
+        shop.found("--certificate-ttl=60s")
+        upgrade = Upgrade(shop)
+        shop.mesh.wait_until_synced()
+        upgrade.replace_all("skein", version, downgrade=False)
+
+        shop.skein("downgrade", "validate", RELEASE)
+        shop.skein("downgrade", "enable", RELEASE)
+        eventually("the downgrade has begun", lambda: upgrade.is_at(RELEASE, downgrade=True))
+        upgrade.replace_all(previous, RELEASE, downgrade=True)
+        upgrade.finish()
+
+
+if __name__ == "__main__":
+    main()
