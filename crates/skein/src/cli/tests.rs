@@ -294,7 +294,7 @@ fn other_flags_may_not_precede_the_command() {
 #[test]
 fn the_verbs_for_deleting_are_interchangeable() {
     for verb in ["del", "delete", "remove"] {
-        assert_means(&format!("{verb} k"), "del k");
+        assert_eq!(tree().find_subcommand(verb).is_some(), verb == "del");
         assert_means(&format!("user {verb} a"), "user delete a");
         assert_means(
             &format!("-o json member {verb} a"),
