@@ -10,5 +10,5 @@ cd "$(dirname "$0")/../.."
 SKEIN_RELEASES=$(tests/compat/release 0.1)
 SKEIN_RELEASES+=:$(tests/compat/release 0.2)
 export SKEIN_RELEASES
-cargo test --workspace --locked --test integration -- \
-  --ignored --exact membership::upgrade::a_mesh_is_upgraded_through_every_release_and_downgraded_under_traffic
+tests/system/harness/ignored-test \
+  membership::upgrade::a_mesh_is_upgraded_through_every_release_and_downgraded_under_traffic

@@ -3,7 +3,7 @@
 //! Cargo runs one test binary at a time, and each test on its own thread. A claim lasts until that
 //! thread ends. Tests that run alone have no priority, so they end up last and stall no others.
 
-use std::cell::OnceCell;
+use std::cell::RefCell;
 use std::sync::{Condvar, Mutex};
 
 /// The claims of all running tests add up to at most this.
@@ -13,7 +13,7 @@ static FREE: Mutex<usize> = Mutex::new(WHOLE);
 static RELEASED: Condvar = Condvar::new();
 
 thread_local! {
-    static CLAIM: OnceCell<Claim> = const { OnceCell::new() };
+    static CLAIM: RefCell<Option<Claim>> = const { RefCell::new(None) };
 }
 
 struct Claim(usize);
@@ -26,8 +26,10 @@ impl Drop for Claim {
 }
 
 fn claim(part: usize) {
-    CLAIM.with(|claim| {
-        claim.get_or_init(|| {
+    CLAIM.with_borrow_mut(|claim| {
+        // A smaller claim is released first, or two tests could wait for each other.
+        drop(claim.take_if(|claim| claim.0 < part));
+        claim.get_or_insert_with(|| {
             let free = RELEASED.wait_while(FREE.lock().unwrap(), |free| *free < part);
             *free.unwrap() -= part;
             Claim(part)

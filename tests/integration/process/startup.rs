@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -9,7 +10,7 @@ use std::path::Path;
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::Signal;
 
-use crate::harness::skein::command;
+use crate::harness::skein::{command, command_of};
 use crate::harness::{CommandOutput, Connection, Mesh, Node, Subnet, skein, until, until_some};
 
 /// Configures a standalone node without starting it.
@@ -55,21 +56,17 @@ fn reports_a_data_directory_that_is_not_writable() {
     let visible = std::fs::Permissions::from_mode(0o755);
     std::fs::set_permissions(dir.path(), visible).unwrap();
 
-    let mut command = command();
+    // By its descriptor, because the other user may be unable to enter the build directory.
+    let binary = std::fs::File::open(command().get_program()).unwrap();
+    let mut command = command_of(format!("/proc/self/fd/{}", binary.as_raw_fd()).as_ref());
     command.current_dir("/").args(["node", "--name", "n1"]);
     command.arg("--data-dir").arg(&read_only);
     if rustix::process::geteuid().is_root() {
         // Root ignores file modes.
         command.uid(NOBODY).gid(NOBODY);
     }
-    match command.output() {
-        Ok(output) => assert_one_line_error(
-            &output.into(),
-            1,
-            &[read_only.to_str().unwrap(), "ermission"],
-        ),
-        Err(error) => println!("skipped: other users cannot run the binary: {error}"),
-    }
+    let output = command.output().unwrap().into();
+    assert_one_line_error(&output, 1, &[read_only.to_str().unwrap(), "ermission"]);
 }
 
 #[test]

@@ -1,14 +1,13 @@
 //! The client port under abusive load: ten thousand idle connections, unfinished requests, unread
 //! or slowly read streams, one watch per key, and malformed frames. Other clients and the admin
 //! port must still be served, and memory must stay bounded. `bench/run --rows abuse` measures the
-//! effect on latency.
+//! effect on latency. Each test can saturate a small machine, so it runs alone.
 //!
 //! `SKEIN_ABUSE=10` scales the load to 200,000 watchers and as many connections as half of `ulimit
 //! -n`.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -20,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
-use crate::harness::{Mesh, Node, WAIT_TIMEOUT, until};
+use crate::harness::{Mesh, Node, WAIT_TIMEOUT, run_alone, until};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;
@@ -38,13 +37,6 @@ const ALL_KEYS: &[u8] = &[0, 0, 0, 0, 6, 0x0a, 1, 0, 0x12, 1, 0];
 const JSON_ALL_KEYS: &[u8] = br#"{"key":"AA==","range_end":"AA=="}"#;
 
 const MIB: u64 = 1 << 20;
-
-/// Each of these tests can saturate a small machine. Together they starve each other's nodes, whose
-/// calls then time out.
-fn run_alone() -> MutexGuard<'static, ()> {
-    static RUNNING: Mutex<()> = Mutex::new(());
-    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The load multiplier.
 fn scale() -> usize {
@@ -210,7 +202,7 @@ fn is_open(socket: &mut TcpStream) -> bool {
 
 #[test]
 fn thousands_of_idle_connections_do_not_affect_other_clients() {
-    let _alone = run_alone();
+    run_alone();
     let capacity = usize::try_from(raise_file_limit() / 2).unwrap_or(usize::MAX);
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
@@ -247,7 +239,7 @@ fn thousands_of_idle_connections_do_not_affect_other_clients() {
 
 #[test]
 fn half_open_calls_and_malformed_frames_do_not_affect_other_clients() {
-    let _alone = run_alone();
+    run_alone();
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
     assert_serves_others(node, "before");
@@ -317,7 +309,7 @@ const WINDOW_OF_1: &[u8] = &[0, INITIAL_WINDOW_SIZE, 0, 0, 0, 1];
 
 #[test]
 fn clients_that_do_not_read_share_a_memory_budget_and_are_disconnected() {
-    let _alone = run_alone();
+    run_alone();
     let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -356,7 +348,7 @@ fn clients_that_do_not_read_share_a_memory_budget_and_are_disconnected() {
 
 #[test]
 fn unread_responses_use_bounded_memory() {
-    let _alone = run_alone();
+    run_alone();
     let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -397,7 +389,7 @@ fn unread_responses_use_bounded_memory() {
 
 #[test]
 fn unfinished_requests_share_a_memory_budget() {
-    let _alone = run_alone();
+    run_alone();
     let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     assert_serves_others(node, "before");
@@ -436,7 +428,7 @@ fn watch_from(key: &str, start_revision: u8) -> Vec<u8> {
 
 #[test]
 fn unread_and_slow_watches_share_a_memory_budget() {
-    let _alone = run_alone();
+    run_alone();
     let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -479,7 +471,7 @@ fn watch_of(key: String) -> WatchRequest {
 
 #[test]
 fn one_watch_per_key_uses_little_memory() {
-    let _alone = run_alone();
+    run_alone();
     const STREAM: usize = 10_000;
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];

@@ -25,7 +25,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether the config has a timeout in milliseconds, which the load of other tests could set off.
 fn has_short_timeout(yaml: &str) -> bool {
-    let mut values = yaml.split("timeout: ").skip(1);
+    let keys = ["timeout: ", "duration: "];
+    let mut values = keys.iter().flat_map(|key| yaml.split(key).skip(1));
     values.any(|value| value.trim_start_matches(char::is_numeric).starts_with("ms"))
 }
 
