@@ -56,7 +56,7 @@ class Deployment:
             self.start_instances(place)
         self._add_store_user()
         laptop.write("site-root.pem", until("the internal root exists", lambda: laptop.skein("cert", "root")))
-        dashboard = laptop.start("ui", "skein", "ui", "--no-open", "-o", "json")
+        dashboard = laptop.start("ui", "skein", "ui", "--no-open", "--timeout=60s", "-o", "json")
         dashboard.wait_for("}")
         self.dashboard_url = json.loads(dashboard.output())["url"]
         self.wait_for_instances()

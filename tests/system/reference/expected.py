@@ -104,10 +104,18 @@ FAULTS = [
     ),
     Fault(
         "restart-errors",
-        "Calls to a Service's only instance fail instead of waiting while its node restarts",
+        "TCP calls to a Service's only instance fail instead of waiting while its node restarts",
         step="restart-m9",
         source="redis@m1",
         symptom="Connection reset by peer|Connection closed by server",
+        depends_on_timing=True,
+    ),
+    Fault(
+        "restart-errors",
+        "Local HTTP calls to a Service's only instance get a 503 while its node restarts",
+        step="restart-m2",
+        source="billing@m2",
+        symptom="status 503",
         depends_on_timing=True,
     ),
 ]

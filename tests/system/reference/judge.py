@@ -14,7 +14,7 @@ from deployment import Deployment
 from expected import FAULTS, Finding, explain
 from harness.checks import Failure, check, passed, until
 from harness.traffic import Outcome
-from observations import OBSERVERS, stored_jobs, stored_orders
+from observations import OBSERVERS, stored_jobs, stored_orders, without_error_rates
 
 
 @dataclass
@@ -36,6 +36,7 @@ class Judge:
         # For each fault's id, the number of steps that showed it.
         self.faults_seen: Counter[str] = Counter()
         self._step = ""
+        self._accepts_error_rates = False
         self._findings: list[Finding] = []
         self._outages: list[Outage] = []
         self._requests_judged: Counter[str] = Counter()
@@ -46,6 +47,7 @@ class Judge:
         """Judges everything since the previous step, once the deployment has recovered from the block."""
         print(f"-- {name}", flush=True)
         self._step, self._findings, started = name, [], time.monotonic()
+        self._accepts_error_rates = False
         try:
             yield
             self.deployment.wait_for_instances()
@@ -63,6 +65,10 @@ class Judge:
 
     def report(self, source: str, symptom: str) -> None:
         self._findings.append(Finding(self._step, source, symptom))
+
+    def accept_error_rates(self) -> None:
+        """Lets this step end before its errors have left the dashboard's rates, which takes up to 15 s."""
+        self._accepts_error_rates = True
 
     def begin_outage(self, place: str) -> None:
         self._outages.append(Outage(place, time.monotonic()))
@@ -107,7 +113,10 @@ class Judge:
             nonlocal last_complaint
             findings = []
             for source, observe in OBSERVERS.items():
-                findings += [Finding(self._step, source, it) for it in observe(self.deployment)]
+                complaints = observe(self.deployment)
+                if self._accepts_error_rates:
+                    complaints = without_error_rates(complaints)
+                findings += [Finding(self._step, source, it) for it in complaints]
                 unexpected = [it.symptom for it in findings if not explain(it)]
                 if unexpected:
                     last_complaint = f"{source} reports {unexpected}"

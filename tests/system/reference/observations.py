@@ -37,8 +37,9 @@ def doctor(deployment: Deployment) -> Iterator[str]:
     report = json.loads(done.stdout)
     check_equal("doctor's exit code", done.returncode, int(report["outcome"] == "failure"))
     for finding in report["findings"]:
-        # The fsync check is right to complain about the disk of a busy test machine.
-        if finding["outcome"] != "ok" and finding["check"] != "fsync":
+        # These are true of a busy test machine.
+        is_about_speed = finding["check"] == "fsync" or finding["message"].startswith("a round trip")
+        if finding["outcome"] != "ok" and not is_about_speed:
             yield f"{finding['node'] or finding['check']} {finding['message']}"
 
 
@@ -56,6 +57,11 @@ def dashboard(deployment: Deployment) -> Iterator[str]:
 
 
 OBSERVERS = {"dashboard": dashboard, "status": status, "doctor": doctor}
+
+
+def without_error_rates(complaints: Iterator[str]) -> Iterator[str]:
+    """The dashboard gives a rate as a box's only reason, or after another one."""
+    return filter(None, (re.sub(r"(^[^;]*:|;) \d+ % of the requests fail$", "", it) for it in complaints))
 
 
 def stored_orders(deployment: Deployment, place: str) -> set[str]:

@@ -48,8 +48,9 @@ def set_up(deployment: Deployment, judge: Judge) -> None:
         judge.report("patroni", error)
 
 
-def restart(deployment: Deployment, _judge: Judge, place: str) -> None:
+def restart(deployment: Deployment, judge: Judge, place: str) -> None:
     """As `systemctl restart skein` does. The sockets stay open, so no request is excused."""
+    judge.accept_error_rates()
     node = deployment.nodes[place]
     with contextlib.ExitStack() as idle_clients:
         # Browsers leave connections open. With this many, each worker is likely to have one.
