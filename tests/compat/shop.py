@@ -43,6 +43,8 @@ class Shop:
     """Nothing runs at first. `program` is the binary of the nodes, the laptop and `skein run`."""
 
     def __init__(self, box: Sandbox, *flags: str, program: str = "skein", supervised: bool = False) -> None:
+        # The default of 5 s can expire on a busy machine.
+        box.environment["SKEIN_TIMEOUT"] = "30s"
         self.program, self.bridge = program, Bridge(box)
         machines = [Machine(self.bridge, number) for number in (1, 2, 3, 9)]
         nodes = [Node(it, "--workers=1", *flags, program=program, supervised=supervised) for it in machines]
@@ -60,7 +62,7 @@ class Shop:
 
     def skein(self, *arguments: object, stdin: str = "") -> str:
         """Runs a command with the laptop's login."""
-        return self.laptop.run(self.program, *arguments, stdin=stdin, env={"SKEIN_TIMEOUT": "30s"})
+        return self.laptop.run(self.program, *arguments, stdin=stdin)
 
     def publish(self, edition: str) -> None:
         """Changes the response to /edition, and waits until all nodes have applied that."""

@@ -222,7 +222,6 @@ def main() -> None:
         # Each needs namespaces of its own.
         sys.exit(any([subprocess.call([sys.executable, __file__, it]) for it in archives]))
     with sandbox(isolated=True) as box:
-        box.environment["SKEIN_TIMEOUT"] = "30s"
         if options.record:
             record(box)
         else:
