@@ -15,6 +15,8 @@ from harness.paths import TARGET
 SUITE = "bookworm"
 PACKAGES = "systemd,systemd-sysv,udev,dbus,linux-image-cloud-amd64,openssh-server,sudo"
 CACHE = TARGET / "systemd-guest"
+# With fixed addresses, QEMU translates a program once instead of for each process.
+KERNEL_ARGUMENTS = "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off norandmaps cryptomgr.notests"
 # Emulation on a busy machine is very slow.
 GUEST_SECONDS = 600
 
@@ -49,7 +51,7 @@ class Guest(Host):
             *"qemu-system-x86_64 -accel tcg -cpu Westmere -m 1024 -nodefaults -display none".split(),
             *("-serial", "file:console.log", "-device", "virtio-rng-pci"),
             *("-kernel", root / "vmlinuz", "-initrd", root / "initrd.img"),
-            *("-append", "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off quiet"),
+            *("-append", KERNEL_ARGUMENTS),
             *("-drive", "file=disk.img,format=raw,if=virtio,cache=unsafe"),
             *("-nic", "tap,ifname=tap0,script=no,downscript=no,model=virtio-net-pci"),
         )
@@ -92,6 +94,8 @@ class Guest(Host):
         copy = self.box.home / "guest-root"
         self.box.run("cp", "--archive", root, copy, seconds=GUEST_SECONDS)
         network = f"[Match]\nName=eth0\n[Network]\nAddress={self.address}/24\nGateway={gateway}\nIPv6AcceptRA=no\n"
+        for downloads in ("var/cache/apt", "var/lib/apt/lists"):
+            self.box.run("find", copy / downloads, "-type", "f", "-delete")
         files = {
             "root/.ssh/authorized_keys": (self.home / "key.pub").read_text(),
             "etc/hostname": f"{self.name}\n",
@@ -108,7 +112,7 @@ class Guest(Host):
             (copy / name).unlink(missing_ok=True)
             (copy / name).write_text(text)
         self.box.run("chroot", copy, "systemctl", "enable", "systemd-networkd")
-        self.box.run("chroot", copy, "systemctl", "mask", "timers.target")
+        self.box.run("chroot", copy, "systemctl", "mask", "timers.target", "getty.target", "e2scrub_reap")
         self.box.run("mke2fs", "-q", "-t", "ext4", "-d", copy, "disk.img", "3G", seconds=GUEST_SECONDS)
         self.box.cleanup.callback((self.box.home / "disk.img").unlink)
         shutil.rmtree(copy)

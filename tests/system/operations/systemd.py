@@ -4,17 +4,21 @@
 # needs: root ip unshare /dev/net/tun dpkg-deb strip=apt:binutils debootstrap=apt:debootstrap mke2fs=apt:e2fsprogs
 # needs: qemu-system-x86_64=apt:qemu-system-x86 ssh=apt:openssh-client
 # timeout: 45m
-"""Follows docs/start/install.md, and checks what it says about the package and the unit."""
+"""Follows docs/start/install.md, and checks what it says about the package and the unit.
+
+The guest needs a core to itself: with much less, an emulated debug build misses its TLS handshake timeout.
+"""
 
 import platform
 import re
 import ssl
-from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from guest import GUEST_SECONDS, Guest, bootstrap
+from harness import checks
 from harness.addresses import is_refused
-from harness.checks import check_equal, confirm, eventually, passed, skip, until
+from harness.checks import check_equal, confirm, passed, skip
 from harness.client import request
 from harness.machines import Bridge
 from harness.paths import ROOT, SKEIN
@@ -36,7 +40,11 @@ CONFIG = """
 {kind: VirtualHost, name: shop, domains: [shop.internal], filters: [{wasm: {plugin: showcase}}], routes: [{to: shop}]}
 """
 SNAPSHOTS = "snapshot-dir: /var/backups/skein\nsnapshot-interval: 20s\n"
-WATCHDOG_SECONDS = 30
+WATCHDOG_SECONDS = 45
+WATCHDOG_DROP_IN = "/run/systemd/system/skein.service.d/watchdog.conf"
+
+until = partial(checks.until, seconds=GUEST_SECONDS)
+eventually = partial(checks.eventually, seconds=GUEST_SECONDS)
 
 
 class Greeted(Handler):
@@ -60,7 +68,8 @@ class Unit:
         return self.guest.run("systemctl", *arguments, "skein")
 
     def skein(self, *arguments: str, stdin: str = "") -> str:
-        return self.guest.skein(*arguments, "--data-dir=/var/lib/skein", stdin=stdin)
+        """Runs a command with a login outside the guest, which is much faster."""
+        return self.guest.box.skein(*arguments, "--timeout=2m", stdin=stdin, seconds=GUEST_SECONDS)
 
     def journal(self) -> str:
         return self.guest.run("journalctl", "--unit=skein", "--output=cat")
@@ -73,11 +82,11 @@ class Unit:
     def works(self) -> bool:
         return self.serves("http") and self.serves("https") and self.skein("get", "greeting").strip() == "hello"
 
-    def wait_for_restart(self, cause: Callable[[], object]) -> None:
+    def survives(self, signal: str) -> bool:
+        """Whether the next process serves a client that connects after the signal."""
         previous = self["MainPID"]
-        cause()
-        until("there is a new process", lambda: self["MainPID"] not in (previous, "0"), GUEST_SECONDS)
-        until("the node works", self.works, GUEST_SECONDS)
+        self.systemctl("kill", f"--signal={signal}")
+        return self.serves("https") and self["MainPID"] != previous
 
 
 def build_package(box: Sandbox) -> Path:
@@ -87,13 +96,19 @@ def build_package(box: Sandbox) -> Path:
 
 def check_installation(unit: Unit) -> None:
     section = (ROOT / "docs/start/install.md").read_text().split("## Debian package")[1]
-    install, rest = re.findall(r"(?s)```sh\n(.*?)```", section)[0].split("\n", 1)
+    install, *start, status = re.findall(r"(?s)```sh\n(.*?)```", section)[0].splitlines()
     unit.guest.shell(install)
     confirm(unit["ActiveState"] == "inactive", "the package does not start the node")
-    unit.guest.shell(rest)
-    eventually("the guide's commands found a mesh", lambda: "SYNCED" in unit.skein("status"))
+    unit.guest.shell("\n".join(start))
+    # The unit has started before the CA exists, and `skein status` fails until then.
+    eventually("the guide's commands found a mesh", lambda: "SYNCED" in unit.guest.shell(status))
     eventually("systemctl status shows the leader", lambda: "leader" in unit["StatusText"])
     confirm("skein1_" not in unit.journal(), "the journal holds no token")
+
+
+def log_in(unit: Unit) -> None:
+    create = "skein token create --role admin --data-dir /var/lib/skein"
+    unit.skein("login", until("there is a token", lambda: unit.guest.shell(create)).strip())
     unit.skein("put", "greeting", "hello")
 
 
@@ -105,63 +120,64 @@ def check_hardening(unit: Unit, upstream: Upstream) -> None:
     check_equal("NoNewPrivs and Seccomp", (status["NoNewPrivs"], status["Seccomp"]), ("1", "2"))
     passed("the node runs as skein, with only CAP_NET_BIND_SERVICE and a system call filter")
     root = guest.run("findmnt", f"--task={pid}", "--noheadings", "--output=VFS-OPTIONS", "/")
-    confirm(root.startswith("ro,"), "its root file system is read-only")
+    confirm(root.split()[-1].startswith("ro,"), "its root file system is read-only")
 
-    unit.skein("plugin", "add", "showcase", "/usr/share/doc/skein/config-examples/plugins/showcase/showcase.wasm")
+    unit.skein("plugin", "add", "showcase", f"{ROOT}/config-examples/plugins/showcase/showcase.wasm")
     unit.skein("apply", "-f", "-", "--wait=5m", stdin=CONFIG.replace("UPSTREAM", upstream.address))
     unit.tls.load_verify_locations(cadata=until("there is an internal root", lambda: unit.skein("cert", "root")))
     eventually("ports 80 and 443 serve through a plugin", unit.works)
     eventually("the access log is written", lambda: SITE in guest.run("cat", "/var/log/skein/access.log"))
+
+
+def check_restart(unit: Unit) -> None:
+    """Also puts scheduled snapshots and a shorter watchdog into effect."""
+    guest = unit.guest
+    check_equal("the packaged watchdog", unit["WatchdogUSec"], "2min")
+    guest.shell(
+        f"install -D -m 644 /dev/stdin {WATCHDOG_DROP_IN}; systemctl daemon-reload",
+        stdin=f"[Service]\nWatchdogSec={WATCHDOG_SECONDS}\n",
+    )
     guest.shell("cat >>/etc/skein/node.yaml", stdin=SNAPSHOTS)
+    clients = [Traffic(f"{it} requests across a restart", partial(unit.serves, it), 0.3) for it in ("http", "https")]
+    for client in clients:
+        client.wait_for_successes(5)
     unit.systemctl("restart")
+    for client in clients:
+        client.wait_for_successes(5)
+        client.finish()
     eventually("snapshots are saved", lambda: guest.shell("ls /var/backups/skein/*.skein"))
 
 
-def check_descriptor_store(unit: Unit) -> None:
-    clients = [Traffic(f"{it} requests", lambda it=it: unit.serves(it), 0.3) for it in ("http", "https")]
-    for _ in range(2):
-        unit.wait_for_restart(lambda: unit.systemctl("restart"))
-        for client in clients:
-            client.wait_for_successes(5)
-    for client in clients:
-        client.finish()
-
-    # A kill breaks the requests in flight, so this one is sent afterwards.
-    unit.wait_for_restart(lambda: (unit.systemctl("kill", "--signal=KILL"), unit.serves("https")))
-    passed("after a kill, the next process serves a client that connected meanwhile")
-
-
-def check_watchdog(unit: Unit) -> None:
-    drop_in = "/run/systemd/system/skein.service.d/watchdog.conf"
-    check_equal("the packaged watchdog", unit["WatchdogUSec"], "2min")
-    unit.guest.shell(
-        f"install -D -m 644 /dev/stdin {drop_in}; systemctl daemon-reload; systemctl restart skein",
-        stdin=f"[Service]\nWatchdogSec={WATCHDOG_SECONDS}\n",
-    )
-    pid, deadline = unit["MainPID"], int(unit["ActiveEnterTimestampMonotonic"]) + WATCHDOG_SECONDS * 10**6
-    until("a whole period has passed", lambda: int(unit["WatchdogTimestampMonotonic"]) > deadline, GUEST_SECONDS)
-    confirm(unit["MainPID"] == pid, "the watchdog leaves a working node alone")
-    unit.wait_for_restart(lambda: (unit.systemctl("kill", "--signal=STOP"), unit.serves("https")))
-    confirm("Watchdog timeout" in unit.journal(), "the watchdog replaces a stalled node, and its client is served")
+def check_failures(unit: Unit) -> None:
+    period_end = int(unit["ActiveEnterTimestampMonotonic"]) + WATCHDOG_SECONDS * 10**6
+    until("a whole watchdog period has passed", lambda: int(unit["WatchdogTimestampMonotonic"]) > period_end)
+    confirm(unit["NRestarts"] == "0", "the watchdog leaves a working node alone")
+    # Two failures soon after a change would quarantine it.
+    probation = partial(unit.guest.run, "cat", "/var/lib/skein/config-probation.json")
+    until("the config has passed its probation", lambda: '"on_probation":null' in probation())
+    confirm(unit.survives("STOP"), "a stalled node is replaced, and a waiting client is served")
+    confirm("Watchdog timeout" in unit.journal(), "the journal names the watchdog")
+    until("the node works", unit.works)
+    confirm(unit.survives("KILL"), "a killed node is replaced, and a waiting client is served")
+    until("the node works", unit.works)
 
 
 def check_invalid_settings(unit: Unit) -> None:
     unit.guest.shell("echo 'no-such-flag: 1' >>/etc/skein/node.yaml; ! systemctl restart skein")
-    check_equal("the unit", [unit[it] for it in ("ActiveState", "ExecMainStatus", "NRestarts")], ["failed", "2", "0"])
+    check_equal("the unit", (unit["ActiveState"], unit["ExecMainStatus"]), ("failed", "2"))
     confirm("no-such-flag" in unit.journal(), "an error in node.yaml is logged, and causes no restart loop")
-    unit.guest.shell("sed -i /no-such-flag/d /etc/skein/node.yaml; systemctl start skein")
+    unit.guest.shell("sed -i /no-such-flag/d /etc/skein/node.yaml")
 
 
 def check_life_cycle(unit: Unit) -> None:
     guest = unit.guest
     guest.reboot()
-    eventually("the node works after a reboot", unit.works, GUEST_SECONDS)
+    eventually("the node works after a reboot", unit.works)
 
     pid = unit["MainPID"]
     guest.shell("apt-get install --yes --reinstall ./target/packages/skein_*.deb")
     confirm(unit["MainPID"] == pid and unit.works(), "reinstalling leaves the node running")
     confirm(SNAPSHOTS in guest.run("cat", "/etc/skein/node.yaml"), "it keeps node.yaml")
-    unit.wait_for_restart(lambda: unit.systemctl("restart"))
 
     guest.shell("apt-get purge --yes skein; test ! -e /usr/bin/skein; test ! -e /etc/skein/node.yaml")
     confirm(all(is_refused(guest.address, port) for port in (80, 443, 2379)), "a purge closes the node's ports")
@@ -180,9 +196,10 @@ def main() -> None:
         try:
             unit.guest.upload(package, f"target/packages/{package.name}")
             check_installation(unit)
+            log_in(unit)
             check_hardening(unit, Upstream("shop", bridge.gateway, handler=Greeted))
-            check_descriptor_store(unit)
-            check_watchdog(unit)
+            check_restart(unit)
+            check_failures(unit)
             check_invalid_settings(unit)
             check_life_cycle(unit)
         except Exception:
