@@ -456,7 +456,7 @@ impl Node {
 
     /// Returns `skein status` from this node, or `None` if it does not respond.
     pub(crate) fn status(&self) -> Option<Value> {
-        let result = self.skein(&["status", "-o", "json", "--timeout", "2s"]);
+        let result = self.skein(&["status", "-o", "json"]);
         (result.code == 0).then(|| result.json())
     }
 
@@ -476,7 +476,7 @@ impl Node {
     /// Returns the health (`healthy`, `unhealthy` or `unknown`) of an endpoint that `url` routes
     /// to.
     pub(crate) fn verdict(&self, url: &str, endpoint: SocketAddr) -> Option<String> {
-        let result = self.skein(&["explain", url, "-o", "json", "--timeout", "2s"]);
+        let result = self.skein(&["explain", url, "-o", "json"]);
         let explained = (result.code == 0).then(|| result.json())?;
         let targets = explained["chosen"]["targets"].as_array()?.iter();
         let mut endpoints = targets.flat_map(|target| target["endpoints"].as_array().unwrap());
