@@ -212,7 +212,12 @@ async fn a_root_without_password_enables_auth_only_with_its_certificate() {
 
 #[tokio::test]
 async fn the_last_administrator_with_a_password_cannot_lock_itself_out() {
-    let mesh = Mesh::form(1).await;
+    // Only 0.2 can be downgraded to 0.1, which knows no certificate users.
+    let settings = crate::harness::NodeSettings {
+        version: model::Version { major: 0, minor: 2 },
+        ..Default::default()
+    };
+    let mesh = Mesh::form_with_settings(1, settings).await;
     let node = mesh.node(0);
     add_without_password(node, "root").await;
     add_user(node, "", ANN).await.unwrap();
