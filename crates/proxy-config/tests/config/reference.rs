@@ -182,7 +182,7 @@ impl Reference {
     fn index(&self) -> String {
         let mut page = format!("# Resources\n\n{GENERATED}\n\n");
         page += "The reference for every resource kind and field. Editors can complete and check \
-                 config files with\n[skein.schema.json](../../config-examples/skein.schema.json).\n\n\
+                 config files with\n[skein.schema.json](../../../config-examples/skein.schema.json).\n\n\
                  | kind | description |\n|---|---|\n";
         for name in self.kinds() {
             let description = one_line(&self.definition(name).unwrap()["description"]);
@@ -200,7 +200,7 @@ impl Reference {
             let description = first_paragraph.collect::<Vec<_>>().join(" ");
             writeln!(
                 page,
-                "| [{name}](../../config-examples/{name}) | {description} |"
+                "| [{name}](../../../config-examples/{name}) | {description} |"
             )
             .unwrap();
         }
