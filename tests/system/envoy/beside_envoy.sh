@@ -6,5 +6,5 @@
 #
 # Fails on every difference that docs/internals/envoy-cases.md does not list. Cargo builds the binary that it tests.
 set -euo pipefail
-SKEIN_ENVOY=$(command -v envoy) tests/system/harness/ignored-test \
+SKEIN_ENVOY=$(command -v envoy) tests/system/ignored-test \
   envoy::envoy_and_skein_treat_the_same_bytes_alike "$@"
