@@ -234,6 +234,8 @@ async fn a_slow_client_or_a_short_deadline_does_not_count_against_the_endpoint()
 
 #[tokio::test]
 async fn a_body_that_ends_just_before_the_deadline_does_not_count_against_the_endpoint() {
+    // Otherwise the second proxy's start would wait for this, and block the first call meanwhile.
+    crate::harness::machine::run_alone();
     let silent = http2::upstream(server::Builder::new(), |call: Call, _| async move {
         std::future::pending::<()>().await;
         drop(call);
