@@ -8,6 +8,7 @@ mod clock;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod hpke;
 mod load;
 mod mesh;
 mod port;

@@ -153,6 +153,31 @@ pub(crate) fn cross_certificates<'a>(
     history.iter().rev().filter(is_next).collect()
 }
 
+/// The one of `links` that continues a chain after `last`, for a client that follows only one path.
+pub(crate) fn link_after<'a>(
+    last: &[u8],
+    links: &'a [CertificateDer<'static>],
+) -> Option<&'a CertificateDer<'static>> {
+    link_of(parse(last)?.issuer().as_raw(), links)
+}
+
+/// The one of `links` that certifies the same root as `ca`.
+pub(crate) fn link_beside<'a>(
+    ca: &[u8],
+    links: &'a [CertificateDer<'static>],
+) -> Option<&'a CertificateDer<'static>> {
+    link_of(parse(ca)?.subject().as_raw(), links)
+}
+
+fn link_of<'a>(
+    subject: &[u8],
+    links: &'a [CertificateDer<'static>],
+) -> Option<&'a CertificateDer<'static>> {
+    links
+        .iter()
+        .find(|link| parse(link).is_some_and(|it| it.subject().as_raw() == subject))
+}
+
 /// A CA certificate: a root, or a cross-certificate for one.
 struct Ca<'a> {
     der: &'a [u8],

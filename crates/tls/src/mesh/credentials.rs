@@ -13,7 +13,7 @@ use rustls::{ClientConfig, version};
 
 use crate::load::material::{CertificatePem, certified_key};
 use crate::load::pem_contents::certificates;
-use crate::mesh::chain::{CA_CERTIFICATES_MAX, Roots, cross_certificates};
+use crate::mesh::chain::{CA_CERTIFICATES_MAX, Roots, cross_certificates, link_after, link_beside};
 use crate::mesh::peer::{KeyHash, ServerCheck};
 use crate::mesh::verifier::{Dates, MeshServerVerifier};
 use crate::provider::provider;
@@ -24,7 +24,7 @@ use crate::source::{LoadError, PemSource};
 pub(crate) const MESH_SERVER_NAME: &str = "mesh.skein.internal";
 
 /// The most cross-certificates that other clients get. They work with a `ca.pem` that is this many
-/// rotations old.
+/// rotations old, and with the trust anchor.
 const CROSS_CERTIFICATES_MAX: usize = 4;
 
 const REMEDY: &str = "join the mesh or log in again";
@@ -72,7 +72,17 @@ impl MeshCredentials {
     /// # Errors
     /// [`LoadError`] names the part that is malformed, and never quotes it.
     pub fn new(material: MeshMaterial<'_>) -> Result<Arc<Self>, LoadError> {
-        let active = Arc::new(Active::parse(material)?);
+        Self::with_anchor(material, "")
+    }
+
+    /// Like [`MeshCredentials::new`], with chains that also lead to a trust anchor, which this side
+    /// does not trust. `anchor` is its certificate, followed by those that it has signed for the
+    /// later roots.
+    ///
+    /// # Errors
+    /// As for [`MeshCredentials::new`].
+    pub fn with_anchor(material: MeshMaterial<'_>, anchor: &str) -> Result<Arc<Self>, LoadError> {
+        let active = Arc::new(Active::parse(material, anchor)?);
         Ok(Arc::new(Self(RwLock::new(active))))
     }
 
@@ -81,7 +91,19 @@ impl MeshCredentials {
     /// # Errors
     /// As for [`MeshCredentials::new`]. The previous credentials then remain active.
     pub fn replace(&self, material: MeshMaterial<'_>) -> Result<(), LoadError> {
-        let active = Arc::new(Active::parse(material)?);
+        self.replace_with_anchor(material, "")
+    }
+
+    /// Like [`MeshCredentials::replace`], with `anchor` as in [`MeshCredentials::with_anchor`].
+    ///
+    /// # Errors
+    /// As for [`MeshCredentials::replace`].
+    pub fn replace_with_anchor(
+        &self,
+        material: MeshMaterial<'_>,
+        anchor: &str,
+    ) -> Result<(), LoadError> {
+        let active = Arc::new(Active::parse(material, anchor)?);
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = active;
         Ok(())
     }
@@ -122,7 +144,7 @@ impl Anchor {
 }
 
 impl Active {
-    fn parse(material: MeshMaterial<'_>) -> Result<Self, LoadError> {
+    fn parse(material: MeshMaterial<'_>, anchor: &str) -> Result<Self, LoadError> {
         let (pair, validity) = certified_key(CertificatePem {
             chain_source: &source("certificate"),
             key_source: &source("key"),
@@ -130,10 +152,13 @@ impl Active {
             key: material.key.as_bytes(),
         })?;
         let trusted = parse_cas("roots", material.roots)?;
-        let history = match material.history.trim() {
-            "" => Vec::new(),
-            _ => parse_cas("history", material.history)?,
+        let optional = |part, pem: &str| match pem.trim() {
+            "" => Ok(Vec::new()),
+            _ => parse_cas(part, pem),
         };
+        let history = optional("history", material.history)?;
+        let anchor = optional("anchor", anchor)?;
+        let links = anchor.get(1..).unwrap_or_default();
         let leaf = &pair.cert[0];
         let resolver = |cas: Vec<&CertificateDer<'static>>| {
             let chain = [leaf].into_iter().chain(cas).cloned().collect();
@@ -141,10 +166,15 @@ impl Active {
             Arc::new(SingleCertAndKey::from(key))
         };
         let newest_first = history.iter().rev().filter(|ca| !trusted.contains(ca));
-        let all = trusted.iter().chain(newest_first).take(CA_CERTIFICATES_MAX);
-        let for_mesh = resolver(all.collect());
+        let oldest_link = history
+            .first()
+            .and_then(|oldest| link_beside(oldest, links));
+        let to_anchor = oldest_link.into_iter().flat_map(|link| [link, &anchor[0]]);
+        let all = trusted.iter().chain(newest_first).chain(to_anchor);
+        let for_mesh = resolver(all.take(CA_CERTIFICATES_MAX).collect());
         let mut recent = cross_certificates(leaf, &history);
         recent.truncate(CROSS_CERTIFICATES_MAX);
+        recent.extend(recent.last().and_then(|last| link_after(last, links)));
         Ok(Self {
             for_mesh,
             for_others: resolver(recent),

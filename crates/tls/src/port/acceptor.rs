@@ -52,7 +52,7 @@ impl Acceptor {
     }
 
     /// A client or admin port of a mesh with the built-in CA. Clients need no certificate, unless
-    /// they use `files` and those have a CA.
+    /// they use `files` and those have both a certificate and a CA.
     pub fn for_clients(mesh: Arc<MeshCredentials>, files: Option<Arc<Credentials>>) -> Self {
         Self::new(Certificates::Mesh(Arc::new(MeshPort {
             mesh,
@@ -125,13 +125,14 @@ impl MeshPort {
     fn select(&self, asks_for_mesh: bool) -> Selection {
         let active = self.mesh.active();
         let files = self.files.as_ref().filter(|_| !asks_for_mesh);
+        let file_verifier = files.and_then(|files| files.client_verifier());
+        let files = files.filter(|files| files.has_certificate());
         let certificate: Arc<dyn ResolvesServerCert> = match files {
             Some(files) => Arc::clone(&files.server().cert_resolver),
             None if asks_for_mesh => active.for_mesh.clone(),
             None => active.for_others.clone(),
         };
-        let file_verifier = files.and_then(|files| files.client_verifier());
-        let is_mandatory = self.is_for_peers || file_verifier.is_some();
+        let is_mandatory = self.is_for_peers || (files.is_some() && file_verifier.is_some());
         let roots = Arc::clone(&active.roots);
         let verifier = Arc::new(MeshClientVerifier::new(roots, file_verifier, is_mandatory));
         let mut config = ServerConfig::builder_with_provider(provider())

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
-use rustls::server::NoServerSessionStorage;
+use rustls::server::{NoServerSessionStorage, ResolvesServerCertUsingSni};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use crate::clock::now;
@@ -76,8 +76,8 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Reads and validates `files`, which must include a certificate and key, and for
-    /// [`PortKind::Peers`] a trusted CA.
+    /// Reads and validates `files`, which for [`PortKind::Peers`] must all be set. A trusted CA
+    /// alone is of use only on a port that has a mesh certificate.
     ///
     /// # Errors
     /// [`LoadError`] names the file, the cause and the remedy.
@@ -118,6 +118,11 @@ impl Credentials {
         Ok(Arc::new(Self {
             port: Reloadable::load(port)?,
         }))
+    }
+
+    /// Whether the files include a certificate. Without one, the status has no expiry.
+    pub fn has_certificate(&self) -> bool {
+        self.files().identity.is_some()
     }
 
     /// Whether every client must present a certificate from a trusted CA.
@@ -216,16 +221,15 @@ fn build(
         Some(_) => &[Purpose::Clients, Purpose::Servers],
     };
     let material = Material::load(files, contents, purposes, now)?;
-    let identity = material
-        .identity
-        .expect("a TLS port always has a certificate");
+    let identity = material.identity.as_ref();
     let client = match peer_host {
         None => None,
         Some(host) => {
             let roots = material.roots.as_ref();
             let roots = roots.expect("a TLS peer port always has a CA");
-            check_peer(files, &identity, roots, host, now)?;
-            Some(client_config(Arc::clone(roots), Some(&identity)))
+            let identity = identity.expect("a TLS peer port always has a certificate");
+            check_peer(files, identity, roots, host, now)?;
+            Some(client_config(Arc::clone(roots), Some(identity)))
         }
     };
     let builder = ServerConfig::builder_with_provider(provider())
@@ -247,7 +251,10 @@ fn build(
         Some(verifier) => builder.with_client_cert_verifier(verifier.clone()),
         None => builder.with_no_client_auth(),
     };
-    let mut server = builder.with_cert_resolver(identity.resolver());
+    let mut server = match identity {
+        Some(identity) => builder.with_cert_resolver(identity.resolver()),
+        None => builder.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new())),
+    };
     server.alpn_protocols = application_protocols(peer_host.is_some());
     // No resumption: every handshake verifies the certificates against the current CA.
     server.session_storage = Arc::new(NoServerSessionStorage {});
@@ -256,7 +263,7 @@ fn build(
         server: Arc::new(server),
         client: client.map(Arc::new),
         client_verifier,
-        expires: identity.not_after,
+        expires: identity.map_or(0, |it| it.not_after),
     })
 }
 
