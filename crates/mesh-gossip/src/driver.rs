@@ -87,6 +87,7 @@ pub(crate) struct Channels {
     pub(crate) removed: watch::Receiver<BTreeSet<NodeId>>,
     pub(crate) leave: watch::Receiver<bool>,
     pub(crate) rejected: mpsc::Receiver<SocketAddr>,
+    pub(crate) contacts: mpsc::Receiver<SocketAddr>,
     pub(crate) seeds: watch::Receiver<Arc<Seeds>>,
     pub(crate) peers: watch::Sender<Arc<Peers>>,
     pub(crate) wrong_key: watch::Sender<Option<WrongKeyError>>,
@@ -163,6 +164,7 @@ impl Driver {
                 Ok(()) = self.channels.reports.changed() => self.write_reports(&engine).await,
                 Ok(()) = self.channels.shares.changed() => self.write_shares(&engine).await,
                 Some(from) = self.channels.rejected.recv() => self.record_reject(from),
+                Some(address) = self.channels.contacts.recv() => engine.gossip(address),
                 Ok(()) = self.channels.leave.changed() => break,
                 event = engine.event() => match event {
                     Event::Changed => {}

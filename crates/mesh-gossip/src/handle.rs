@@ -14,7 +14,7 @@ use lifecycle::{TaskFailure, Tasks};
 use mesh_health::Reports;
 use model::{MeshId, NodeId};
 use tokio::net::UdpSocket;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::clock;
 use crate::crypto::keys::KeyRing;
@@ -28,7 +28,7 @@ use crate::metrics::GossipMetrics;
 use crate::peers::Peers;
 use crate::shares::{PeerShares, ShareBudget};
 use crate::transport::network::DatagramSocket;
-use crate::transport::socket::Link;
+use crate::transport::socket::{Beacon, Link};
 
 /// The time between gossip rounds. A dead node's last heartbeats keep spreading for several rounds,
 /// so a shorter interval lets the failure detector tolerate more missed ones.
@@ -37,6 +37,9 @@ pub const GOSSIP_INTERVAL: Duration = Duration::from_millis(300);
 /// Requested size of the socket's receive buffer (the kernel may grant less). It holds complete
 /// fragmented messages from several peers at once.
 const RECEIVE_BUFFER: usize = 1024 * 1024;
+
+/// The calls of [`Gossip::contact`] that may wait for the driver. Further ones are dropped.
+const CONTACTS_MAX: usize = 32;
 
 /// The settings for [`Gossip::start`].
 #[derive(Debug, Clone)]
@@ -117,6 +120,8 @@ pub struct Gossip {
     peers: watch::Receiver<Arc<Peers>>,
     wrong_key: watch::Receiver<Option<WrongKeyError>>,
     seeds: watch::Receiver<Arc<Seeds>>,
+    contacts: mpsc::Sender<SocketAddr>,
+    beacons: watch::Receiver<Option<Beacon>>,
     counters: GossipMetrics,
     tasks: Tasks,
 }
@@ -168,6 +173,7 @@ impl Gossip {
         let (fixed, names) = seeds::split(&config.seeds);
         let first = Seeds::new(fixed.clone(), addresses, &Seeds::default());
         let (resolved, seeds) = watch::channel(Arc::new(first));
+        let (contacts, contacts_rx) = mpsc::channel(CONTACTS_MAX);
         let counters = GossipMetrics::default();
         let (link, rejected) = Link::new(socket, config.keys, counters.clone());
 
@@ -185,6 +191,7 @@ impl Gossip {
             removed: removed.subscribe(),
             leave: leave_rx,
             rejected,
+            contacts: contacts_rx,
             seeds: seeds.clone(),
             peers,
             wrong_key,
@@ -210,6 +217,8 @@ impl Gossip {
             peers: peers_rx,
             wrong_key: wrong_key_rx,
             seeds,
+            contacts,
+            beacons: link.beacons.subscribe(),
             counters,
             tasks,
         })
@@ -224,6 +233,25 @@ impl Gossip {
     /// once and never contacted. A DNS name is listed only after it has been resolved.
     pub fn unreachable_seeds(&self) -> Vec<SeedError> {
         self.seeds.borrow().unreachable.clone()
+    }
+
+    /// Starts one round with a node that need not be a seed or a peer.
+    pub fn contact(&self, address: SocketAddr) {
+        // Like a lost datagram, a full queue is for the caller to retry.
+        let _ = self.contacts.try_send(address);
+    }
+
+    /// Sends `payload` unencrypted and once, in a datagram that the node at `to` accepts whatever
+    /// its keys are. It must be shorter than 1,199 bytes.
+    pub fn send_beacon(&self, to: SocketAddr, payload: &[u8]) {
+        if let Some(link) = self.link.upgrade() {
+            link.send_beacon(to, payload);
+        }
+    }
+
+    /// Subscribes to the latest beacon that was received.
+    pub fn beacons(&self) -> watch::Receiver<Option<Beacon>> {
+        self.beacons.clone()
     }
 
     /// Replaces the keys, from the next datagram on. It also disables [`Gossip::wrong_key`]: a node

@@ -28,10 +28,12 @@ pub use driver::{HEARD_WITHIN_INTERVALS, SEED_CALLS_MAX, WrongKeyError};
 pub use handle::{GOSSIP_INTERVAL, Gossip, GossipConfig, StartError};
 pub use metadata::{
     BootstrapMember, Identity, LISTENERS_MAX, ListenerInfo, METADATA_BYTES_MAX, NamedAddrs,
-    NodeMetadata, NodeState, PublishError, REFUSED_MAX, RefusedResource, Warning,
+    NodeMetadata, NodeState, PublishError, QuorumInfo, REFUSED_MAX, RefusedResource, VoterInfo,
+    Warning,
 };
 pub use metrics::{DropReason, GossipMetrics};
 pub use peers::{Liveness, Peer, Peers};
 pub use probe::{ProbeError, probe};
 pub use shares::{PeerShares, ShareBudget};
 pub use transport::network::DatagramSocket;
+pub use transport::socket::Beacon;

@@ -162,6 +162,30 @@ pub struct NodeState {
     pub load_percent: u8,
     /// The store revision of the newest ACME challenge that the node responds to; 0 if it has none.
     pub challenge_revision: i64,
+    /// Set by a leader that has a quorum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quorum: Option<QuorumInfo>,
+}
+
+/// The health of the voters. Agents read it from gossip, and servers never do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct QuorumInfo {
+    /// The Raft term.
+    pub term: u64,
+    /// Every voter.
+    pub voters: Vec<VoterInfo>,
+}
+
+/// The health of one voter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VoterInfo {
+    /// The node id.
+    pub id: NodeId,
+    /// Whether the leader replicates to it; `None` without evidence either way.
+    pub replicates: Option<bool>,
+    /// Why it does not count towards the failure tolerance.
+    pub problem: Option<String>,
 }
 
 /// A resource that a node failed to apply; its previous version stays active there.

@@ -4,6 +4,7 @@
 //! sealed  version=1  kind=1  key id (4)  boot id (16)  counter (8)  ciphertext  tag (16)
 //! reject  version=1  kind=2  boot id (16)  counter (8)
 //! probe   version=1  kind=3  boot id (16)  counter (8)
+//! beacon  version=1  kind=4  payload
 //! ```
 //!
 //! The boot id and the counter form XChaCha20's 24-byte nonce. Each process picks a random boot id
@@ -13,6 +14,8 @@
 //! A reject is the response to a datagram with an unknown key id. It is not encrypted, echoes the
 //! nonce to prove that the datagram was received, and is shorter than any sealed datagram. A
 //! probe asks for a reject, to test reachability. It has the same size, so it cannot amplify.
+//! A beacon reaches a node that has other keys. It gets no response, and its receiver authenticates
+//! the payload.
 
 use chacha20poly1305::{AeadInPlace, Tag, XNonce};
 
@@ -28,6 +31,7 @@ const VERSION: u8 = 1;
 const SEALED: u8 = 1;
 const REJECT: u8 = 2;
 const PROBE: u8 = 3;
+const BEACON: u8 = 4;
 const HEADER: usize = 30;
 const TAG: usize = 16;
 const REJECT_BYTES: usize = 26;
@@ -74,6 +78,8 @@ pub(crate) enum Datagram {
     Reject(Nonce),
     /// A request for a reject with this nonce.
     Probe(Nonce),
+    /// The payload of a beacon.
+    Beacon(Vec<u8>),
 }
 
 /// Why a sealed datagram could not be opened.
@@ -118,6 +124,9 @@ pub(crate) fn parse_header(datagram: &[u8]) -> Option<Datagram> {
         (VERSION, REJECT) if datagram.len() == REJECT_BYTES => {
             Some(Datagram::Reject(Nonce::from_bytes(rest.try_into().ok()?)))
         }
+        (VERSION, BEACON) if datagram.len() <= DATAGRAM_MAX => {
+            Some(Datagram::Beacon(rest.to_vec()))
+        }
         (VERSION, PROBE) => Some(Datagram::Probe(Nonce::from_bytes(rest.try_into().ok()?))),
         _ => None,
     }
@@ -155,6 +164,11 @@ pub(crate) fn reject(nonce: Nonce) -> [u8; REJECT_BYTES] {
 /// Builds a probe.
 pub(crate) fn probe(nonce: Nonce) -> [u8; REJECT_BYTES] {
     unsealed(PROBE, nonce)
+}
+
+/// Builds a beacon.
+pub(crate) fn beacon(payload: &[u8]) -> Vec<u8> {
+    [&[VERSION, BEACON], payload].concat()
 }
 
 fn unsealed(kind: u8, nonce: Nonce) -> [u8; REJECT_BYTES] {

@@ -16,7 +16,7 @@ use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
 use tokio::io::ReadBuf;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::clock;
 use crate::crypto::datagram::{self, BootId, DATAGRAM_MAX, Datagram, Nonce, OpenError};
@@ -62,6 +62,15 @@ const SOCKET_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 const FRAGMENTS_PER_YIELD: usize = 16;
 
+/// A datagram that was sent outside gossip, and without its keys. It is not authenticated.
+#[derive(Debug, Clone)]
+pub struct Beacon {
+    /// Its source address.
+    pub from: SocketAddr,
+    /// What was passed to [`Gossip::send_beacon`](crate::Gossip::send_beacon).
+    pub payload: Vec<u8>,
+}
+
 /// The state that outlives an engine restart: the socket, the keys and the nonce counter.
 #[derive(Debug)]
 pub(crate) struct Link {
@@ -78,6 +87,8 @@ pub(crate) struct Link {
     /// the one that was called, so the source of a reject does not identify the seed.
     destinations: Mutex<VecDeque<(u64, SocketAddr)>>,
     rejects: mpsc::Sender<SocketAddr>,
+    /// Only the latest is kept, because senders repeat them.
+    pub(crate) beacons: watch::Sender<Option<Beacon>>,
     counters: GossipMetrics,
 }
 
@@ -100,6 +111,7 @@ impl Link {
             heard: AtomicBool::new(false),
             destinations: Mutex::default(),
             rejects,
+            beacons: watch::Sender::default(),
             counters,
         };
         (Arc::new(link), rejected)
@@ -140,6 +152,10 @@ impl Link {
             );
             self.record_send(self.socket.try_send_to(&datagram, to), to);
         }
+    }
+
+    pub(crate) fn send_beacon(&self, to: SocketAddr, payload: &[u8]) {
+        self.record_send(self.socket.try_send_to(&datagram::beacon(payload), to), to);
     }
 
     fn receive_ping(&self, from: SocketAddr, message: PingMessage) {
@@ -349,6 +365,11 @@ impl SealedSocket {
                 if self.probe_limit.try_take(now).is_some() {
                     self.reject(nonce, from);
                 }
+            }
+            Some(Datagram::Beacon(payload)) => {
+                self.link
+                    .beacons
+                    .send_replace(Some(Beacon { from, payload }));
             }
             None => self.record_drop(DropReason::Malformed, from),
         }
