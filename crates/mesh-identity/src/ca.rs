@@ -1,5 +1,6 @@
 //! The built-in CA: its record, its keys, issuing certificates and rotating the root.
 
+mod anchor;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tls::service::{Holder, ServiceId};
 
+pub use self::anchor::AnchorRecord;
 use crate::certificate::Certificate;
 use crate::id::{IdentityId, Role, SpiffeId, TrustDomain};
 use crate::key::{Fingerprint, InvalidKey, KeyPair, PublicKey};
@@ -91,10 +93,19 @@ impl CaRecord {
         certificate_ttl: Duration,
         now: u64,
     ) -> Result<(Self, CaKeys), CaError> {
+        Self::with_key(KeyPair::generate(), trust_domain, certificate_ttl, now)
+    }
+
+    /// Creates a CA whose first root has `key`.
+    pub fn with_key(
+        key: KeyPair,
+        trust_domain: TrustDomain,
+        certificate_ttl: Duration,
+        now: u64,
+    ) -> Result<(Self, CaKeys), CaError> {
         if !(CERTIFICATE_TTL_MIN..=CERTIFICATE_TTL_MAX).contains(&certificate_ttl) {
             return Err(CaError::CertificateTtl);
         }
-        let key = KeyPair::generate();
         let root = template::sign_root(&trust_domain, &key.public_key(), &key, now)?;
         let record = Self {
             trust_domain,
@@ -227,6 +238,17 @@ impl CaRecord {
             },
         };
         is_old || self.rotation.is_due(timing, now)
+    }
+
+    /// Ends any rotation in progress, and activates a new root without introducing it first.
+    pub fn replace_root(&mut self, keys: &CaKeys, now: u64) -> Result<CaKeys, CaError> {
+        let mut keys = keys.clone();
+        for stage in [Stage::Stable, Stage::Retiring] {
+            while self.rotation.stage() != stage {
+                keys = self.advance(&keys, now)?;
+            }
+        }
+        Ok(keys)
     }
 
     /// Begins the next stage of a rotation, and returns the keys to store with the record.

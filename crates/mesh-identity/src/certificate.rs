@@ -105,6 +105,11 @@ impl Certificate {
         self.0.not_before
     }
 
+    /// When it was signed.
+    pub fn issued_at(&self) -> u64 {
+        self.not_before() + BACKDATE_SECONDS
+    }
+
     /// The last second of its validity.
     pub fn not_after(&self) -> u64 {
         self.0.not_after
@@ -123,7 +128,7 @@ impl Certificate {
 
     /// When to replace it: after 45 to 55 % of its lifetime.
     pub fn renew_at(&self) -> u64 {
-        let issued = self.not_before() + BACKDATE_SECONDS;
+        let issued = self.issued_at();
         let lifetime = self.not_after().saturating_sub(issued);
         // The signature is random, so certificates that were issued together are renewed apart.
         let jitter = u64::from(self.0.signature.last().copied().unwrap_or(0));

@@ -5,8 +5,10 @@
 mod enrollment;
 mod error;
 mod renewal;
+mod roll_call;
 mod servers;
 
 pub use enrollment::{Applicant, Enrollment, Grant};
 pub use error::{Error, Failure, check_clock};
-pub use renewal::{Renewal, renew_from};
+pub use renewal::{Renewal, renew_from, renew_from_restored};
+pub use roll_call::RollCall;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::NodeName;
+use model::{HostPort, NodeName};
 use serde::{Deserialize, Serialize};
 use tls::{Dialer, LoadError, MeshCredentials, MeshMaterial};
 
@@ -14,7 +14,7 @@ use crate::key::{KeyPair, PublicKey};
 use crate::record::{IdentityRecord, Labels};
 use crate::trust::Trust;
 
-/// What a node or a login knows about itself. Only `advertise` changes after joining.
+/// What a node or a login knows about itself. Only its addresses change after joining.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
     /// The identity's id.
@@ -25,8 +25,16 @@ pub struct Profile {
     pub name: NodeName,
     /// The labels from its token.
     pub labels: Labels,
-    /// The host that a node advertised when it joined, or its latest `--advertise`.
+    /// The host that a node advertised at its last start.
     pub advertise: Option<String>,
+    /// Whether that host was detected rather than given; `None` until the node has run as 0.3.
+    pub is_advertise_detected: Option<bool>,
+    /// A server's latest `--tls-san`.
+    #[serde(default)]
+    pub tls_names: Vec<String>,
+    /// The addresses from `--server`, at which to look for the servers besides the listed ones.
+    #[serde(default)]
+    pub servers: Vec<HostPort>,
 }
 
 impl Profile {
@@ -38,6 +46,9 @@ impl Profile {
             name: record.name.clone(),
             labels: record.labels.clone(),
             advertise,
+            is_advertise_detected: None,
+            tls_names: Vec::new(),
+            servers: Vec::new(),
         }
     }
 
@@ -154,12 +165,12 @@ impl Credentials {
 
     /// Loads the credentials for TLS.
     pub fn to_tls(&self) -> Result<Arc<MeshCredentials>, LoadError> {
-        self.with_material(MeshCredentials::new)
+        self.with_material(MeshCredentials::with_anchor)
     }
 
     /// Makes `tls` use these credentials for new connections.
     pub fn update_tls(&self, tls: &MeshCredentials) -> Result<(), LoadError> {
-        self.with_material(|material| tls.replace(material))
+        self.with_material(|material, anchor| tls.replace_with_anchor(material, anchor))
     }
 
     /// A dialer that presents the certificate, and accepts only servers of the mesh.
@@ -167,13 +178,16 @@ impl Credentials {
         Ok(Dialer::mesh(self.to_tls()?, self.trust.server_check()))
     }
 
-    fn with_material<T>(&self, load: impl FnOnce(MeshMaterial<'_>) -> T) -> T {
-        load(MeshMaterial {
-            certificate: self.certificate.pem(),
-            key: &self.key.to_pem(),
-            roots: &self.trust.roots_pem(),
-            history: &self.trust.history_pem(),
-        })
+    fn with_material<T>(&self, load: impl FnOnce(MeshMaterial<'_>, &str) -> T) -> T {
+        load(
+            MeshMaterial {
+                certificate: self.certificate.pem(),
+                key: &self.key.to_pem(),
+                roots: &self.trust.roots_pem(),
+                history: &self.trust.history_pem(),
+            },
+            &self.trust.anchor_chain_pem(),
+        )
     }
 }
 

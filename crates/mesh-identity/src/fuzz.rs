@@ -2,7 +2,9 @@
 
 use data_encoding::BASE32_DNSSEC;
 
+use crate::announcement::Announcement;
 use crate::certificate::Certificate;
+use crate::gossip::GossipKeys;
 use crate::token::Token;
 use crate::trust::Trust;
 
@@ -13,6 +15,7 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("join_token", token),
     ("mesh_certificate", certificate),
     ("trust_document", trust),
+    ("recovery_key", crate::recovery::fuzz),
 ];
 
 /// Parses the input as text, and as the contents of a token with a correct length and checksum.
@@ -38,6 +41,13 @@ fn certificate(bytes: &[u8]) {
 }
 
 fn trust(bytes: &[u8]) {
+    if let Ok(announcement) = serde_json::from_slice::<Announcement>(bytes) {
+        let keys = GossipKeys::generate();
+        assert_eq!(
+            Announcement::decode(&announcement.encode(&keys), &keys),
+            Some(announcement)
+        );
+    }
     if let Ok(trust) = Trust::from_json(bytes) {
         assert_eq!(Trust::from_json(&trust.to_json()).ok(), Some(trust));
     }

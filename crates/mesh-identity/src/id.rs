@@ -10,11 +10,14 @@ use serde::{Deserialize, Serialize};
 /// The longest trust domain that the SPIFFE ID specification allows.
 const TRUST_DOMAIN_BYTES_MAX: usize = 255;
 
+/// The number of [`Role::Monitor`] in the API, whose released enum cannot gain a variant.
+const API_MONITOR: i32 = 6;
+
 /// Text that is not the expected kind of value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// Not a [`Role`].
-    #[error("unknown role {0:?}; use server, agent, admin or viewer")]
+    #[error("unknown role {0:?}; use server, agent, admin, viewer or monitor")]
     Role(String),
     /// Not an [`IdentityId`] or a [`TokenId`]. The text is omitted, as it may be a whole token.
     #[error("invalid id; expected 16 hexadecimal digits")]
@@ -39,17 +42,20 @@ pub enum Role {
     Admin,
     /// A login with read access.
     Viewer,
+    /// A login that sees metrics and status, but no keys or config.
+    Monitor,
     /// An Envoy or a gRPC client, which may use only the xDS port.
     Xds,
 }
 
 impl Role {
     /// All roles.
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::Server,
         Self::Agent,
         Self::Admin,
         Self::Viewer,
+        Self::Monitor,
         Self::Xds,
     ];
 
@@ -60,6 +66,7 @@ impl Role {
             Self::Agent => "agent",
             Self::Admin => "admin",
             Self::Viewer => "viewer",
+            Self::Monitor => "monitor",
             Self::Xds => "xds",
         }
     }
@@ -70,21 +77,19 @@ impl Role {
     }
 
     /// Converts from the API. Returns `None` for an unspecified or unknown role.
-    pub fn from_api(role: api::Role) -> Option<Self> {
-        Self::ALL
-            .into_iter()
-            .find(|own| api::Role::from(*own) == role)
+    pub fn from_api(role: i32) -> Option<Self> {
+        Self::ALL.into_iter().find(|own| own.to_api() == role)
     }
-}
 
-impl From<Role> for api::Role {
-    fn from(role: Role) -> Self {
-        match role {
-            Role::Server => Self::Server,
-            Role::Agent => Self::Agent,
-            Role::Admin => Self::Admin,
-            Role::Viewer => Self::Viewer,
-            Role::Xds => Self::Xds,
+    /// The value of a `role` field in the API.
+    pub fn to_api(self) -> i32 {
+        match self {
+            Self::Server => api::Role::Server.into(),
+            Self::Agent => api::Role::Agent.into(),
+            Self::Admin => api::Role::Admin.into(),
+            Self::Viewer => api::Role::Viewer.into(),
+            Self::Monitor => API_MONITOR,
+            Self::Xds => api::Role::Xds.into(),
         }
     }
 }
@@ -276,8 +281,8 @@ mod tests {
     #[test]
     fn roles_round_trip_through_the_api() {
         for role in Role::ALL {
-            assert_eq!(Role::from_api(role.into()), Some(role));
+            assert_eq!(Role::from_api(role.to_api()), Some(role));
         }
-        assert_eq!(Role::from_api(api::Role::Unspecified), None);
+        assert_eq!(Role::from_api(api::Role::Unspecified.into()), None);
     }
 }

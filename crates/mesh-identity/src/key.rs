@@ -67,6 +67,14 @@ impl fmt::Debug for KeyPair {
     }
 }
 
+impl PartialEq for KeyPair {
+    fn eq(&self, other: &Self) -> bool {
+        self.public_key() == other.public_key()
+    }
+}
+
+impl Eq for KeyPair {}
+
 /// What a signature in an `Enrollment` request authorizes.
 ///
 /// There is no nonce: requests travel only to a verified server, and a replayed one yields a

@@ -4,6 +4,7 @@
 //! The records here are the values that `node` keeps in the store. They do no I/O and take the time
 //! as an argument, in Unix seconds.
 
+mod announcement;
 mod ca;
 mod certificate;
 pub mod client;
@@ -15,8 +16,11 @@ pub mod fuzz;
 mod gossip;
 mod id;
 mod key;
+mod provisioning;
 mod record;
 pub mod record_key;
+mod recovery;
+mod removals;
 mod rotation;
 mod service;
 #[cfg(test)]
@@ -25,9 +29,10 @@ mod token;
 mod token_record;
 mod trust;
 
+pub use announcement::{Announcement, Restoration};
 pub use ca::{
-    CERTIFICATE_TTL_DEFAULT, CERTIFICATE_TTL_MAX, CERTIFICATE_TTL_MIN, CaError, CaKeys, CaRecord,
-    ServiceSubject, Subject,
+    AnchorRecord, CERTIFICATE_TTL_DEFAULT, CERTIFICATE_TTL_MAX, CERTIFICATE_TTL_MIN, CaError,
+    CaKeys, CaRecord, ServiceSubject, Subject,
 };
 pub use certificate::{BACKDATE_SECONDS, Certificate, InvalidCertificate};
 pub use clock::unix_now;
@@ -36,9 +41,12 @@ pub use directory::{CredentialsDir, DirectoryError};
 pub use gossip::{GossipKeys, GossipRecord, SecretKey};
 pub use id::{IdentityId, ParseError, Role, SpiffeId, TokenId, TrustDomain};
 pub use key::{Fingerprint, InvalidKey, KeyPair, Proof, PublicKey};
-pub use record::{Addresses, IdentityRecord, Labels, Removal, Removals};
+pub use provisioning::{Provisioned, ProvisioningOptions};
+pub use record::{Addresses, IdentityRecord, Labels};
+pub use recovery::{ParseRecoveryKeyError, RecoveryKey, RecoveryPublicKey};
+pub use removals::{Removal, Removals};
 pub use rotation::{Pace, Rotation, Stage};
 pub use service::{ServiceCredentials, UnusableCertificate};
-pub use token::{ParseTokenError, Token, TokenSecret};
+pub use token::{FoundingPlan, ParseTokenError, PlannedToken, Provisioning, Token, TokenSecret};
 pub use token_record::{TOKEN_TTL_DEFAULT, TokenGrant, TokenRecord, TokenState};
 pub use trust::{InvalidTrust, Listing, Server, Trust, UntrustedServer};

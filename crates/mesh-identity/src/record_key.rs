@@ -6,6 +6,12 @@ use crate::id::{IdentityId, TokenId};
 pub const PREFIX: &str = "identity/";
 /// The [`CaRecord`](crate::CaRecord). Its secret is [`CaKeys`](crate::CaKeys).
 pub const CA: &str = "identity/ca";
+/// The [`AnchorRecord`](crate::AnchorRecord). Its secret is the anchor's key, in PEM.
+pub const ANCHOR: &str = "identity/anchor";
+/// The [`RecoveryPublicKey`](crate::RecoveryPublicKey), if the mesh has one.
+pub const RECOVERY: &str = "identity/recovery";
+/// The [`Restoration`](crate::Restoration) of a mesh that was restored with its recovery key.
+pub const RESTORATION: &str = "identity/restoration";
 /// The [`GossipRecord`](crate::GossipRecord). Its secret is [`GossipKeys`](crate::GossipKeys).
 pub const GOSSIP: &str = "identity/gossip";
 /// The [`Removals`](crate::Removals). Every deletion of an identity must also write this record,

@@ -8,7 +8,8 @@ use crate::credentials::{Credentials, Profile};
 use crate::gossip::GossipKeys;
 use crate::id::{IdentityId, Role};
 use crate::key::KeyPair;
-use crate::record::{Addresses, IdentityRecord, Labels, Removals};
+use crate::record::{Addresses, IdentityRecord, Labels};
+use crate::removals::Removals;
 use crate::trust::Trust;
 
 pub(crate) const NOW: u64 = 1_800_000_000;

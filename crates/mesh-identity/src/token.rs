@@ -1,8 +1,11 @@
 //! A join token and its text form.
 //!
 //! The text is `skein1_` and the lower-case base32hex of these bytes: the total length (2), the
-//! root's fingerprint (32), the id (8), the secret (16), the servers, and a CRC-32 (4). The length
-//! and the checksum tell a truncated token from a mistyped one before any server is contacted.
+//! root's fingerprint (32), the id (8), the secret (16), the servers, any [`Provisioning`] as JSON,
+//! and a CRC-32 (4). The length and the checksum tell a truncated token from a mistyped one before
+//! any server is contacted.
+
+mod plan;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -12,12 +15,11 @@ use control_api::identity as api;
 use data_encoding::BASE32_DNSSEC as BASE32;
 use model::HostPort;
 
+pub use self::plan::{FoundingPlan, PlannedToken, Provisioning};
 use crate::id::TokenId;
 use crate::key::Fingerprint;
 
 const PREFIX: &str = "skein1_";
-/// The number of server addresses that a token carries.
-const SERVERS_MAX: usize = 7;
 /// One block of base32, which contains the length.
 const HEAD_CHARS: usize = 8;
 const CHECKSUM_BYTES: usize = 4;
@@ -25,6 +27,7 @@ const CHECKSUM_BYTES: usize = 4;
 const TAG_NAME: u8 = 0;
 const TAG_IPV4: u8 = 4;
 const TAG_IPV6: u8 = 6;
+const TAG_PROVISIONING: u8 = 16;
 
 /// Why text is not a token. No message quotes the text, which may contain the secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -58,22 +61,28 @@ impl fmt::Debug for TokenSecret {
 pub struct Token {
     /// The client addresses of servers.
     pub servers: Vec<HostPort>,
-    /// The root that was active when the token was created.
+    /// The root that was active when the token was created, or the trust anchor.
     pub root: Fingerprint,
     /// The public id.
     pub id: TokenId,
     /// The secret.
     pub secret: TokenSecret,
+    /// Set if the token was made before its mesh.
+    pub provisioning: Option<Provisioning>,
 }
 
 impl Token {
+    /// The number of server addresses that a token carries.
+    pub const SERVERS_MAX: usize = 7;
+
     /// Generates a token that names the first few of `servers`.
     pub fn generate(servers: impl IntoIterator<Item = HostPort>, root: Fingerprint) -> Self {
         Self {
-            servers: servers.into_iter().take(SERVERS_MAX).collect(),
+            servers: servers.into_iter().take(Self::SERVERS_MAX).collect(),
             root,
             id: TokenId::generate(),
             secret: TokenSecret(rand::random()),
+            provisioning: None,
         }
     }
 
@@ -91,8 +100,12 @@ impl Token {
         bytes.extend(self.root.0);
         bytes.extend(self.id.0.to_be_bytes());
         bytes.extend(self.secret.0);
-        for server in self.servers.iter().take(SERVERS_MAX) {
+        for server in self.servers.iter().take(Self::SERVERS_MAX) {
             encode_address(server, &mut bytes);
+        }
+        if let Some(provisioning) = &self.provisioning {
+            bytes.push(TAG_PROVISIONING);
+            bytes.extend(serde_json::to_vec(provisioning).expect("the plan is plain JSON"));
         }
         let length = (bytes.len() + CHECKSUM_BYTES) as u16;
         bytes[..2].copy_from_slice(&length.to_be_bytes());
@@ -111,11 +124,17 @@ impl Token {
             id: TokenId(u64::from_be_bytes(take(&mut rest)?)),
             secret: TokenSecret(take(&mut rest)?),
             servers: Vec::new(),
+            provisioning: None,
         };
         while !rest.is_empty() {
+            if let [TAG_PROVISIONING, json @ ..] = rest {
+                token.provisioning = Some(serde_json::from_slice(json).ok()?);
+                break;
+            }
             token.servers.push(decode_address(&mut rest)?);
         }
-        let is_valid = usize::from(length) == bytes.len() && token.servers.len() <= SERVERS_MAX;
+        let is_valid =
+            usize::from(length) == bytes.len() && token.servers.len() <= Self::SERVERS_MAX;
         is_valid.then_some(token)
     }
 }
@@ -124,7 +143,10 @@ impl FromStr for Token {
     type Err = ParseTokenError;
 
     fn from_str(text: &str) -> Result<Self, ParseTokenError> {
-        let text = text.trim().strip_prefix(PREFIX);
+        let text = text
+            .trim_start_matches('\u{feff}')
+            .trim()
+            .strip_prefix(PREFIX);
         let text = text.ok_or(ParseTokenError::NotAToken)?.as_bytes();
         let bytes = BASE32.decode(text).ok();
         if let Some(token) = bytes.and_then(|bytes| Self::decode(&bytes)) {
@@ -189,6 +211,7 @@ mod tests {
             "m3.example.com:12379",
         ];
         Token {
+            provisioning: None,
             servers: servers.map(|text| text.parse().unwrap()).into(),
             root: Fingerprint([7; 32]),
             id: TokenId(0xabc),

@@ -28,6 +28,8 @@ pub struct TokenGrant {
     pub ttl: Duration,
     /// How often it may be used. 0 is unlimited.
     pub uses: u32,
+    /// Whether a node may take the name of one that is down.
+    pub replace: bool,
 }
 
 /// Whether a token can be used.
@@ -64,6 +66,9 @@ pub struct TokenRecord {
     pub used_at: Option<u64>,
     /// When it was revoked.
     pub revoked_at: Option<u64>,
+    /// Whether a node may take the name of one that is down.
+    #[serde(default)]
+    pub replace: bool,
     /// The secret is random, so a plain SHA-256 protects it.
     secret_hash: String,
 }
@@ -71,8 +76,12 @@ pub struct TokenRecord {
 impl TokenRecord {
     /// The record of a new token.
     pub fn new(token: &Token, grant: TokenGrant, now: u64) -> Self {
+        Self::with_hash(token.id, hash(&token.secret.0), grant, now)
+    }
+
+    pub(crate) fn with_hash(id: TokenId, secret_hash: String, grant: TokenGrant, now: u64) -> Self {
         Self {
-            id: token.id,
+            id,
             role: grant.role,
             labels: grant.labels,
             created_at: now,
@@ -81,7 +90,8 @@ impl TokenRecord {
             used: 0,
             used_at: None,
             revoked_at: None,
-            secret_hash: hash(&token.secret.0),
+            replace: grant.replace,
+            secret_hash,
         }
     }
 
@@ -135,7 +145,7 @@ impl TokenRecord {
         };
         api::TokenInfo {
             id: self.id.to_string(),
-            role: api::Role::from(self.role).into(),
+            role: self.role.to_api(),
             labels: self.labels.clone(),
             created_at: self.created_at,
             expires_at: self.expires_at,
@@ -146,7 +156,7 @@ impl TokenRecord {
     }
 }
 
-fn hash(secret: &[u8]) -> String {
+pub(crate) fn hash(secret: &[u8]) -> String {
     HEXLOWER.encode(&Sha256::digest(secret))
 }
 
@@ -158,6 +168,7 @@ mod tests {
     fn record(uses: u32) -> (Token, TokenRecord) {
         let token = Token::generate([], Fingerprint([0; 32]));
         let grant = TokenGrant {
+            replace: false,
             role: Role::Agent,
             labels: Labels::new(),
             ttl: Duration::from_secs(60),

@@ -6,11 +6,13 @@ use model::{HostPort, MeshId, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 use tls::{PeerCertificate, ServerCheck};
 
-use crate::ca::CaRecord;
+use crate::ca::{AnchorRecord, CaRecord};
 use crate::certificate::Certificate;
 use crate::id::{IdentityId, Role, SpiffeId, TrustDomain};
 use crate::key::Fingerprint;
-use crate::record::{Addresses, IdentityRecord, Removals};
+use crate::record::{Addresses, IdentityRecord};
+use crate::recovery::RecoveryPublicKey;
+use crate::removals::Removals;
 
 /// A trust document that cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +43,10 @@ pub struct Trust {
     pub servers: Vec<Server>,
     /// The identities that were removed recently.
     pub removals: Removals,
+    /// What applications trust. A server of version 0.2 omits it.
+    pub anchor: Option<AnchorRecord>,
+    /// The key that vouches for a restored mesh.
+    pub recovery_key: Option<RecoveryPublicKey>,
 }
 
 /// A server in the trust document.
@@ -116,6 +122,8 @@ impl Trust {
             history: ca.history().to_vec(),
             servers,
             removals,
+            anchor: None,
+            recovery_key: None,
         }
     }
 
@@ -132,8 +140,10 @@ impl Trust {
     /// Whether this document should replace `current`. A mesh that was restored from a snapshot has
     /// a new id, and its revisions are not comparable.
     pub fn supersedes(&self, current: &Self) -> bool {
+        // Version 0.2 saves a document without the fields that it does not know.
+        let age = |trust: &Self| (trust.revision, trust.anchor.is_some());
         self.trust_domain == current.trust_domain
-            && (self.mesh_id != current.mesh_id || self.revision > current.revision)
+            && (self.mesh_id != current.mesh_id || age(self) > age(current))
     }
 
     /// The trusted roots, the active one first.
@@ -154,6 +164,18 @@ impl Trust {
     /// The history as a PEM bundle.
     pub fn history_pem(&self) -> String {
         self.history.iter().map(Certificate::pem).collect()
+    }
+
+    /// The anchor and its signatures of later roots, as a PEM bundle.
+    pub fn anchor_chain_pem(&self) -> String {
+        self.anchor.iter().map(AnchorRecord::to_pem).collect()
+    }
+
+    /// The root that stays usable for longest: the anchor, if the mesh has one yet.
+    pub fn lasting_root(&self) -> &Certificate {
+        self.anchor
+            .as_ref()
+            .map_or(&self.active_root, |it| &it.certificate)
     }
 
     /// The server with the identity `id`.

@@ -209,6 +209,16 @@ pub struct CreateTokenRequest {
         ::prost::alloc::string::String,
     >,
 }
+/// Requests a token, with the settings that `CreateTokenRequest` lacks.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateFleetTokenRequest {
+    /// The role, lifetime, uses and labels.
+    #[prost(message, optional, tag = "1")]
+    pub token: ::core::option::Option<CreateTokenRequest>,
+    /// Lets a node take the name of one that is down and has the same role and labels.
+    #[prost(bool, tag = "2")]
+    pub replace: bool,
+}
 /// The new token.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTokenResponse {
@@ -446,7 +456,8 @@ pub struct AdoptResponse {
     #[prost(bool, tag = "5")]
     pub finished: bool,
 }
-/// What an identity may do.
+/// What an identity may do. The number 6 is the role `monitor`, which has no name here because a new
+/// variant would break released programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Role {
@@ -1554,6 +1565,263 @@ pub mod adoption_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.identity.v1.Adoption", "Adopt"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod fleet_server {
+    #![allow(missing_docs)]
+    use std::sync::Arc;
+    /// Further calls for the identities of a mesh whose servers run 0.3 or later.
+    pub trait Fleet: Send + Sync + 'static {
+        /// Like `Identity.CreateToken`, with more settings.
+        fn create_token(
+            &self,
+            request: tonic::Request<super::CreateFleetTokenRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>,
+        > + Send;
+        /// Like `Identity.RotateCa`. The new root also becomes the trust anchor of applications.
+        fn rotate_anchor(
+            &self,
+            request: tonic::Request<super::RotateCaRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::RotateCaResponse>, tonic::Status>,
+        > + Send;
+        /// Records where the calling agent is now.
+        fn update_addresses(
+            &self,
+            request: tonic::Request<super::Addresses>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::RenewResponse>, tonic::Status>,
+        > + Send;
+    }
+    /// Dispatches the calls of the service to a [`Fleet`].
+    #[derive(Debug)]
+    pub struct FleetServer<T> {
+        inner: Arc<T>,
+        limits: rpc::MessageLimits,
+    }
+    impl<T> FleetServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                limits: rpc::MessageLimits::default(),
+            }
+        }
+        /// Overrides the default message size limits.
+        #[must_use]
+        pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
+            Self { limits, ..self }
+        }
+    }
+    impl<T> Clone for FleetServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                inner: Arc::clone(&self.inner),
+                limits: self.limits,
+            }
+        }
+    }
+    impl<T: Fleet> rpc::Service for FleetServer<T> {
+        const NAME: &'static str = "skein.identity.v1.Fleet";
+        fn call(&self, call: rpc::Call) -> rpc::Answering {
+            let (inner, limits) = (Arc::clone(&self.inner), self.limits);
+            match rpc::method(&call) {
+                "CreateToken" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.create_token(request).await },
+                    )
+                }
+                "RotateAnchor" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.rotate_anchor(request).await },
+                    )
+                }
+                "UpdateAddresses" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move {
+                            inner.update_addresses(request).await
+                        },
+                    )
+                }
+                _ => rpc::no_such_method(&call),
+            }
+        }
+    }
+}
+/// Generated client implementations.
+pub mod fleet_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Further calls for the identities of a mesh whose servers run 0.3 or later.
+    #[derive(Debug, Clone)]
+    pub struct FleetClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl FleetClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> FleetClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> FleetClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            FleetClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Like `Identity.CreateToken`, with more settings.
+        pub async fn create_token(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateFleetTokenRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateTokenResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.identity.v1.Fleet/CreateToken",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.identity.v1.Fleet", "CreateToken"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like `Identity.RotateCa`. The new root also becomes the trust anchor of applications.
+        pub async fn rotate_anchor(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RotateCaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RotateCaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.identity.v1.Fleet/RotateAnchor",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.identity.v1.Fleet", "RotateAnchor"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Records where the calling agent is now.
+        pub async fn update_addresses(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Addresses>,
+        ) -> std::result::Result<tonic::Response<super::RenewResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.identity.v1.Fleet/UpdateAddresses",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.identity.v1.Fleet", "UpdateAddresses"));
             self.inner.unary(req, path, codec).await
         }
     }

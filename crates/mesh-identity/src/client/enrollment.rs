@@ -12,12 +12,12 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::error::{Error, check_clock};
-use super::servers::{Servers, Timeouts, invalid};
+use super::servers::{Servers, Timeouts, invalid, require_server};
 use crate::certificate::Certificate;
 use crate::clock::unix_now;
 use crate::credentials::{Credentials, Profile};
 use crate::gossip::GossipKeys;
-use crate::id::{Role, SpiffeId};
+use crate::id::Role;
 use crate::key::{KeyPair, Proof};
 use crate::record::Addresses;
 use crate::token::Token;
@@ -59,6 +59,8 @@ pub struct Applicant {
     pub hosts: Vec<String>,
     /// A node's addresses.
     pub addresses: Option<Addresses>,
+    /// The addresses from `--server`, which a login keeps using.
+    pub servers: Vec<HostPort>,
 }
 
 impl Enrollment {
@@ -124,6 +126,7 @@ impl Enrollment {
         });
         let mut credentials = joined.await?;
         credentials.profile.advertise = applicant.advertise.as_ref().map(Host::to_string);
+        credentials.profile.servers = applicant.servers;
         Ok(credentials)
     }
 
@@ -166,13 +169,7 @@ impl Enrollment {
 /// Accepts only a server with a current certificate, because it will see the token's secret.
 fn server_check(clock_error: Arc<OnceLock<Error>>) -> ServerCheck {
     Arc::new(move |peer| {
-        if !peer
-            .uri
-            .parse::<SpiffeId>()
-            .is_ok_and(|id| id.role == Role::Server)
-        {
-            return Err("it is not a server".to_owned());
-        }
+        require_server(peer)?;
         check_dates(peer, unix_now()).map_err(|error| clock_error.get_or_init(|| error).to_string())
     })
 }
@@ -188,13 +185,13 @@ fn check_dates(peer: &PeerCertificate, now: u64) -> Result<(), Error> {
     )))
 }
 
-fn decode_role(role: api::Role) -> Result<Role, Status> {
+fn decode_role(role: i32) -> Result<Role, Status> {
     Role::from_api(role).ok_or_else(|| invalid("unknown role"))
 }
 
 fn decode_grant(response: api::CheckResponse) -> Result<Grant, Status> {
     Ok(Grant {
-        role: decode_role(response.role())?,
+        role: decode_role(response.role)?,
         server: Addresses::from_api(&response.server.unwrap_or_default()).map_err(invalid)?,
         peer_error: Some(response.peer_error).filter(|error| !error.is_empty()),
     })
@@ -202,7 +199,7 @@ fn decode_grant(response: api::CheckResponse) -> Result<Grant, Status> {
 
 fn decode_credentials(response: api::JoinResponse, key: KeyPair) -> Result<Credentials, Status> {
     let identity = response.identity.unwrap_or_default();
-    let role = decode_role(identity.role())?;
+    let role = decode_role(identity.role)?;
     let gossip_keys = response.gossip_keys.as_ref().and_then(GossipKeys::from_api);
     if role.is_node() && gossip_keys.is_none() {
         return Err(invalid("no gossip keys"));
@@ -218,6 +215,9 @@ fn decode_credentials(response: api::JoinResponse, key: KeyPair) -> Result<Crede
             name: identity.name.parse().map_err(invalid)?,
             labels: identity.labels,
             advertise: None,
+            is_advertise_detected: None,
+            tls_names: Vec::new(),
+            servers: Vec::new(),
         },
         key,
         certificate,

@@ -9,10 +9,10 @@ use tls::Anchor;
 use tonic::Status;
 
 use super::error::Error;
-use super::servers::{Servers, Timeouts, invalid};
+use super::servers::{Servers, Timeouts, invalid, require_server};
 use crate::certificate::Certificate;
 use crate::credentials::Credentials;
-use crate::key::Proof;
+use crate::key::{Fingerprint, Proof};
 use crate::trust::Trust;
 
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
@@ -45,6 +45,30 @@ pub async fn renew_from(
         Anchor::Roots(trust.roots_pem()),
         trust.server_check(),
     )?;
+    renew(servers, credentials, timeout).await
+}
+
+/// Like [`renew_from`], for a server of a restored mesh, whose `root` the caller has
+/// [verified](crate::Restoration::succeeds).
+pub async fn renew_from_restored(
+    address: HostPort,
+    root: Fingerprint,
+    credentials: &Credentials,
+    timeout: Duration,
+) -> Result<Renewal, Error> {
+    let servers = Servers::new(
+        vec![address],
+        Anchor::Fingerprint(root.0),
+        Arc::new(require_server),
+    )?;
+    renew(servers, credentials, timeout).await
+}
+
+async fn renew(
+    servers: Servers,
+    credentials: &Credentials,
+    timeout: Duration,
+) -> Result<Renewal, Error> {
     let id = credentials.profile.id;
     let request = RenewRequest {
         identity_id: id.to_string(),

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use control_api::identity::enrollment_client::EnrollmentClient;
 use model::HostPort;
-use tls::{Anchor, Dialer, ServerCheck, ServerRejection};
+use tls::{Anchor, Dialer, PeerCertificate, ServerCheck, ServerRejection};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use super::error::{Error, Failure};
+use crate::id::{Role, SpiffeId};
 
 /// The servers to try, in order of preference.
 #[derive(Debug)]
@@ -150,4 +151,12 @@ fn transport_error(mut error: &(dyn std::error::Error + 'static)) -> AttemptErro
 /// The error of a response that cannot be used, after which another server is tried.
 pub(super) fn invalid(problem: impl std::fmt::Display) -> Status {
     Status::internal(format!("invalid response: {problem}"))
+}
+
+/// The check of a client that has no list of the servers.
+pub(super) fn require_server(peer: &PeerCertificate) -> Result<(), String> {
+    match peer.uri.parse::<SpiffeId>() {
+        Ok(id) if id.role == Role::Server => Ok(()),
+        _ => Err("it is not a server".to_owned()),
+    }
 }
