@@ -6,7 +6,7 @@
 mod tolerance;
 
 pub use importing::change;
-pub use tolerance::failure_tolerance;
+pub use tolerance::{VOTER_WARNING, failure_tolerance, voter_problem};
 
 /// Declares a module with the generated messages, clients and servers of one package.
 macro_rules! package {

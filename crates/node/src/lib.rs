@@ -4,6 +4,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
+//! | `audit` | The audit log |
 //! | `base` | Options, sockets, shared state and the files for booting without the store |
 //! | `trust` | Secrets, the node's own replicated records, and the built-in CA |
 //! | `mesh` | Membership, endpoint discovery, rate limit shares, reports and scheduled snapshots |
@@ -20,6 +21,7 @@
 mod acme;
 mod agent;
 mod api;
+mod audit;
 mod base;
 mod config;
 #[cfg(any(test, fuzzing))]
@@ -32,8 +34,9 @@ mod services;
 mod trust;
 mod xds;
 
-pub use base::net::sockets::default_route_ip;
+pub use base::net::routes::{default_route_ip, ip_towards};
 pub use base::options::addresses::{AddressFlags, Addresses, PortAddresses, PortFlags};
+pub use base::options::fleet::{AdvertisedHost, FleetOptions};
 pub use base::options::services::{ServiceAddresses, ServiceDns};
 pub use base::options::{NodeOptions, OptionsError, SnapshotSchedule, TlsFiles};
 pub use config::safety::local::{
@@ -42,13 +45,17 @@ pub use config::safety::local::{
 pub use config::staging::record::rollout_after_restore;
 pub use proxy_server::ServiceRange;
 pub use runtime::error::RunError;
-pub use runtime::run;
+pub use runtime::{check, run};
 pub use store_server::{HistoryLimits, Limits, PasswordError, hash_password};
-pub use trust::identity::founding::{FoundingError, FoundingOptions, found_mesh};
+pub use trust::identity::founding::{
+    FoundingError, FoundingOptions, found_mesh, found_planned_mesh,
+};
 pub use trust::identity::local::IdentityError;
+pub use trust::identity::restore::new_ca::{Losses, NewCa};
 pub use trust::identity::restore::{
-    IdentityRestoreError, RestoredServer, has_builtin_ca, remove_other_servers,
+    IdentityRestoreError, RestoreOptions, RestoredServer, has_builtin_ca, remove_other_servers,
 };
 pub use trust::secrets::data_keys::{DataKeyError, DataKeyFile};
+pub use trust::secrets::envelope::{EnvelopeError, KeyEnvelope};
 pub use trust::secrets::missing::Undecryptable;
 pub use trust::secrets::seal::{secret_warning, validate_secret};

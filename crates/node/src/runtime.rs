@@ -25,6 +25,8 @@ use lifecycle::supervisor;
 use mesh_identity::CredentialsDir;
 use tokio::runtime::Runtime;
 
+use crate::audit::AuditLog;
+use crate::base::net::certificates::Certificates;
 use crate::base::options::NodeOptions;
 use crate::runtime::error::RunError;
 
@@ -41,12 +43,24 @@ pub fn run(mut options: NodeOptions) -> Result<(), RunError> {
     file_limit::raise();
     let runtime = control_runtime(options.control_threads)?;
     runtime.spawn(supervisor::feed_watchdog());
+    let audit = AuditLog::start(options.audit_log.as_deref(), options.name.as_str())?;
     let result = runtime.block_on(async {
         lifecycle::ignore_reload_signals()?;
-        Box::pin(restart::run(options)).await
+        Box::pin(restart::run(options, &audit)).await
     });
     runtime.shutdown_timeout(EXIT_TIMEOUT);
+    // Last, so that it includes the calls that the shutdown has cut off.
+    audit.close();
     result
+}
+
+/// Loads the certificate files that `options` name, without starting anything.
+///
+/// # Errors
+/// The node would fail to start.
+pub fn check(options: &NodeOptions) -> Result<(), RunError> {
+    Certificates::load(options)?;
+    Ok(())
 }
 
 /// The runtime for Raft and the store's ports.

@@ -18,6 +18,7 @@ mod health;
 pub(crate) mod host;
 mod ids;
 mod instances;
+pub(crate) mod orphans;
 mod permission;
 mod problems;
 mod registrar;

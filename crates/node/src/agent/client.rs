@@ -92,7 +92,7 @@ impl Client {
     pub(crate) async fn run(mut self) {
         let mut failover = Failover::default();
         loop {
-            let server = failover.pick(&self.servers(), &mut rand::rng());
+            let server = failover.pick(&self.servers(&failover), &mut rand::rng());
             let Err(error) = match &server {
                 Some(server) => self.follow(server, &mut failover).await,
                 None => Err(StreamError::NoServer),
@@ -107,7 +107,8 @@ impl Client {
             } else {
                 tracing::debug!(server = address, fault = %error, "failed to open a stream");
             }
-            let delay = failover.failed(server, &self.servers(), &mut rand::rng());
+            let servers = self.servers(&failover);
+            let delay = failover.failed(server, &servers, &mut rand::rng());
             if failover.has_exhausted() && !is_removed {
                 self.report_exhausted(&address, &error);
             }
@@ -115,8 +116,12 @@ impl Client {
         }
     }
 
-    fn servers(&self) -> Vec<HostPort> {
-        self.identity.trust().client_addresses().cloned().collect()
+    fn servers(&self, failover: &Failover) -> Vec<HostPort> {
+        let mut servers = Vec::from_iter(self.identity.trust().client_addresses().cloned());
+        if failover.has_exhausted() {
+            servers.extend(self.identity.fallback_servers());
+        }
+        servers
     }
 
     /// Reports the first error only, because the status is gossiped.

@@ -13,7 +13,7 @@ use proxy_server::ProxyServer;
 use tokio::sync::watch;
 
 use crate::agent::source::{FeedSource, ReceivedConfig};
-use crate::agent::wire::{self, Section};
+use crate::agent::wire::{self, EDITION_KEY, Section};
 use crate::base::state::active_config::ActiveConfig;
 use crate::config::plugins::cache::ModuleCache;
 use crate::mesh::discovery::registrations::Registrations;
@@ -63,6 +63,9 @@ impl Replica {
             .map(|it| (it.key(), it.canonical_json()));
         let endpoints = consumers.registrations.key_values().into_iter();
         let held = config.chain(endpoints.map(|(key, value)| (key, value.into_bytes())));
+        let first_edition = active.compiled.config.first_edition;
+        let edition = wire::encode_edition(first_edition);
+        let held = held.chain(edition.map(|value| (EDITION_KEY.to_owned(), value)));
         Self {
             digests: held.map(|(key, it)| (key, wire::digest(&it))).collect(),
             position: pb::Position {
@@ -75,6 +78,7 @@ impl Replica {
             config: watch::Sender::new(ReceivedConfig {
                 mesh_id: active.mesh_id,
                 revision: active.revision(),
+                first_edition,
                 resources,
             }),
             chunks: BTreeMap::new(),
@@ -149,15 +153,26 @@ impl Replica {
         let mut next = ReceivedConfig {
             mesh_id: self.mesh_id(),
             revision: ConfigRevision(self.position.config_revision),
-            resources: before.resources.clone(),
+            ..before.clone()
         };
-        next.resources.apply(changes.iter().map(KeyChange::stored));
+        if let Some(change) = changes.iter().find(|it| it.key == EDITION_KEY) {
+            let decoded = change.entry.map(|it| serde_json::from_slice(&it.value));
+            next.first_edition = decoded.and_then(Result::ok).unwrap_or_default();
+        }
+        let resources = changes.iter().filter(|it| it.key != EDITION_KEY);
+        next.resources.apply(resources.map(KeyChange::stored));
         let is_new = !self.is_synced
             || (next.mesh_id, next.revision) != (before.mesh_id, before.revision)
             || next.resources.changed_since(&before.resources).count() > 0;
         let is_published = is_new && next.revision.0 > 0;
         if is_published {
             self.config.send_replace(next);
+        } else {
+            // An agent that waits for the first version gets the edition before it, and only once.
+            self.config.send_if_modified(|config| {
+                config.first_edition = next.first_edition;
+                false
+            });
         }
         is_published
     }

@@ -2,6 +2,7 @@
 
 use model::{ConfigRevision, MeshId};
 use proxy_config::ConfigSet;
+use proxy_config::compiled::Edition;
 use tokio::sync::watch;
 
 use crate::config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
@@ -12,6 +13,7 @@ pub(crate) struct ReceivedConfig {
     pub(super) mesh_id: Option<MeshId>,
     pub(super) revision: ConfigRevision,
     pub(super) resources: ConfigSet,
+    pub(super) first_edition: Edition,
 }
 
 /// Yields each config that the replica publishes.
@@ -39,6 +41,7 @@ impl ConfigSource for FeedSource {
             mesh_id,
             revision,
             resources,
+            first_edition: _,
         } = self.configs.borrow_and_update().clone();
         ConfigUpdate {
             mesh_id,
@@ -51,6 +54,10 @@ impl ConfigSource for FeedSource {
                 linked: None,
             }),
         }
+    }
+
+    fn first_edition(&self) -> Edition {
+        self.configs.borrow().first_edition
     }
 
     /// Every update carries the whole config, so there is nothing to discard.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, MODULE_PREFIX};
 use proxy_config::PrivateKey;
+use proxy_config::compiled::Edition;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -11,6 +12,15 @@ use crate::trust::records::Record;
 
 /// How often a server sends a response while nothing changes.
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The key of the entry with the mesh's first edition as JSON. It is absent for the oldest edition.
+pub(super) const EDITION_KEY: &str = "/skein/first-edition";
+
+/// The value of that entry.
+pub(super) fn encode_edition(edition: Edition) -> Option<Vec<u8>> {
+    let value = serde_json::to_vec(&edition).ok();
+    value.filter(|_| edition != Edition::default())
+}
 
 /// What an entry holds, according to its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +37,7 @@ impl<'a> Section<'a> {
     pub(super) fn of(key: &'a str) -> Option<Self> {
         let sections = [
             (CONFIG_PREFIX, Self::Config),
+            (EDITION_KEY, Self::Config),
             (ENDPOINT_PREFIX, Self::Endpoints),
             (MODULE_PREFIX, Self::Modules),
         ];

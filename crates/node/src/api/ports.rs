@@ -11,6 +11,7 @@ use std::time::Duration;
 use admin::{AdminServer, AdminSource};
 use control_api::MESSAGE_BYTES_MAX;
 use control_api::backup::keys_server::KeysServer;
+use control_api::backup::recovery_server::RecoveryServer;
 use control_api::certificate::certificates_server::CertificatesServer;
 use control_api::change::changes_server::ChangesServer;
 use control_api::change::rollouts_server::RolloutsServer;
@@ -36,6 +37,7 @@ use crate::api::control::changes::ChangeService;
 use crate::api::control::config::ConfigService;
 use crate::api::control::keys::KeysService;
 use crate::api::control::mesh::MeshService;
+use crate::audit::record_calls;
 use crate::base::net::certificates::Certificates;
 use crate::base::net::sockets::Sockets;
 use crate::base::state::info::NodeInfo;
@@ -128,6 +130,7 @@ impl Api {
             abusive: abusive_clients,
         };
         let handler = self.during_adoption(Transition::client_port, handler, &client);
+        let handler = record_calls(&self.info.audit, handler);
         let client_server = serve_all(sockets.client, port, handler, shutdown);
 
         let reports = Services::default().with(self.reporters.peer_service());
@@ -243,14 +246,14 @@ impl Ports {
             admission: Arc::clone(&self.api.admission),
             keys: self.api.data_keys.clone(),
         };
-        let keys = KeysServer::new(KeysService {
-            server: server.clone(),
-            keys: self.api.data_keys.clone(),
-        });
         let limits = self.api.info.options.limits.clone();
         let certificates = CertificateService {
             records: Records::new(server.clone(), self.api.data_keys.clone(), limits),
             config: self.api.config_cache.clone(),
+        };
+        let keys = KeysService {
+            records: certificates.records.clone(),
+            keys: self.api.data_keys.clone(),
         };
         let rollouts = RolloutService {
             server: server.clone(),
@@ -265,7 +268,8 @@ impl Ports {
             .with(ChangesServer::new(changes).with_limits(CONTROL_MESSAGES))
             .with(CertificatesServer::new(certificates).with_limits(CONTROL_MESSAGES))
             .with(RolloutsServer::new(rollouts).with_limits(CONTROL_MESSAGES))
-            .with(keys)
+            .with(KeysServer::new(keys.clone()))
+            .with(RecoveryServer::new(keys))
             .with(AdoptionServer::new(adoption))
             .with(self.api.views_server())
             .with(self.api.mesh_server());

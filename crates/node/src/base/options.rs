@@ -1,7 +1,9 @@
 //! A node's options, their defaults and their validation. Does no I/O.
 
 pub(crate) mod addresses;
+pub(crate) mod fleet;
 pub(crate) mod services;
+mod tls_files;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -12,9 +14,11 @@ use model::{HostPort, NodeName};
 use proxy_config::compiled::TargetNode;
 use store_raft::{CORRUPTION_CHECK_INTERVAL, Timings};
 use store_server::{LEASE_TTL_MIN, Limits, QUOTA_BYTES, REQUEST_BYTES, TXN_OPS};
-use tls::PemSource;
 
+pub use self::tls_files::TlsFiles;
+use self::tls_files::{ADMIN_TLS, CLIENT_TLS, PEER_TLS, XDS_TLS};
 use crate::base::options::addresses::{Addresses, PortAddresses};
+use crate::base::options::fleet::FleetOptions;
 use crate::base::options::services::ServiceAddresses;
 
 /// How long in-flight requests get at shutdown. With the rest of the shutdown, this stays below the
@@ -41,8 +45,8 @@ pub struct NodeOptions {
     pub addresses: Addresses,
     /// The addresses for calls between services.
     pub services: ServiceAddresses,
-    /// `--advertise`, which a node with the built-in CA remembers for its next start.
-    pub advertise: Option<model::Host>,
+    /// The settings that only a node with the built-in CA has.
+    pub fleet: FleetOptions,
     /// The number of nodes to wait for before bootstrapping.
     pub bootstrap_expect: usize,
     /// Whether `bootstrap_expect` was set explicitly.
@@ -57,6 +61,8 @@ pub struct NodeOptions {
     pub has_builtin_ca: bool,
     /// With the built-in CA, serves `/metrics` on the admin port to clients without a certificate.
     pub public_metrics: bool,
+    /// The file of the audit log.
+    pub audit_log: Option<PathBuf>,
     /// The node's zone.
     pub zone: Option<String>,
     /// Labels that resources select nodes by.
@@ -105,97 +111,6 @@ pub struct SnapshotSchedule {
     pub interval: Duration,
     /// How many of this node's newest snapshots to keep.
     pub keep: usize,
-}
-
-/// The PEM files for one port's TLS. Without any, the port uses plaintext.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TlsFiles {
-    /// The port's certificate.
-    pub cert: Option<PathBuf>,
-    /// Its private key.
-    pub key: Option<PathBuf>,
-    /// The CA that client certificates are verified against.
-    pub trusted_ca: Option<PathBuf>,
-}
-
-/// The flags that set one port's [`TlsFiles`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct TlsFlags {
-    cert: &'static str,
-    key: &'static str,
-    trusted_ca: &'static str,
-}
-
-const CLIENT_TLS: TlsFlags = TlsFlags {
-    cert: "--client-cert-file",
-    key: "--client-key-file",
-    trusted_ca: "--client-trusted-ca-file",
-};
-
-const PEER_TLS: TlsFlags = TlsFlags {
-    cert: "--peer-cert-file",
-    key: "--peer-key-file",
-    trusted_ca: "--peer-trusted-ca-file",
-};
-
-const ADMIN_TLS: TlsFlags = TlsFlags {
-    cert: "--admin-cert-file",
-    key: "--admin-key-file",
-    trusted_ca: "--admin-trusted-ca-file",
-};
-
-const XDS_TLS: TlsFlags = TlsFlags {
-    cert: "--xds-cert-file",
-    key: "--xds-key-file",
-    trusted_ca: "--xds-trusted-ca-file",
-};
-
-impl TlsFiles {
-    /// Whether any of the files is set.
-    pub(crate) fn is_configured(&self) -> bool {
-        self.cert.is_some() || self.key.is_some() || self.trusted_ca.is_some()
-    }
-
-    fn validate(&self, flags: TlsFlags) -> Result<(), OptionsError> {
-        let missing = match (&self.cert, &self.key) {
-            (None, _) if self.is_configured() => Some(flags.cert),
-            (Some(_), None) => Some(flags.key),
-            _ => None,
-        };
-        let given = [
-            self.key.as_ref().map(|_| flags.key),
-            self.cert.as_ref().map(|_| flags.cert),
-            self.trusted_ca.as_ref().map(|_| flags.trusted_ca),
-        ];
-        match (missing, given.into_iter().flatten().next()) {
-            (Some(missing), Some(given)) => Err(OptionsError::IncompleteTls { given, missing }),
-            _ => Ok(()),
-        }
-    }
-
-    /// Validates the files of a port that always uses mutual TLS.
-    fn validate_mutual(&self, flags: TlsFlags) -> Result<(), OptionsError> {
-        self.validate(flags)?;
-        if self.cert.is_some() && self.trusted_ca.is_none() {
-            return Err(OptionsError::IncompleteTls {
-                given: flags.cert,
-                missing: flags.trusted_ca,
-            });
-        }
-        Ok(())
-    }
-
-    fn files(&self, flags: TlsFlags) -> Option<tls::TlsFiles> {
-        let named = |setting, path: &Option<PathBuf>| {
-            let path = path.as_ref()?;
-            Some(PemSource::new(setting, path))
-        };
-        let identity = named(flags.cert, &self.cert).zip(named(flags.key, &self.key));
-        identity.map(|identity| tls::TlsFiles {
-            identity: Some(identity),
-            trusted_ca: named(flags.trusted_ca, &self.trusted_ca),
-        })
-    }
 }
 
 /// The options are invalid.
@@ -302,7 +217,7 @@ impl NodeOptions {
             data_dir: PathBuf::from("./skein-data"),
             addresses: Addresses::default(),
             services: ServiceAddresses::default(),
-            advertise: None,
+            fleet: FleetOptions::default(),
             bootstrap_expect: 1,
             is_bootstrap_expect_given: false,
             join: Vec::new(),
@@ -310,6 +225,7 @@ impl NodeOptions {
             insecure: false,
             has_builtin_ca: false,
             public_metrics: false,
+            audit_log: None,
             zone: None,
             labels: BTreeMap::new(),
             workers: cores(),
@@ -350,7 +266,10 @@ impl NodeOptions {
             }
         }
         self.admin_tls.validate(ADMIN_TLS)?;
-        self.client_tls.validate(CLIENT_TLS)?;
+        // The built-in CA supplies the port's certificate, so a CA for clients may stand alone.
+        if !self.has_builtin_ca || self.client_tls.cert.is_some() || self.client_tls.key.is_some() {
+            self.client_tls.validate(CLIENT_TLS)?;
+        }
         self.peer_tls.validate_mutual(PEER_TLS)?;
         self.xds_tls.validate_mutual(XDS_TLS)?;
         if !(1..=BOOTSTRAP_EXPECT_MAX).contains(&self.bootstrap_expect) {

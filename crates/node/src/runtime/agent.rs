@@ -119,6 +119,7 @@ impl<'a> Agent<'a> {
             gossip: node.gossip.clone(),
             source: Source::Servers {
                 node_id: node.info.id,
+                gossip_address: node.info.options.addresses.gossip.advertise.clone(),
             },
         };
         tasks.spawn("credentials", keeper.run());

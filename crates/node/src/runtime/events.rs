@@ -6,13 +6,19 @@ use mesh_health::HealthView;
 use mesh_report::event::{Event, EventKind};
 use tokio::sync::watch;
 
+use crate::mesh::backup::BackupStats;
+use crate::observe::checkup::{AddressBook, CheckupPart};
 use crate::observe::events::{certificates, config, endpoints};
 use crate::observe::status::events::STARTED;
 use crate::observe::vitals::{self, VitalsPart};
 use crate::runtime::node::Node;
 
 /// Starts the tasks that record events, and adds the report parts.
-pub(super) fn start(node: &Node, health: watch::Receiver<Arc<HealthView>>) {
+pub(super) fn start(
+    node: &Node,
+    health: watch::Receiver<Arc<HealthView>>,
+    backups: Arc<BackupStats>,
+) {
     let (options, data_plane, tasks) = (&node.info.options, &node.data_plane, &node.tasks);
     let log = || data_plane.events.clone();
     log().record(Event::new(EventKind::Node, &options.name, STARTED));
@@ -41,4 +47,12 @@ pub(super) fn start(node: &Node, health: watch::Receiver<Arc<HealthView>>) {
         is_clean_start: data_plane.supervisor.is_clean_start(),
         old_fsyncs,
     }));
+    let addresses = AddressBook {
+        store: node.store_handle(),
+        peers: node.gossip.peers(),
+        identity: node.identity.as_ref().map(|it| it.local.clone()),
+        services: data_plane.services.catalog.clone(),
+    };
+    let (info, proxy) = (node.info.clone(), data_plane.proxy.clone());
+    reports.add_part(Arc::new(CheckupPart::new(info, proxy, backups, addresses)));
 }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use control_api::identity::enrollment_server::EnrollmentServer;
+use control_api::identity::fleet_server::FleetServer;
 use control_api::identity::identity_server::IdentityServer;
 use lifecycle::{Shutdown, Tasks};
+use mesh_gossip::Gossip;
 use mesh_identity::{IdentityId, Role};
 use rpc::{MessageLimits, Services};
 use store_server::StoreServer;
@@ -18,6 +20,7 @@ use crate::base::state::info::NodeInfo;
 use crate::config::cache::ConfigCache;
 use crate::mesh::membership::secure::Enrolled;
 use crate::runtime::error::RunError;
+use crate::services::orphans;
 use crate::trust::identity::adoption::Transition;
 use crate::trust::identity::authority::Authority;
 use crate::trust::identity::enrollment::{EnrollmentService, ServedConfigs};
@@ -26,7 +29,7 @@ use crate::trust::identity::key_rotation::KeyRotation;
 use crate::trust::identity::local::LocalIdentity;
 use crate::trust::identity::service::IdentityService;
 use crate::trust::identity::verifier::Verifier;
-use crate::trust::identity::{own_record, registry, removal};
+use crate::trust::identity::{announcer, own_record, reaper, registry, removal};
 use crate::trust::records::Records;
 use crate::trust::secrets::data_keys::DataKeys;
 
@@ -51,7 +54,7 @@ pub(super) struct NodeIdentity {
 impl NodeIdentity {
     /// Loads the identity in the data directory; `None` in a mesh without the built-in CA.
     pub(super) fn load(options: &NodeOptions) -> Result<Option<Self>, RunError> {
-        let local = match LocalIdentity::load(&options.data_dir, options.advertise.as_ref())? {
+        let local = match LocalIdentity::load(&options.data_dir, &options.fleet)? {
             Some(local) => local,
             None if options.has_builtin_ca => return Err(RunError::NoCredentials),
             None => return Ok(None),
@@ -111,6 +114,7 @@ impl NodeIdentity {
         info: &Arc<NodeInfo>,
         server: &StoreServer,
         keys: &DataKeys,
+        gossip: &Arc<Gossip>,
         tasks: &Tasks,
     ) -> Authority {
         let (options, keys) = (&info.options, keys.clone());
@@ -120,21 +124,42 @@ impl NodeIdentity {
         }
         let output = self.verifier.attach(records.clone());
         let authority = Authority {
+            audit: info.audit.clone(),
             server: server.clone(),
             records: records.clone(),
             keys: keys.clone(),
             limits: options.limits.clone(),
             registry: output.subscribe(),
+            presence: self.verifier.presence.clone(),
         };
         let registry = registry::follow(server.store().clone(), keys.clone(), output);
         tasks.spawn("identity registry", registry);
-        tasks.spawn("key rotation", KeyRotation { records, keys }.run());
+        tasks.spawn(
+            "key rotation",
+            KeyRotation {
+                audit: info.audit.clone(),
+                records,
+                keys,
+            }
+            .run(),
+        );
         tasks.spawn(
             "server removal",
             removal::finish_departures(authority.clone()),
         );
         let own_record = own_record::update(authority.clone(), self.id(), info.id, options.clone());
         tasks.spawn("identity record", own_record);
+        let address = options.addresses.client.advertise.clone();
+        tasks.spawn(
+            "announcer",
+            announcer::run(authority.clone(), gossip.clone(), address),
+        );
+        let limit = options.fleet.remove_dead_agents_after;
+        tasks.spawn(
+            "dead agents",
+            reaper::run(authority.clone(), gossip.peers(), limit),
+        );
+        tasks.spawn("orphaned instances", orphans::run(authority.clone()));
         authority
     }
 
@@ -150,11 +175,13 @@ impl NodeIdentity {
             cached.served().map(|it| it.set.clone()).collect()
         });
         let enrollment = EnrollmentService::new(authority.clone(), self.id(), configs);
+        let identities = IdentityService {
+            authority: authority.clone(),
+            shutdown: shutdown.clone(),
+        };
         Services::default()
             .with(EnrollmentServer::new(enrollment).with_limits(ENROLLMENT_MESSAGES))
-            .with(IdentityServer::new(IdentityService {
-                authority: authority.clone(),
-                shutdown: shutdown.clone(),
-            }))
+            .with(FleetServer::new(identities.clone()))
+            .with(IdentityServer::new(identities))
     }
 }

@@ -17,6 +17,7 @@ use crate::acme;
 use crate::api::admin_pages::AdminPages;
 use crate::api::control::mesh::MeshService;
 use crate::api::ports::Api;
+use crate::audit::AuditLog;
 use crate::base::last_known_good::ConfigWriter;
 use crate::base::net::certificates::Certificates;
 use crate::base::net::sockets::Sockets;
@@ -106,6 +107,7 @@ impl Node {
     pub(super) async fn assemble(
         options: NodeOptions,
         handover: Option<Handover>,
+        audit: &AuditLog,
     ) -> Result<(Self, Startup), RunError> {
         let data_dir = data_dir::open(&options.data_dir)?;
         let identity = NodeIdentity::load(&options)?;
@@ -130,6 +132,7 @@ impl Node {
             data_dir,
             generation: generation::next(&options.data_dir, started),
             started,
+            audit: audit.clone(),
             has_known_peers: !known_peers.is_empty(),
             feed: (identity.as_ref()).and_then(|it| Some(it.feed.as_ref()?.subscribe())),
             options,
@@ -241,6 +244,7 @@ impl Node {
         let mut registry = Registry::default();
         data_plane.proxy.metrics().register(&mut registry);
         self.gossip.counters().register(&mut registry);
+        self.info.audit.register(&mut registry);
         self.certificates.register(&mut registry);
         let (managed, active) = (
             data_plane.certificates.clone(),
@@ -278,10 +282,10 @@ impl Node {
             config_cache: self.config_cache.clone(),
             admin_pages: Arc::new(AdminPages {
                 status: status.clone(),
-                store: self.store_handle(),
                 phase: PhaseHandle::new(&self.phase),
                 active: data_plane.active.subscribe(),
                 views: self.views(status, mesh_service.clone()),
+                audit: self.info.audit.clone(),
                 registry: Mutex::new(registry),
             }),
             reporters: self.reporters.clone(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use lifecycle::supervisor;
 
+use crate::audit::AuditLog;
 use crate::base::net::sockets::{AddressError, close_stored_ports};
 use crate::base::options::NodeOptions;
 use crate::runtime::agent::Agent;
@@ -20,14 +21,14 @@ use crate::runtime::{control_plane, data_dir, shutdown};
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs the control plane, as often as it takes, until the node is stopped.
-pub(super) async fn run(options: NodeOptions) -> Result<(), RunError> {
+pub(super) async fn run(options: NodeOptions, audit: &AuditLog) -> Result<(), RunError> {
     // Listen before the proxy starts, so that a signal never ends it without a drain. One future
     // serves all runs, so that a signal between two of them is not lost.
     let mut signal = pin!(shutdown::first_signal()?);
     let mut handover: Option<Handover> = None;
     let mut logged = String::new();
     loop {
-        let result = match assemble(&options, handover.as_ref()).await {
+        let result = match assemble(&options, handover.as_ref(), audit).await {
             Ok((node, startup)) => {
                 let exit = match Agent::of(&node) {
                     Some(agent) => agent.run(&node, startup, signal.as_mut()).await,
@@ -87,8 +88,9 @@ pub(super) async fn run(options: NodeOptions) -> Result<(), RunError> {
 pub(super) async fn assemble(
     options: &NodeOptions,
     handover: Option<&Handover>,
+    audit: &AuditLog,
 ) -> Result<(Node, Startup), RunError> {
-    let result = Node::assemble(options.clone(), handover.cloned()).await;
+    let result = Node::assemble(options.clone(), handover.cloned(), audit).await;
     if let (Err(_), Some(handover)) = (&result, handover) {
         handover.data_plane.proxy.set_health(Arc::default());
     }

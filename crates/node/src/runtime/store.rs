@@ -18,6 +18,7 @@ use crate::runtime::identity::NodeIdentity;
 use crate::runtime::node::{Exit, Node};
 use crate::runtime::tasks;
 use crate::services::registration::RegistrationService;
+use crate::trust::secrets::envelope;
 
 /// A disk that is full again this soon after a restart has no usable space, whatever it reports.
 const FULL_AGAIN_WINDOW: Duration = Duration::from_secs(60);
@@ -84,6 +85,7 @@ fn store_config(node: &Node) -> StoreConfig {
 
 async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdown: &Shutdown) {
     let options = &node.info.options;
+    envelope::add_to_snapshots(store, node.data_plane.data_keys.clone());
     node.store.send_replace(StoreState::Open(store.clone()));
     let is_secure = node.identity.is_some();
     let liveness = MemberLiveness::new(node.gossip.peers(), move || is_secure);
@@ -99,7 +101,8 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
     (node.tasks).spawn("member liveness", liveness.run(store.clone()));
     let secure = node.identity.as_ref().map(|identity| {
         let keys = &node.data_plane.data_keys;
-        let authority = identity.start_authority(&node.info, &server, keys, &node.tasks);
+        let authority =
+            identity.start_authority(&node.info, &server, keys, &node.gossip, &node.tasks);
         (identity, authority)
     });
     ports.open_to_peers(store, &server);

@@ -18,13 +18,14 @@ use crate::acme::propagation::Propagation;
 use crate::acme::source;
 use crate::agent::feed::Feed;
 use crate::api::ports::CONTROL_MESSAGES;
+use crate::audit::record_membership;
 use crate::base::state::phase::PhaseHandle;
 use crate::config::persist;
 use crate::config::plugins::collector::Collector;
 use crate::config::reconcile::Reconciler;
 use crate::config::safety;
 use crate::config::store_source::StoreSource;
-use crate::mesh::backup::{self, BackupStats};
+use crate::mesh::backup::{BackupStats, ScheduledSnapshots};
 use crate::mesh::discovery::health::HealthTask;
 use crate::mesh::discovery::{dns, registrations};
 use crate::mesh::membership::{Membership, MembershipStatus, known_peers};
@@ -55,7 +56,7 @@ pub(super) fn start_common(node: &Node, status: StatusHandle, outputs: TaskOutpu
         start_status_tasks(node, status, outputs.load);
         start_rate_limit_tasks(node);
         start_service_tasks(node);
-        super::events::start(node, outputs.health.subscribe());
+        super::events::start(node, outputs.health.subscribe(), outputs.backups);
         let (supervisor, active) = (node.data_plane.supervisor.clone(), &node.data_plane.active);
         let retries = safety::retry::run(supervisor, active.subscribe(), node.gossip.peers());
         node.tasks.spawn("quarantine retries", retries);
@@ -83,6 +84,8 @@ pub(super) fn start_common(node: &Node, status: StatusHandle, outputs: TaskOutpu
 pub(super) fn start_store_server(node: &Node, store: &Store, server: &StoreServer) {
     node.tasks.spawn("watch hub", server.watch_task());
     node.tasks.spawn("autopilot", server.autopilot_task());
+    let membership = record_membership(node.info.audit.clone(), store.status_watch());
+    node.tasks.spawn("membership audit", membership);
     node.tasks.spawn("lease clock", server.lease_task());
     let rotation = Rotation {
         info: node.info.clone(),
@@ -231,7 +234,14 @@ fn start_member_tasks(
     node.tasks.spawn("data key replication", replication);
     let options = &node.info.options;
     if let Some(schedule) = options.snapshots.clone() {
-        let snapshots = backup::run(schedule, options.name.clone(), node.store_handle(), backups);
+        let snapshots = ScheduledSnapshots {
+            schedule,
+            info: node.info.clone(),
+            keys: node.data_plane.data_keys.clone(),
+            stats: backups,
+            is_founding: node.identity.iter().any(|it| it.founding.is_some()),
+        };
+        let snapshots = snapshots.run(node.store_handle());
         node.tasks.spawn("scheduled snapshots", snapshots);
     }
 }

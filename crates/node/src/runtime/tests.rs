@@ -20,6 +20,7 @@ use tonic::body::Body;
 use tonic::codegen::http;
 
 use super::*;
+use crate::audit::AuditLog;
 use crate::base::last_known_good::ConfigWriter;
 use crate::base::options::addresses::{Addresses, PortAddresses};
 use crate::observe::status::publish;
@@ -73,7 +74,7 @@ fn finishes_an_interrupted_data_directory_replacement() {
     std::fs::write(path.join("REPLACING"), "out kept\n").unwrap();
     let runtime = control_runtime(1).unwrap();
     let (node, _) = runtime
-        .block_on(Node::assemble(options(path), None))
+        .block_on(Node::assemble(options(path), None, &AuditLog::default()))
         .unwrap();
     assert_ne!(node.info.id, old.node_id);
     assert_eq!(DataDir::open(path.join("kept")).unwrap().identity(), old);
@@ -84,7 +85,11 @@ fn a_task_panic_is_reported_and_the_proxy_outlives_the_control_runtime() {
     let dir = tempfile::tempdir().unwrap();
     let runtime = control_runtime(1).unwrap();
     let (node, startup) = runtime
-        .block_on(Node::assemble(options(dir.path()), None))
+        .block_on(Node::assemble(
+            options(dir.path()),
+            None,
+            &AuditLog::default(),
+        ))
         .unwrap();
     let active = node.data_plane.active.borrow().clone();
     let address = *active.listeners[0].result.as_ref().unwrap();
@@ -126,7 +131,9 @@ fn tracks_the_dns_names_of_the_saved_config_before_the_store_opens() {
     let resources = ConfigSet::from_pairs([(key, json, 0)]);
     writer.save(&resources, None, ConfigRevision(3)).unwrap();
     let runtime = control_runtime(1).unwrap();
-    let (node, _) = runtime.block_on(Node::assemble(options, None)).unwrap();
+    let (node, _) = runtime
+        .block_on(Node::assemble(options, None, &AuditLog::default()))
+        .unwrap();
     let name = "shop.test:80".parse().unwrap();
     assert!(node.data_plane.dns.status(&name).is_some());
 }
@@ -153,7 +160,9 @@ fn health_verdicts_are_cleared_when_a_restart_fails() {
     let resources = ConfigSet::from_pairs([(key, json, 0)]);
     writer.save(&resources, None, ConfigRevision(3)).unwrap();
     control_runtime(1).unwrap().block_on(async {
-        let (node, _startup) = restart::assemble(&options, None).await.unwrap();
+        let (node, _startup) = restart::assemble(&options, None, &AuditLog::default())
+            .await
+            .unwrap();
         let proxy = &node.data_plane.proxy;
         let endpoints = [("127.0.0.1:1".parse().unwrap(), Health::Unhealthy)].into();
         proxy.set_health(Arc::new(HealthView {
@@ -163,7 +172,11 @@ fn health_verdicts_are_cleared_when_a_restart_fails() {
         wait_for_panic_mode(proxy, true).await;
         let handover = node.handover();
         // The data directory is in use.
-        assert!(restart::assemble(&options, Some(&handover)).await.is_err());
+        assert!(
+            restart::assemble(&options, Some(&handover), &AuditLog::default())
+                .await
+                .is_err()
+        );
         wait_for_panic_mode(proxy, false).await;
     });
 }
@@ -189,7 +202,9 @@ impl Handler for Gated {
 fn a_call_that_started_before_the_store_opened_goes_through_authentication() {
     let dir = tempfile::tempdir().unwrap();
     control_runtime(1).unwrap().block_on(async {
-        let (node, startup) = Node::assemble(options(dir.path()), None).await.unwrap();
+        let (node, startup) = Node::assemble(options(dir.path()), None, &AuditLog::default())
+            .await
+            .unwrap();
         let (_stop, shutdown) = ShutdownTrigger::new();
         let (ports, _servers) =
             startup
@@ -220,7 +235,9 @@ fn a_call_fails_before_its_deadline_if_the_store_does_not_open() {
     let mut options = options(dir.path());
     options.limits.leader_wait = Duration::from_secs(3_600);
     control_runtime(1).unwrap().block_on(async {
-        let (node, startup) = Node::assemble(options, None).await.unwrap();
+        let (node, startup) = Node::assemble(options, None, &AuditLog::default())
+            .await
+            .unwrap();
         let (_stop, shutdown) = ShutdownTrigger::new();
         let (ports, _servers) =
             startup
@@ -250,7 +267,9 @@ fn admin_pages_keep_the_released_field_names_beside_the_standard_ones() {
         .save(&resources.into_iter().collect(), None, ConfigRevision(3))
         .unwrap();
     let runtime = control_runtime(1).unwrap();
-    let (_node, startup) = runtime.block_on(Node::assemble(options, None)).unwrap();
+    let (_node, startup) = runtime
+        .block_on(Node::assemble(options, None, &AuditLog::default()))
+        .unwrap();
     let admin = &startup.api.admin_pages;
     let (status, dump) = (admin.status(), admin.config_dump());
     assert_eq!([&status["reported_by"], &status["answered_by"]], ["n1"; 2]);
@@ -263,11 +282,15 @@ fn admin_pages_keep_the_released_field_names_beside_the_standard_ones() {
 fn a_task_output_is_gossiped_without_the_task_calling_the_publisher() {
     let dir = tempfile::tempdir().unwrap();
     control_runtime(1).unwrap().block_on(async {
-        let (node, startup) = Node::assemble(options(dir.path()), None).await.unwrap();
+        let (node, startup) = Node::assemble(options(dir.path()), None, &AuditLog::default())
+            .await
+            .unwrap();
         let other_dir = tempfile::tempdir().unwrap();
         let mut joining = options(other_dir.path());
         joining.join = vec![node.gossip.address().to_string()];
-        let (observer, _) = Node::assemble(joining, None).await.unwrap();
+        let (observer, _) = Node::assemble(joining, None, &AuditLog::default())
+            .await
+            .unwrap();
         tokio::spawn(publish::gossip_metadata(startup.status));
         let mut peers = observer.gossip.peers();
         for error in ["first", "second"] {
@@ -296,7 +319,9 @@ fn the_client_port_drains_before_the_peer_port_closes() {
     options.addresses.client = PortAddresses::at(client);
     options.addresses.peer = PortAddresses::at(peer);
     control_runtime(1).unwrap().block_on(async {
-        let (node, startup) = Node::assemble(options, None).await.unwrap();
+        let (node, startup) = Node::assemble(options, None, &AuditLog::default())
+            .await
+            .unwrap();
         let (stop, shutdown) = ShutdownTrigger::new();
         let (ports, servers) =
             startup

@@ -29,6 +29,7 @@ where
     let trust = identity.trust();
     let mut addresses: Vec<_> = trust.client_addresses().map(ToString::to_string).collect();
     addresses.shuffle(&mut rand::rng());
+    addresses.extend(identity.fallback_servers().iter().map(ToString::to_string));
     let mut dials = FuturesUnordered::new();
     for (position, address) in (0_u32..).zip(addresses) {
         let dialer = identity.dialer();

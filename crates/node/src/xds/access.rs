@@ -117,12 +117,14 @@ pub(crate) fn mesh_acceptor(
     identity: &LocalIdentity,
 ) -> Result<(Acceptor, impl Future<Output = ()> + use<>), LoadError> {
     let mut updates = identity.watch_credentials();
-    let tls = with_all_roots(&updates.borrow_and_update(), MeshCredentials::new)?;
+    let tls = with_all_roots(&updates.borrow_and_update(), MeshCredentials::with_anchor)?;
     let acceptor = Acceptor::for_peers(Arc::clone(&tls), None);
     let follow = async move {
         while updates.changed().await.is_ok() {
             let credentials = updates.borrow_and_update().clone();
-            if let Err(error) = with_all_roots(&credentials, |material| tls.replace(material)) {
+            if let Err(error) = with_all_roots(&credentials, |material, anchor| {
+                tls.replace_with_anchor(material, anchor)
+            }) {
                 tracing::error!(fault = %error, "failed to load the xDS port's new credentials");
             }
         }
@@ -131,12 +133,18 @@ pub(crate) fn mesh_acceptor(
     Ok((acceptor, follow))
 }
 
-fn with_all_roots<T>(credentials: &Credentials, load: impl FnOnce(MeshMaterial<'_>) -> T) -> T {
+fn with_all_roots<T>(
+    credentials: &Credentials,
+    load: impl FnOnce(MeshMaterial<'_>, &str) -> T,
+) -> T {
     let history = credentials.trust.history_pem();
-    load(MeshMaterial {
-        certificate: credentials.certificate.pem(),
-        key: &credentials.key.to_pem(),
-        roots: &(credentials.trust.roots_pem() + &history),
-        history: &history,
-    })
+    load(
+        MeshMaterial {
+            certificate: credentials.certificate.pem(),
+            key: &credentials.key.to_pem(),
+            roots: &(credentials.trust.roots_pem() + &history),
+            history: &history,
+        },
+        &credentials.trust.anchor_chain_pem(),
+    )
 }

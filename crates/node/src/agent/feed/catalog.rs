@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use model::{ConfigRevision, ENDPOINT_PREFIX, INTERNAL_PREFIX, NodeName};
+use proxy_config::compiled::Edition;
 use proxy_config::{ConfigSet, SelectorTerms, Validated};
 use store_mvcc::{Image, KeyRange, KeyValue};
 
 use crate::acme;
 use crate::agent::feed::entry::{Entries, Entry};
 use crate::config::cache::CachedConfig;
+use crate::config::edition;
 use crate::config::staging::record::Current;
 use crate::trust::records;
 
@@ -20,6 +22,7 @@ pub(super) struct Catalog {
     pub(super) revision: i64,
     pub(super) config_revision: ConfigRevision,
     pub(super) config: ConfigSet,
+    pub(super) first_edition: Edition,
     /// The last config that linked without errors.
     pub(super) linked: Validated,
     pub(super) terms: SelectorTerms,
@@ -96,6 +99,7 @@ impl Catalog {
         self.terms.advance(&config.set);
         self.config_revision = config.config_revision;
         self.config = config.set.clone();
+        self.first_edition = edition::first(image);
         self.linked = config.checked.clone();
     }
 

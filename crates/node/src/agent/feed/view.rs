@@ -10,7 +10,7 @@ use proxy_config::{Compiled, Kind, NodeClass, Selection};
 use crate::acme;
 use crate::agent::feed::catalog::Catalog;
 use crate::agent::feed::entry::{Entries, Entry};
-use crate::agent::wire::Section;
+use crate::agent::wire::{self, EDITION_KEY, Section};
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -60,6 +60,11 @@ impl View {
     }
 
     fn update_config(&mut self, before: &Self) {
+        if self.catalog.first_edition != before.catalog.first_edition {
+            let value = wire::encode_edition(self.catalog.first_edition);
+            let entry = value.map(|value| Entry::plain(value.into(), 0));
+            set(&mut self.entries, &EDITION_KEY.into(), entry);
+        }
         let resources = self.selection.resources();
         let mut has_plugin_change = false;
         for id in resources.changed_since(before.selection.resources()) {

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rpc::{Answering, Call, Handler, MessageLimits, Services};
+use store_server::Operation;
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::http;
@@ -84,10 +85,10 @@ impl Gate {
 
     fn refuse(&self, call: &Call) -> http::Response<Body> {
         let status = self.store.state().unavailable();
-        let kind = call.headers().get(http::header::CONTENT_TYPE);
-        let grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-        if grpc {
-            return status.into_http();
+        // JSON clients, such as Patroni, try another server only if the error has etcd's format.
+        let path = call.uri().path();
+        if path == "/version" || matches!(Operation::at(path), Operation::Method { .. }) {
+            return store_server::rejection(call, status);
         }
         let mut response = http::Response::new(Body::new(status.message().to_owned()));
         *response.status_mut() = http::StatusCode::SERVICE_UNAVAILABLE;

@@ -98,7 +98,7 @@ impl Certificates {
 
     /// Spawns a task for each port that reloads its files when they change.
     pub(crate) fn spawn_reloaders(&self, tasks: &Tasks) {
-        for (port, credentials) in self.ports() {
+        for (port, credentials) in self.files() {
             let task = match port {
                 "client" => "client certificates",
                 "admin" => "admin certificates",
@@ -113,7 +113,8 @@ impl Certificates {
     pub(crate) fn warning(&self) -> Option<String> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now = now.unwrap_or_default().as_secs();
-        self.ports()
+        self.files()
+            .filter(|(_, it)| it.has_certificate() || it.status().reload_error.is_some())
             .find_map(|(port, credentials)| port_warning(port, credentials.status(), now))
     }
 
@@ -126,6 +127,10 @@ impl Certificates {
 
     /// The ports that have certificate files.
     pub(crate) fn ports(&self) -> impl Iterator<Item = (&'static str, &Arc<Credentials>)> {
+        self.files().filter(|(_, it)| it.has_certificate())
+    }
+
+    fn files(&self) -> impl Iterator<Item = (&'static str, &Arc<Credentials>)> {
         let ports = [
             ("client", &self.client),
             ("peer", &self.peer),

@@ -3,13 +3,14 @@
 //! All ports are bound before any is served, so that a port in use is one clear error at startup.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd as _;
 
 use model::HostPort;
 use socket_store::{Endpoint, Transport};
 use tokio::net::TcpListener;
 
+use crate::base::net::routes::default_route_ip;
 use crate::base::options::NodeOptions;
 use crate::base::options::addresses::PortAddresses;
 
@@ -125,15 +126,6 @@ fn reachable(
     let bound = Some(bind.ip()).filter(|ip| !ip.is_unspecified());
     let ip = bound.or_else(default_route);
     ip.map_or(resolved, |ip| SocketAddr::new(ip, resolved.port()))
-}
-
-/// The address from which this machine reaches others by its default route.
-pub fn default_route_ip() -> Option<IpAddr> {
-    // Connecting a UDP socket only selects a route and sends nothing. No network has a route of its
-    // own for this documentation address (RFC 5737).
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((Ipv4Addr::new(203, 0, 113, 1), 9)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
 }
 
 /// Resolves `address` to at least one socket address, IPv4 first.

@@ -9,6 +9,7 @@ use store_disk::DataDir;
 use store_raft::Member;
 use tokio::sync::watch;
 
+use crate::audit::AuditLog;
 use crate::base::blocking;
 use crate::base::options::NodeOptions;
 use crate::base::state::feed::FeedStatus;
@@ -17,6 +18,7 @@ use crate::base::state::feed::FeedStatus;
 pub(crate) struct NodeInfo {
     pub(crate) id: NodeId,
     pub(crate) options: NodeOptions,
+    pub(crate) audit: AuditLog,
     /// Holds the directory's lock.
     pub(crate) data_dir: DataDir,
     /// The gossip generation.

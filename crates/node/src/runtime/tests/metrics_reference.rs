@@ -9,6 +9,7 @@ use std::time::Duration;
 use admin::AdminSource;
 
 use super::options;
+use crate::audit::AuditLog;
 use crate::base::options::addresses::PortAddresses;
 use crate::base::options::{NodeOptions, SnapshotSchedule};
 use crate::runtime::node::Node;
@@ -49,7 +50,9 @@ fn scrape() -> String {
     let [data_dir, other_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let options = options_with_all_metrics(data_dir.path(), other_dir.path());
     control_runtime(1).unwrap().block_on(async {
-        let (node, startup) = Node::assemble(options, None).await.unwrap();
+        let (node, startup) = Node::assemble(options, None, &AuditLog::default())
+            .await
+            .unwrap();
         let pages = startup.api.admin_pages.clone();
         let serving = async {
             while !pages.metrics().contains("\netcd_server_has_leader 1\n") {

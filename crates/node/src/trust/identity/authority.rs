@@ -9,6 +9,8 @@ use store_mvcc::Image;
 use store_server::{Limits, StoreServer};
 use tonic::{Code, Status};
 
+use crate::audit::AuditLog;
+use crate::trust::identity::presence::Presence;
 use crate::trust::identity::registry::{Registry, RegistryWatch};
 use crate::trust::identity::{ca_state, errors, stored};
 use crate::trust::records::{Change, Records};
@@ -27,6 +29,8 @@ pub(crate) struct Authority {
     pub(crate) keys: DataKeys,
     pub(crate) limits: Limits,
     pub(crate) registry: RegistryWatch,
+    pub(crate) presence: Presence,
+    pub(crate) audit: AuditLog,
 }
 
 impl Authority {
@@ -44,6 +48,13 @@ impl Authority {
             return image;
         }
         self.records.local_image()
+    }
+
+    /// Adds a removal that no client has requested to the audit log.
+    pub(crate) fn record_removal(&self, action: &str, identity: &IdentityRecord) {
+        let IdentityRecord { name, role, id, .. } = identity;
+        let target = serde_json::json!({ "name": name, "role": role, "id": id });
+        self.audit.record(action, target);
     }
 
     /// The trust document of `image`.

@@ -22,7 +22,7 @@ pub(crate) struct Stored<T> {
 }
 
 impl<T: DeserializeOwned> Stored<T> {
-    fn get(image: &Image, key: &str) -> Result<Self, Status> {
+    pub(super) fn get(image: &Image, key: &str) -> Result<Self, Status> {
         let record = records::get(image, key);
         let stored = record.and_then(|record| {
             let value = record.decode()?;
@@ -74,8 +74,17 @@ pub(crate) fn gossip_keys(image: &Image, keys: &DataKeys) -> Result<GossipKeys, 
 /// The trust document. This decodes every identity, so keep the result until the records change.
 pub(crate) fn trust(image: &Image, mesh_id: MeshId) -> Result<Trust, Status> {
     let ca = ca(image)?;
-    let removals = records::get(image, record_key::REMOVALS);
-    let mut revision = removals.as_ref().map_or(0, |record| record.revision);
+    let parts = [
+        record_key::REMOVALS,
+        record_key::ANCHOR,
+        record_key::RECOVERY,
+    ];
+    let parts = parts.map(|key| records::get(image, key));
+    let mut revision = parts
+        .iter()
+        .flatten()
+        .map(|it| it.revision)
+        .fold(ca.record.revision, i64::max);
     let mut servers = Vec::new();
     for record in records::list(image, record_key::IDENTITIES).values() {
         // Agents and logins come and go without changing the document.
@@ -86,11 +95,13 @@ pub(crate) fn trust(image: &Image, mesh_id: MeshId) -> Result<Trust, Status> {
             servers.push(identity);
         }
     }
-    let removals = removals
-        .and_then(|record| record.decode())
-        .unwrap_or_default();
-    let revision = revision.max(ca.record.revision);
-    Ok(Trust::new(mesh_id, revision, &ca.value, &servers, removals))
+    let [removals, anchor, recovery_key] = parts;
+    let removals = removals.and_then(|it| it.decode()).unwrap_or_default();
+    Ok(Trust {
+        anchor: anchor.and_then(|it| it.decode()),
+        recovery_key: recovery_key.and_then(|it| it.decode()),
+        ..Trust::new(mesh_id, revision, &ca.value, &servers, removals)
+    })
 }
 
 /// Issues a certificate under the active root.

@@ -19,11 +19,13 @@ use tonic::{Code, Request, Response, Status};
 
 use self::applicant::{Applicant, check_name};
 use crate::trust::identity::authority::Authority;
-use crate::trust::identity::{ca_state, errors, stored, tokens};
+use crate::trust::identity::{ca_state, errors, hosts, removal, stored, tokens};
 use crate::trust::records::Change;
 
 /// How long a joining server's peer port may take to accept a connection.
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node must have been silent before another may take its name.
+const REPLACEABLE_AFTER: Duration = Duration::from_secs(5);
 /// A server without a quorum may have missed a rotation. It renews only after this delay, in which
 /// the client also asks other servers.
 const STALE_RENEWAL_DELAY: Duration = Duration::from_millis(700);
@@ -52,12 +54,13 @@ impl EnrollmentService {
         }
     }
 
+    /// Returns the node that must be removed first, if the token may take its name.
     fn check_name(
         &self,
         image: &Image,
         token: &TokenRecord,
         name: &NodeName,
-    ) -> Result<(), Status> {
+    ) -> Result<Option<IdentityRecord>, Status> {
         let is_selected = || {
             lifecycle::block_in_place(|| {
                 let configs = (self.configs)(image);
@@ -69,7 +72,41 @@ impl EnrollmentService {
                 })
             })
         };
-        check_name(name, token, &stored::identities(image), is_selected)
+        let holder = check_name(name, token, &stored::identities(image), is_selected)?;
+        if holder
+            .iter()
+            .any(|it| self.authority.presence.silence(it.id) < REPLACEABLE_AFTER)
+        {
+            let message =
+                format!("the node `{name}` is not down yet; stop it, or choose another --name");
+            return Err(errors::error(Code::Unavailable, message));
+        }
+        Ok(holder)
+    }
+
+    /// Removes the node whose name `applicant` takes, once nothing else can refuse the join.
+    async fn remove_predecessor(
+        &self,
+        proof: Option<&api::TokenProof>,
+        applicant: &Applicant,
+    ) -> Result<(), Status> {
+        let (image, now) = (self.authority.records.image().await?, unix_now());
+        let (token, identities) = (
+            tokens::authenticate(&image, proof)?.value,
+            stored::identities(&image),
+        );
+        if applicant.earlier_join(&token, &identities)?.is_some() {
+            return Ok(());
+        }
+        tokens::check_usable(&token, now)?;
+        applicant.record(&token, &identities, now)?;
+        let Some(predecessor) = self.check_name(&image, &token, &applicant.name)? else {
+            return Ok(());
+        };
+        tracing::warn!(name = %applicant.name, "a new machine replaces a node that is down");
+        removal::remove(&self.authority, &predecessor).await?;
+        self.authority.record_removal("ReplaceNode", &predecessor);
+        Ok(())
     }
 
     /// The change that admits `applicant`, and the response. Everything that can fail comes before
@@ -87,7 +124,13 @@ impl EnrollmentService {
             Some(identity) => (Change::new(), identity.clone()),
             None => {
                 tokens::check_usable(&token.value, now)?;
-                self.check_name(image, &token.value, &applicant.name)?;
+                if self
+                    .check_name(image, &token.value, &applicant.name)?
+                    .is_some()
+                {
+                    let message = "the node that had this name is still being removed";
+                    return Err(errors::error(Code::Unavailable, message));
+                }
                 stored::check_capacity(&identities)?;
                 let mut identity = applicant.record(&token.value, &identities, now)?;
                 identity.node_id = (identity.node_id)
@@ -147,7 +190,7 @@ impl Enrollment for EnrollmentService {
         }
         let own = stored::identity(&image, self.own_id);
         Ok(Response::new(api::CheckResponse {
-            role: api::Role::from(token.role).into(),
+            role: token.role.to_api(),
             labels: token.labels,
             server_time: unix_now(),
             peer_error,
@@ -164,6 +207,9 @@ impl Enrollment for EnrollmentService {
         let token = tokens::authenticate(&self.authority.records.image().await?, proof)?;
         let applicant = Applicant::verify(&request, token.value.id)?;
         let _permit = self.join_permit.lock().await;
+        if token.value.replace {
+            self.remove_predecessor(proof, &applicant).await?;
+        }
         let prepare = |image: &Image| self.prepare_join(image, proof, &applicant);
         let response = self.authority.transact(prepare).await?;
         tracing::info!(
@@ -181,7 +227,7 @@ impl Enrollment for EnrollmentService {
     ) -> Result<Response<api::RenewResponse>, Status> {
         let request = request.into_inner();
         let id = request.identity_id.parse().map_err(errors::invalid)?;
-        let (image, identity) = self.find(id).await?;
+        let (image, mut identity) = self.find(id).await?;
         if !(identity.public_key).verifies(Proof::Renew(id), &request.signature) {
             let message = "the request is not signed with the identity's key";
             return Err(errors::error(Code::Unauthenticated, message));
@@ -194,10 +240,14 @@ impl Enrollment for EnrollmentService {
         if !self.authority.server.store().status().quorum {
             tokio::time::sleep(STALE_RENEWAL_DELAY).await;
         }
+        let registry = self.authority.registry()?;
+        if identity.role == Role::Agent {
+            // A server may have moved to the agent's former address.
+            hosts::drop_those_of_servers(&mut identity.hosts, registry.nodes());
+        }
         let now = unix_now();
         let certificate = ca_state::issue(&image, &self.authority.keys, identity.subject(), now)?;
         // The registry may not have caught up with a rotation in this image.
-        let registry = self.authority.registry()?;
         let trust = match certificate.is_signed_by(&registry.trust.active_root) {
             true => registry.trust_json.clone(),
             false => self.authority.trust(&image)?.to_json().into(),

@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mesh_identity::{
-    CaError, CaRecord, Credentials, CredentialsDir, DirectoryError, GossipKeys, GossipRecord,
-    IdentityId, IdentityRecord, KeyPair, Labels, Profile, Removals, Role, TOKEN_TTL_DEFAULT, Token,
-    TokenGrant, TokenRecord, Trust, TrustDomain, record_key, unix_now,
+    AnchorRecord, CaError, CaKeys, CaRecord, Credentials, CredentialsDir, DirectoryError,
+    FoundingPlan, GossipKeys, GossipRecord, IdentityId, IdentityRecord, KeyPair, Labels, Profile,
+    RecoveryPublicKey, Removals, Role, TOKEN_TTL_DEFAULT, Token, TokenGrant, TokenRecord, Trust,
+    TrustDomain, record_key, unix_now,
 };
 use model::{MeshId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -20,9 +21,8 @@ use tonic::Status;
 
 use crate::base::options::NodeOptions;
 use crate::trust::identity::authority::Authority;
-use crate::trust::identity::tokens::NewToken;
 use crate::trust::identity::{own_record, stored, users};
-use crate::trust::records::{self, Change};
+use crate::trust::records::{self, Change, Records};
 
 /// The file's name in the data directory.
 const FILE: &str = "founding";
@@ -76,9 +76,50 @@ pub enum FoundingError {
 /// # Errors
 /// [`FoundingError`]. The call can be repeated.
 pub fn found_mesh(options: &NodeOptions, mesh: &FoundingOptions) -> Result<Token, FoundingError> {
+    let root_key = KeyPair::generate();
+    let server = options.addresses.client.advertise.clone();
+    let token = Token::generate([server], root_key.public_key().fingerprint());
+    let grant = TokenGrant {
+        role: Role::Server,
+        labels: Labels::new(),
+        ttl: TOKEN_TTL_DEFAULT,
+        uses: FIRST_TOKEN_USES,
+        replace: false,
+    };
+    let record = TokenRecord::new(&token, grant, unix_now());
+    found(options, mesh, root_key, vec![record], None)?;
+    Ok(token)
+}
+
+/// Like [`found_mesh`], with the keys and tokens that `skein provision` has made.
+///
+/// # Errors
+/// [`FoundingError`]. The call can be repeated.
+pub fn found_planned_mesh(options: &NodeOptions, plan: &FoundingPlan) -> Result<(), FoundingError> {
+    let mesh = FoundingOptions {
+        trust_domain: plan.trust_domain.clone(),
+        certificate_ttl: Duration::from_secs(plan.certificate_ttl_seconds),
+    };
+    let tokens = plan.tokens.iter().map(|it| it.record(unix_now())).collect();
+    found(
+        options,
+        &mesh,
+        plan.root_key.clone(),
+        tokens,
+        Some(plan.recovery_key.clone()),
+    )
+}
+
+fn found(
+    options: &NodeOptions,
+    mesh: &FoundingOptions,
+    root_key: KeyPair,
+    tokens: Vec<TokenRecord>,
+    recovery_key: Option<RecoveryPublicKey>,
+) -> Result<(), FoundingError> {
     let now = unix_now();
     let trust_domain = (mesh.trust_domain.clone()).unwrap_or_else(TrustDomain::generate);
-    let (ca, ca_keys) = CaRecord::generate(trust_domain, mesh.certificate_ttl, now)?;
+    let (ca, ca_keys) = CaRecord::with_key(root_key, trust_domain, mesh.certificate_ttl, now)?;
     let data_dir = DataDir::open(&options.data_dir)?;
     let directory = CredentialsDir::of_node(&options.data_dir);
     if data_dir.mesh().is_some() || data_dir.commitment().is_some() || directory.is_set_up() {
@@ -98,23 +139,17 @@ pub fn found_mesh(options: &NodeOptions, mesh: &FoundingOptions) -> Result<Token
         gossip_keys: Some(gossip_keys.clone()),
         key,
     };
-    let grant = TokenGrant {
-        role: Role::Server,
-        labels: Labels::new(),
-        ttl: TOKEN_TTL_DEFAULT,
-        uses: FIRST_TOKEN_USES,
-    };
-    let NewToken { token, record } = NewToken::generate(&credentials.trust, grant, now);
     let founding = Founding {
         ca,
         ca_keys: ca_keys.to_secret(),
         gossip_keys,
         founder,
-        token: record,
+        token: None,
+        tokens,
+        recovery_key,
     };
     founding.save(&options.data_dir)?;
-    directory.save(&credentials)?;
-    Ok(token)
+    Ok(directory.save(&credentials)?)
 }
 
 /// The record of a server that joins without a token.
@@ -145,7 +180,11 @@ pub(crate) struct Founding {
     ca_keys: String,
     gossip_keys: GossipKeys,
     founder: IdentityRecord,
-    token: TokenRecord,
+    /// Where version 0.2 keeps its only token.
+    token: Option<TokenRecord>,
+    #[serde(default)]
+    tokens: Vec<TokenRecord>,
+    recovery_key: Option<RecoveryPublicKey>,
 }
 
 impl Founding {
@@ -187,19 +226,37 @@ impl Founding {
         tracing::info!(trust_domain = %self.ca.trust_domain, "founded a mesh with the built-in CA");
     }
 
+    async fn first_records(&self, records: &Records) -> Result<Change, Status> {
+        let keys = CaKeys::from_secret(&self.ca_keys).ok();
+        let anchor = keys.and_then(|keys| AnchorRecord::of_active_root(&self.ca, &keys).ok());
+        let (anchor, key) = anchor.ok_or_else(|| Status::internal("the root's key is damaged"))?;
+        let anchor_key = records.seal(record_key::ANCHOR, &key.to_pem()).await?;
+        let ca_keys = records.seal(record_key::CA, &self.ca_keys).await?;
+        let gossip_keys = self.gossip_keys.to_secret();
+        let gossip_keys = records.seal(record_key::GOSSIP, &gossip_keys).await?;
+        let mut change = Change::new()
+            .expect(record_key::CA, 0)
+            .put(record_key::CA, &self.ca, Some(ca_keys))
+            .put(record_key::ANCHOR, &anchor, Some(anchor_key))
+            .put(
+                record_key::GOSSIP,
+                &GossipRecord::new(unix_now()),
+                Some(gossip_keys),
+            );
+        for token in self.tokens.iter().chain(&self.token) {
+            change = change.put(&record_key::token(token.id), token, None);
+        }
+        if let Some(key) = &self.recovery_key {
+            change = change.put(record_key::RECOVERY, key, None);
+        }
+        Ok(change)
+    }
+
     async fn try_finish(&self, authority: &Authority, data_dir: &Path) -> Result<(), Status> {
         let records = &authority.records;
         let image = records.image().await?;
         if records::get(&image, record_key::CA).is_none() {
-            let ca_keys = records.seal(record_key::CA, &self.ca_keys).await?;
-            let gossip_keys = self.gossip_keys.to_secret();
-            let gossip_keys = records.seal(record_key::GOSSIP, &gossip_keys).await?;
-            let gossip = GossipRecord::new(unix_now());
-            let change = Change::new()
-                .expect(record_key::CA, 0)
-                .put(record_key::CA, &self.ca, Some(ca_keys))
-                .put(record_key::GOSSIP, &gossip, Some(gossip_keys))
-                .put(&record_key::token(self.token.id), &self.token, None);
+            let change = self.first_records(records).await?;
             // This conflicts only with an earlier attempt that did commit.
             (records.commit(stored::add_identity(change, &image, &self.founder))).await?;
         }

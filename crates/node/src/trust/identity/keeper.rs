@@ -2,6 +2,7 @@
 //! the certificate, and saves the result.
 
 mod backoff;
+mod finder;
 mod local_ca;
 mod renewal;
 mod subscription;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_gossip::Gossip;
-use model::NodeId;
+use model::{HostPort, NodeId};
 
 use crate::base::blocking;
 use crate::base::state::store::StoreHandle;
@@ -32,7 +33,10 @@ pub(crate) enum Source {
         hosts: Vec<String>,
     },
     /// An agent subscribes to a server.
-    Servers { node_id: NodeId },
+    Servers {
+        node_id: NodeId,
+        gossip_address: HostPort,
+    },
 }
 
 /// The task that maintains a node's credentials.
@@ -51,14 +55,19 @@ impl Keeper {
                     let ca = LocalCa { store, keys, hosts };
                     tokio::join!(ca.follow(identity), renewal::run_on_server(identity, &ca));
                 }
-                Source::Servers { node_id } => {
+                Source::Servers {
+                    node_id,
+                    gossip_address,
+                } => {
                     let subscription = subscription::run(identity, node_id);
-                    tokio::join!(subscription, renewal::run_on_agent(identity));
+                    let report = finder::report_address(identity, &gossip_address);
+                    tokio::join!(subscription, report, renewal::run_on_agent(identity));
                 }
             }
         };
         tokio::join!(
             Box::pin(follow_and_renew),
+            Box::pin(finder::run(identity, &self.gossip)),
             apply(identity, &self.gossip),
             save(identity)
         );

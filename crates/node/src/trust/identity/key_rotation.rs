@@ -5,9 +5,12 @@
 use std::time::Duration;
 
 use mesh_identity::{Stage, record_key, unix_now};
+use serde_json::json;
 use store_mvcc::Image;
 use tonic::Status;
 
+use crate::audit::AuditLog;
+use crate::trust::identity::anchor;
 use crate::trust::identity::ca_state::{self, Stored};
 use crate::trust::records::{self, Change, Records};
 use crate::trust::secrets::data_keys::DataKeys;
@@ -21,12 +24,14 @@ const FAILURES_BEFORE_WARNING: u32 = 20;
 pub(crate) struct KeyRotation {
     pub(crate) records: Records,
     pub(crate) keys: DataKeys,
+    pub(crate) audit: AuditLog,
 }
 
-/// The two records as of one image. Decoding them at every poll would keep an idle leader busy.
+/// The records as of one image. Decoding them at every poll would keep an idle leader busy.
 struct Snapshot {
     image: Image,
     ca: Stored<mesh_identity::CaRecord>,
+    anchor: Option<Stored<mesh_identity::AnchorRecord>>,
     gossip: Stored<mesh_identity::GossipRecord>,
 }
 
@@ -39,6 +44,7 @@ impl Snapshot {
             }
             _ => Some(Self {
                 ca: ca_state::ca(&image).ok()?,
+                anchor: anchor::get(&image),
                 gossip: ca_state::gossip(&image).ok()?,
                 image,
             }),
@@ -60,9 +66,11 @@ impl KeyRotation {
             let Some(current) = snapshot.as_ref().filter(|it| !it.ca.value.adopting) else {
                 continue;
             };
+            let anchor = current.anchor.as_ref();
+            let anchor = anchor::maintain(&self.records, &self.keys, &current.ca, anchor).await;
             let ca = self.advance_ca(&current.ca).await;
             let gossip = self.advance_gossip(&current.gossip).await;
-            let Err(status) = ca.and(gossip) else {
+            let Err(status) = ca.and(gossip).and(anchor) else {
                 failures = 0;
                 continue;
             };
@@ -96,6 +104,7 @@ impl KeyRotation {
                 Stage::Stable => "dropped the old root",
             };
             tracing::info!(active_root = %ca.active_root().fingerprint(), "CA rotation: {step}");
+            self.audit.record("RotateCa", json!({ "step": step }));
         }
         Ok(())
     }
@@ -125,6 +134,8 @@ impl KeyRotation {
                 Stage::Stable => "dropped the old key",
             };
             tracing::info!("gossip key rotation: {step}");
+            self.audit
+                .record("RotateGossipKey", json!({ "step": step }));
         }
         Ok(())
     }

@@ -1,21 +1,28 @@
 //! This node's own identity in a mesh with the built-in CA: its credentials as they change.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use mesh_gossip::KeyRing;
 use mesh_identity::{
     Certificate, Credentials, CredentialsDir, DirectoryError, GossipKeys, Profile, RenewalError,
     Trust, unix_now,
 };
-use model::Host;
+use model::HostPort;
 use tls::{Dialer, LoadError, MeshCredentials, ServerCheck, date};
 use tokio::sync::watch;
 
+use crate::base::options::fleet::FleetOptions;
+
 /// What a removed node logs and reports.
 const REMOVED: &str = "this node was removed from the mesh and is locked out; to add it again, \
-                       empty its data directory and run `skein join` with a new token";
+                       empty its data directory and run `skein join` with a new token, or on an \
+                       agent `skein join --rejoin`";
+/// How long a call from another mesh is reported. That mesh repeats it within seconds.
+const OTHER_MESH_TIME: Duration = Duration::from_secs(15);
 
 /// Why the credentials in a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +45,8 @@ pub enum IdentityError {
 pub(super) struct Problems {
     pub(super) renewal: Option<String>,
     pub(super) save: Option<String>,
+    /// The last server of another mesh that has looked for one of its nodes here.
+    pub(super) other_mesh: Option<(SocketAddr, Instant)>,
 }
 
 /// The counters behind the metrics.
@@ -66,10 +75,10 @@ struct Inner {
 
 impl LocalIdentity {
     /// Loads the credentials in `data_dir`. Returns `None` if there are none, as in a mesh without
-    /// the built-in CA. `advertise` replaces the remembered host, which the keeper then saves.
+    /// the built-in CA. `options` replace the remembered ones, which the keeper then saves.
     pub(crate) fn load(
         data_dir: &Path,
-        advertise: Option<&Host>,
+        options: &FleetOptions,
     ) -> Result<Option<Self>, IdentityError> {
         let directory = CredentialsDir::of_node(data_dir);
         let Some(mut credentials) = directory.load()? else {
@@ -78,9 +87,13 @@ impl LocalIdentity {
         if !credentials.profile.role.is_node() {
             return Err(IdentityError::NotANode);
         }
-        if let Some(host) = advertise {
-            credentials.profile.advertise = Some(host.to_string());
+        let profile = &mut credentials.profile;
+        if let Some(advertised) = &options.advertise {
+            profile.advertise = Some(advertised.host.to_string());
+            profile.is_advertise_detected = Some(advertised.is_detected);
         }
+        profile.tls_names.clone_from(&options.tls_names);
+        profile.servers.clone_from(&options.servers);
         Ok(Some(Self(Arc::new(Inner {
             profile: credentials.profile.clone(),
             directory,
@@ -110,6 +123,13 @@ impl LocalIdentity {
 
     pub(crate) fn watch_trust(&self) -> watch::Receiver<Arc<Trust>> {
         self.0.trust.subscribe()
+    }
+
+    /// The addresses from `--server` that the trust document does not list.
+    pub(crate) fn fallback_servers(&self) -> Vec<HostPort> {
+        let (trust, mut servers) = (self.trust(), self.profile().servers.clone());
+        servers.retain(|server| trust.client_addresses().all(|listed| listed != server));
+        servers
     }
 
     /// Accepts the servers of whichever trust document is the newest at the handshake.
@@ -152,15 +172,31 @@ impl LocalIdentity {
         let _ = self.0.removed.subscribe().wait_for(|it| *it).await;
     }
 
+    /// Set on a lone server that has probably founded a mesh in the place of a lost disk.
+    pub(crate) fn other_mesh_warning(&self) -> Option<String> {
+        let (from, time) = self.problems().other_mesh?;
+        let is_alone = matches!(&self.trust().servers[..], [only] if only.id == self.profile().id);
+        (is_alone && time.elapsed() < OTHER_MESH_TIME).then(|| {
+            format!(
+                "another mesh is contacting this address from {}; if this machine lost its disk, \
+                 empty the data directory and run `skein join` instead of `skein init`; otherwise \
+                 run `skein member remove` in that mesh",
+                from.ip()
+            )
+        })
+    }
+
     /// The first problem that needs an operator's attention, if any.
     pub(crate) fn warning(&self) -> Option<String> {
         if self.is_removed() {
             return Some(REMOVED.to_owned());
         }
-        let certificate = self.certificate();
+        let (certificate, other_mesh) = (self.certificate(), self.other_mesh_warning());
         let problems = self.problems();
         let cause = problems.renewal.as_deref();
-        certificate_warning(&certificate, cause, unix_now()).or_else(|| problems.save.clone())
+        certificate_warning(&certificate, cause, unix_now())
+            .or_else(|| problems.save.clone())
+            .or(other_mesh)
     }
 
     pub(crate) fn certificate(&self) -> Certificate {

@@ -27,6 +27,7 @@ pub(crate) fn addresses(options: &NodeOptions) -> Addresses {
 pub(crate) fn hosts(options: &NodeOptions) -> Vec<String> {
     let ports = options.ports();
     let mut hosts = Vec::from_iter(ports.map(|(_, it)| it.advertise.host().to_string()));
+    hosts.extend_from_slice(&options.fleet.tls_names);
     hosts.sort_unstable();
     hosts.dedup();
     hosts

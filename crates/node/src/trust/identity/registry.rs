@@ -59,6 +59,12 @@ impl Registry {
         })
     }
 
+    /// The servers and agents, in no order.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &IdentityRecord> {
+        let all = self.by_key.values().map(|entry| &*entry.record);
+        all.filter(|identity| identity.role.is_node())
+    }
+
     /// The identity that has both the certificate's SPIFFE id and its key.
     pub(crate) fn find(&self, peer: &PeerCertificate) -> Option<&Arc<IdentityRecord>> {
         let entry = self.by_key.get(&peer.key_hash)?;

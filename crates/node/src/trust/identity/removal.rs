@@ -35,9 +35,18 @@ pub(crate) async fn remove(authority: &Authority, identity: &IdentityRecord) -> 
         return revoke(authority, identity.id).await;
     }
     let departure = stored::departure_key(identity.id);
-    let change = Change::new().put(&departure, &unix_now(), None);
-    authority.records.commit(change).await?;
-    let members = members_named(authority, &identity.name);
+    // Read while the identity exists, so that they cannot include a successor with its name.
+    let mut members = Vec::new();
+    let prepare = |image: &Image| {
+        members.clear();
+        let Some(current) = stored::identity(image, identity.id) else {
+            return Ok((Change::new(), ()));
+        };
+        members = members_named(authority, &identity.name);
+        let change = Change::new().expect(&record_key::identity(identity.id), current.revision);
+        Ok((change.put(&departure, &unix_now(), None), ()))
+    };
+    authority.transact(prepare).await?;
     for &member in &members {
         let Err(status) = authority.server.remove_member(member).await else {
             continue;
@@ -195,15 +204,20 @@ fn revocation(image: &Image, identity: &Versioned<IdentityRecord>) -> Result<Cha
     let Versioned { revision, value } = identity;
     let mut removals = Versioned::<Removals>::get(image, record_key::REMOVALS).unwrap_or_default();
     removals.value.add(value, unix_now());
+    let ca = ca_state::ca(image)?.value;
+    removals.value.prune(&ca, unix_now());
     let key = record_key::identity(value.id);
-    let change = Change::new()
+    let mut change = Change::new()
         .expect(&key, *revision)
         .expect(record_key::REMOVALS, removals.revision)
         .delete(&key)
         .put(record_key::REMOVALS, &removals.value, None);
+    if removals.value.needs_new_root(&ca) {
+        change = ca_state::request_ca_rotation(image, change, Pace::Immediate)?.change;
+    }
     match value.role {
         Role::Agent => Ok(ca_state::request_gossip_rotation(image, change)?.change),
-        Role::Server | Role::Admin | Role::Viewer | Role::Xds => Ok(change),
+        Role::Server | Role::Admin | Role::Viewer | Role::Monitor | Role::Xds => Ok(change),
     }
 }
 

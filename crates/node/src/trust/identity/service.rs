@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use lifecycle::Shutdown;
 use mesh_identity::{IdentityId, Pace, Role, TOKEN_TTL_DEFAULT, TokenGrant, unix_now};
-use model::NodeId;
+use model::{NodeId, Version};
 use store_mvcc::Image;
 use tonic::{Code, Request, Response, Status};
 
@@ -48,7 +48,35 @@ impl IdentityService {
         }
     }
 
-    async fn request_rotation(
+    pub(super) async fn create(
+        &self,
+        grant: TokenGrant,
+    ) -> Result<Response<api::CreateTokenResponse>, Status> {
+        let authority = &self.authority;
+        if grant.role != Role::Admin {
+            check_adopted(&authority.records.image().await?)?;
+        }
+        if grant.role == Role::Monitor || grant.replace {
+            check_upgraded(&authority.records.image().await?)?;
+        }
+        if grant.role == Role::Viewer {
+            // An operator may have deleted the viewers' user.
+            users::set_up(&authority.server, &authority.limits).await?;
+        }
+        let now = unix_now();
+        let prepare = |image: &Image| {
+            let new = NewToken::generate(&authority.trust(image)?, grant.clone(), now);
+            Ok((new.store(image, now)?, new))
+        };
+        let NewToken { token, record } = authority.transact(prepare).await?;
+        tracing::info!(id = %record.id, role = %record.role, "created a token");
+        Ok(Response::new(api::CreateTokenResponse {
+            token: token.encode(),
+            info: Some(record.to_api(now)),
+        }))
+    }
+
+    pub(super) async fn request_rotation(
         &self,
         key: &str,
         request: impl Fn(&Image) -> Result<RotationRequest, Status>,
@@ -94,25 +122,7 @@ impl Identity for IdentityService {
         &self,
         request: Request<api::CreateTokenRequest>,
     ) -> Result<Response<api::CreateTokenResponse>, Status> {
-        let (authority, grant) = (&self.authority, grant_of(request.into_inner())?);
-        if grant.role != Role::Admin {
-            check_adopted(&authority.records.image().await?)?;
-        }
-        if grant.role == Role::Viewer {
-            // An operator may have deleted the viewers' user.
-            users::set_up(&authority.server, &authority.limits).await?;
-        }
-        let now = unix_now();
-        let prepare = |image: &Image| {
-            let new = NewToken::generate(&authority.trust(image)?, grant.clone(), now);
-            Ok((new.store(image, now)?, new))
-        };
-        let NewToken { token, record } = authority.transact(prepare).await?;
-        tracing::info!(id = %record.id, role = %record.role, "created a token");
-        Ok(Response::new(api::CreateTokenResponse {
-            token: token.encode(),
-            info: Some(record.to_api(now)),
-        }))
+        self.create(grant_of(request.into_inner())?).await
     }
 
     async fn list_tokens(
@@ -173,8 +183,10 @@ impl Identity for IdentityService {
     ) -> Result<Response<api::RemoveIdentityResponse>, Status> {
         let id = request.get_ref().id.parse().map_err(errors::invalid)?;
         let caller = request.extensions().get::<MeshCaller>();
-        if caller.is_some_and(|caller| caller.role() == Role::Viewer && caller.id != id) {
-            let message = "a viewer may remove only its own login";
+        if caller.is_some_and(|caller| {
+            !matches!(caller.role(), Role::Server | Role::Admin) && caller.id != id
+        }) {
+            let message = "this role may remove only its own login or node";
             return Err(errors::error(Code::PermissionDenied, message));
         }
         let image = self.authority.records.image().await?;
@@ -198,10 +210,7 @@ impl Identity for IdentityService {
         &self,
         request: Request<api::RotateCaRequest>,
     ) -> Result<Response<api::RotateCaResponse>, Status> {
-        let pace = match request.get_ref().now {
-            true => Pace::Immediate,
-            false => Pace::Gradual,
-        };
+        let pace = pace_of(request.get_ref());
         let request = |image: &Image| ca_state::request_ca_rotation(image, Change::new(), pace);
         let generation = self.request_rotation("ca", request).await?;
         Ok(Response::new(api::RotateCaResponse { generation }))
@@ -217,10 +226,18 @@ impl Identity for IdentityService {
     }
 }
 
-fn grant_of(request: api::CreateTokenRequest) -> Result<TokenGrant, Status> {
-    let role = Role::from_api(request.role()).filter(|role| *role != Role::Xds);
-    let role =
-        role.ok_or_else(|| errors::invalid("unknown role; use server, agent, admin or viewer"))?;
+pub(super) fn pace_of(request: &api::RotateCaRequest) -> Pace {
+    match request.now {
+        true => Pace::Immediate,
+        false => Pace::Gradual,
+    }
+}
+
+pub(super) fn grant_of(request: api::CreateTokenRequest) -> Result<TokenGrant, Status> {
+    let role = Role::from_api(request.role).filter(|role| *role != Role::Xds);
+    let role = role.ok_or_else(|| {
+        errors::invalid("unknown role; use server, agent, admin, viewer or monitor")
+    })?;
     tokens::validate_labels(role, &request.labels)?;
     Ok(TokenGrant {
         role,
@@ -230,6 +247,7 @@ fn grant_of(request: api::CreateTokenRequest) -> Result<TokenGrant, Status> {
             seconds => Duration::from_secs(seconds),
         },
         uses: request.uses,
+        replace: false,
     })
 }
 
@@ -237,6 +255,15 @@ fn grant_of(request: api::CreateTokenRequest) -> Result<TokenGrant, Status> {
 fn check_adopted(image: &Image) -> Result<(), Status> {
     if ca_state::ca(image)?.value.adopting {
         let message = "the mesh is adopting the built-in CA; run `skein ca adopt --finish` first";
+        return Err(errors::error(Code::FailedPrecondition, message));
+    }
+    Ok(())
+}
+
+/// A server of version 0.2 would ignore or misread what 0.3 adds to the records.
+pub(super) fn check_upgraded(image: &Image) -> Result<(), Status> {
+    if image.cluster_version() < (Version { major: 0, minor: 3 }) {
+        let message = "this needs the cluster version 0.3; upgrade all servers first";
         return Err(errors::error(Code::FailedPrecondition, message));
     }
     Ok(())

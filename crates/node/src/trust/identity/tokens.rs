@@ -1,5 +1,7 @@
 //! Creating, verifying and revoking join tokens.
 
+use std::time::Duration;
+
 use control_api::identity::TokenProof;
 use mesh_identity::{
     Labels, Role, Token, TokenGrant, TokenId, TokenRecord, TokenState, Trust, record_key,
@@ -20,6 +22,9 @@ pub(crate) const NAME_LABEL: &str = "name";
 const TOKENS_MAX: usize = 10_000;
 /// The number of old tokens that creating a new one deletes.
 const PRUNED_MAX: usize = 32;
+/// A token that lasts longer may see its root leave the CA's history, so it names the trust anchor.
+/// Others do not, because a removed server could pose as the mesh under the anchor.
+const ACTIVE_ROOT_TTL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Labels are gossiped, so they must stay small.
 const LABELS_MAX: usize = 32;
 const LABEL_BYTES_MAX: usize = 256;
@@ -33,7 +38,11 @@ pub(crate) struct NewToken {
 impl NewToken {
     pub(crate) fn generate(trust: &Trust, grant: TokenGrant, now: u64) -> Self {
         let servers = trust.client_addresses().cloned();
-        let token = Token::generate(servers, trust.active_root.fingerprint());
+        let root = match grant.ttl > ACTIVE_ROOT_TTL_MAX {
+            true => trust.lasting_root(),
+            false => &trust.active_root,
+        };
+        let token = Token::generate(servers, root.fingerprint());
         let record = TokenRecord::new(&token, grant, now);
         Self { token, record }
     }

@@ -23,7 +23,8 @@ pub(crate) async fn set_up(server: &StoreServer, limits: &Limits) -> Result<(), 
     Ok(())
 }
 
-fn missing_steps(auth: &Auth) -> Vec<AuthOp> {
+/// The steps of [`set_up`] that `auth` still lacks.
+pub(super) fn missing_steps(auth: &Auth) -> Vec<AuthOp> {
     let mut steps = Vec::new();
     let viewer_role = auth.role(VIEWER);
     if viewer_role.is_none() {

@@ -10,6 +10,7 @@ use tls::PeerCertificate;
 use tokio::sync::watch;
 use tonic::Status;
 
+use crate::trust::identity::presence::Presence;
 use crate::trust::identity::registry::{Registry, RegistryWatch};
 use crate::trust::identity::{ca_state, errors, stored};
 use crate::trust::records::Records;
@@ -42,6 +43,7 @@ pub(crate) struct Verifier {
     registry: watch::Sender<Option<Arc<Registry>>>,
     /// Set once the store is open, so never on an agent.
     records: Arc<OnceLock<Records>>,
+    pub(crate) presence: Presence,
 }
 
 impl Verifier {
@@ -50,6 +52,7 @@ impl Verifier {
             trust,
             registry: watch::Sender::new(None),
             records: Arc::default(),
+            presence: Presence::default(),
         }
     }
 
@@ -126,14 +129,18 @@ impl Verifier {
             .map(|record| MeshCaller::of(Arc::new(record))))
     }
 
-    /// Resolves once the identity of `peer` is rejected.
+    /// Resolves once the identity of `peer` is rejected. Each connection polls this while it is open.
     pub(crate) async fn rejected(self, peer: PeerCertificate) {
         let (mut trust, mut registry) = (self.trust.clone(), self.subscribe());
+        let mut connection = None;
         loop {
             trust.mark_unchanged();
             registry.mark_unchanged();
             match self.verify(&peer) {
                 Verdict::Rejected => return,
+                Verdict::Registered(caller) => {
+                    connection.get_or_insert_with(|| self.presence.connect(caller.id));
+                }
                 Verdict::Unknown(id) if matches!(self.look_up(&id, &peer).await, Ok(None)) => {
                     return;
                 }

@@ -8,6 +8,7 @@ use model::{Host, NodeId, NodeName};
 use tonic::{Code, Status};
 
 use crate::trust::identity::errors;
+use crate::trust::identity::hosts::drop_those_of_servers;
 use crate::trust::identity::tokens::NAME_LABEL;
 
 /// The number of host names and addresses in a node's certificate.
@@ -80,16 +81,12 @@ impl Applicant {
             }
             Role::Server => {}
             Role::Agent => {
-                // Clients such as etcdctl check only the host, and would take it for that server.
-                let servers = identities.iter().filter(|it| it.role == Role::Server);
-                let taken: Vec<_> = servers
-                    .flat_map(|it| &it.hosts)
-                    .map(|it| canonical(it))
-                    .collect();
-                hosts.retain(|host| !taken.contains(&canonical(host)));
+                drop_those_of_servers(&mut hosts, identities);
                 (addresses.client, addresses.peer) = (None, None);
             }
-            Role::Admin | Role::Viewer | Role::Xds => (hosts, addresses) = Default::default(),
+            Role::Admin | Role::Viewer | Role::Monitor | Role::Xds => {
+                (hosts, addresses) = Default::default()
+            }
         }
         Ok(IdentityRecord {
             id: IdentityId::generate(),
@@ -108,20 +105,36 @@ impl Applicant {
 
 /// Checks that the holder of `token` may take `name`. `is_selected` returns whether the config
 /// selects a node by that name, and so would send it that node's Secrets.
+///
+/// Returns the node that has the name, if the token allows replacing it.
 pub(super) fn check_name(
     name: &NodeName,
     token: &TokenRecord,
     identities: &[IdentityRecord],
     is_selected: impl FnOnce() -> bool,
-) -> Result<(), Status> {
+) -> Result<Option<IdentityRecord>, Status> {
     let granted = token.labels.get(NAME_LABEL);
     if let Some(granted) = granted.filter(|granted| *granted != name.as_str()) {
         return Err(name_refusal(format!(
             "this token is for the name `{granted}`, not `{name}`; pass --name {granted}"
         )));
     }
-    let has_name = |other: &IdentityRecord| other.role.is_node() && other.name == *name;
-    if token.role.is_node() && identities.iter().any(has_name) {
+    let has_name = |other: &&IdentityRecord| other.role.is_node() && other.name == *name;
+    let holder = identities
+        .iter()
+        .find(has_name)
+        .filter(|_| token.role.is_node());
+    let may_replace = |other: &IdentityRecord| {
+        let is_compared = |(key, _): &(&String, &String)| *key != NAME_LABEL;
+        let has_same_labels = other
+            .labels
+            .iter()
+            .filter(is_compared)
+            .eq(token.labels.iter().filter(is_compared));
+        let is_reserved = other.labels.contains_key(NAME_LABEL) && granted.is_none();
+        token.replace && other.role == token.role && has_same_labels && !is_reserved
+    };
+    if !holder.is_none_or(may_replace) {
         return Err(name_refusal(format!(
             "a node named `{name}` already exists; choose another --name, or first run \
              `skein member remove {name}` to replace it"
@@ -133,15 +146,7 @@ pub(super) fn check_name(
              create one with `--label {NAME_LABEL}={name}`, or choose another --name"
         )));
     }
-    Ok(())
-}
-
-/// One spelling for all the spellings of `host` that a TLS client may treat as equal.
-fn canonical(host: &str) -> String {
-    match host.parse::<Host>() {
-        Ok(Host::Ip(ip)) => ip.to_canonical().to_string(),
-        _ => host.trim_end_matches('.').to_ascii_lowercase(),
-    }
+    Ok(holder.cloned())
 }
 
 fn name_refusal(message: String) -> Status {
@@ -157,6 +162,7 @@ mod tests {
     fn token(role: Role, labels: &[(&str, &str)]) -> TokenRecord {
         let labels = labels.iter().map(|(k, v)| (k.to_string(), v.to_string()));
         let grant = TokenGrant {
+            replace: false,
             role,
             labels: labels.collect(),
             ttl: TOKEN_TTL_DEFAULT,

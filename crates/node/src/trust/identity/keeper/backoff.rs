@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use mesh_identity::{IdentityId, Server, Trust};
+use mesh_identity::{IdentityId, Server};
 use model::HostPort;
 use rand::seq::SliceRandom as _;
+
+use crate::trust::identity::local::LocalIdentity;
 
 const DELAY_MIN: Duration = Duration::from_millis(200);
 /// Bounds the time that a node needs to return once a server is reachable again.
@@ -34,20 +36,28 @@ impl Backoff {
 
 /// A server to ask.
 pub(super) struct Target {
-    pub(super) id: IdentityId,
+    /// `None` for an address from `--server`.
+    pub(super) id: Option<IdentityId>,
     pub(super) address: HostPort,
 }
 
-/// The servers other than `own`, in random order, which spreads the agents over them.
-pub(super) fn shuffled_servers(trust: &Trust, own: IdentityId) -> Vec<Target> {
+/// The other servers in random order, which spreads the agents over them, and then the fallbacks.
+pub(super) fn shuffled_servers(identity: &LocalIdentity) -> Vec<Target> {
+    let (trust, own) = (identity.trust(), identity.profile().id);
     let target = |server: &Server| {
         let address = server.addresses.client.clone()?;
         (server.id != own).then_some(Target {
-            id: server.id,
+            id: Some(server.id),
             address,
         })
     };
     let mut targets: Vec<_> = trust.servers.iter().filter_map(target).collect();
     targets.shuffle(&mut rand::rng());
+    targets.extend(
+        identity
+            .fallback_servers()
+            .into_iter()
+            .map(|address| Target { id: None, address }),
+    );
     targets
 }

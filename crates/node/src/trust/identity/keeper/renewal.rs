@@ -92,7 +92,7 @@ pub(super) async fn catch_up(identity: &LocalIdentity) {
 
 /// What a response must have to be accepted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Goal {
+pub(super) enum Goal {
     /// A certificate that is not already due for renewal.
     Certificate,
     /// A newer trust document.
@@ -103,7 +103,7 @@ enum Goal {
 async fn renew_remotely(identity: &LocalIdentity, goal: Goal) -> Result<(), String> {
     let mut last_error = "no other server is known".to_owned();
     let (mut refusals, mut responses) = (0, 0);
-    for server in shuffled_servers(&identity.trust(), identity.profile().id) {
+    for server in shuffled_servers(identity) {
         let credentials = identity.credentials();
         let renewal = client::renew_from(vec![server.address], &credentials, ATTEMPT_TIMEOUT);
         let result = match Box::pin(renewal).await {
@@ -139,7 +139,11 @@ async fn renew_remotely(identity: &LocalIdentity, goal: Goal) -> Result<(), Stri
     Err(last_error)
 }
 
-fn consider(identity: &LocalIdentity, renewal: Renewal, goal: Goal) -> Result<(), String> {
+pub(super) fn consider(
+    identity: &LocalIdentity,
+    renewal: Renewal,
+    goal: Goal,
+) -> Result<(), String> {
     let current = identity.trust();
     // A server belongs to the mesh of its own store, not to a copy made from a snapshot.
     let is_server = identity.profile().role == mesh_identity::Role::Server;

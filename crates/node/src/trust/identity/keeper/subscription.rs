@@ -22,13 +22,17 @@ pub(super) async fn run(identity: &LocalIdentity, node_id: NodeId) {
     let mut backoff = Backoff::default();
     let mut last_tried = None;
     loop {
-        let mut was_subscribed = false;
-        let mut servers = shuffled_servers(&identity.trust(), identity.profile().id);
-        servers.sort_by_key(|server| Some(server.id) == last_tried);
+        let (mut was_subscribed, trust) = (false, identity.trust());
+        let mut servers = shuffled_servers(identity);
+        servers.sort_by_key(|server| (server.id.is_none(), server.id == last_tried));
         for server in servers {
-            last_tried = Some(server.id);
+            last_tried = server.id;
             let Err(error) = follow(identity, node_id, &server, &mut was_subscribed).await;
             tracing::debug!(server = %server.address, why = error, "the identity watch ended");
+            // Former servers would each take a timeout.
+            if trust.servers != identity.trust().servers {
+                break;
+            }
         }
         if was_subscribed {
             backoff = Backoff::default();
@@ -67,7 +71,10 @@ async fn follow(
             .map_err(|status| status.message().to_owned())?;
         apply(identity, &message.ok_or("the server closed the stream")?)?;
         *was_subscribed = true;
-        if identity.trust().removals.get(server.id).is_some() {
+        if server
+            .id
+            .is_some_and(|id| identity.trust().removals.get(id).is_some())
+        {
             return Err("the server was removed".to_owned());
         }
     }

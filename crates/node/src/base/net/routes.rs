@@ -1,0 +1,59 @@
+//! Finds this machine's address in its routing table. Nothing is sent.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use model::HostPort;
+
+/// Addresses that no network has a route of its own for (RFC 5737, RFC 6666).
+const UNROUTED: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)),
+    IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1)),
+];
+/// A node must start while DNS is down.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The address from which this machine reaches others by its default route, IPv4 first.
+pub fn default_route_ip() -> Option<IpAddr> {
+    UNROUTED.into_iter().find_map(source_ip)
+}
+
+/// The address from which this machine reaches `servers`, other than over loopback. Blocks.
+///
+/// A specific route is preferred, because the default route also leads to addresses that are no
+/// longer in use.
+pub fn ip_towards(servers: &[HostPort]) -> Option<IpAddr> {
+    let defaults = UNROUTED.map(source_ip);
+    let deadline = Instant::now() + LOOKUP_TIMEOUT;
+    let sources = servers.iter().filter_map(|server| {
+        let addresses = resolve(server, deadline).into_iter();
+        addresses
+            .filter_map(|address| source_ip(address.ip()))
+            .min_by_key(IpAddr::is_ipv6)
+    });
+    sources.min_by_key(|source| defaults.contains(&Some(*source)))
+}
+
+fn resolve(server: &HostPort, deadline: Instant) -> Vec<SocketAddr> {
+    if let Some(address) = server.socket_addr() {
+        return vec![address];
+    }
+    let ((sender, receiver), name) = (mpsc::channel(), server.to_string());
+    std::thread::spawn(move || sender.send(name.to_socket_addrs().into_iter().flatten().collect()));
+    let found = receiver.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+    found.unwrap_or_default()
+}
+
+fn source_ip(target: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = match target {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    // Connecting a UDP socket only selects a route.
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((target, 9)).ok()?;
+    let source = socket.local_addr().ok()?.ip();
+    let is_link_local = matches!(source, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    (!source.is_loopback() && !source.is_unspecified() && !is_link_local).then_some(source)
+}
