@@ -1,10 +1,13 @@
 //! Meshes with the built-in CA.
 
-mod access;
+pub(crate) mod access;
 mod adoption;
 mod agents;
+mod anchor;
+mod fleet;
 mod gossip;
 mod joining;
 mod logins;
 mod membership;
+mod provisioning;
 mod rotation;

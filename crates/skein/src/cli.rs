@@ -29,6 +29,7 @@ use crate::cmd::identity::ca::CaCommand;
 use crate::cmd::identity::context::ContextCommand;
 use crate::cmd::identity::env::Env;
 use crate::cmd::identity::gossip::GossipCommand;
+use crate::cmd::identity::leave::Leave;
 use crate::cmd::identity::login::{Login, Logout};
 use crate::cmd::identity::registry::IdentityCommand;
 use crate::cmd::identity::token::TokenCommand;
@@ -51,7 +52,7 @@ use crate::cmd::man::Man;
 use crate::cmd::member::MemberCommand;
 use crate::cmd::member::downgrade::DowngradeCommand;
 use crate::cmd::member::list::Members;
-use crate::cmd::node::{Init, Join, Node};
+use crate::cmd::node::{Init, Join, Node, Provision};
 use crate::cmd::plugin::PluginCommand;
 use crate::cmd::register::Register;
 use crate::cmd::rollout::RolloutCommand;
@@ -97,6 +98,8 @@ pub(crate) enum Command {
     Init(Init),
     Join(Join),
     Node(Node),
+    Provision(Provision),
+    Leave(Leave),
     Demo(Demo),
     #[command(hide = true)]
     Upstream(Upstream),
@@ -180,6 +183,8 @@ impl Command {
             Self::Init(command) => command.run(),
             Self::Join(command) => command.run(),
             Self::Node(command) => command.run(&mut Output::standard(Format::Text)),
+            Self::Provision(command) => command.run(),
+            Self::Leave(command) => command.run(),
             Self::Demo(command) => run_local(Format::Text, |output| command.run(output)),
             Self::Upstream(command) => run_local(Format::Text, |_| Ok(command.run()?)),
             Self::Login(command) => run_local(command.format.output, |output| command.run(output)),

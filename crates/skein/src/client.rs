@@ -6,5 +6,6 @@ pub(crate) mod enrollment;
 pub(crate) mod identity;
 pub(crate) mod options;
 pub(crate) mod runner;
+pub(crate) mod server_address;
 pub(crate) mod session;
 pub(crate) mod token_source;

@@ -261,7 +261,10 @@ impl From<DirectoryError> for CommandError {
             DirectoryError::Read { error: cause, .. }
                 if cause.kind() == io::ErrorKind::PermissionDenied =>
             {
-                format!("{error}; run the command as its owner, or with sudo")
+                format!(
+                    "{error}; run the command as its owner, or with sudo; if a service cannot read \
+                     its own data directory, `chown -R` that to the service's user"
+                )
             }
             _ => error.to_string(),
         })

@@ -53,13 +53,18 @@ impl SecureMesh {
         Self::start_in(mesh, servers, init_flags, &node_flags)
     }
 
-    fn start_in(mesh: Mesh, servers: usize, init_flags: &[&str], node_flags: &[&str]) -> Self {
-        let mut mesh = Self {
+    /// A mesh without any node yet.
+    pub(crate) fn unfounded(mesh: Mesh, node_flags: &[&str]) -> Self {
+        Self {
             mesh,
             node_flags: node_flags.iter().map(|&flag| flag.to_owned()).collect(),
             prepared: 0,
             service_ranges: Vec::new(),
-        };
+        }
+    }
+
+    fn start_in(mesh: Mesh, servers: usize, init_flags: &[&str], node_flags: &[&str]) -> Self {
+        let mut mesh = Self::unfounded(mesh, node_flags);
         let founder = mesh.prepare(&[&["init"], init_flags].concat());
         mesh.add(founder);
         let token = mesh.init_token();
@@ -91,7 +96,8 @@ impl SecureMesh {
         self.prepare(&["join", token])
     }
 
-    fn prepare(&mut self, subcommand: &[&str]) -> Node {
+    /// Configures the next node to run `subcommand`, without starting or adding it.
+    pub(crate) fn prepare(&mut self, subcommand: &[&str]) -> Node {
         self.prepared += 1;
         let (name, ip) = (format!("n{}", self.prepared), self.subnet.ip(self.prepared));
         let flags: Vec<&str> = self.node_flags.iter().map(String::as_str).collect();
@@ -126,7 +132,7 @@ impl SecureMesh {
         index
     }
 
-    fn is_voter(&self, node: &Node) -> bool {
+    pub(crate) fn is_voter(&self, node: &Node) -> bool {
         let listed = self.skein(&["members", "-o", "json"]);
         listed.code == 0 && {
             let listed = listed.json();
@@ -147,6 +153,19 @@ impl SecureMesh {
         let token = self.token("agent", token_flags);
         let agent = self.prepare_join(&token);
         self.add(agent)
+    }
+
+    /// The id of the identity `name`, if there is one.
+    pub(crate) fn identity_of(&self, name: &str) -> Option<String> {
+        let listed = until_some("the identities are listed", || {
+            Some(self.skein(&["identity", "list", "-o", "json"])).filter(|it| it.code == 0)
+        })
+        .json();
+        let found = listed["identities"]
+            .as_array()?
+            .iter()
+            .find(|it| it["name"] == name)?;
+        Some(found["id"].as_str()?.to_owned())
     }
 
     /// Logs in as `admin` or `viewer` on a new machine.

@@ -15,23 +15,23 @@ const PUT: &str = r#"{"key": "YQ==", "value": "Yg=="}"#;
 const RANGE: &str = r#"{"key": "YQ=="}"#;
 
 /// An HTTP/2 client that trusts the mesh of `node`, and may present a certificate.
-struct Client<'a> {
+pub(crate) struct Client<'a> {
     node: &'a Node,
     credentials: Option<PathBuf>,
 }
 
 impl<'a> Client<'a> {
-    fn of(node: &'a Node, credentials: Option<PathBuf>) -> Self {
+    pub(crate) fn of(node: &'a Node, credentials: Option<PathBuf>) -> Self {
         Self { node, credentials }
     }
 
     /// The HTTP status of `GET path`; `None` if the connection is refused.
-    fn get(&self, port: u16, path: &str) -> Option<u16> {
+    pub(crate) fn get(&self, port: u16, path: &str) -> Option<u16> {
         let response = self.send(port, path, Request::get("/"), "")?;
         Some(response.status().as_u16())
     }
 
-    fn post(&self, path: &str, json: &'static str) -> Option<u16> {
+    pub(crate) fn post(&self, path: &str, json: &'static str) -> Option<u16> {
         let response = self.send(CLIENT, path, Request::post("/"), json)?;
         Some(response.status().as_u16())
     }
@@ -90,10 +90,9 @@ fn a_client_without_credentials_gets_only_the_health_checks() {
         assert_eq!(anonymous.get(CLIENT, path), Some(200), "{path}");
     }
     assert!(anonymous.may_call(CLIENT, "/grpc.health.v1.Health/Check"));
-    for path in ["/metrics", "/version"] {
-        assert_eq!(anonymous.get(CLIENT, path), Some(401), "{path}");
-        assert_eq!(own.get(CLIENT, path), Some(200), "{path}");
-    }
+    assert_eq!(anonymous.get(CLIENT, "/version"), Some(200));
+    assert_eq!(anonymous.get(CLIENT, "/metrics"), Some(401));
+    assert_eq!(own.get(CLIENT, "/metrics"), Some(200));
     assert_eq!(anonymous.post("/v3/kv/put", PUT), Some(401));
     assert_eq!(own.post("/v3/kv/put", PUT), Some(200));
     assert_eq!(anonymous.post("/v3/kv/range", RANGE), Some(401));
@@ -216,6 +215,6 @@ fn etcd_users_keep_their_permissions_and_authentication_stays_enabled() {
     );
 }
 
-fn words(command: &str) -> Vec<&str> {
+pub(crate) fn words(command: &str) -> Vec<&str> {
     command.split(' ').collect()
 }

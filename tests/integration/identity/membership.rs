@@ -28,13 +28,13 @@ fn a_removed_server_is_locked_out_and_its_keys_are_rotated() {
         let response = https_get(remaining.address(port), &removed.credentials(), path);
         response.ok().map(|response| response.status)
     };
-    assert_eq!(status_for(2379, "/version"), Some(200));
+    assert_eq!(status_for(2379, "/metrics"), Some(200));
 
     let login = mesh.login("viewer");
 
     removed.skein(&["member", "remove", &removed.name]).ok();
     until("its certificate is rejected", || {
-        status_for(2379, "/version") != Some(200) && status_for(9901, "/status") != Some(200)
+        status_for(2379, "/metrics") != Some(200) && status_for(9901, "/status") != Some(200)
     });
     until("it reports its removal", || {
         removed.log().contains("removed from the mesh")

@@ -6,7 +6,7 @@ use clap::{Arg, Command};
 const GROUPS: &[(&str, &str)] = &[
     (
         "Set up",
-        "demo init join node login logout context env keygen",
+        "demo init provision join leave node login logout context env keygen",
     ),
     ("Config", "apply config rollout secret cert plugin hash"),
     (
@@ -27,6 +27,8 @@ const COMMON_NODE_FLAGS: &[&str] = &[
     "name",
     "data_dir",
     "advertise",
+    "server",
+    "tls_san",
     "zone",
     "label",
     "public_metrics",

@@ -1,5 +1,6 @@
 //! The identity that a command uses in a mesh with the built-in CA: a login, or a node's own.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use mesh_identity::client::{self, Renewal};
 use mesh_identity::{Credentials, CredentialsDir, unix_now};
-use model::HostPort;
+use model::{Host, HostPort};
 use tls::{Dialer, MeshCredentials};
 
 use crate::client::contexts::{ContextName, Contexts};
@@ -16,6 +17,8 @@ use crate::error::CommandError;
 
 /// The data directory of a node without `--data-dir`.
 pub(crate) const DEFAULT_DATA_DIR: &str = "./skein-data";
+/// The data directory of the packaged service.
+const PACKAGE_DATA_DIR: &str = "/var/lib/skein";
 /// The longest time between two refreshes during a command such as `watch`.
 const REFRESH_SECONDS_MAX: u64 = 30;
 
@@ -59,7 +62,16 @@ impl Identity {
         // Another user's directory could direct the command to that user's mesh.
         let dir = CredentialsDir::of_node(Path::new(DEFAULT_DATA_DIR));
         let user = rustix::process::geteuid().as_raw();
-        if dir.path().metadata().is_ok_and(|it| it.uid() == user) && dir.is_set_up() {
+        let is_own = dir.path().metadata().is_ok_and(|it| it.uid() == user);
+        // With --endpoints or other credentials, the command may be meant for another mesh.
+        let has_flags = !options.endpoints.is_empty() || options.cacert.is_some();
+        let packaged = CredentialsDir::of_node(Path::new(PACKAGE_DATA_DIR));
+        let packaged = Some(packaged).filter(|it| !has_flags && it.key_file().exists());
+        if let Some(dir) = is_own
+            .then_some(dir)
+            .or(packaged)
+            .filter(CredentialsDir::is_set_up)
+        {
             let identity = Self::load(dir, None, options)?;
             // During an adoption, the node accepts these credentials only after its restart.
             let is_adopting = identity.credentials().trust.adopting;
@@ -125,11 +137,29 @@ impl Identity {
             return self.endpoints.clone();
         }
         let Credentials { profile, trust, .. } = self.credentials();
-        let own = || trust.server(profile.id)?.addresses.client.clone();
+        let own = || {
+            let listed = trust.server(profile.id)?.addresses.client.clone()?;
+            // A server that has moved needs a quorum to list its new address.
+            let host = profile
+                .advertise
+                .as_ref()
+                .filter(|_| profile.is_advertise_detected == Some(true));
+            let host = host
+                .and_then(|host| host.parse::<Host>().ok())
+                .filter(|_| !listed.host().is_loopback());
+            Some(host.map_or_else(|| listed.clone(), |host| host.with_port(listed.port())))
+        };
         let first = lock(&self.responsive).clone().or_else(own);
-        let mut addresses: Vec<_> = trust.client_addresses().collect();
-        addresses.sort_by_key(|address| Some(*address) != first.as_ref());
-        addresses.into_iter().map(HostPort::to_string).collect()
+        let listed = Vec::from_iter(trust.client_addresses().cloned());
+        let others = match self.context {
+            Some(_) => [profile.servers, listed],
+            None => [listed, profile.servers],
+        };
+        let mut seen = BTreeSet::new();
+        let all = first.into_iter().chain(others.concat());
+        all.filter(|it| seen.insert(it.clone()))
+            .map(|it| it.to_string())
+            .collect()
     }
 
     /// A dialer that follows each [`refresh`](Self::refresh).
@@ -167,6 +197,19 @@ impl Identity {
         credentials.update_tls(&self.tls).map_err(failed)?;
         *lock(&self.credentials) = credentials;
         Ok(())
+    }
+
+    /// Gets current credentials from a server. Returns `false` if the identity was removed.
+    pub(crate) async fn renew_unless_removed(&self) -> Result<bool, CommandError> {
+        let mut credentials = self.credentials();
+        match client::renew_from(self.addresses(), &credentials, self.timeout).await {
+            Ok(renewal) => self.accept(&mut credentials, renewal)?,
+            Err(client::Error::Refused(_)) => return Ok(false),
+            Err(error) => return Err(self.explain(error)),
+        }
+        credentials.update_tls(&self.tls).map_err(failed)?;
+        *lock(&self.credentials) = credentials;
+        Ok(true)
     }
 
     /// Refreshes the credentials for as long as the command runs, so that it can reconnect.

@@ -70,6 +70,9 @@ fn with_first_steps(mut error: CommandError) -> CommandError {
     if error.kind == ErrorKind::Unreachable && error.message.contains("Connection refused") {
         error.message += "; to use an existing mesh, run `skein login TOKEN`; to start one, run \
                           `skein init` or `skein demo`";
+    } else if error.message.contains("speaks TLS") {
+        error.message += "; in a mesh made by `skein init`, run `skein login TOKEN`, or pass the \
+                          node's --data-dir (with sudo, the packaged node needs no flag)";
     }
     error
 }

@@ -34,6 +34,12 @@ impl std::fmt::Debug for TokenSource {
 }
 
 impl TokenSource {
+    /// The token, if a valid one can be read without waiting for input.
+    pub(crate) fn peek(&self) -> Option<Token> {
+        let may_block = self.token_file.as_ref().is_some_and(|file| !file.is_file());
+        if may_block { None } else { self.read().ok() }
+    }
+
     /// Returns the token. Flags take precedence over the environment.
     pub(crate) fn read(&self) -> Result<Token, CommandError> {
         if let Some(text) = &self.token {

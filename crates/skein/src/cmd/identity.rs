@@ -5,6 +5,7 @@ pub(crate) mod context;
 pub(crate) mod env;
 mod fields;
 pub(crate) mod gossip;
+pub(crate) mod leave;
 pub(crate) mod login;
 pub(crate) mod registry;
 mod rotation;

@@ -4,20 +4,23 @@
 
 mod addresses;
 mod advertised;
+mod detection;
 mod flags;
 mod init;
 mod join;
+mod owner;
 mod preflight;
+mod provision;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use mesh_identity::{Credentials, CredentialsDir};
-use model::{Host, NodeName};
+use model::{Host, HostPort, NodeName};
 use node::{
-    AddressFlags, Addresses, HistoryLimits, Limits, NodeOptions, PortAddresses, ServiceAddresses,
-    ServiceRange, SnapshotSchedule, TlsFiles,
+    AddressFlags, Addresses, FleetOptions, HistoryLimits, Limits, NodeOptions, PortAddresses,
+    ServiceAddresses, ServiceRange, SnapshotSchedule, TlsFiles,
 };
 use proxy_config::{Size, Time};
 use store_raft::Timings;
@@ -26,15 +29,23 @@ use telemetry::LogFormat;
 pub(crate) use self::flags::Node;
 pub(crate) use self::init::Init;
 pub(crate) use self::join::Join;
+pub(crate) use self::owner::act_as_owner;
+pub(crate) use self::provision::Provision;
 use crate::allocator;
 use crate::client::identity::DEFAULT_DATA_DIR;
 use crate::client::options::{duration, variable};
+use crate::client::server_address::ServerAddress;
 use crate::error::CommandError;
 use crate::output::Output;
 
 /// Default interval and retention of scheduled snapshots.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(3_600);
 const SNAPSHOT_KEEP: usize = 24;
+
+/// With the hosts of a server's ports, this is what a join may ask for.
+const TLS_NAMES_MAX: usize = 12;
+/// An agent must outlast a restart of itself, or of the server that it connects to.
+const DEAD_AGENT_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// Parses a duration, or `never` as `None`.
 fn duration_or_never(
@@ -87,13 +98,27 @@ fn run(
     allocator::disable_huge_pages();
     allocator::spawn_purge_thread();
     let result = prepare(output).and_then(|settings| {
+        if settings.is_check {
+            node::check(&settings.options)
+                .map_err(|error| CommandError::usage(error.to_string()))?;
+            output.note("the settings are valid");
+            return Ok(());
+        }
+        act_as_owner(&settings.options.data_dir)?;
         telemetry::init_logging(settings.log_format)
             .map_err(|error| CommandError::usage(error.to_string()))?;
+        if let Some(notice) = settings.notice {
+            tracing::warn!("{notice}");
+        }
         node::run(settings.options).map_err(|error| CommandError::failed(error.to_string()))
     });
     if !telemetry::flush_log() {
         // Standard error is blocked, so writing the error would block too.
         return result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
+    if result.is_err() {
+        let prefix = telemetry::error_prefix().as_bytes();
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), prefix);
     }
     output.finish(result)
 }
@@ -102,15 +127,25 @@ fn run(
 struct Settings {
     options: NodeOptions,
     log_format: LogFormat,
+    /// `--check`.
+    is_check: bool,
+    /// What the log should say about the node's address.
+    notice: Option<String>,
 }
 
 impl Settings {
-    fn new(options: NodeOptions, log_format: LogFormat) -> Result<Self, CommandError> {
+    fn new(
+        options: NodeOptions,
+        log_format: LogFormat,
+        is_check: bool,
+    ) -> Result<Self, CommandError> {
         let checked = options.validate();
         checked.map_err(|error| CommandError::usage(error.to_string()))?;
         Ok(Self {
             options,
             log_format,
+            is_check,
+            notice: None,
         })
     }
 }
@@ -150,30 +185,74 @@ impl Node {
                 profile.name
             )));
         }
+        let flags = self.address_flags();
+        let choice = detection::choose(&flags, &profile, &trust, &ServerAddress::all(&self.server));
         self.name = Some(profile.name);
         self.zone = profile.labels.get("zone").cloned().or(self.zone);
         self.labels.extend(profile.labels);
-        let flags = self.address_flags();
-        let remembered = profile.advertise.and_then(|host| host.parse().ok());
+        if self.tls_san.is_empty() {
+            self.tls_san = profile.tls_names.iter().flat_map(|it| it.parse()).collect();
+        }
         // During an adoption the ports still admit old clients, so none is exposed by default.
-        let addresses = match flags.advertise.clone().or(remembered) {
-            Some(host) if !trust.adopting => advertised::complete(flags, &host),
+        let addresses = match &choice.advertised {
+            Some(advertised) if !trust.adopting => advertised::complete(flags, &advertised.host),
             _ => flags.complete(node::default_route_ip),
         };
-        self.settings(addresses, true)
+        let mut settings = self.settings(addresses, true)?;
+        settings.options.fleet.advertise = choice.advertised;
+        settings.notice = choice.notice;
+        Ok(settings)
     }
 
     /// The settings of a node that `init` or `join` is about to set up.
-    fn resolve_new(self, host: &Host) -> Result<NodeOptions, CommandError> {
+    fn resolve_new(self, host: &Host) -> Result<Settings, CommandError> {
         let addresses = advertised::complete(self.address_flags(), host);
         preflight::check_flags(&self)?;
-        Ok(self.settings(addresses, true)?.options)
+        self.settings(addresses, true)
     }
 
-    /// The host that a new node advertises, unless this machine has no default route.
-    fn advertised_host(&self) -> Option<Host> {
-        let given = advertised::host_of_flags(&self.address_flags());
-        given.or_else(|| node::default_route_ip().map(Host::Ip))
+    /// The settings of a node that was just set up to advertise `host`.
+    fn resolve_first(self, host: &Host) -> Result<Settings, CommandError> {
+        let dir = self.credentials_dir();
+        if let Some(mut credentials) = dir.load()? {
+            let is_detected = advertised::host_of_flags(&self.address_flags()).is_none();
+            credentials.profile.is_advertise_detected = Some(is_detected && !host.is_loopback());
+            dir.save(&credentials)?;
+        }
+        self.resolve()
+    }
+
+    /// The host that a new node advertises, unless this machine has no route.
+    fn advertised_host(&self, servers: &[HostPort]) -> Option<Host> {
+        let detected = || {
+            node::ip_towards(servers)
+                .or_else(node::default_route_ip)
+                .map(Host::Ip)
+        };
+        advertised::host_of_flags(&self.address_flags()).or_else(detected)
+    }
+
+    fn fleet(&self, has_builtin_ca: bool) -> Result<FleetOptions, CommandError> {
+        let (flag, limit) = (
+            "--remove-dead-agents-after",
+            self.remove_dead_agents_after.as_deref(),
+        );
+        let limit = duration_or_never(flag, limit, None)?;
+        let problem = if limit.is_some_and(|limit| limit < DEAD_AGENT_TIME_MIN) {
+            format!("{flag} must be at least {}", Time(DEAD_AGENT_TIME_MIN))
+        } else if self.tls_san.len() > TLS_NAMES_MAX || self.tls_san.iter().any(Host::is_wildcard) {
+            format!("--tls-san takes up to {TLS_NAMES_MAX} host names or specific IP addresses")
+        } else if !has_builtin_ca && self.server.len() + self.tls_san.len() > 0 {
+            "--server and --tls-san need the built-in CA; set the node up with `skein init` or `skein join`".to_owned()
+        } else {
+            return Ok(FleetOptions {
+                advertise: None,
+                servers: ServerAddress::all(&self.server),
+                tls_names: self.tls_san.iter().map(Host::to_string).collect(),
+                remove_dead_agents_after: limit,
+            });
+        };
+        Err(CommandError::usage(problem))
     }
 
     fn settings(
@@ -184,7 +263,7 @@ impl Node {
         let (data_dir, timings) = (self.data_dir(), self.timings()?);
         let log_format = self.log_format()?;
         let limits = self.limits(default_limits(&timings))?;
-        let snapshots = self.schedule()?;
+        let (snapshots, fleet) = (self.schedule()?, self.fleet(has_builtin_ca)?);
         let services = self.service_addresses()?;
         let (xds, xds_tls) = (self.xds_addresses(&addresses), self.xds_tls());
         let default = NodeOptions::new(self.name.map_or_else(host_name, Ok)?);
@@ -197,7 +276,7 @@ impl Node {
             data_dir,
             addresses,
             services,
-            advertise: self.advertise,
+            fleet,
             timings,
             bootstrap_expect: self.bootstrap_expect.unwrap_or(default.bootstrap_expect),
             is_bootstrap_expect_given: self.bootstrap_expect.is_some(),
@@ -206,6 +285,7 @@ impl Node {
             insecure: self.insecure,
             has_builtin_ca,
             public_metrics: self.public_metrics,
+            audit_log: self.audit_log.clone(),
             zone: self.zone,
             labels: self.labels,
             workers: self.workers.unwrap_or(default.workers),
@@ -237,7 +317,7 @@ impl Node {
             xds_tls,
             name: default.name,
         };
-        Settings::new(options, log_format)
+        Settings::new(options, log_format, self.check)
     }
 
     /// In place of a wildcard, the port advertises the host by which other nodes reach this one.

@@ -1,4 +1,4 @@
-//! `skein ca`: shows, rotates and adopts the built-in CA.
+//! `skein ca`: shows, exports, rotates and adopts the built-in CA.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -8,8 +8,10 @@ use serde::Serialize;
 
 use super::rotation::{self, Progress, RotateReport};
 use super::{fields, service};
-use crate::client::runner::Remote;
-use crate::client::session::{MeshCommand, Session};
+use crate::client::identity::Identity;
+use crate::client::options::Options;
+use crate::client::runner::{Remote, run_local};
+use crate::client::session::{MeshCommand, Session, block_on};
 use crate::cmd::adopt::Adopt;
 use crate::error::CommandError;
 use crate::output::table::Table;
@@ -19,6 +21,7 @@ use crate::output::{Output, Report};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum CaCommand {
     Status(Remote<Status>),
+    Export(Export),
     Rotate(Remote<Rotate>),
     Adopt(Remote<Adopt>),
 }
@@ -27,6 +30,9 @@ impl CaCommand {
     pub(crate) fn run(self) -> ExitCode {
         match self {
             Self::Status(command) => command.run(),
+            Self::Export(command) => run_local(command.options.output, |output| {
+                block_on(Box::pin(command.run(output)))
+            }),
             Self::Rotate(command) => command.run(),
             Self::Adopt(command) => command.run(),
         }
@@ -38,7 +44,7 @@ impl CaCommand {
 #[command(after_help = "\
 Examples:
   skein ca status
-  skein ca status -o json | jq -j '.roots[].certificate' > ca.pem")]
+  skein ca status -o json")]
 pub(crate) struct Status {}
 
 impl MeshCommand for Status {
@@ -60,12 +66,60 @@ impl MeshCommand for Status {
     }
 }
 
+/// Print the trust anchor, by which applications verify the nodes
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  skein ca export > ca.pem
+
+The file stays valid through rotations, replacements of servers and restores.")]
+pub(crate) struct Export {
+    #[command(flatten)]
+    options: Options,
+}
+
+impl Export {
+    async fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let identity = Identity::select(&self.options)?.ok_or_else(|| {
+            CommandError::usage(
+                "this needs a login; run `skein login`, or pass --data-dir on a node",
+            )
+        })?;
+        if !identity.renew_unless_removed().await? {
+            return Err(CommandError::failed(
+                "this identity was removed from the mesh",
+            ));
+        }
+        let anchor = identity.credentials().trust.anchor.ok_or_else(|| {
+            CommandError::not_found("the mesh has no trust anchor yet; upgrade its servers to 0.3, and finish any adoption")
+        })?;
+        output.show(&ExportReport {
+            fingerprint: anchor.certificate.fingerprint().to_string(),
+            expires_unix: anchor.certificate.not_after(),
+            certificate: anchor.certificate.pem().to_owned(),
+        })
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct ExportReport {
+    fingerprint: String,
+    expires_unix: u64,
+    certificate: String,
+}
+
+impl Report for ExportReport {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(self.certificate.as_bytes())
+    }
+}
+
 /// Replace the root and every certificate, without interrupting traffic
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein ca rotate
-  skein ca rotate --now --wait    # after the CA's key may have leaked
+  skein ca rotate --now --anchor --wait    # after the CA's key may have leaked
 
 Nodes, logins and tokens follow the new root by themselves, even if they are offline now.")]
 pub(crate) struct Rotate {
@@ -75,14 +129,21 @@ pub(crate) struct Rotate {
     /// Wait until the new root signs certificates; with --now, until the old root is dropped
     #[arg(long)]
     wait: bool,
+    /// Make the new root the trust anchor too; applications then need a new `skein ca export`
+    #[arg(long)]
+    anchor: bool,
 }
 
 impl MeshCommand for Rotate {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let requested = service::write(session, async |mut client| {
-            client.rotate_ca(RotateCaRequest { now: self.now }).await
-        });
-        let generation = requested.await?.generation;
+        let request = RotateCaRequest { now: self.now };
+        let requested = match self.anchor {
+            true => {
+                service::write_fleet(session, async |mut it| it.rotate_anchor(request).await).await
+            }
+            false => service::write(session, async |mut it| it.rotate_ca(request).await).await,
+        };
+        let generation = requested?.generation;
         if self.wait {
             rotation::wait(session, |status| {
                 let ca = status.ca.unwrap_or_default();

@@ -3,19 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use control_api::identity::Role;
+use mesh_identity::Role;
 
 use crate::output::age;
 
-pub(super) fn role_name(role: Role) -> &'static str {
-    match role {
-        Role::Server => "server",
-        Role::Agent => "agent",
-        Role::Admin => "admin",
-        Role::Viewer => "viewer",
-        Role::Xds => "xds",
-        Role::Unspecified => "unknown",
-    }
+pub(super) fn role_name(role: i32) -> &'static str {
+    Role::from_api(role).map_or("unknown", Role::as_str)
 }
 
 pub(super) fn labels(labels: &BTreeMap<String, String>) -> String {

@@ -15,6 +15,7 @@ use crate::client::contexts::{ContextName, Contexts};
 use crate::client::enrollment::{enroll, unless_resuming};
 use crate::client::identity::{Identity, context_from_environment};
 use crate::client::options::{Options, OutputFlag, duration, variable};
+use crate::client::server_address::ServerAddress;
 use crate::client::session::{Session, block_on};
 use crate::client::token_source::TokenSource;
 use crate::error::{CommandError, ErrorKind};
@@ -38,6 +39,9 @@ pub(crate) struct Login {
     /// Name of the login in `skein identity list` [default: USER.HOST]
     #[arg(long, value_name = "NAME")]
     name: Option<NodeName>,
+    /// Client addresses to use instead of the token's, such as a tunnel or a load balancer; remembered
+    #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',')]
+    server: Vec<ServerAddress>,
     /// How long to keep trying the token's servers
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     timeout: Duration,
@@ -51,7 +55,10 @@ impl Login {
     }
 
     async fn log_in(self, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let token = self.token.read()?;
+        let (mut token, servers) = (self.token.read()?, ServerAddress::all(&self.server));
+        if !servers.is_empty() {
+            token.servers.clone_from(&servers);
+        }
         let context = self
             .context
             .or(context_from_environment()?)
@@ -88,6 +95,7 @@ impl Login {
             advertise: None,
             hosts: Vec::new(),
             addresses: None,
+            servers,
         };
         let credentials = enroll(&mut enrollment, &dir, applicant).await?;
         contexts.set_current(&context)?;

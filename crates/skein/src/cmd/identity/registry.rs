@@ -89,8 +89,7 @@ fn find_login(mut all: Vec<IdentityInfo>, wanted: &str) -> Result<IdentityInfo, 
     } else {
         all.retain(|identity| identity.name == wanted);
     }
-    let is_login =
-        |identity: &IdentityInfo| matches!(identity.role(), Role::Admin | Role::Viewer | Role::Xds);
+    let is_login = |identity: &IdentityInfo| !matches!(identity.role(), Role::Server | Role::Agent);
     let (mut logins, nodes): (Vec<_>, Vec<_>) = all.into_iter().partition(is_login);
     match (logins.len(), nodes.first()) {
         (1, _) => Ok(logins.remove(0)),
@@ -124,7 +123,7 @@ struct Entry {
 impl From<IdentityInfo> for Entry {
     fn from(info: IdentityInfo) -> Self {
         Self {
-            role: fields::role_name(info.role()),
+            role: fields::role_name(info.role),
             id: info.id,
             name: info.name,
             labels: info.labels.into_iter().collect(),
@@ -162,7 +161,7 @@ struct RevokeReport(Entry);
 impl Report for RevokeReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let Entry { role, name, id, .. } = &self.0;
-        match *role == fields::role_name(Role::Xds) {
+        match *role == fields::role_name(Role::Xds.into()) {
             true => writeln!(out, "revoked xDS identity {name} ({id})"),
             false => writeln!(out, "revoked {role} login {name} ({id})"),
         }

@@ -1,5 +1,6 @@
 //! Calls of the `Identity` service, with the session's failover.
 
+use control_api::identity::fleet_client::FleetClient;
 use control_api::identity::identity_client::IdentityClient;
 use store_client::{CallChannel, ClientError};
 use tonic::{Code, Response, Status};
@@ -24,6 +25,18 @@ pub(crate) async fn write<T>(
 ) -> Result<T, CommandError> {
     let call = |channel| call(IdentityClient::new(channel));
     let response = session.store().write(call).await;
+    response.map(Response::into_inner).map_err(command_error)
+}
+
+/// Like [`write()`], for the `Fleet` service.
+pub(super) async fn write_fleet<T>(
+    session: &Session,
+    call: impl AsyncFn(FleetClient<CallChannel>) -> Result<Response<T>, Status>,
+) -> Result<T, CommandError> {
+    let response = session
+        .store()
+        .write(|channel| call(FleetClient::new(channel)))
+        .await;
     response.map(Response::into_inner).map_err(command_error)
 }
 

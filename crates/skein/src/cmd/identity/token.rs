@@ -6,8 +6,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use control_api::identity::{
-    CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, Role, TokenInfo, TokenState,
+    CreateFleetTokenRequest, CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, TokenInfo,
+    TokenState,
 };
+use mesh_identity::Role;
 use serde::Serialize;
 
 use super::{fields, service};
@@ -59,6 +61,9 @@ pub(crate) struct Create {
     /// Label of the nodes that join with the token; repeatable
     #[arg(long = "label", value_name = "K=V", value_parser = label)]
     labels: Vec<(String, String)>,
+    /// Let a node take the name of one that is down and has the same role and labels
+    #[arg(long)]
+    replace: bool,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -71,6 +76,8 @@ enum RoleFlag {
     Admin,
     /// A login with read access
     Viewer,
+    /// A login that sees metrics and status, but no keys or config
+    Monitor,
 }
 
 fn lifetime(text: &str) -> Result<Duration, String> {
@@ -87,17 +94,29 @@ impl MeshCommand for Create {
             RoleFlag::Agent => Role::Agent,
             RoleFlag::Admin => Role::Admin,
             RoleFlag::Viewer => Role::Viewer,
+            RoleFlag::Monitor => Role::Monitor,
         };
         let request = CreateTokenRequest {
-            role: role.into(),
+            role: role.to_api(),
             ttl_seconds: self.ttl.as_secs(),
             uses: self.uses,
             labels: self.labels.into_iter().collect(),
         };
-        let created = service::write(session, async |mut client| {
-            client.create_token(request.clone()).await
-        });
-        let created = created.await?;
+        let created = if self.replace {
+            let request = CreateFleetTokenRequest {
+                token: Some(request),
+                replace: true,
+            };
+            service::write_fleet(session, async |mut it| {
+                it.create_token(request.clone()).await
+            })
+            .await?
+        } else {
+            service::write(session, async |mut it| {
+                it.create_token(request.clone()).await
+            })
+            .await?
+        };
         output.show(&CreateReport {
             token: created.token,
             entry: created.info.unwrap_or_default().into(),
@@ -169,7 +188,7 @@ struct Entry {
 impl From<TokenInfo> for Entry {
     fn from(info: TokenInfo) -> Self {
         Self {
-            role: fields::role_name(info.role()),
+            role: fields::role_name(info.role),
             state: match info.state() {
                 TokenState::Active => "active",
                 TokenState::Used => "used",

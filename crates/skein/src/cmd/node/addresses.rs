@@ -1,4 +1,4 @@
-//! Parses lists of listen addresses in the flags and config file of `skein node`.
+//! Parses lists of addresses in the flags and config file of `skein node`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -61,4 +61,27 @@ impl<'de> Visitor<'de> for ListVisitor {
         }
         Ok(AddressList(all))
     }
+}
+
+/// Reads a key of the config file that is a YAML list, or a string separated by commas like its flag.
+pub(super) fn list<'de, D, T>(input: D) -> Result<Vec<T>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: FromStr<Err = ParseAddressError>,
+{
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected an address, or a list of them")]
+    enum Value {
+        One(String),
+        Many(Vec<String>),
+    }
+    let items = match Option::<Value>::deserialize(input)? {
+        Some(Value::One(item)) => vec![item],
+        Some(Value::Many(items)) => items,
+        None => Vec::new(),
+    };
+    let words = items.iter().flat_map(|item| item.split(','));
+    words
+        .map(|word| word.trim().parse().map_err(de::Error::custom))
+        .collect()
 }

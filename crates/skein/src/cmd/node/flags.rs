@@ -13,8 +13,9 @@ use proxy_config::{Size, Time};
 use serde::Deserialize;
 use service_local::SocketAddress;
 
-use super::addresses::AddressList;
+use super::addresses::{AddressList, list};
 use crate::client::options::label;
+use crate::client::server_address::ServerAddress;
 
 /// Headings in `--help`.
 const ADDRESSES: &str = "Addresses (HOST is an IP address or a name)";
@@ -52,6 +53,11 @@ pub(crate) struct Node {
     #[serde(skip)]
     pub(super) config: Option<PathBuf>,
 
+    /// Check the flags, the config file and the certificate files, and exit
+    #[arg(long)]
+    #[serde(skip)]
+    pub(super) check: bool,
+
     /// Node name, unique in the mesh [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub(super) name: Option<NodeName>,
@@ -81,6 +87,10 @@ pub(crate) struct Node {
     /// With the built-in CA, serve /metrics to clients without a certificate
     #[arg(long)]
     pub(super) public_metrics: bool,
+
+    /// Append a JSON line to this file for every change and every denied request
+    #[arg(long, value_name = "FILE")]
+    pub(super) audit_log: Option<PathBuf>,
 
     /// Zone of this node, for zone-aware load balancing
     #[arg(long, value_name = "ZONE")]
@@ -116,6 +126,10 @@ pub(crate) struct Node {
     /// voters [default: 72h]
     #[arg(long, value_name = "DURATION|never")]
     pub(super) remove_dead_after: Option<String>,
+
+    /// While this node leads, remove agents that have been down this long [default: never]
+    #[arg(long, value_name = "DURATION|never")]
+    pub(super) remove_dead_agents_after: Option<String>,
 
     /// Interval between comparisons of the members' state while this node leads [default: 10m]
     #[arg(long, visible_alias = "compare-every", value_name = "DURATION|never")]
@@ -165,9 +179,21 @@ pub(crate) struct Node {
     pub(super) admin_addr: Option<AddressList>,
 
     /// Host to advertise for every non-loopback port [default: the listen address; for 0.0.0.0, the
-    /// host of another port or the address of the default route]
+    /// host of another port or this machine's address towards the servers]
     #[arg(long, value_name = "HOST", help_heading = ADDRESSES)]
     pub(super) advertise: Option<Host>,
+
+    /// With the built-in CA, client addresses of the servers: used instead of the token's to join,
+    /// and later whenever no known server responds
+    #[arg(long, value_name = "HOST[:PORT],…", value_delimiter = ',', help_heading = ADDRESSES)]
+    #[serde(deserialize_with = "list")]
+    pub(super) server: Vec<ServerAddress>,
+
+    /// With the built-in CA, further hosts for a server's certificate, such as a load balancer's;
+    /// remembered
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',', help_heading = ADDRESSES)]
+    #[serde(deserialize_with = "list")]
+    pub(super) tls_san: Vec<Host>,
 
     /// Client address to advertise in the member list; overrides --advertise
     #[arg(long, value_name = "HOST:PORT", help_heading = ADDRESSES)]
@@ -195,7 +221,8 @@ pub(crate) struct Node {
     #[serde(alias = "key-file")]
     pub(super) client_key_file: Option<PathBuf>,
 
-    /// Require client certificates signed by this CA (etcd: --trusted-ca-file)
+    /// Require client certificates signed by this CA (etcd: --trusted-ca-file). With the built-in
+    /// CA and no --client-cert-file, accept them beside passwords and logins
     #[arg(long, alias = "trusted-ca-file", value_name = "FILE", help_heading = TLS)]
     #[serde(alias = "trusted-ca-file")]
     pub(super) client_trusted_ca_file: Option<PathBuf>,
@@ -316,11 +343,18 @@ pub(crate) struct Node {
 
 impl Node {
     /// Merges the flags with the config file; flags take precedence.
+    #[allow(clippy::too_many_lines, reason = "one line for each flag")]
     pub(super) fn merged_with(self, file: Self) -> Self {
         let mut labels = file.labels;
         labels.extend(self.label);
         Self {
             config: None,
+            check: self.check,
+            server: list_or(self.server, file.server),
+            tls_san: list_or(self.tls_san, file.tls_san),
+            remove_dead_agents_after: self
+                .remove_dead_agents_after
+                .or(file.remove_dead_agents_after),
             name: self.name.or(file.name),
             data_dir: self.data_dir.or(file.data_dir),
             client_addr: self.client_addr.or(file.client_addr),
@@ -345,6 +379,7 @@ impl Node {
             gossip_key_file: self.gossip_key_file.or(file.gossip_key_file),
             insecure: self.insecure || file.insecure,
             public_metrics: self.public_metrics || file.public_metrics,
+            audit_log: self.audit_log.or(file.audit_log),
             zone: self.zone.or(file.zone),
             label: Vec::new(),
             labels,

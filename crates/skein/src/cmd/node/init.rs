@@ -12,6 +12,7 @@ use proxy_config::Time;
 use serde::Serialize;
 
 use super::flags::Node;
+use super::owner::act_as_owner;
 use super::{Settings, preflight};
 use crate::client::options::{OutputFlag, duration, variable};
 use crate::error::CommandError;
@@ -26,7 +27,7 @@ Examples:
 
 It prints the `skein join` command for the other servers. All ports are authenticated, and by
 default listen on all interfaces, or only on the advertised address if that is loopback. The name
-and the advertised host are remembered.
+and --advertise are remembered.
 
 On a data directory that is already set up, it just runs the node.
 
@@ -44,7 +45,7 @@ pub(crate) struct Init {
     node: Node,
 }
 
-fn certificate_ttl(text: &str) -> Result<Duration, String> {
+pub(super) fn certificate_ttl(text: &str) -> Result<Duration, String> {
     let (min, max) = (CERTIFICATE_TTL_MIN, CERTIFICATE_TTL_MAX);
     let ttl = Some(duration(text)?).filter(|ttl| (min..=max).contains(ttl));
     ttl.ok_or_else(|| format!("expected {} to {}", Time(min), Time(max)))
@@ -63,14 +64,19 @@ impl Init {
             return node.resolve();
         }
         preflight::check_data_dir(&node.data_dir())?;
-        let host = node.advertised_host().unwrap_or_else(|| {
+        let host = node.advertised_host(&[]).unwrap_or_else(|| {
             output.note(
                 "this machine has no default route, so the mesh is confined to 127.0.0.1; for \
                  other machines to join, run `init` with --advertise HOST on an empty data directory",
             );
             Host::Ip(Ipv4Addr::LOCALHOST.into())
         });
-        let options = node.clone().resolve_new(&host)?;
+        let settings = node.clone().resolve_new(&host)?;
+        if settings.is_check {
+            return Ok(settings);
+        }
+        let options = settings.options;
+        act_as_owner(&options.data_dir)?;
         preflight::check_common_ports(&options.addresses)?;
         preflight::check_store_ports(&options.addresses)?;
         let founding = FoundingOptions {
@@ -84,7 +90,7 @@ impl Init {
             token: (!is_output_journal()).then(|| token.encode()),
             data_dir: options.data_dir.display().to_string(),
         });
-        node.resolve()
+        node.resolve_first(&host)
     }
 }
 
@@ -114,7 +120,7 @@ impl Report for InitReport {
         }
         writeln!(
             out,
-            "To create a token for `skein login` (other roles: viewer, agent, server), run this here:"
+            "To create a token for `skein login` (other roles: viewer, monitor, agent, server), run this here:"
         )?;
         writeln!(out)?;
         let data_dir = &self.data_dir;

@@ -1,5 +1,6 @@
 //! Creates an xDS identity with the built-in CA. Its private key is generated here, and never sent.
 
+use std::collections::BTreeSet;
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -44,6 +45,12 @@ pub(super) async fn issue(
     let trust = Trust::from_json(&response.trust).map_err(|it| invalid(it.to_string()))?;
     let certificate = response.certificate.parse::<Certificate>();
     let certificate = certificate.map_err(|it| invalid(it.to_string()))?;
+    let ca = BTreeSet::from_iter(
+        trust
+            .roots()
+            .chain([trust.lasting_root()])
+            .map(Certificate::pem),
+    );
     Ok(Issued {
         id: response.identity.unwrap_or_default().id,
         trust_domain: trust.trust_domain.to_string(),
@@ -51,7 +58,7 @@ pub(super) async fn issue(
         pem: TlsParts {
             certificate: response.certificate,
             key: key.to_pem(),
-            ca: trust.roots_pem(),
+            ca: ca.into_iter().collect(),
         },
     })
 }
