@@ -1,11 +1,18 @@
 //! The checks of `skein doctor`. Each yields one finding per problem, or one that it passed.
 
+mod can_stop;
+mod ports;
+mod storage;
 mod xds;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::report::{StoreVitals, Vitals};
+use model::Version;
+
+pub use self::can_stop::examine_stop;
+pub use self::ports::plan_dials;
+use crate::report::{Checkup, StoreVitals, Vitals};
 use crate::view::{CertificateRow, Finding, Health, Outcome, Xds};
 
 /// A clock offset that makes logs and events misleading.
@@ -31,6 +38,10 @@ pub struct Facts {
     pub voters: usize,
     /// How many more of them may fail.
     pub failure_tolerance: usize,
+    /// Whether a change of the voters is in flight.
+    pub is_changing_voters: bool,
+    /// Set while the mesh keeps the defaults of an earlier release, as `problem; remedy`.
+    pub outdated_defaults: Option<String>,
     /// The share of the store's quota that is used.
     pub quota_percent: u64,
     /// Every node.
@@ -41,6 +52,18 @@ pub struct Facts {
     pub xds: Xds,
 }
 
+/// A node's part in the store.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum NodeRole {
+    /// A server that votes.
+    Voter,
+    /// Any other server.
+    Learner,
+    /// It has no store.
+    #[default]
+    Agent,
+}
+
 /// What is known about one node.
 #[derive(Debug, Clone, Default)]
 pub struct NodeFacts {
@@ -48,8 +71,18 @@ pub struct NodeFacts {
     pub name: String,
     /// The version of its binary.
     pub version: String,
-    /// Whether gossip has lost it.
+    /// Its part in the store.
+    pub role: NodeRole,
+    /// Whether it runs service instances.
+    pub has_instances: bool,
+    /// Whether gossip has lost it, and it does not respond otherwise either.
     pub is_down: bool,
+    /// Whether gossip has lost it although it runs.
+    pub is_unseen: bool,
+    /// Why it does not count as a voter although it runs.
+    pub voter_problem: Option<String>,
+    /// The results of its own tests.
+    pub checkup: Option<Checkup>,
     /// Whether it lags behind the config.
     pub is_stale: bool,
     /// What it could not apply, with the errors.
@@ -90,10 +123,15 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
     let checks = [
         quorum,
         nodes,
+        ports::check,
         config,
         versions,
+        defaults,
         clocks,
         fsync,
+        storage::disks,
+        storage::logs,
+        storage::backups,
         links,
         certificates,
         services,
@@ -155,6 +193,19 @@ impl Facts {
         (self.probes()).filter_map(|(node, probe)| Some((node, probe, probe.vitals.store?)))
     }
 
+    fn checkups(&self) -> impl Iterator<Item = (&NodeFacts, &Checkup)> {
+        self.live_nodes()
+            .filter_map(|node| Some((node, node.checkup.as_ref()?)))
+    }
+
+    /// A suffix for the message of a check that passed without the results of some nodes.
+    fn coverage(&self) -> String {
+        match (self.checkups().count(), self.nodes.len()) {
+            (checked, all) if checked < all => format!(" (checked on {checked} of {all} nodes)"),
+            _ => String::new(),
+        }
+    }
+
     fn live_nodes(&self) -> impl Iterator<Item = &NodeFacts> {
         self.nodes.iter().filter(|node| !node.is_down)
     }
@@ -164,9 +215,15 @@ fn quorum(facts: &Facts) -> Vec<Finding> {
     let mut check = Check::new("quorum");
     let (voters, tolerance) = (facts.voters, facts.failure_tolerance);
     if !facts.has_quorum {
-        let message = "the store has no quorum and accepts no writes".to_owned();
-        let remedy =
-            "start the servers that are down; if they are lost, see `skein recover --help`";
+        let from = &facts.measured_from;
+        let message = format!("the store has no quorum and accepts no writes through {from}");
+        let running = facts.live_nodes().filter(|it| it.role == NodeRole::Voter);
+        let remedy = match running.count() > voters / 2 {
+            true => "most voters are running: check their peer ports and their logs",
+            false => {
+                "start the servers that are down; if they are lost, see `skein recover --help`"
+            }
+        };
         check.add(Outcome::Failure, None, message, remedy);
     } else if tolerance == 0 {
         let message = "no failures left: the loss of one more voter stops writes".to_owned();
@@ -174,10 +231,17 @@ fn quorum(facts: &Facts) -> Vec<Finding> {
             0..3 => (Outcome::Warning, "run three or five servers in production"),
             _ => (
                 Outcome::Failure,
-                "start or replace the servers that are down",
+                "repair the voters that are unhealthy or down",
             ),
         };
         check.add(outcome, None, message, remedy);
+    }
+    for node in facts.live_nodes() {
+        if let Some(problem) = &node.voter_problem {
+            let message = format!("does not count as a voter: {problem}");
+            let remedy = "check the peer ports, its disk and its log; stop no other server";
+            check.add(Outcome::Failure, Some(node), message, remedy);
+        }
     }
     if facts.quota_percent >= 80 {
         let outcome = failure_if(facts.quota_percent >= 100);
@@ -196,11 +260,25 @@ fn nodes(facts: &Facts) -> Vec<Finding> {
             add(Outcome::Warning, "is down".to_owned(), remedy);
             continue;
         }
+        if node.is_unseen {
+            let message = format!(
+                "runs, but its gossip does not reach {}",
+                facts.measured_from
+            );
+            add(
+                Outcome::Warning,
+                message,
+                "allow UDP between the gossip ports of all nodes",
+            );
+        }
         if let Some(error) = &node.error {
             add(Outcome::Warning, error.clone(), "see its log for details");
         }
         if let Some(reason) = &node.missing {
-            let remedy = "check its version, and that servers can reach its peer port";
+            let remedy = match node.role {
+                NodeRole::Agent => "check that it can reach the client port of every server",
+                _ => "check its version, and that servers can reach its peer port",
+            };
             let message = format!("could not be examined: it {reason}");
             add(Outcome::Warning, message, remedy);
         }
@@ -219,7 +297,7 @@ fn nodes(facts: &Facts) -> Vec<Finding> {
 fn config(facts: &Facts) -> Vec<Finding> {
     let mut check = Check::new("config");
     for node in facts.live_nodes() {
-        if node.is_stale {
+        if node.is_stale && node.voter_problem.is_none() {
             let message = "lags behind the config".to_owned();
             let remedy = "check its log, and its connection to the servers";
             check.add(Outcome::Failure, Some(node), message, remedy);
@@ -238,7 +316,8 @@ fn config(facts: &Facts) -> Vec<Finding> {
 
 fn versions(facts: &Facts) -> Vec<Finding> {
     let mut check = Check::new("versions");
-    let versions: BTreeSet<&str> = facts.live_nodes().map(|it| &*it.version).collect();
+    let versions = facts.live_nodes().map(|it| &*it.version);
+    let versions: BTreeSet<&str> = versions.filter(|it| !it.is_empty()).collect();
     let list = Vec::from_iter(versions.iter().copied()).join(", ");
     if versions.len() > 1 {
         let remedy = "finish the upgrade; `skein peers` shows each node's version";
@@ -246,6 +325,24 @@ fn versions(facts: &Facts) -> Vec<Finding> {
         check.add(Outcome::Warning, None, message, remedy);
     }
     check.finish(format!("every live node runs {list}"))
+}
+
+/// Only a recommendation, and only when no node would be left behind by the switch.
+fn defaults(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("defaults");
+    let is_upgraded = |node: &NodeFacts| {
+        node.version
+            .parse()
+            .is_ok_and(|it: Version| it >= Version::CURRENT)
+    };
+    let advice = facts
+        .outdated_defaults
+        .as_ref()
+        .and_then(|it| it.split_once("; "));
+    if let Some((message, remedy)) = advice.filter(|_| facts.nodes.iter().all(is_upgraded)) {
+        check.add(Outcome::Ok, None, message.to_owned(), remedy);
+    }
+    check.problems
 }
 
 fn clocks(facts: &Facts) -> Vec<Finding> {
@@ -366,134 +463,4 @@ fn failure_if(is_failure: bool) -> Outcome {
 }
 
 #[cfg(test)]
-mod tests {
-    use model::ConfigRevision;
-
-    use super::*;
-
-    fn healthy() -> Facts {
-        let store = StoreVitals {
-            election_timeout_ms: 500,
-            fsyncs: 1_000,
-            fsync_p99_ms: 4,
-        };
-        let probe = Probe {
-            round_trip: Duration::from_millis(2),
-            sent_ms: 100_000,
-            clock_ms: 100_001,
-            vitals: Vitals {
-                store: Some(store),
-                ..Vitals::default()
-            },
-        };
-        let node = |name: &str| NodeFacts {
-            name: name.to_owned(),
-            version: "0.2.0".to_owned(),
-            probe: Some(probe),
-            ..NodeFacts::default()
-        };
-        Facts {
-            measured_from: "n1".to_owned(),
-            xds: Xds::default(),
-            has_quorum: true,
-            voters: 3,
-            failure_tolerance: 1,
-            nodes: ["n1", "n2", "n3"].map(node).into(),
-            ..Facts::default()
-        }
-    }
-
-    /// The problems of a healthy mesh after `change`, as `check outcome node`.
-    fn problems(change: impl FnOnce(&mut Facts)) -> Vec<String> {
-        let mut facts = healthy();
-        change(&mut facts);
-        let problems = examine(&facts).into_iter();
-        let problems = problems.filter(|it| it.outcome != Outcome::Ok);
-        let line = |it: Finding| {
-            let node = it.node.as_deref().unwrap_or("-");
-            format!("{} {:?} {node}", it.check, it.outcome)
-        };
-        problems.map(line).collect()
-    }
-
-    fn problems_of_n2(change: impl FnOnce(&mut Probe)) -> Vec<String> {
-        problems(|facts| change(facts.nodes[1].probe.as_mut().unwrap()))
-    }
-
-    #[test]
-    fn a_healthy_mesh_passes_every_check() {
-        let outcomes = examine(&healthy()).into_iter().map(|it| it.outcome);
-        assert_eq!(outcomes.collect::<Vec<_>>(), [Outcome::Ok; 8]);
-    }
-
-    #[test]
-    fn having_no_failures_left_fails_unless_the_mesh_is_that_small() {
-        let degraded = problems(|it| (it.failure_tolerance, it.nodes[2].is_down) = (0, true));
-        assert_eq!(degraded, ["quorum Failure -", "nodes Warning n3"]);
-        let single = problems(|it| (it.failure_tolerance, it.voters) = (0, 1));
-        assert_eq!(single, ["quorum Warning -"]);
-    }
-
-    #[test]
-    fn the_clock_that_differs_from_the_majority_is_blamed() {
-        let own = problems(|facts| {
-            for node in &mut facts.nodes[1..] {
-                node.probe.as_mut().unwrap().clock_ms -= 5_000;
-            }
-        });
-        assert_eq!(own, ["clocks Warning n1"]);
-        let wild = problems_of_n2(|it| it.clock_ms = u64::MAX);
-        assert_eq!(wild, ["clocks Failure n2"]);
-    }
-
-    #[test]
-    fn a_slow_link_is_no_clock_offset() {
-        let slow = problems_of_n2(|it| {
-            (it.round_trip, it.clock_ms) = (Duration::from_millis(1_900), 101_800);
-        });
-        assert_eq!(slow, ["links Failure n2"]);
-    }
-
-    #[test]
-    fn one_slow_sync_is_no_slow_disk() {
-        let disk = |fsyncs, p99| {
-            problems_of_n2(|it| {
-                let store = it.vitals.store.as_mut().unwrap();
-                (store.fsyncs, store.fsync_p99_ms) = (fsyncs, p99);
-            })
-        };
-        assert_eq!(disk(10, 64), [""; 0]);
-        assert_eq!(disk(1_000, 64), ["fsync Warning n2"]);
-        assert_eq!(disk(1_000, 1_024), ["fsync Failure n2"]);
-    }
-
-    #[test]
-    fn a_pin_is_a_warning_and_other_refusals_are_failures() {
-        let found = problems(|facts| {
-            facts.nodes[0].probe.as_mut().unwrap().vitals.pinned = Some(ConfigRevision(1));
-            facts.nodes[0].refusals.push("pinned".to_owned());
-            facts.nodes[1].refusals.push("quarantined".to_owned());
-            facts.nodes[2].version = "0.1.0".to_owned();
-        });
-        let expected = [
-            "config Failure n2",
-            "config Warning n1",
-            "versions Warning -",
-        ];
-        assert_eq!(found, expected);
-    }
-
-    #[test]
-    fn a_long_list_keeps_its_worst_problems() {
-        let row = |health| CertificateRow {
-            health,
-            ..CertificateRow::default()
-        };
-        let found = problems(|facts| {
-            facts.certificates = vec![row(Health::Degraded); 50];
-            facts.certificates.push(row(Health::Failing));
-        });
-        assert_eq!(found.len(), PROBLEMS_MAX + 1);
-        assert_eq!(found[0], "certificates Failure -");
-    }
-}
+mod tests;

@@ -4,6 +4,7 @@
 
 mod calls;
 mod certificate;
+mod checkup;
 mod counters;
 mod endpoints;
 mod failure;
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use calls::{CallTraffic, ObservedCall};
 pub use certificate::CertificateUse;
+pub use checkup::{Backup, Checkup, Dial, DialTarget, Disk, Port};
 pub use counters::{Counters, EndpointTraffic, Flow, FlowKey, OVERFLOW, SERVICE_PORT};
 pub use endpoints::{Availability, Ejection, EndpointState, Health};
 pub use failure::{Failure, FailureQuery};
@@ -62,6 +64,8 @@ pub struct ReportRequest {
     pub observed: bool,
     /// Selects [`Report::xds`].
     pub xds: bool,
+    /// Selects [`Report::checkup`], with the ports to dial.
+    pub checkup: Option<Vec<DialTarget>>,
 }
 
 /// What a node reports. Parts that were not requested are empty.
@@ -103,6 +107,9 @@ pub struct Report {
     /// The xDS port, if the node has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub xds: Option<XdsReport>,
+    /// The tests for `skein doctor`, which 0.2 does not run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checkup: Option<Checkup>,
 }
 
 impl Report {

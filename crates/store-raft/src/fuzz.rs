@@ -13,6 +13,7 @@ use store_mvcc::{Image, Machine};
 
 use crate::corruption_check::digest::{digest_from_pb, digest_to_pb};
 use crate::snapshot::{read_records, write_records};
+use crate::status::voter_problem;
 use crate::{backend, convert, wire};
 
 type Feed = fn(&[u8]);
@@ -49,7 +50,7 @@ fn call(bytes: &[u8]) {
     let Some((&kind, bytes)) = bytes.split_first() else {
         return;
     };
-    match kind % 10 {
+    match kind % 11 {
         0 => round_trip(bytes, wire::append_from_pb, wire::append_to_pb),
         1 => round_trip(
             bytes,
@@ -79,6 +80,13 @@ fn call(bytes: &[u8]) {
         ),
         7 => round_trip(bytes, wire::meta_from_pb, |meta| wire::meta_to_pb(&meta)),
         8 => round_trip(bytes, wire::entry_from_pb, wire::entry_to_pb),
+        10 => round_trip(bytes, Ok::<pb::Observation, ()>, |mut observation| {
+            for verdict in &mut observation.verdicts {
+                let problem = voter_problem::from_pb(verdict);
+                *verdict = voter_problem::to_pb(model::NodeId(verdict.node_id), problem);
+            }
+            observation
+        }),
         _ => round_trip(
             bytes,
             |digest| digest_from_pb(Some(digest)).ok_or(()),

@@ -13,6 +13,7 @@ mod election;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod health;
 mod log;
 mod membership;
 mod peer_service;
@@ -44,6 +45,7 @@ pub use recovery::{Recovery, RecoverySource};
 pub use state_machine::uncompacted::Uncompacted;
 pub use status::counters::{Counters, SyncTimes};
 pub use status::integrity::Integrity;
+pub use status::voter_problem::VoterProblem;
 pub use status::{Leader, Member, RaftStatus, Role};
 pub use store::Store;
 pub use store_disk::Histogram;

@@ -4,6 +4,7 @@
 //! the calls to openraft or the corruption check.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
@@ -248,7 +249,10 @@ impl RaftCalls for PeerService {
         request: Request<pb::JudgeStateRequest>,
     ) -> Result<Response<pb::JudgeStateReply>, Status> {
         use pb::judge_state_request::Verdict;
-        match self.checked(request)?.verdict {
+        self.links.identity.check(request.metadata())?;
+        let evidence = &self.links.evidence;
+        evidence.receive(request.metadata(), Instant::now());
+        match request.into_inner().verdict {
             Some(Verdict::Agreed(digest)) => {
                 if let Some(digest) = digest_from_pb(Some(digest)) {
                     self.monitor.on_majority(digest).await;
@@ -257,7 +261,9 @@ impl RaftCalls for PeerService {
             Some(Verdict::Undecided(text)) => self.monitor.on_no_majority(text),
             None => {}
         }
-        Ok(Response::new(pb::JudgeStateReply {}))
+        let mut response = Response::new(pb::JudgeStateReply {});
+        evidence.attach(response.metadata_mut());
+        Ok(response)
     }
 
     async fn fetch_state(

@@ -2,12 +2,15 @@
 
 pub(crate) mod counters;
 pub(crate) mod integrity;
+pub(crate) mod voter_problem;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use model::{MeshId, NodeId};
 use openraft::RaftMetrics;
 
+use self::voter_problem::VoterProblem;
 use crate::recovery::{Recovery, RecoverySource};
 use crate::types::{MemberInfo, StoredMembership, Types};
 
@@ -86,6 +89,8 @@ pub struct RaftStatus {
     /// The other members that responded within the last election timeout. Empty unless this node is
     /// the leader.
     pub responsive: Vec<NodeId>,
+    /// The voters that do not count towards the failure tolerance. Every member knows them.
+    pub unhealthy: BTreeMap<NodeId, VoterProblem>,
     /// The error that stopped the store, if any.
     pub fatal: Option<String>,
     /// Where the state came from at startup, and any corruption that was found.
@@ -112,6 +117,7 @@ impl RaftStatus {
             learners: Arc::default(),
             matched: Vec::new(),
             responsive: Vec::new(),
+            unhealthy: BTreeMap::new(),
             fatal: None,
             recovery: Recovery {
                 source: RecoverySource::Empty,
@@ -168,6 +174,7 @@ impl RaftStatus {
             learners,
             matched: _,
             responsive,
+            unhealthy,
             fatal,
             recovery,
         } = last;
@@ -179,6 +186,7 @@ impl RaftStatus {
             && self.voters == *voters
             && self.learners == *learners
             && self.responsive == *responsive
+            && self.unhealthy == *unhealthy
             && self.fatal == *fatal
             && self.recovery == *recovery
     }

@@ -63,7 +63,10 @@ struct Inner {
     close_streams: ShutdownTrigger,
     stop_backend: mpsc::Sender<()>,
     tasks: Tasks,
+    envelope_source: std::sync::OnceLock<EnvelopeSource>,
 }
+
+type EnvelopeSource = Box<dyn Fn(&Image) -> Option<Vec<u8>> + Send + Sync>;
 
 impl Drop for Inner {
     fn drop(&mut self) {
@@ -86,6 +89,19 @@ impl Store {
     /// The applied index of the latest image; 0 for none.
     pub fn applied(&self) -> u64 {
         *self.inner.published.applied.borrow()
+    }
+
+    /// Makes every archive carry the envelope that `source` returns for its image. `source` may
+    /// block. Only the first call has an effect.
+    pub fn set_envelope_source(
+        &self,
+        source: impl Fn(&Image) -> Option<Vec<u8>> + Send + Sync + 'static,
+    ) {
+        self.inner.envelope_source.get_or_init(|| Box::new(source));
+    }
+
+    pub(crate) fn envelope(&self, image: &Image) -> Option<Vec<u8>> {
+        self.inner.envelope_source.get()?(image)
     }
 
     /// Subscribes to new images.

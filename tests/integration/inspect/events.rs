@@ -44,7 +44,9 @@ fn events_and_doctor_follow_a_change_a_dead_endpoint_and_a_dead_leader() {
     assert_eq!(wait_for_event(&mesh, "version 1", "first", 0)["version"], 1);
 
     let doctor = mesh.skein(&["doctor", "-o", "json"]).json();
-    for check in ["quorum", "nodes", "config", "versions", "clocks"] {
+    for check in [
+        "quorum", "nodes", "config", "versions", "clocks", "logs", "backups",
+    ] {
         assert_eq!(finding(&doctor, check)["outcome"], "ok", "{doctor}");
     }
     for check in ["fsync", "links"] {
@@ -61,7 +63,13 @@ fn events_and_doctor_follow_a_change_a_dead_endpoint_and_a_dead_leader() {
 
     let (leader, elections) = (mesh.leader(), events(&mesh, "", "elected").len());
     let name = mesh.nodes[leader].name.clone();
+    let other = mesh.nodes[(leader + 1) % 3].name.clone();
+    let can_stop = ["doctor", "--can-stop", &other];
+    until("a follower can stop", || mesh.skein(&can_stop).code == 0);
+    mesh.skein(&["doctor", "--can-stop", "n9"]).exits(4);
     mesh.nodes[leader].kill();
+    // No failure detector has noticed yet.
+    mesh.skein(&can_stop).exits(1);
     wait_for_event(&mesh, &name, "is down", 2);
     until("the election is on the timeline", || {
         events(&mesh, "", "elected").len() > elections

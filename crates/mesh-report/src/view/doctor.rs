@@ -1,4 +1,4 @@
-//! The `doctor` view, which has no parameters.
+//! The `doctor` view. Parameters: `fresh`, which skips cached results, and `can_stop`.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,13 +14,16 @@ pub struct Doctor {
     pub outcome: Outcome,
     /// At least one for each check.
     pub findings: Vec<Finding>,
+    /// With the parameter `can_stop`, whether that node can be stopped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub can_stop: Option<bool>,
 }
 
 /// The result of a check, for the mesh or for one node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Finding {
-    /// `quorum`, `nodes`, `clocks`, `fsync`, `links`, `versions`, `certificates` or `config`.
+    /// The name of the check, such as `quorum` or `ports`.
     pub check: String,
     /// Whether it passed.
     pub outcome: Outcome,
@@ -28,7 +31,7 @@ pub struct Finding {
     pub node: Option<String>,
     /// What was found.
     pub message: String,
-    /// What to do, unless it passed.
+    /// What to do. If the check passed, this is only a recommendation.
     pub remedy: Option<String>,
 }
 

@@ -65,7 +65,8 @@ pub struct NodeRow {
     pub name: String,
     /// `leader`, `follower`, `learner`, `candidate`, `agent` or `none`.
     pub role: String,
-    /// `synced`, `waiting` (for a roll-out), `stale`, `refused` or `down`.
+    /// `synced`, `waiting` (for a roll-out), `stale`, `refused`, `unhealthy` (as a voter),
+    /// `unknown` or `down`.
     pub state: String,
     /// Its zone, or empty.
     pub zone: String,

@@ -12,3 +12,4 @@ pub(crate) mod metrics;
 mod process;
 pub(crate) mod publish;
 mod revision_clock;
+mod voters;

@@ -1,6 +1,7 @@
 //! Read access to the mesh's services, their addresses and their instances, as this node sees them.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mesh_report::view::{InstanceHealth, InstanceRow, ServiceInstances};
@@ -40,6 +41,17 @@ impl Catalog {
             ports: service.ports.to_vec(),
             instances,
         }
+    }
+
+    /// The service port of each node that has registered an instance, by the node's name.
+    pub(crate) fn service_ports(&self) -> BTreeMap<String, SocketAddr> {
+        let config = self.config();
+        let listed = config
+            .services
+            .values()
+            .flat_map(|it| self.instances_of(it));
+        let instances = listed.filter_map(|it| it.endpoint.instance);
+        instances.map(|it| (it.node.to_string(), it.via)).collect()
     }
 
     pub(super) fn config(&self) -> Arc<CompiledConfig> {

@@ -889,6 +889,94 @@ pub struct DataKeys {
     #[prost(bytes = "bytes", tag = "1")]
     pub sealed: ::prost::bytes::Bytes,
 }
+/// What one member observes. Since 0.3, a probe and its response each carry one in their metadata.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Observation {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    /// It hears from this term's leader, and has caught up since it started.
+    #[prost(bool, tag = "3")]
+    pub follows: bool,
+    /// Its state differs from the majority's.
+    #[prost(bool, tag = "4")]
+    pub corrupt: bool,
+    /// The voters that have responded to its probes recently.
+    #[prost(uint64, repeated, tag = "5")]
+    pub reached: ::prost::alloc::vec::Vec<u64>,
+    /// The voters whose probes keep failing.
+    #[prost(uint64, repeated, tag = "6")]
+    pub unreachable: ::prost::alloc::vec::Vec<u64>,
+    /// One for each voter, if it leads with a quorum.
+    #[prost(message, repeated, tag = "7")]
+    pub verdicts: ::prost::alloc::vec::Vec<VoterVerdict>,
+}
+/// The leader's judgement of one voter.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VoterVerdict {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    #[prost(enumeration = "voter_verdict::Health", tag = "2")]
+    pub health: i32,
+    /// The other end of a broken link.
+    #[prost(uint64, tag = "3")]
+    pub peer_id: u64,
+}
+/// Nested message and enum types in `VoterVerdict`.
+pub mod voter_verdict {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Health {
+        Unconfirmed = 0,
+        Healthy = 1,
+        Silent = 2,
+        Lagging = 3,
+        Corrupt = 4,
+        CannotReach = 5,
+        UnreachableFrom = 6,
+    }
+    impl Health {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unconfirmed => "UNCONFIRMED",
+                Self::Healthy => "HEALTHY",
+                Self::Silent => "SILENT",
+                Self::Lagging => "LAGGING",
+                Self::Corrupt => "CORRUPT",
+                Self::CannotReach => "CANNOT_REACH",
+                Self::UnreachableFrom => "UNREACHABLE_FROM",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNCONFIRMED" => Some(Self::Unconfirmed),
+                "HEALTHY" => Some(Self::Healthy),
+                "SILENT" => Some(Self::Silent),
+                "LAGGING" => Some(Self::Lagging),
+                "CORRUPT" => Some(Self::Corrupt),
+                "CANNOT_REACH" => Some(Self::CannotReach),
+                "UNREACHABLE_FROM" => Some(Self::UnreachableFrom),
+                _ => None,
+            }
+        }
+    }
+}
 /// Generated server implementations.
 pub mod raft_server {
     #![allow(missing_docs)]

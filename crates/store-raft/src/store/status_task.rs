@@ -1,5 +1,6 @@
 //! The task that translates openraft's metrics into the store's [`RaftStatus`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,9 +12,12 @@ use openraft::{Instant, RaftMetrics, ServerState};
 use tokio::sync::watch;
 
 use crate::election::leader_liveness::LeaderLiveness;
+use crate::health::evidence::PeerEvidence;
+use crate::health::judge::{Inputs, Judge};
 use crate::log::LogStore;
 use crate::recovery::Recovery;
 use crate::status::counters::AtomicCounters;
+use crate::status::integrity::Integrity;
 use crate::status::{Leader, RaftStatus, Role, members};
 use crate::transport::Links;
 use crate::transport::acks::LeaderAcks;
@@ -40,6 +44,9 @@ pub(crate) struct StatusTask {
     pub(crate) server: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     pub(crate) status: watch::Sender<RaftStatus>,
     pub(crate) counters: Arc<AtomicCounters>,
+    pub(crate) integrity: watch::Receiver<Integrity>,
+    pub(crate) evidence: watch::Receiver<BTreeMap<NodeId, PeerEvidence>>,
+    pub(crate) judge: Judge,
     /// The most recent known leader.
     pub(crate) last_leader: Option<NodeId>,
     /// The membership in the last published status.
@@ -67,6 +74,8 @@ impl StatusTask {
             status.leader = None;
             status.quorum = false;
         });
+        (self.links.evidence.own)
+            .send_modify(|own| (own.follows, own.verdicts) = (false, Vec::new()));
     }
 
     /// Waits for a change or the refresh interval. Returns whether openraft's core is still
@@ -80,6 +89,7 @@ impl StatusTask {
         tokio::select! {
             changed = self.server.changed() => changed.is_ok(),
             is_running = progress => is_running,
+            _ = self.evidence.changed() => true,
             () = tokio::time::sleep(REFRESH_INTERVAL) => true,
         }
     }
@@ -108,15 +118,36 @@ impl StatusTask {
         let lost = metrics.last_quorum_acked.is_some() && !self.has_quorum(&metrics);
         self.acks
             .set_quorum_lost(lost.then_some(metrics.current_term));
+        let mut next = self.translate(&metrics, &self.status.borrow());
+        if !same {
+            (next.voters, next.learners) = members(&metrics.membership_config);
+        }
+        self.judge_voters(&metrics, &mut next);
         self.status.send_if_modified(|status| {
-            let mut next = self.translate(&metrics, status);
-            if !same {
-                (next.voters, next.learners) = members(&metrics.membership_config);
-            }
             let notify = !next.differs_only_in_progress(status);
             *status = next;
             notify
         });
+    }
+
+    fn judge_voters(&mut self, metrics: &RaftMetrics<Types>, status: &mut RaftStatus) {
+        let acks = metrics.heartbeat.iter().flatten();
+        let first_commit = *self.liveness.first_commit().borrow();
+        let is_corrupt = self.integrity.borrow().corruption.is_some();
+        let (problems, observation) = self.judge.judge(&Inputs {
+            status,
+            peers: &self.evidence.borrow_and_update(),
+            ack_ages: acks
+                .filter_map(|(id, at)| Some((*id, at.as_ref()?.elapsed())))
+                .collect(),
+            has_caught_up: first_commit.is_some_and(|index| status.last_log >= index),
+            is_corrupt,
+            timings: self.links.timings,
+            now: std::time::Instant::now(),
+        });
+        status.unhealthy = problems;
+        (self.links.evidence.own)
+            .send_if_modified(|own| std::mem::replace(own, observation) != *own);
     }
 
     fn translate(&self, metrics: &RaftMetrics<Types>, last: &RaftStatus) -> RaftStatus {

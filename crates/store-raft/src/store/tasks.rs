@@ -17,6 +17,7 @@ use crate::corruption_check::{IntegrityMonitor, digest};
 use crate::election::failover::Failover;
 use crate::election::follower_lease;
 use crate::election::leader_liveness::LeaderLiveness;
+use crate::health::judge::Judge;
 use crate::log::LogStore;
 use crate::proposal::Proposer;
 use crate::read_index::{self, Reads};
@@ -92,6 +93,7 @@ impl Components {
         };
         tasks.spawn("read rounds", rounds.run());
         let inner = Arc::new(Inner {
+            envelope_source: std::sync::OnceLock::new(),
             version,
             peer_tls,
             log,
@@ -137,6 +139,9 @@ impl Components {
             server: self.raft.server_metrics(),
             status,
             counters: counters.clone(),
+            integrity: self.monitor.watch(),
+            evidence: self.links.evidence.peers.subscribe(),
+            judge: Judge::default(),
             last_leader: None,
             last_membership: None,
         };

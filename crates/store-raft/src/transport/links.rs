@@ -18,6 +18,7 @@ use tonic::{Response, Status};
 
 use super::{CallResult, connection, unreachable};
 use crate::config::timings::Timings;
+use crate::health::evidence::Evidence;
 use crate::transport::addresses::Addresses;
 use crate::transport::identity::LocalIdentity;
 
@@ -74,6 +75,7 @@ pub(crate) struct Links {
     pub(crate) identity: Arc<LocalIdentity>,
     pub(crate) addresses: Arc<Addresses>,
     pub(crate) timings: Timings,
+    pub(crate) evidence: Evidence,
     tls: Option<Dialer>,
     /// At most one entry for each member.
     links: Mutex<BTreeMap<NodeId, Link>>,
@@ -87,6 +89,7 @@ impl Links {
             identity,
             addresses: Arc::default(),
             timings,
+            evidence: Evidence::default(),
             tls,
             links: Mutex::default(),
             votes: Arc::default(),
@@ -99,6 +102,7 @@ impl Links {
 
     /// Keeps a link for each of these members, and closes all others.
     pub(crate) fn set_members(&self, members: &BTreeSet<NodeId>) {
+        (self.evidence.peers).send_modify(|peers| peers.retain(|id, _| members.contains(id)));
         let mut links = self.lock();
         links.retain(|id, _| members.contains(id));
         for id in members.iter().filter(|id| **id != self.identity.node()) {

@@ -1,69 +1,146 @@
 //! Probes of the links to other members.
 //!
-//! A probe keeps the control connection open and measures
-//! its round trip. Never affects an election: only Raft's own messages do.
+//! A probe keeps the control connection open, measures its round trip, and exchanges observations
+//! for [`crate::health`]. It never affects an election: only Raft's own messages do.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use model::MeshId;
+use model::{MeshId, NodeId};
 use store_api::skeinpb as pb;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{sleep, timeout};
+use tonic::Response;
 
-use super::Links;
+use super::{CallResult, Links};
+use crate::health::evidence::PROBE_INTERVAL;
 use crate::status::{Member, RaftStatus, Role};
 use crate::transport::identity::PeerMetadata;
 
-/// The pause between two rounds of probes.
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest pause between two probes of one member.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
 
-/// Probes until its task is aborted.
-pub(crate) async fn run(links: Arc<Links>, status: watch::Receiver<RaftStatus>) {
+/// The members to probe, and how.
+#[derive(PartialEq)]
+struct Plan {
+    mesh: Option<MeshId>,
+    targets: Vec<Member>,
+    /// The leader, if it runs 0.2 and so sends no verdicts.
+    legacy_leader: Option<NodeId>,
+}
+
+/// Probes until its task is aborted. A member that does not respond delays no other's probes.
+pub(crate) async fn run(links: Arc<Links>, mut status: watch::Receiver<RaftStatus>) {
+    let mut evidence = links.evidence.peers.subscribe();
     loop {
-        let (mesh, targets) = {
-            let status = status.borrow();
-            (status.mesh_id, targets(&status))
-        };
-        let ids: BTreeSet<_> = targets.iter().map(|member| member.id).collect();
-        links.keep_probed(&ids);
-        if let Some(mesh) = mesh {
-            let mut probes = Vec::new();
-            for member in targets {
-                probes.push(probe(&links, mesh, member));
-            }
-            join_all(probes).await;
+        let plan = Plan::new(&status.borrow_and_update(), &links);
+        links.keep_probed(&plan.targets.iter().map(|member| member.id).collect());
+        let mut probes = Vec::new();
+        for member in &plan.targets {
+            probes.extend(
+                plan.mesh
+                    .map(|mesh| keep_probing(&links, mesh, member, plan.legacy_leader)),
+            );
         }
-        tokio::time::sleep(PROBE_INTERVAL).await;
+        let outdated = async {
+            while Plan::new(&status.borrow_and_update(), &links) == plan {
+                tokio::select! {
+                    Ok(()) = status.changed() => {}
+                    _ = evidence.changed() => {}
+                }
+            }
+        };
+        let has_targets = !probes.is_empty();
+        tokio::select! {
+            _ = join_all(probes), if has_targets => {}
+            () = outdated => {}
+        }
     }
 }
 
-/// Voters probe each other, and the leader and each learner probe each other. So the number of
-/// connections grows with the number of learners, not with its square.
-fn targets(status: &RaftStatus) -> Vec<Member> {
-    let votes = |id| status.voters.iter().any(|voter| voter.id == id);
-    let leader = status.leader.as_ref().map(|leader| leader.id);
-    let is_target = |member: &&Member| match status.role {
-        Role::Stopped => false,
-        Role::Leader => true,
-        Role::Follower | Role::Candidate => votes(member.id),
-        Role::Learner => leader == Some(member.id),
-    };
-    let others = status.members().filter(|member| member.id != status.id);
-    others.filter(is_target).cloned().collect()
+impl Plan {
+    /// Voters probe each other, and the leader and each learner probe each other. So the number of
+    /// connections grows with the number of learners, not with its square.
+    fn new(status: &RaftStatus, links: &Links) -> Self {
+        let votes = |id| status.voters.iter().any(|voter| voter.id == id);
+        let leader = status.leader.as_ref().map(|leader| leader.id);
+        let legacy_leader = leader.filter(|id| links.evidence.is_legacy(*id));
+        let is_target = |member: &&Member| match status.role {
+            Role::Stopped => false,
+            Role::Leader => true,
+            Role::Learner if legacy_leader.is_none() => leader == Some(member.id),
+            Role::Follower | Role::Candidate | Role::Learner => votes(member.id),
+        };
+        let others = status.members().filter(|member| member.id != status.id);
+        Self {
+            mesh: status.mesh_id,
+            targets: others.filter(is_target).cloned().collect(),
+            legacy_leader,
+        }
+    }
 }
 
-async fn probe(links: &Links, mesh: MeshId, member: Member) {
-    let Ok(mut client) = links.control(member.id, &member.peer_addr) else {
-        return links.probed(member.id, None);
-    };
+async fn keep_probing(links: &Links, mesh: MeshId, member: &Member, legacy_leader: Option<NodeId>) {
+    let (id, evidence) = (member.id, &links.evidence);
+    let (mut own, metadata) = (evidence.own.subscribe(), PeerMetadata::new(mesh, id));
+    loop {
+        own.mark_unchanged();
+        let started = Instant::now();
+        let responded = probe(links, &metadata, member).await.is_ok();
+        links.probed(id, responded.then(|| started.elapsed()));
+        if !responded {
+            evidence.update(id, |peer| peer.is_failing = true);
+        } else if legacy_leader.is_some_and(|leader| leader != id)
+            && evidence.is_legacy(id)
+            && let Ok(Some(term)) = followed_term(links, &metadata, member).await
+        {
+            evidence.update(id, |peer| peer.followed = Some((term, Instant::now())));
+        }
+        sleep(PAUSE_MIN).await;
+        let _ = timeout(PROBE_INTERVAL - PAUSE_MIN, own.changed()).await;
+    }
+}
+
+async fn probe(links: &Links, metadata: &PeerMetadata, member: &Member) -> CallResult<()> {
+    let (mut client, evidence) = (
+        links.control(member.id, &member.peer_addr)?,
+        &links.evidence,
+    );
     // Every version responds to an empty verdict at once, without touching Raft or the disk.
-    let request =
-        PeerMetadata::new(mesh, member.id).request(pb::JudgeStateRequest { verdict: None });
-    let started = Instant::now();
-    let response = links.call(member.id, links.timings.call(), client.judge_state(request));
-    let responded = response.await.is_ok();
-    links.probed(member.id, responded.then(|| started.elapsed()));
+    let mut request = metadata.request(pb::JudgeStateRequest { verdict: None });
+    evidence.attach(request.metadata_mut());
+    let call = async {
+        Ok(Response::new(
+            client.judge_state(request).await?.into_parts().0,
+        ))
+    };
+    let headers = links.call(member.id, links.timings.call(), call).await?;
+    let now = Instant::now();
+    let is_legacy = !evidence.receive(&headers, now);
+    evidence.update(member.id, |peer| {
+        (peer.reached_at, peer.is_failing, peer.is_legacy) = (Some(now), false, is_legacy);
+    });
+    Ok(())
+}
+
+/// The term of the leader that a 0.2 member hears from. A pre-vote changes nothing, and only the
+/// follower's lease rejects one without reporting the end of the log.
+async fn followed_term(
+    links: &Links,
+    metadata: &PeerMetadata,
+    member: &Member,
+) -> CallResult<Option<u64>> {
+    let mut client = links.control(member.id, &member.peer_addr)?;
+    let request = metadata.request(pb::VoteRequest {
+        vote: Some(pb::Vote::default()),
+        ..pb::VoteRequest::default()
+    });
+    let reply = links
+        .call(member.id, links.timings.call(), client.pre_vote(request))
+        .await?;
+    let leased = reply
+        .vote
+        .filter(|vote| vote.committed && reply.last_log_id.is_none());
+    Ok(leased.map(|vote| vote.term))
 }

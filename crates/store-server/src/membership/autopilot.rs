@@ -175,12 +175,21 @@ fn plan_removal(
         return Some(Change::RemoveLearner(learner.id));
     }
     let voter = status.voters.iter().find(|voter| is_removable(voter.id))?;
-    let remaining = || status.voters.iter().filter(|other| other.id != voter.id);
-    let responsive = remaining()
-        .filter(|other| is_responsive(status, other.id))
-        .count();
-    let count = remaining().count();
-    (count >= VOTERS_MIN && responsive > count / 2).then_some(Change::RemoveVoter(voter.id))
+    (status.voters.len() > VOTERS_MIN && keeps_quorum_without(status, voter.id))
+        .then_some(Change::RemoveVoter(voter.id))
+}
+
+/// Whether a majority of the voters other than `id` is healthy.
+pub(crate) fn keeps_quorum_without(status: &RaftStatus, id: NodeId) -> bool {
+    let remaining = || status.voters.iter().filter(|voter| voter.id != id);
+    let healthy = remaining().filter(|voter| is_healthy(status, voter.id));
+    healthy.count() > remaining().count() / 2
+}
+
+/// Whether a change may rely on the voter. The judgement forgives a short silence, but a change
+/// that loses the quorum cannot be undone.
+pub(crate) fn is_healthy(status: &RaftStatus, id: NodeId) -> bool {
+    !status.unhealthy.contains_key(&id) && is_responsive(status, id)
 }
 
 /// Whether the member is this leader itself or currently responds to it.

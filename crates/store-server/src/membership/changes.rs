@@ -19,7 +19,9 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::forward::client::{RESPONSE_TIMEOUT, client, connect};
-use crate::membership::autopilot::{Liveness, MemberState, caught_up, is_responsive};
+use crate::membership::autopilot::{
+    Liveness, MemberState, caught_up, is_healthy, is_responsive, keeps_quorum_without,
+};
 use crate::membership::cluster_version::ClusterVersion;
 use crate::membership::join_handler::check_unique;
 use crate::request::error::WriteError;
@@ -79,13 +81,13 @@ impl MembershipChanges {
         Ok(pb::ChangedMembers { added, members })
     }
 
-    /// The Raft status once all voters that are not known to be dead have responded, or after a
+    /// The Raft status once all voters that are not known to be dead are healthy, or after a
     /// timeout.
     async fn settled_status(&self) -> RaftStatus {
         let mut statuses = self.store.status_watch();
         let is_settled = |status: &RaftStatus| {
             let is_known =
-                |id| is_responsive(status, id) || self.liveness.state(id) == MemberState::Dead;
+                |id| is_healthy(status, id) || self.liveness.state(id) == MemberState::Dead;
             let all = || status.voters.iter().all(|voter| is_known(voter.id));
             status.role != Role::Leader || (status.quorum && all())
         };
@@ -263,7 +265,7 @@ pub(crate) fn joinable(
     })
 }
 
-/// Checks that a quorum of the remaining voters currently responds.
+/// Checks that a quorum of the remaining voters is healthy.
 fn check_remove(status: &RaftStatus, id: NodeId) -> Result<(), Status> {
     if status.member(id).is_none() {
         return Err(errors::member_not_found());
@@ -271,12 +273,7 @@ fn check_remove(status: &RaftStatus, id: NodeId) -> Result<(), Status> {
     if !status.voters.iter().any(|voter| voter.id == id) {
         return Ok(());
     }
-    let remaining = || status.voters.iter().filter(|voter| voter.id != id);
-    let responsive = remaining()
-        .filter(|voter| is_responsive(status, voter.id))
-        .count();
-    let count = remaining().count();
-    if count == 0 || responsive < count / 2 + 1 {
+    if !keeps_quorum_without(status, id) {
         return Err(errors::member_not_enough_started());
     }
     Ok(())

@@ -47,6 +47,13 @@ impl AttachedAgents {
         Err(FetchError::Call(printable.take(ERROR_CHARS_MAX).collect()))
     }
 
+    /// The agents whose streams are open.
+    pub(super) fn names(&self) -> Vec<NodeName> {
+        let agents = self.lock();
+        let open = agents.iter().filter(|(_, calls)| !calls.is_closed());
+        open.map(|(name, _)| name.clone()).collect()
+    }
+
     /// Registers a stream, which ends the agent's previous one.
     fn attach(&self, name: NodeName) -> mpsc::Receiver<QueuedCall> {
         let (calls, queue) = mpsc::channel(QUEUED_CALLS_MAX);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use control_api::report::ReportReply;
 use control_api::report::reporting_client::ReportingClient;
+use futures_util::TryStreamExt as _;
 use tls::Dialer;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
@@ -24,6 +25,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The wait after a stream ends. It doubles while streams keep failing.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(4);
+/// The calls of one server that are served at once, so that a checkup delays no other report.
+const CALLS_MAX: usize = 4;
 
 /// Keeps a stream open to each server in the agent's trust document. Never returns.
 pub(crate) async fn attach_to_servers(identity: LocalIdentity, local: LocalReports) {
@@ -84,8 +87,8 @@ async fn serve(
     let (replies, outgoing) = mpsc::channel(1);
     let mut client = ReportingClient::new(channel);
     let response = client.attach(ReceiverStream::new(outgoing)).await?;
-    let mut calls = response.into_inner();
-    while let Some(call) = calls.message().await? {
+    let (calls, replies) = (response.into_inner(), &replies);
+    let served = calls.try_for_each_concurrent(CALLS_MAX, |call| async move {
         let mut reply = ReportReply {
             id: call.id,
             ..ReportReply::default()
@@ -94,7 +97,10 @@ async fn serve(
             Ok(report) => reply.report = report,
             Err(error) => reply.error = format!("it {error}"),
         }
-        replies.send(reply).await?;
-    }
-    Ok(())
+        replies
+            .send(reply)
+            .await
+            .map_err(|_| tonic::Status::cancelled("the stream is closed"))
+    });
+    Ok(served.await?)
 }

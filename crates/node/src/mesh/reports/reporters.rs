@@ -10,7 +10,7 @@ use control_api::report::reports_server::ReportsServer;
 use futures_util::future::join_all;
 use lifecycle::Shutdown;
 use mesh_gossip::{Liveness, Peers};
-use mesh_report::report::{Report, ReportRequest};
+use mesh_report::report::{DialTarget, Report, ReportRequest};
 use model::NodeName;
 use tls::Dialer;
 use tokio::sync::{Semaphore, watch};
@@ -60,6 +60,7 @@ pub(crate) struct Reporters {
     peers: watch::Receiver<Arc<Peers>>,
     servers: Arc<PeerClients>,
     agents: AttachedAgents,
+    includes_unseen: bool,
 }
 
 /// Where a node's report comes from.
@@ -85,6 +86,7 @@ impl Reporters {
             peers,
             servers: Arc::new(PeerClients::new(tls)),
             agents: AttachedAgents::default(),
+            includes_unseen: false,
         }
     }
 
@@ -113,6 +115,33 @@ impl Reporters {
     /// Asks every node, this one included. An agent gets only its own report.
     pub(crate) async fn all(&self, request: &ReportRequest) -> Fetched {
         self.fetch(self.sources(), request).await
+    }
+
+    /// Reporters that also try the nodes that gossip has lost, which may cost a timeout.
+    pub(crate) fn including_unseen(&self) -> Self {
+        Self {
+            includes_unseen: true,
+            ..self.clone()
+        }
+    }
+
+    /// Asks every node for a checkup in which it dials its ports in `plan`. All are asked at once,
+    /// because the responses are small, and each may wait for a blocked port.
+    pub(crate) async fn checkups(&self, mut plan: BTreeMap<String, Vec<DialTarget>>) -> Fetched {
+        let mut calls = Vec::new();
+        for (name, source) in self.sources() {
+            let request = ReportRequest {
+                checkup: Some(plan.remove(name.as_str()).unwrap_or_default()),
+                ..ReportRequest::default()
+            };
+            calls.push(async move { self.fetch([(name, source)].into(), &request).await });
+        }
+        let mut all = Fetched::default();
+        for fetched in join_all(calls).await {
+            all.reports.extend(fetched.reports);
+            all.missing.extend(fetched.missing);
+        }
+        all
     }
 
     /// Asks the nodes with these names.
@@ -163,6 +192,22 @@ impl Reporters {
         if self.info.is_agent() {
             (sources.values_mut()).for_each(|source| *source = Err(FetchError::NotAServer));
         }
+        if self.includes_unseen {
+            let departed = peers.iter().filter(|peer| peer.liveness == Liveness::Left);
+            let departed = Vec::from_iter(departed.map(|peer| &peer.metadata.identity.name));
+            let attached = self
+                .agents
+                .names()
+                .into_iter()
+                .filter(|it| !departed.contains(&it));
+            sources.extend(attached.map(|name| (name, Ok(Source::Agent))));
+        }
+        let links = self
+            .store
+            .get()
+            .map(|store| store.peer_stats())
+            .unwrap_or_default();
+        let may_respond = |id| links.get(&id).is_none_or(|link| link.active != Some(false));
         // An agent can falsify gossip, so the records of members take precedence.
         let status = self.store.get().map(|store| store.status());
         for member in status.iter().flat_map(|status| status.members()) {
@@ -173,6 +218,9 @@ impl Reporters {
                 Some(Liveness::Alive) => Ok(Source::PeerPort(member.peer_addr.clone())),
                 _ if matches!(sources.get(&name), Some(Ok(_))) => continue,
                 Some(Liveness::Left) => Err(FetchError::Left),
+                _ if self.includes_unseen && may_respond(member.id) => {
+                    Ok(Source::PeerPort(member.peer_addr.clone()))
+                }
                 Some(Liveness::Down) | None => Err(FetchError::Down),
             };
             sources.insert(name, source);

@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime};
 
 use control_api::v1;
-use mesh_gossip::{Liveness, NodeMetadata, Peers};
+use mesh_gossip::{Liveness, NodeMetadata, Peers, VoterInfo};
 use model::{ConfigRevision, HostPort, MeshId, NodeId};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role};
@@ -16,8 +16,8 @@ use store_raft::{RaftStatus, Role};
 use crate::base::state::hold;
 use crate::base::state::info::client_address;
 use crate::config::staging::waiting::WaitingNodes;
-use crate::observe::status::agents;
 use crate::observe::status::revision_clock::{RevisionClock, STALE_AFTER};
+use crate::observe::status::{agents, voters};
 
 /// Builds the mesh status, and remembers when each config revision was first seen.
 #[derive(Debug, Default)]
@@ -31,6 +31,7 @@ pub(crate) struct Inputs<'a> {
     /// This node's metadata.
     pub(crate) local: &'a NodeMetadata,
     pub(crate) raft: &'a RaftStatus,
+    pub(crate) voters: &'a [VoterInfo],
     pub(crate) peers: &'a Peers,
     /// The newest local image.
     pub(crate) image: &'a Image,
@@ -71,6 +72,15 @@ impl StatusBoard {
                 true => v1::Role::None,
                 false => role(inputs.raft, *id, leader),
             });
+        }
+        for voter in inputs.voters {
+            let has_left = inputs
+                .peers
+                .peer(voter.id)
+                .is_some_and(|it| it.liveness == Liveness::Left);
+            if let Some(node) = nodes.get_mut(&voter.id).filter(|_| !has_left) {
+                voters::apply(voter, node);
+            }
         }
         agents::complete(inputs.image, &agent_ids, &mut nodes);
         let agreed = inputs.image.meta().version;
@@ -285,13 +295,6 @@ fn role(raft: &RaftStatus, id: NodeId, leader: Option<NodeId>) -> v1::Role {
     } else {
         v1::Role::None
     }
-}
-
-/// How many more voters may fail before the store loses its quorum; `None` while the members are
-/// not known.
-pub(crate) fn failure_tolerance(raft: &RaftStatus, status: &v1::StatusResponse) -> Option<usize> {
-    let voters: Vec<u64> = raft.voters.iter().map(|voter| voter.id.0).collect();
-    control_api::failure_tolerance(status, &voters)
 }
 
 /// Seconds since the Unix epoch; 0 for an earlier time.

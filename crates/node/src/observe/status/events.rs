@@ -13,6 +13,7 @@ use store_raft::RaftStatus;
 use tokio::sync::watch;
 
 use crate::base::state::event_log::EventLog;
+use crate::observe::status::voters;
 
 /// The Raft status changes with every write, and is read at most this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -64,8 +65,13 @@ fn peer_event(name: &NodeName, liveness: Liveness, is_same_process: bool) -> eve
     event::Event::new(EventKind::Node, name, message).with_severity(severity)
 }
 
-/// Logs elections, the loss and recovery of the quorum, and membership changes.
-pub(crate) async fn log_raft(mut statuses: watch::Receiver<RaftStatus>, events: EventLog) {
+/// Logs elections, the loss and recovery of the quorum, and changes of the members and their health.
+pub(crate) async fn log_raft(statuses: watch::Receiver<RaftStatus>, events: EventLog) {
+    let health = voters::log_changes(statuses.clone(), events.clone());
+    tokio::join!(health, log_elections(statuses, events));
+}
+
+async fn log_elections(mut statuses: watch::Receiver<RaftStatus>, events: EventLog) {
     let mut history = History::default();
     loop {
         let status = statuses.borrow_and_update().clone();

@@ -10,7 +10,7 @@ use model::ConfigRevision;
 use proxy_dns::DnsDiscovery;
 use proxy_server::{ClusterError, FilterError};
 use store_mvcc::Image;
-use store_raft::{RaftStatus, Store};
+use store_raft::{RaftStatus, Role, Store};
 use tokio::sync::watch;
 
 use crate::base::net::certificates::Certificates;
@@ -22,7 +22,7 @@ use crate::mesh::discovery::registrations::Registrations;
 use crate::mesh::membership::MembershipStatus;
 use crate::observe::status::board::{Inputs, StatusBoard};
 use crate::observe::status::load::Load;
-use crate::observe::status::metadata;
+use crate::observe::status::{metadata, voters};
 use crate::trust::identity::local::LocalIdentity;
 
 /// The most invalid registrations that are gossiped. The metrics have the full count.
@@ -44,6 +44,14 @@ pub(crate) struct StatusSources {
     pub(crate) membership: watch::Receiver<MembershipStatus>,
     pub(crate) load: watch::Receiver<Load>,
     pub(crate) task_failures: watch::Receiver<Vec<TaskFailure>>,
+}
+
+/// The mesh status, and what it means for the quorum.
+pub(crate) struct MeshHealth {
+    pub(crate) status: v1::StatusResponse,
+    /// On an agent, only the leader and the voters' ids are set.
+    pub(crate) raft: RaftStatus,
+    pub(crate) failure_tolerance: Option<usize>,
 }
 
 /// Builds status reports on demand. Cheap to clone. The sources are visible only inside `status`.
@@ -71,6 +79,8 @@ impl StatusHandle {
         // After a restore, an agent is in the new mesh before it runs that mesh's config. Peers
         // would take the old revision for a committed one.
         let is_foreign = sources.info.is_agent() && active.mesh_id != identity.mesh_id;
+        let raft = sources.store.get().map(|store| store.status());
+        let leading = raft.filter(|raft| raft.role == Role::Leader && raft.quorum);
         let state = NodeState {
             config_revision: match is_foreign {
                 true => ConfigRevision::default(),
@@ -86,25 +96,43 @@ impl StatusHandle {
             workers: sources.info.options.workers,
             load_percent,
             challenge_revision: *sources.challenge_revision.borrow(),
+            quorum: leading.as_ref().map(voters::describe),
         };
         NodeMetadata { identity, state }
     }
 
     /// The status of every node, as seen from this one.
     pub(crate) fn mesh_status(&self) -> v1::StatusResponse {
+        self.mesh_health().status
+    }
+
+    /// The same, with the voters of that moment.
+    pub(crate) fn mesh_health(&self) -> MeshHealth {
         let info = &self.sources.info;
         let peers = self.sources.gossip.peers().borrow().clone();
         let store = self.sources.store.get();
         let not_open = || RaftStatus::not_open(info.id, info.mesh_id());
-        self.board.status(&Inputs {
+        let mut raft = store.as_ref().map_or_else(not_open, Store::status);
+        let quorum = match info.is_agent() {
+            true => voters::adopt_gossiped(&peers, &mut raft).unwrap_or_default(),
+            false => voters::describe(&raft),
+        };
+        let status = self.board.status(&Inputs {
             local: &self.metadata(),
-            raft: &store.as_ref().map_or_else(not_open, Store::status),
+            raft: &raft,
+            voters: &quorum.voters,
             peers: &peers,
             image: &store.as_ref().map_or_else(Image::default, Store::image),
             quota_bytes: info.options.limits.quota_bytes,
             started: info.started,
             now: Instant::now(),
-        })
+        });
+        let voters: Vec<u64> = raft.voters.iter().map(|voter| voter.id.0).collect();
+        MeshHealth {
+            failure_tolerance: control_api::failure_tolerance(&status, &voters),
+            status,
+            raft,
+        }
     }
 
     /// The newest config revision that the local store or any peer is known to have.
@@ -119,6 +147,18 @@ impl StatusHandle {
         let store = self.sources.store.get();
         store.is_some_and(|store| store.status().is_member())
             || self.sources.info.received_revision().is_some()
+    }
+
+    /// Whether this node runs `revision` because a roll-out has not reached it.
+    pub(crate) fn is_waiting(&self, revision: ConfigRevision) -> bool {
+        self.board
+            .waiting()
+            .contains(&self.sources.info.options.name, revision)
+    }
+
+    /// Set while another mesh takes this node's address for one of its own.
+    pub(crate) fn other_mesh_warning(&self) -> Option<String> {
+        self.sources.identity.as_ref()?.other_mesh_warning()
     }
 
     /// The most serious problem of the control plane, if any. The proxy keeps serving regardless.

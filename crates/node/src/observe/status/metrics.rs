@@ -15,7 +15,6 @@ use telemetry::Registry;
 use crate::config::staging::record;
 use crate::mesh::backup::BackupStats;
 use crate::mesh::discovery::dns;
-use crate::observe::status::board::failure_tolerance;
 use crate::observe::status::handle::StatusHandle;
 use crate::observe::status::process::ProcessCollector;
 
@@ -73,6 +72,7 @@ impl Collector for NodeCollector {
             encode_integrity(&mut out, &store)?;
             self.encode_raft(&mut out, &store)?;
         }
+        self.encode_tolerance(&mut out)?;
         let dropped = ConstCounter::new(telemetry::dropped_log_lines());
         let help = "Log lines dropped because stderr was blocked or failed";
         let (name, kind) = ("skein_log_lines_dropped", dropped.metric_type());
@@ -88,12 +88,7 @@ impl NodeCollector {
         out.put("skein_config_revision", help, active.revision().0)?;
         let help =
             "1 while this node runs the previous config because a roll-out has not reached it";
-        let name = &sources.info.options.name;
-        let is_waiting = self
-            .status
-            .board
-            .waiting()
-            .contains(name, active.revision());
+        let is_waiting = self.status.is_waiting(active.revision());
         out.put("skein_rollout_waiting", help, is_waiting)?;
         let help = "Errors in resources that this node could not apply";
         let refused = self.status.refused(&active).len();
@@ -137,8 +132,11 @@ impl NodeCollector {
         let help = "Index of the last applied entry";
         out.put("skein_raft_applied_index", help, raft.applied)?;
         let members = raft.voters.len() + raft.learners.len();
-        out.put("skein_raft_members", "Voters and learners", members)?;
-        if let Some(tolerance) = failure_tolerance(&raft, &self.status.mesh_status()) {
+        out.put("skein_raft_members", "Voters and learners", members)
+    }
+
+    fn encode_tolerance(&self, out: &mut Gauges<'_>) -> fmt::Result {
+        if let Some(tolerance) = self.status.mesh_health().failure_tolerance {
             let help = "How many more voters may fail before the store loses its quorum";
             out.put("skein_raft_failure_tolerance", help, tolerance)?;
         }

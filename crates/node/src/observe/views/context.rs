@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use control_api::v1;
 use mesh_report::view::{MissingNode, Origin, ViewError};
 use store_mvcc::Image;
+use store_raft::RaftStatus;
 use tokio::sync::watch;
 
 use crate::base::state::active_config::ActiveConfig;
@@ -14,8 +15,7 @@ use crate::base::state::store::StoreHandle;
 use crate::config::cache::ConfigCache;
 use crate::config::staging::record::unix_ms;
 use crate::mesh::reports::{Fetched, Reporters};
-use crate::observe::status::board::failure_tolerance;
-use crate::observe::status::handle::StatusHandle;
+use crate::observe::status::handle::{MeshHealth, StatusHandle};
 use crate::services::catalog::Catalog;
 
 /// How often a view is worth querying, unless the size of the mesh makes that too expensive.
@@ -38,7 +38,7 @@ pub(super) struct Context {
     /// This node and the present time, with no missing nodes.
     pub(super) origin: Origin,
     pub(super) status: v1::StatusResponse,
-    pub(super) voters: usize,
+    pub(super) raft: RaftStatus,
     pub(super) failure_tolerance: Option<usize>,
     /// The newest local image, which may lag without a quorum. `None` while the store is not open.
     pub(super) image: Option<Image>,
@@ -48,9 +48,12 @@ pub(super) struct Context {
 
 impl Context {
     pub(super) fn new(sources: &ViewSources) -> Self {
-        let status = sources.status.mesh_status();
+        let MeshHealth {
+            status,
+            raft,
+            failure_tolerance,
+        } = sources.status.mesh_health();
         let store = sources.store.get();
-        let raft = store.as_ref().map(|store| store.status());
         Self {
             info: Arc::clone(&sources.info),
             origin: Origin {
@@ -59,8 +62,8 @@ impl Context {
                 refresh_ms: REFRESH.as_millis() as u64,
                 missing: Vec::new(),
             },
-            voters: raft.as_ref().map_or(0, |raft| raft.voters.len()),
-            failure_tolerance: raft.and_then(|raft| failure_tolerance(&raft, &status)),
+            raft,
+            failure_tolerance,
             status,
             image: store.map(|store| store.image()),
             config: sources.config.clone(),

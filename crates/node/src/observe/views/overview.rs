@@ -45,7 +45,7 @@ pub(super) fn build(context: &Context, snapshot: &Snapshot, xds: &Xds) -> Overvi
         mesh_id: format!("{:016x}", status.mesh_id),
         leader: Some(status.leader.clone()).filter(|name| !name.is_empty()),
         has_quorum: status.has_quorum,
-        voters: context.voters,
+        voters: context.raft.voters.len(),
         failure_tolerance: context.failure_tolerance,
         config_revision: status.config_revision,
         cluster_version: status.cluster_version.clone(),
@@ -66,11 +66,13 @@ pub(super) fn build(context: &Context, snapshot: &Snapshot, xds: &Xds) -> Overvi
 fn node_row(node: &v1::NodeStatus, snapshot: &Snapshot, rollout: Option<&Current>) -> NodeRow {
     let is_waiting = |rollout: &Current| node.name.parse().is_ok_and(|it| rollout.is_waiting(&it));
     let state = match node.state() {
+        _ if control_api::voter_problem(node).is_some() => "unhealthy",
         v1::ConfigState::Synced if rollout.is_some_and(is_waiting) => "waiting",
         v1::ConfigState::Synced => "synced",
         v1::ConfigState::Stale => "stale",
         v1::ConfigState::Refused => "refused",
-        v1::ConfigState::Down | v1::ConfigState::Unspecified => "down",
+        v1::ConfigState::Down => "down",
+        v1::ConfigState::Unspecified => "unknown",
     };
     let store = Some(node.store_fault.clone()).filter(|error| !error.is_empty());
     let refused = (node.refused.iter()).map(|it| format!("{}: {}", it.resource, it.fault));
@@ -104,7 +106,7 @@ fn quorum_problem(context: &Context) -> Option<Problem> {
     let (severity, message) = if !context.status.has_quorum {
         let message = "the store has no quorum: the proxies keep serving, but nothing can change";
         (Severity::Error, message)
-    } else if context.voters > 1 && context.failure_tolerance == Some(0) {
+    } else if context.raft.voters.len() > 1 && context.failure_tolerance == Some(0) {
         let message = "the store loses its quorum if one more server fails";
         (Severity::Warning, message)
     } else {
@@ -117,7 +119,9 @@ fn node_problem(node: &NodeRow) -> Option<Problem> {
     let name = &node.name;
     let (severity, message) = match (node.state.as_str(), node.problems.first()) {
         ("down", _) => (Severity::Error, format!("node {name} is down")),
-        ("refused" | "stale", Some(first)) => (Severity::Error, format!("node {name}: {first}")),
+        ("refused" | "stale" | "unhealthy", Some(first)) => {
+            (Severity::Error, format!("node {name}: {first}"))
+        }
         (_, Some(first)) => (Severity::Warning, format!("node {name}: {first}")),
         ("stale", None) => (
             Severity::Warning,

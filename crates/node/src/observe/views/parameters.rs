@@ -91,12 +91,13 @@ pub(super) fn truncate<T>(rows: &mut Vec<T>, limit: usize) -> usize {
 
 fn accepted(view: ViewName) -> &'static [&'static str] {
     match view {
-        ViewName::Overview | ViewName::Doctor | ViewName::Certificates | ViewName::Rollouts => &[],
+        ViewName::Overview | ViewName::Certificates | ViewName::Rollouts => &[],
         ViewName::Graph => &["search", "focus", "show", "node", "limit"],
         ViewName::Endpoints => &["cluster", "search", "state", "limit"],
         ViewName::Instances => &["service", "limit"],
+        ViewName::Doctor => &["fresh", "can_stop"],
         ViewName::Xds => &["limit"],
-        ViewName::Top => &["by", "sort", "search", "node", "limit"],
+        ViewName::Top => &["details", "by", "sort", "search", "node", "limit"],
         ViewName::Errors => &[
             "request_id",
             "node",
@@ -135,7 +136,7 @@ mod tests {
     #[test]
     fn errors_name_what_is_accepted() {
         let unknown = top(&[("serach", "x")]).unwrap_err().to_string();
-        assert!(unknown.ends_with("use by, sort, search, node, limit"));
+        assert!(unknown.ends_with("use details, by, sort, search, node, limit"));
         let bad = top(&[("by", "\u{1b}[2J"), ("limit", "-1")]).unwrap();
         let error = bad.choice("by", &[("a", 1), ("b", 2)]).unwrap_err();
         assert_eq!(error.to_string(), "invalid `by`; use a, b");

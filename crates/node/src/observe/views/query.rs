@@ -31,8 +31,6 @@ const QUERIES_MAX: usize = 256;
 const FAILURE_ENTRIES: usize = 4;
 /// The number of xDS clients in a view, unless the query has a limit.
 const XDS_CLIENTS_DEFAULT: usize = 200;
-/// How long viewers share the measurements of `doctor`.
-const DOCTOR_LIFETIME: Duration = Duration::from_secs(1);
 /// How long a topology is kept if the config and the nodes stay the same.
 const TOPOLOGY_LIFETIME: Duration = Duration::from_secs(300);
 
@@ -54,7 +52,7 @@ struct Shared {
     certificates: Cached<Reports>,
     events: Cached<Reports>,
     services: Cached<Reports>,
-    doctor: Cached<doctor::Measurements>,
+    doctor: doctor::Examiner,
 }
 
 /// One query in flight.
@@ -77,7 +75,7 @@ impl Views {
             certificates: Cached::default(),
             events: Cached::default(),
             services: Cached::default(),
-            doctor: Cached::default(),
+            doctor: doctor::Examiner::default(),
         }))
     }
 
@@ -145,13 +143,7 @@ impl Query {
                 (self.build(move |context, it| services::build(context, origin, &fetched, it)))
                     .await
             }
-            ViewName::Doctor => {
-                let reporters = &shared.sources.reporters;
-                let load = async { (doctor::measure(reporters).await, DOCTOR_LIFETIME) };
-                let measured = shared.doctor.get(|_| true, Box::pin(load)).await;
-                let xds = self.xds(usize::MAX).await;
-                (self.build(move |context, _| Ok(doctor::build(context, &measured, xds)))).await
-            }
+            ViewName::Doctor => Box::pin(self.doctor()).await,
             ViewName::Xds => {
                 let xds = self.xds(self.parameters.limit(XDS_CLIENTS_DEFAULT)?).await;
                 self.build(|_, _| Ok(xds)).await
@@ -170,6 +162,16 @@ impl Query {
                     .await
             }
         }
+    }
+
+    async fn doctor(self) -> Result<Bytes, ViewError> {
+        let shared = Arc::clone(&self.shared);
+        let measure = shared
+            .doctor
+            .measure(&shared.sources, &self.context, &self.parameters);
+        let (measured, xds) = tokio::join!(Box::pin(measure), Box::pin(self.xds(usize::MAX)));
+        let measured = measured?;
+        (self.build(move |_, it| Ok(doctor::build(&shared.sources, &measured, xds, it)))).await
     }
 
     /// Builds a view and serializes it.

@@ -118,12 +118,14 @@ pub(crate) async fn wait(
 }
 
 fn progress(status: &v1::StatusResponse, config_revision: u64) -> Progress {
-    let live = || {
-        status
-            .nodes
-            .iter()
-            .filter(|node| node.state() != v1::ConfigState::Down)
+    // A node's progress is known only from its gossip.
+    let is_seen = |node: &&v1::NodeStatus| {
+        !matches!(
+            node.state(),
+            v1::ConfigState::Down | v1::ConfigState::Unspecified
+        )
     };
+    let live = || status.nodes.iter().filter(is_seen);
     // A node at an older revision may still report REFUSED for a problem that this change fixes.
     let arrived = |node: &&v1::NodeStatus| node.config_revision >= config_revision;
     let rejected: Vec<_> = live()

@@ -3,13 +3,14 @@
 use std::io::{self, Write};
 
 use mesh_report::view::{Doctor, Outcome, ViewName};
+use model::NodeName;
 
-use super::views::ViewQuery;
+use super::views::{NO_PARAMETERS, ViewQuery};
 use crate::client::session::{MeshCommand, Session};
 use crate::error::CommandError;
 use crate::output::{Output, Report};
 
-/// Check the quorum, nodes, clocks, disks, links, versions and certificates
+/// Check the quorum, nodes, ports, disks, backups, clocks, versions and certificates
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 It exits with 1 if a check fails, and with 0 if there are only warnings. It needs no quorum. Links
@@ -17,16 +18,20 @@ are measured from the server that responds; choose it with --endpoints.
 
 Examples:
   skein doctor
-  skein doctor --strict -o json")]
+  skein doctor --strict -o json
+  skein doctor --can-stop n2 && ssh n2 sudo systemctl restart skein")]
 pub(crate) struct DoctorCommand {
     /// Exit with 1 on warnings too
     #[arg(long)]
     strict: bool,
+    /// Check only that the quorum and every service survive without this node
+    #[arg(long, value_name = "NODE")]
+    can_stop: Option<NodeName>,
 }
 
 impl MeshCommand for DoctorCommand {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let doctor: Doctor = ViewQuery::new(ViewName::Doctor).send(session).await?;
+        let doctor = self.fetch(session).await?;
         output.show(&doctor)?;
         let threshold = match self.strict {
             true => Outcome::Warning,
@@ -39,7 +44,29 @@ impl MeshCommand for DoctorCommand {
             return Ok(());
         }
         let checks = checks.join(", ");
-        Err(CommandError::failed(format!("failed checks: {checks}")))
+        Err(CommandError::failed(match &self.can_stop {
+            Some(node) => format!("do not stop {node}; failed checks: {checks}"),
+            None => format!("failed checks: {checks}"),
+        }))
+    }
+}
+
+impl DoctorCommand {
+    async fn fetch(&self, session: &Session) -> Result<Doctor, CommandError> {
+        let plain = ViewQuery::new(ViewName::Doctor);
+        let query = plain
+            .clone()
+            .with("fresh", Some(true))
+            .with("can_stop", self.can_stop.as_ref());
+        match query.send(session).await {
+            Err(error) if error.message.contains(NO_PARAMETERS) => match self.can_stop {
+                Some(_) => Err(CommandError::failed(
+                    "--can-stop needs a server that runs 0.3 or later; select one with --endpoints",
+                )),
+                None => plain.send(session).await,
+            },
+            result => result,
+        }
     }
 }
 
@@ -49,6 +76,7 @@ impl Report for Doctor {
         let width = widths.max().unwrap_or(0);
         for finding in &self.findings {
             let outcome = match finding.outcome {
+                Outcome::Ok if finding.remedy.is_some() => "note",
                 Outcome::Ok => "ok",
                 Outcome::Warning => "WARN",
                 Outcome::Failure => "FAIL",

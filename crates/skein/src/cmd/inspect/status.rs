@@ -35,8 +35,9 @@ Examples:
 
 States:
   SYNCED   runs the latest config, or the previous one while it waits for its stage of a roll-out
-  STALE    has been behind for more than 2 s, or its store has stopped
+  STALE    has been behind for more than 2 s, or does not receive the log
   REFUSED  could not apply a resource and kept its previous version; the errors are listed
+  UNKNOWN  takes part in Raft, but its gossip does not arrive
   DOWN     has failed or left")]
 pub(crate) struct Status {}
 
@@ -126,6 +127,8 @@ struct Node {
     listeners: Vec<Listener>,
     refused: Vec<Refusal>,
     warnings: Vec<Warning>,
+    /// Why it does not count towards the failure tolerance although it is up.
+    voter_error: Option<String>,
     store_error: Option<String>,
     /// The 0.1 name of `store_error`.
     store_fault: Option<String>,
@@ -252,6 +255,7 @@ impl From<v1::NodeStatus> for Node {
         Self {
             role: role_label(node.role()),
             state: state_label(node.state()),
+            voter_error: control_api::voter_problem(&node).map(str::to_owned),
             name: node.name,
             id: (node.id != 0).then_some(NodeId(node.id)),
             config_revision: node.config_revision,
@@ -349,8 +353,7 @@ impl StatusReport {
             ),
             (_, 0) => format!(
                 "warning: the store cannot tolerate another failure: not all of its {voters} \
-                 voters are up; start the missing ones, or remove them with `skein member \
-                 remove`; {source}"
+                 voters are healthy; run `skein doctor`; {source}"
             ),
             _ => format!("{spare} of {voters} voters may fail without losing the quorum; {source}"),
         }
@@ -422,7 +425,10 @@ impl Report for StatusReport {
         for node in &self.nodes {
             table.row([
                 node.name.clone(),
-                node.role.to_owned(),
+                match node.voter_error {
+                    Some(_) => format!("{} (unhealthy)", node.role),
+                    None => node.role.to_owned(),
+                },
                 node.state.to_owned(),
                 age::since(node.since_unix, self.now),
                 self.config_cell(node),

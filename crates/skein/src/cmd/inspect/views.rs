@@ -16,6 +16,9 @@ use crate::client::session::Session;
 use crate::error::CommandError;
 use crate::output::Output;
 
+/// Part of the error of a server whose version of a view takes no parameters.
+pub(super) const NO_PARAMETERS: &str = "has no parameters";
+
 /// A view with its parameters.
 #[derive(Debug, Clone)]
 pub(crate) struct ViewQuery(QueryRequest);
@@ -51,8 +54,8 @@ impl ViewQuery {
     }
 }
 
-/// Fetches a view's JSON. A server that runs 0.1 has no views, so it is skipped like one that is
-/// down, until every endpoint has had its turn.
+/// Fetches a view's JSON. A server that is too old for the view or its parameters is skipped like
+/// one that is down, until every endpoint has had its turn.
 pub(crate) async fn fetch(session: &Session, request: &QueryRequest) -> Result<Bytes, ClientError> {
     let (endpoints, skipped) = (session.endpoints().len(), &AtomicUsize::new(0));
     let call = |channel: CallChannel| {
@@ -62,10 +65,11 @@ pub(crate) async fn fetch(session: &Session, request: &QueryRequest) -> Result<B
             match client.query(request).await {
                 Ok(response) => Ok(response.into_inner().json),
                 Err(status)
-                    if status.code() == Code::Unimplemented
+                    if (status.code() == Code::Unimplemented
+                        || status.message().contains(NO_PARAMETERS))
                         && skipped.fetch_add(1, Ordering::Relaxed) + 1 < endpoints =>
                 {
-                    Err(Status::unavailable("it runs a version without views"))
+                    Err(Status::unavailable("it runs a version without this view"))
                 }
                 Err(status) => Err(status),
             }

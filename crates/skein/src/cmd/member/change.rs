@@ -7,7 +7,8 @@ use std::io::{self, Write};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use control_api::identity::IdentityInfo;
+use control_api::identity::{IdentityInfo, Role};
+use control_api::v1;
 use model::NodeId;
 use serde::Serialize;
 use store_api::errors;
@@ -21,6 +22,7 @@ use tonic::Code;
 
 use super::identities;
 use crate::client::session::{MeshCommand, Session};
+use crate::cmd::backup::snapshot::warn_of_obsolete_keys;
 use crate::error::{CommandError, ErrorKind};
 use crate::output::{Output, Report};
 
@@ -60,7 +62,7 @@ Examples:
   skein member remove n3
   skein member remove 3f2a90c1d4e5b677 -o json
 
-The removal is refused if the remaining voters could not form a quorum. A leader transfers
+The removal is refused unless most of the remaining voters are healthy. A leader transfers
 leadership first. A removed node that is still running keeps serving its current config. Its id is
 never accepted again; with an empty data directory it joins as a new member.
 
@@ -110,6 +112,7 @@ fn peer_url(text: &str) -> Result<String, &'static str> {
 
 impl MeshCommand for Add {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let status = session.status().await?;
         let request = MemberAddRequest {
             peer_ur_ls: vec![self.peer],
             is_learner: true,
@@ -117,13 +120,19 @@ impl MeshCommand for Add {
         let response = session.store().member_add(request).await;
         let response = response.map_err(|error| map_refusal(error, &Member::default()))?;
         let added = response.member.unwrap_or_default();
-        output.show(&ChangeReport::new("added", &added, &response.members))
+        output.show(&ChangeReport::new(
+            "added",
+            &added,
+            &response.members,
+            &status,
+        ))
     }
 }
 
 impl MeshCommand for Update {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let member = find_member(&list(session).await?, &self.member)?;
+        let status = session.status().await?;
         let request = MemberUpdateRequest {
             id: member.id,
             peer_ur_ls: vec![self.peer],
@@ -132,14 +141,15 @@ impl MeshCommand for Update {
         let members = response
             .map_err(|error| map_refusal(error, &member))?
             .members;
-        output.show(&ChangeReport::new("updated", &member, &members))
+        output.show(&ChangeReport::new("updated", &member, &members, &status))
     }
 }
 
 impl MeshCommand for Remove {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let members = list(session).await?;
-        let others = identities::non_members(session, &members).await?;
+        let nodes = identities::nodes(session).await?;
+        let others = identities::without_members(nodes.clone(), &members);
         let as_member = |node: &IdentityInfo| Member {
             id: node.node_id,
             name: node.name.clone(),
@@ -149,28 +159,37 @@ impl MeshCommand for Remove {
             .chain(others.iter().map(as_member))
             .collect();
         let member = find_member(&all, &self.member)?;
+        let status = session.status().await?;
+        // Before the removal, which may take away the server that this command uses.
+        if nodes
+            .iter()
+            .any(|it| it.name == member.name && it.role() == Role::Server)
+        {
+            warn_of_obsolete_keys(session, output).await;
+        }
         if let Some(node) = others.iter().find(|node| node.name == member.name) {
             identities::remove(session, node).await?;
-            return output.show(&ChangeReport::new("removed", &member, &members));
+            return output.show(&ChangeReport::new("removed", &member, &members, &status));
         }
         let request = MemberRemoveRequest { id: member.id };
         let response = session.store().member_remove(request).await;
         let members = response
             .map_err(|error| map_refusal(error, &member))?
             .members;
-        output.show(&ChangeReport::new("removed", &member, &members))
+        output.show(&ChangeReport::new("removed", &member, &members, &status))
     }
 }
 
 impl MeshCommand for Promote {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let member = find_member(&list(session).await?, &self.member)?;
+        let status = session.status().await?;
         let request = MemberPromoteRequest { id: member.id };
         let response = session.store().member_promote(request).await;
         let members = response
             .map_err(|error| map_refusal(error, &member))?
             .members;
-        output.show(&ChangeReport::new("promoted", &member, &members))
+        output.show(&ChangeReport::new("promoted", &member, &members, &status))
     }
 }
 
@@ -246,8 +265,8 @@ fn map_refusal(error: ClientError, member: &Member) -> CommandError {
     let is = |known: fn() -> tonic::Status| known().message() == message;
     let text = if is(errors::member_not_enough_started) {
         format!(
-            "cannot remove {name}: too few of the remaining voters are reachable to form a \
-             quorum; first start those that are down (see `skein status`), or add members"
+            "cannot remove {name}: too few of the remaining voters are healthy to form a \
+             quorum; first start or repair the others (see `skein doctor`), or add members"
         )
     } else if is(errors::learner_not_ready) {
         format!(
@@ -300,8 +319,15 @@ struct ChangeReport {
 }
 
 impl ChangeReport {
-    fn new(change: &'static str, member: &Member, members: &[Member]) -> Self {
-        let voters = members.iter().filter(|member| !member.is_learner).count();
+    /// `status` is from before the change, which may remove the node that reports it.
+    fn new(
+        change: &'static str,
+        member: &Member,
+        members: &[Member],
+        status: &v1::StatusResponse,
+    ) -> Self {
+        let ids = Vec::from_iter(members.iter().filter(|it| !it.is_learner).map(|it| it.id));
+        let voters = ids.len();
         let quorum = voters / 2 + 1;
         Self {
             change,
@@ -311,7 +337,7 @@ impl ChangeReport {
             },
             voters,
             quorum,
-            may_fail: voters.saturating_sub(quorum),
+            may_fail: control_api::failure_tolerance(status, &ids).unwrap_or(0),
         }
     }
 }
@@ -424,8 +450,18 @@ mod tests {
 
     #[test]
     fn reports_the_effect_on_the_quorum() {
+        let node = |id| v1::NodeStatus {
+            id,
+            role: v1::Role::Follower.into(),
+            ..v1::NodeStatus::default()
+        };
+        let mut status = v1::StatusResponse {
+            has_quorum: true,
+            nodes: (1..=4).map(node).collect(),
+            ..v1::StatusResponse::default()
+        };
         let left = [member(1, "n1", false), member(2, "n2", false)];
-        let report = ChangeReport::new("removed", &member(3, "n3", false), &left);
+        let report = ChangeReport::new("removed", &member(3, "n3", false), &left, &status);
         let (text, json) = rendered(&report);
         assert!(text.contains("n3 (0000000000000003) is no longer a member"));
         assert!(text.contains("voters: 2, quorum: 2; no voter may fail"));
@@ -437,7 +473,12 @@ mod tests {
             })
         );
         let all = [&left[..], &[member(3, "n3", false), member(4, "n4", true)]].concat();
-        let report = ChangeReport::new("promoted", &all[2], &all);
+        let report = ChangeReport::new("promoted", &all[2], &all, &status);
+        status.nodes[1].set_state(v1::ConfigState::Down);
+        assert_eq!(
+            ChangeReport::new("promoted", &all[2], &all, &status).may_fail,
+            0
+        );
         let (text, _) = rendered(&report);
         assert!(
             text.contains("is now a voter") && text.contains("1 may fail"),

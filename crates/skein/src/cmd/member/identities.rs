@@ -16,6 +16,11 @@ pub(super) async fn non_members(
     session: &Session,
     members: &[Member],
 ) -> Result<Vec<IdentityInfo>, CommandError> {
+    Ok(without_members(nodes(session).await?, members))
+}
+
+/// The identities of all servers and agents.
+pub(super) async fn nodes(session: &Session) -> Result<Vec<IdentityInfo>, CommandError> {
     let list = async |channel| {
         let mut client = IdentityClient::new(channel);
         client.list_identities(ListIdentitiesRequest {}).await
@@ -28,11 +33,16 @@ pub(super) async fn non_members(
         }) => Vec::new(),
         Err(error) => return Err(error.into()),
     };
-    identities.retain(|identity| {
-        matches!(identity.role(), Role::Server | Role::Agent)
-            && members.iter().all(|member| member.name != identity.name)
-    });
+    identities.retain(|identity| matches!(identity.role(), Role::Server | Role::Agent));
     Ok(identities)
+}
+
+pub(super) fn without_members(
+    mut nodes: Vec<IdentityInfo>,
+    members: &[Member],
+) -> Vec<IdentityInfo> {
+    nodes.retain(|node| members.iter().all(|member| member.name != node.name));
+    nodes
 }
 
 pub(super) async fn remove(session: &Session, node: &IdentityInfo) -> Result<(), CommandError> {

@@ -246,6 +246,14 @@ fn never_removes_a_member_that_responds_or_may_be_alive() {
     let removed = Some(Change::RemoveVoter(NodeId(5)));
     assert_eq!(plan(&silent, &long_dead, dead(&[5])), removed);
     assert_eq!(decide(&silent, dead(&[5])), None, "it died just now");
+    silent.unhealthy = [3, 4]
+        .map(|id| (NodeId(id), store_raft::VoterProblem::Lagging))
+        .into();
+    assert_eq!(
+        plan(&silent, &long_dead, dead(&[5])),
+        None,
+        "too few are healthy"
+    );
 }
 
 #[test]

@@ -1,0 +1,128 @@
+//! Whether the quorum and every service survive without one node. Only nodes that have just
+//! responded count as survivors.
+
+use super::{Check, Facts, NodeFacts, NodeRole, ports};
+use crate::report::{DialTarget, Port};
+use crate::view::{Finding, InstanceHealth, InstanceRow, Outcome, ServiceInstances};
+
+/// Runs the checks for stopping the node `name`. It can stop unless one of them fails.
+pub fn examine_stop(facts: &Facts, services: &[ServiceInstances], name: &str) -> Vec<Finding> {
+    let stop = Stop {
+        facts,
+        dials: ports::results(facts),
+        name,
+    };
+    [stop.quorum(), stop.services(services)].concat()
+}
+
+struct Stop<'a> {
+    facts: &'a Facts,
+    dials: ports::Results<'a>,
+    name: &'a str,
+}
+
+impl Stop<'_> {
+    fn quorum(&self) -> Vec<Finding> {
+        let (mut check, facts, name) = (Check::new("quorum"), self.facts, self.name);
+        let voters = || facts.nodes.iter().filter(|it| it.role == NodeRole::Voter);
+        let others = || voters().filter(|it| it.name != name);
+        let problem = |node: &NodeFacts| {
+            let problem = node
+                .voter_problem
+                .clone()
+                .or_else(|| self.obstacle(node, Port::Peer))?;
+            Some(format!("; {}: {problem}", node.name))
+        };
+        let problems: Vec<_> = others().filter_map(problem).collect();
+        let (left, needed) = (others().count() - problems.len(), facts.voters / 2 + 1);
+        let summary = format!(
+            "healthy voters without {name}: {left} of {}, and the quorum is {needed}",
+            facts.voters
+        );
+        let mut fail = |message, remedy| check.add(Outcome::Failure, None, message, remedy);
+        if !facts.has_quorum {
+            let message = format!(
+                "{} reaches no quorum, so its view is outdated",
+                facts.measured_from
+            );
+            fail(message, "run `skein doctor`, or ask another server");
+        } else if facts.is_changing_voters {
+            fail("the voters are being changed".to_owned(), "try again");
+        } else if voters().all(|it| it.name != name) {
+            return check.finish(format!("{name} is not a voter"));
+        } else if left < needed {
+            let remedy = match problems.is_empty() {
+                true => "add servers, or accept that writes fail while it is stopped",
+                false => "wait for these voters, or repair them; see `skein doctor`",
+            };
+            fail(summary.clone() + &problems.concat(), remedy);
+        }
+        check.finish(summary)
+    }
+
+    fn services(&self, services: &[ServiceInstances]) -> Vec<Finding> {
+        let (mut check, name) = (Check::new("services"), self.name);
+        let is_here = |it: &InstanceRow| it.node == name;
+        let hosted = || {
+            services
+                .iter()
+                .filter(|it| it.instances.iter().any(is_here))
+        };
+        for service in hosted() {
+            let others = service.instances.iter().filter(|it| !is_here(it));
+            let problems: Option<Vec<_>> = others.map(|it| self.instance_problem(it)).collect();
+            let Some(problems) = problems else { continue };
+            let mut message = format!("{} has no working instance without {name}", service.name);
+            message.extend(problems.into_iter().take(3));
+            let remedy = "start or repair an instance on another node; see `skein services`";
+            check.add(Outcome::Failure, None, message, remedy);
+        }
+        check.finish(match hosted().count() {
+            0 => format!("{name} runs no service instance"),
+            count => {
+                format!("each service on {name} has a working instance elsewhere ({count} checked)")
+            }
+        })
+    }
+
+    fn instance_problem(&self, instance: &InstanceRow) -> Option<String> {
+        let host = self.facts.live_nodes().find(|it| it.name == instance.node);
+        let problem = match host {
+            None => "it is down".to_owned(),
+            Some(_) if instance.state != InstanceHealth::Healthy => {
+                "its instance is not known to be healthy".to_owned()
+            }
+            Some(host) => self.obstacle(host, Port::Service)?,
+        };
+        Some(format!("; {}: {problem}", instance.node))
+    }
+
+    /// Why the remaining nodes cannot rely on this port of `node`.
+    fn obstacle(&self, node: &NodeFacts, port: Port) -> Option<String> {
+        if node.is_down || node.probe.is_none() {
+            return Some(format!(
+                "it {}",
+                node.missing.as_deref().unwrap_or("did not respond")
+            ));
+        }
+        let target = DialTarget {
+            port,
+            node: node.name.clone(),
+        };
+        let dials = || self.dials.get(&target).into_iter().flatten();
+        let depends_on_it = |from: &NodeFacts| {
+            let votes = from.role == NodeRole::Voter && from.voter_problem.is_none();
+            from.name != self.name && (votes || port != Port::Peer)
+        };
+        let mut failed = dials().filter(|(_, dial)| dial.error.is_some());
+        if let Some((from, _)) = failed.find(|(from, _)| depends_on_it(from)) {
+            return Some(format!("{} cannot reach its {port} port", from.name));
+        }
+        // A server's response came from its peer port. The measuring node may be the only one that
+        // can dial, while the others run 0.2.
+        let is_reached = port == Port::Peer
+            || node.name == self.facts.measured_from
+            || dials().any(|(_, dial)| dial.error.is_none());
+        (!is_reached).then(|| format!("no node has reached its {port} port"))
+    }
+}

@@ -1,0 +1,111 @@
+//! The checks of what nodes write: free disk space, log files and backups.
+
+use super::{Check, Facts, failure_if};
+use crate::view::{Finding, Outcome};
+
+/// A disk is nearly full when it has less than this to spare, and less than a tenth of its size.
+const SPARE_BYTES_MIN: u64 = 1 << 30;
+/// A snapshot is overdue after two intervals and this long, which allows for writing it.
+const BACKUP_MARGIN_SECS: u64 = 60;
+
+pub(super) fn disks(facts: &Facts) -> Vec<Finding> {
+    let (mut check, mut least) = (Check::new("disks"), None::<u64>);
+    for (node, checkup) in facts.checkups() {
+        for disk in &checkup.disks {
+            let (directory, free) = (&disk.directory, disk.free_bytes >> 20);
+            least = Some(least.unwrap_or(free).min(free));
+            let spare = disk.free_bytes.checked_sub(disk.needed_bytes);
+            if let Some(error) = &disk.error {
+                let message = format!("its {directory} cannot be written: {error}");
+                check.add(
+                    Outcome::Failure,
+                    Some(node),
+                    message,
+                    "repair the directory or its file system",
+                );
+            } else if spare.is_none_or(|it| it < SPARE_BYTES_MIN.min(disk.total_bytes / 10)) {
+                let needed = disk.needed_bytes.div_ceil(1 << 20);
+                let message =
+                    format!("its {directory} has {free} MiB free, and needs at least {needed} MiB");
+                check.add(
+                    failure_if(spare.is_none()),
+                    Some(node),
+                    message,
+                    "free space on that disk, or enlarge it",
+                );
+            }
+        }
+    }
+    check.finish(match least {
+        Some(free) => format!("each has at least {free} MiB free{}", facts.coverage()),
+        None => "no file system reports its size".to_owned(),
+    })
+}
+
+pub(super) fn logs(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("logs");
+    for (node, checkup) in facts.checkups() {
+        for error in &checkup.log_errors {
+            let remedy =
+                "check the file's directory, permissions and free space; lines are being lost";
+            check.add(Outcome::Failure, Some(node), error.clone(), remedy);
+        }
+    }
+    check.finish(format!("no log file has a write error{}", facts.coverage()))
+}
+
+pub(super) fn backups(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("backups");
+    let scheduled = || {
+        facts
+            .checkups()
+            .filter_map(|(node, it)| Some((node, it.backup.as_ref()?)))
+    };
+    for (node, backup) in scheduled() {
+        let mut add = |outcome, message, remedy| check.add(outcome, Some(node), message, remedy);
+        let due = backup
+            .interval_secs
+            .saturating_mul(2)
+            .saturating_add(BACKUP_MARGIN_SECS);
+        let last = match backup.age_secs {
+            Some(seconds) => format!("its last snapshot is {} old", duration(seconds)),
+            None => "it has no snapshot yet".to_owned(),
+        };
+        let remedy = "check its --snapshot-dir and its log";
+        if let Some(error) = &backup.error {
+            add(
+                Outcome::Failure,
+                format!("{last}, and saving one failed: {error}"),
+                remedy,
+            );
+        } else if backup.age_secs.is_none_or(|age| age > due) {
+            let message = format!(
+                "{last}; one is due every {}",
+                duration(backup.interval_secs)
+            );
+            add(failure_if(backup.age_secs.is_some()), message, remedy);
+        }
+        if let Some(reason) = &backup.unrestorable {
+            let (problem, remedy) = reason.split_once("; ").unwrap_or((reason, remedy));
+            add(Outcome::Warning, problem.to_owned(), remedy);
+        }
+    }
+    if scheduled().next().is_none() {
+        let message = format!("no server reports scheduled snapshots{}", facts.coverage());
+        let advice = "start a server with --snapshot-dir, unless you save snapshots yourself";
+        check.add(Outcome::Ok, None, message, advice);
+    }
+    let newest = scheduled().filter_map(|(_, it)| it.age_secs).min();
+    check.finish(format!(
+        "the newest snapshot is {} old, and can be restored",
+        duration(newest.unwrap_or(0))
+    ))
+}
+
+fn duration(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7200 => format!("{} min", seconds / 60),
+        _ => format!("{} h", seconds / 3600),
+    }
+}

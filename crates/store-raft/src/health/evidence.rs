@@ -1,0 +1,85 @@
+//! What probes have shown about the other members, and when.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use model::NodeId;
+use prost::Message;
+use store_api::skeinpb::Observation;
+use tokio::sync::watch;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+/// The pause between two probes of one member, unless this node's observation changes.
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The metadata that holds the sender's observation. Skein 0.2 ignores it.
+const OBSERVATION_KEY: &str = "skein-observation-bin";
+
+/// The evidence about one member.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PeerEvidence {
+    /// When it last responded to a probe.
+    pub(crate) reached_at: Option<Instant>,
+    /// Whether the last probe failed.
+    pub(crate) is_failing: bool,
+    /// Whether it runs 0.2, which sends no observations.
+    pub(crate) is_legacy: bool,
+    /// Its last observation, with the time of arrival.
+    pub(crate) observed: Option<(Observation, Instant)>,
+    /// The last term in which it was known to follow a leader, and when.
+    pub(crate) followed: Option<(u64, Instant)>,
+}
+
+/// Connects the probes, in both directions, with the status task.
+#[derive(Debug, Default)]
+pub(crate) struct Evidence {
+    /// This node's observation. A change is sent to the other members at once.
+    pub(crate) own: watch::Sender<Observation>,
+    pub(crate) peers: watch::Sender<BTreeMap<NodeId, PeerEvidence>>,
+}
+
+impl Evidence {
+    /// Adds this node's observation to a probe or its response.
+    pub(crate) fn attach(&self, metadata: &mut MetadataMap) {
+        let encoded = self.own.borrow().encode_to_vec();
+        metadata.insert_bin(OBSERVATION_KEY, MetadataValue::from_bytes(&encoded));
+    }
+
+    /// Records the observation in a probe or its response, and returns whether there is one.
+    pub(crate) fn receive(&self, metadata: &MetadataMap, now: Instant) -> bool {
+        let encoded = metadata
+            .get_bin(OBSERVATION_KEY)
+            .and_then(|it| it.to_bytes().ok());
+        let Some(observation) = encoded.and_then(|it| Observation::decode(it).ok()) else {
+            return false;
+        };
+        let mut may_be_back = false;
+        self.update(NodeId(observation.node_id), |peer| {
+            let is_news = peer
+                .observed
+                .as_ref()
+                .is_none_or(|(last, _)| *last != observation);
+            may_be_back = peer.is_failing && is_news;
+            if observation.follows {
+                peer.followed = Some((observation.term, now));
+            }
+            (peer.observed, peer.is_legacy) = (Some((observation, now)), false);
+        });
+        if may_be_back {
+            // Wakes the probes, so that a restarted member counts again without delay.
+            self.own.send_modify(|_| ());
+        }
+        true
+    }
+
+    pub(crate) fn update(&self, id: NodeId, change: impl FnOnce(&mut PeerEvidence)) {
+        self.peers
+            .send_modify(|peers| change(peers.entry(id).or_default()));
+    }
+
+    pub(crate) fn is_legacy(&self, id: NodeId) -> bool {
+        self.peers
+            .borrow()
+            .get(&id)
+            .is_some_and(|peer| peer.is_legacy)
+    }
+}
