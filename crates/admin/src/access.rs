@@ -1,8 +1,12 @@
 //! What a client of the admin port may read.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use tls::ClientIdentity;
+
+/// Why a client with [`Access::Status`] is denied a page or view.
+pub const VIEW_DENIED: &str =
+    "the role monitor may not see the config or single requests; log in with a viewer token";
 
 /// The pages that a client may read. Each level includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -11,8 +15,42 @@ pub enum Access {
     Health,
     /// `/metrics`.
     Metrics,
-    /// The config and the status.
+    /// The status, and the parts of the dashboard that show only names, states and figures.
+    Status,
+    /// The config, and failed requests.
     Full,
+}
+
+impl Access {
+    /// The access that the view `name` requires. A new view needs full access until it is listed.
+    pub fn for_view(name: &str) -> Self {
+        // Not `graph`: it shows the conditions of routes, such as the value of a secret header.
+        match name {
+            "overview" | "doctor" | "events" | "certificates" | "top" | "endpoints"
+            | "instances" | "rollouts" | "xds" => Self::Status,
+            _ => Self::Full,
+        }
+    }
+
+    /// The parameter that keeps the config out of the view `name`, for a client without full
+    /// access. It must come last, to override the client's own.
+    pub fn restriction(name: &str) -> Option<(String, String)> {
+        (name == "top").then(|| ("details".to_owned(), "false".to_owned()))
+    }
+}
+
+/// A request that was denied.
+pub struct Denial<'a> {
+    /// What the client's handshake proved.
+    pub client: &'a ClientIdentity,
+    /// The name of its identity, if the guard knows it.
+    pub name: Option<String>,
+    /// The client's address.
+    pub source: SocketAddr,
+    /// The HTTP method.
+    pub method: &'a str,
+    /// The path, without the query.
+    pub path: &'a str,
 }
 
 /// Decides access by the client's certificate.
@@ -20,6 +58,11 @@ pub trait AdminGuard: Send + Sync + 'static {
     /// Called for every request, so that a revoked identity loses access on open connections too.
     /// `None` leaves the decision to the client's address.
     fn access(&self, client: &ClientIdentity) -> Option<Access>;
+
+    /// The name of the client's identity.
+    fn name(&self, _client: &ClientIdentity) -> Option<String> {
+        None
+    }
 }
 
 /// A client's access, and the rule that decided it.
@@ -42,8 +85,9 @@ impl Grant {
     pub(crate) fn check(self, required: Access) -> Result<(), &'static str> {
         match self {
             Self::ByIdentity(access) | Self::ByAddress(access) if access >= required => Ok(()),
+            Self::ByIdentity(Access::Status) => Err(VIEW_DENIED),
             Self::ByIdentity(_) => Err(
-                "this page needs the certificate of an admin, viewer or server of the mesh; \
+                "this page needs the certificate of a login or a server of the mesh; \
                  connect over https with the files that `skein env` names",
             ),
             Self::ByAddress(_) => Err(
@@ -55,7 +99,10 @@ impl Grant {
 
     /// Whether `/ready` includes its reason, which can name resources, files and other nodes.
     pub(crate) fn includes_details(self) -> bool {
-        matches!(self, Self::ByAddress(_) | Self::ByIdentity(Access::Full))
+        matches!(
+            self,
+            Self::ByAddress(_) | Self::ByIdentity(Access::Status | Access::Full)
+        )
     }
 }
 

@@ -9,7 +9,7 @@ use http_body_util::Full;
 use serde_json::{Value, json};
 use telemetry::Exposition;
 
-use crate::access::{Access, Grant};
+use crate::access::{Access, Denial, Grant};
 
 /// Supplies the content of the admin pages. The methods may block, and may be called concurrently.
 pub trait AdminSource: Send + Sync + 'static {
@@ -27,6 +27,8 @@ pub trait AdminSource: Send + Sync + 'static {
         let message = format!("this node has no view `{}`", query.view);
         Box::pin(std::future::ready(Err(ViewError::NotFound(message))))
     }
+    /// Reports a denied request. It must not block.
+    fn denied(&self, _denial: Denial<'_>) {}
 }
 
 /// The result of [`AdminSource::view`].
@@ -63,15 +65,22 @@ pub(crate) struct Query {
     pub(crate) grant: Grant,
 }
 
+impl Query {
+    /// Returns the message for the client if it may not read the page.
+    pub(crate) fn check_access(&self) -> Result<(), &'static str> {
+        self.grant.check(match self.path.as_str() {
+            "/ready" => Access::Health,
+            "/status" => Access::Status,
+            "/config_dump" => Access::Full,
+            _ => Access::Metrics,
+        })
+    }
+}
+
 /// Builds the response to one request.
 pub(crate) fn respond(query: &Query, source: &dyn AdminSource) -> Response<Full<Bytes>> {
     let (method, path) = (&query.method, query.path.as_str());
-    let required = match path {
-        "/ready" => Access::Health,
-        "/config_dump" | "/status" => Access::Full,
-        _ => Access::Metrics,
-    };
-    if let Err(error) = query.grant.check(required) {
+    if let Err(error) = query.check_access() {
         let body = json!({ "error": error });
         return build_response(StatusCode::FORBIDDEN, JSON, body.to_string());
     }
@@ -214,6 +223,7 @@ mod tests {
         let statuses = |access| paths.map(|path| get(path, access).status());
         assert_eq!(statuses(Access::Health), [403, 403, 403, 403, 503]);
         assert_eq!(statuses(Access::Metrics), [200, 200, 403, 403, 503]);
+        assert_eq!(statuses(Access::Status), [200, 200, 403, 200, 503]);
         assert_eq!(statuses(Access::Full), [200, 200, 200, 200, 503]);
         let body = get("/ready", Access::Metrics).into_body().collect().await;
         assert_eq!(body.unwrap().to_bytes(), r#"{"ready":false}"#);

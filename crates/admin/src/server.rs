@@ -4,12 +4,13 @@
 //! slow or hostile client cannot exhaust the port.
 
 use std::collections::VecDeque;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response};
+use dashboard::routes::Route;
+use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -21,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 
-use crate::access::{AdminGuard, Grant};
+use crate::access::{AdminGuard, Denial, Grant};
 use crate::pages::{AdminSource, Query, respond};
 use crate::ui;
 
@@ -81,7 +82,7 @@ impl AdminServer {
                         oldest.abort();
                     }
                     by_age.push_back(connections.spawn(async move {
-                        server.serve_connection(stream, client.ip(), permits).await;
+                        server.serve_connection(stream, client, permits).await;
                     }));
                 }
                 Err(error) => {
@@ -98,11 +99,11 @@ impl AdminServer {
     async fn serve_connection(
         &self,
         stream: ServerStream,
-        client: IpAddr,
+        client: SocketAddr,
         permits: Arc<Semaphore>,
     ) {
         let (source, guard) = (Arc::clone(&self.source), self.guard.clone());
-        let by_address = Grant::by_address(client, self.trusts_remote_clients);
+        let by_address = Grant::by_address(client.ip(), self.trusts_remote_clients);
         let identity = stream.client_identity();
         let is_open_to_loopback = self.tls.is_none() && !self.trusts_remote_clients;
         let service = service_fn(move |request: Request<_>| {
@@ -116,6 +117,20 @@ impl AdminServer {
             };
             let route = dashboard::routes::serves(&query.path)
                 .then(|| ui::route(&request, query.grant, is_open_to_loopback));
+            let is_denied = match &route {
+                Some(Route::Respond(response)) => response.status() == StatusCode::FORBIDDEN,
+                Some(Route::Query(_)) => false,
+                None => query.check_access().is_err(),
+            };
+            if is_denied {
+                source.denied(Denial {
+                    client: &identity,
+                    name: guard.as_ref().and_then(|guard| guard.name(&identity)),
+                    source: client,
+                    method: query.method.as_str(),
+                    path: &query.path,
+                });
+            }
             let (source, permits) = (Arc::clone(&source), Arc::clone(&permits));
             async move {
                 match route {

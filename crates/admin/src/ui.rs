@@ -1,4 +1,4 @@
-//! Serves the dashboard at `/ui` to the clients that may read the config.
+//! Serves the dashboard at `/ui` to the clients that may read the status.
 
 use bytes::Bytes;
 use dashboard::routes::{self, Route};
@@ -12,13 +12,23 @@ use crate::pages::AdminSource;
 pub(crate) fn route<B>(request: &Request<B>, grant: Grant, trusts_loopback: bool) -> Route {
     let uri = request.uri();
     let denied = |reason| Route::Respond(routes::denied(uri.path(), reason));
-    match grant.check(Access::Full) {
+    let mut route = routes::route(request.method(), uri.path(), uri.query());
+    if let Route::Query(query) = &mut route
+        && grant.check(Access::Full).is_err()
+    {
+        query.parameters.extend(Access::restriction(&query.view));
+    }
+    let required = match &route {
+        Route::Query(query) => Access::for_view(&query.view),
+        Route::Respond(_) => Access::Status,
+    };
+    match grant.check(required) {
         Err(reason) => denied(reason),
         Ok(()) if trusts_loopback && !routes::has_local_host(request) => denied(
             "over loopback, the dashboard is served only for an IP address or localhost; use one \
              of them in the URL",
         ),
-        Ok(()) => routes::route(request.method(), uri.path(), uri.query()),
+        Ok(()) => route,
     }
 }
 
@@ -44,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dashboard_needs_full_access() {
+    fn the_dashboard_needs_status_access_and_its_config_full_access() {
         let paths = ["/ui", "/ui/", "/ui/assets/main.js", "/ui/api/config"];
         let statuses = |grant| paths.map(|path| status(path, "127.0.0.1", grant, false));
         for grant in [
@@ -54,6 +64,8 @@ mod tests {
         ] {
             assert_eq!(statuses(grant), [Some(403); 4], "{grant:?}");
         }
+        let limited = [302, 200, 200, 403].map(Some);
+        assert_eq!(statuses(Grant::ByIdentity(Access::Status)), limited);
         let allowed = [Some(302), Some(200), Some(200), None];
         assert_eq!(statuses(Grant::ByIdentity(Access::Full)), allowed);
     }

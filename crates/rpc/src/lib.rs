@@ -14,6 +14,7 @@ mod memory;
 mod methods;
 mod metrics;
 mod mismatch;
+mod observer;
 mod serve;
 mod service;
 mod timeout;
@@ -23,8 +24,11 @@ pub use gzip::decompressed;
 pub use identity::{CommonName, peer};
 pub use memory::backlog::{TrackedResponseBody, tracked};
 pub use memory::budget::Reservation;
-pub use methods::{answers_stream, asks_stream, both_stream, buffer_request, unary};
+pub use methods::{
+    answers_stream, asks_stream, both_stream, buffer_request, peek_request, replace_request, unary,
+};
 pub use metrics::{CallMetrics, MethodInfo};
+pub use observer::{CallObserver, Observer, observer};
 pub use serve::{Port, client_address, serve};
 pub use service::{
     Answering, Call, Handler, InProcess, MessageLimits, Revoked, Service, Services, method,

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use futures_util::Stream;
+use futures_util::{Stream, TryFutureExt, TryStreamExt};
 use http_body::Frame;
 use http_body_util::Full;
 use lifecycle::block_in_place;
@@ -25,6 +25,7 @@ use crate::framing::{PREFIX_BYTES, read_framed_message, read_message};
 use crate::gzip::decompressed;
 use crate::memory::backlog::{TrackedResponseBody, tracked};
 use crate::memory::budget::reserve;
+use crate::observer::{Observer, observer};
 use crate::service::{Answering, Call, MessageLimits};
 use crate::timeout::client_timeout;
 
@@ -43,7 +44,12 @@ where
 {
     Box::pin(async move {
         let (mut head, body) = decompressed(call, limits.request).into_parts();
-        let message = match read_message(body, limits.request).await {
+        let observer = observer(&head.extensions).cloned();
+        let message = read_message(body, limits.request).await;
+        if let (Some(observer), Ok(message)) = (&observer, &message) {
+            observer.request(message);
+        }
+        let message = match message {
             Ok(message) => Req::decode(message).map_err(|error| {
                 Status::internal(format!("failed to decode Protobuf message: {error}"))
             }),
@@ -56,7 +62,13 @@ where
         let deadline = client_timeout(&head.headers);
         let metadata = MetadataMap::from_headers(std::mem::take(&mut head.headers));
         let handling = handler(Request::from_parts(metadata, head.extensions, message));
-        let responding = async { encode_response(handling.await?, limits.answer).await };
+        let responding = async {
+            let response = handling.await?;
+            if let Some(observer) = &observer {
+                observer.response(response.get_ref());
+            }
+            encode_response(response, limits.answer).await
+        };
         let result = match deadline {
             None => responding.await,
             Some(deadline) => tokio::time::timeout(deadline, responding)
@@ -82,6 +94,13 @@ where
 {
     let mut grpc = grpc::<Req, Resp>(limits);
     let call = decompressed(call, limits.request);
+    let observer = observer(call.extensions()).cloned();
+    let handler = move |request: Request<Req>| {
+        if let Some(observer) = &observer {
+            observer.request(&request.get_ref().encode_to_vec().into());
+        }
+        handler(request).map_ok(|response| report_errors(response, observer))
+    };
     Box::pin(async move {
         let response = grpc.server_streaming(Once(Some(handler)), call).await;
         response.map(TrackedResponseBody).map(Body::new)
@@ -112,10 +131,26 @@ where
 {
     let mut grpc = grpc::<Req, Resp>(limits);
     let call = decompressed(call, limits.request);
+    let observer = observer(call.extensions()).cloned();
+    let handler = move |request: Request<Streaming<Req>>| {
+        handler(request).map_ok(|response| report_errors(response, observer))
+    };
     Box::pin(async move {
         let response = grpc.streaming(Once(Some(handler)), call).await;
         response.map(TrackedResponseBody).map(Body::new)
     })
+}
+
+fn report_errors<Resp>(
+    response: Response<impl Stream<Item = Result<Resp, Status>>>,
+    observer: Option<Observer>,
+) -> Response<impl Stream<Item = Result<Resp, Status>>> {
+    let report = move |status: &Status| {
+        if let Some(observer) = &observer {
+            observer.stream_error(status, None);
+        }
+    };
+    response.map(|stream| stream.inspect_err(report))
 }
 
 fn grpc<Req, Resp>(limits: MessageLimits) -> Grpc<ProstCodec<Resp, Req>>
@@ -185,9 +220,29 @@ where
 /// # Errors
 /// The status that the method itself would return for a missing, malformed or oversized message.
 pub async fn buffer_request(call: Call, limit: usize) -> Result<Call, Status> {
+    Ok(peek_request(call, limit).await?.0)
+}
+
+/// Like [`buffer_request`], and also returns the encoded message.
+///
+/// # Errors
+/// Those of [`buffer_request`].
+pub async fn peek_request(call: Call, limit: usize) -> Result<(Call, Bytes), Status> {
     let (head, body) = decompressed(call, limit).into_parts();
     let message = read_framed_message(body, limit).await?;
-    Ok(Call::from_parts(head, Body::new(Full::new(message))))
+    let encoded = message.slice(PREFIX_BYTES..);
+    Ok((
+        Call::from_parts(head, Body::new(Full::new(message))),
+        encoded,
+    ))
+}
+
+/// Replaces the message of a call from [`peek_request`].
+pub fn replace_request(call: Call, message: &impl Message) -> Call {
+    let encoded = message.encode_to_vec();
+    let length = u32::try_from(encoded.len()).unwrap_or(u32::MAX);
+    let framed = [&[0][..], &length.to_be_bytes(), &encoded].concat();
+    call.map(|_| Body::new(Full::new(Bytes::from(framed))))
 }
 
 /// Encodes a unary response, once the connection's memory budget has capacity for it.

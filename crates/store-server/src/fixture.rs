@@ -37,6 +37,7 @@ pub(crate) fn leading_status() -> RaftStatus {
         joint: false,
         learners: Arc::default(),
         matched: Vec::new(),
+        unhealthy: Default::default(),
         responsive: Vec::new(),
         fatal: None,
         recovery: Recovery {

@@ -25,7 +25,7 @@ use crate::auth::guard::GuardedServices;
 use self::pages::Page;
 use self::routes::Methods;
 
-pub use self::operation::{Operation, rejection};
+pub use self::operation::{Operation, reject, rejection};
 pub use self::pages::MetricsText;
 pub(crate) use self::pages::Pages;
 

@@ -32,7 +32,7 @@ pub use auth::guard::caller_of;
 pub use auth::passwords::{PasswordError, hash_password};
 pub use corruption::state_error;
 pub use forward::data_keys::share_keys;
-pub use gateway::{MetricsText, Operation, rejection};
+pub use gateway::{MetricsText, Operation, reject, rejection};
 pub use limits::{
     AUTH_TOKEN_TTL, HistoryLimits, LEASE_TTL_MIN, Limits, QUOTA_BYTES, REMOVE_DEAD_AFTER,
     REQUEST_BYTES, TXN_OPS,

@@ -5,5 +5,6 @@ pub(crate) mod deadline;
 pub(crate) mod error;
 pub(crate) mod header;
 pub(crate) mod offload;
+pub(crate) mod rejected;
 pub(crate) mod require_leader;
 pub(crate) mod response;

@@ -14,20 +14,19 @@ use serde_json::{Value, json};
 use telemetry::Registry;
 use tokio::sync::watch;
 
-use crate::api::readiness::Conditions;
+use crate::api::readiness;
+use crate::audit::AuditLog;
 use crate::base::state::active_config::ActiveConfig;
-use crate::base::state::phase::{Phase, PhaseHandle};
-use crate::base::state::store::StoreHandle;
-use crate::observe::status::board::failure_tolerance;
+use crate::base::state::phase::PhaseHandle;
 use crate::observe::status::handle::StatusHandle;
 use crate::observe::views::Views;
 
 pub(crate) struct AdminPages {
     pub(crate) status: StatusHandle,
-    pub(crate) store: StoreHandle,
     pub(crate) phase: PhaseHandle,
     pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
     pub(crate) views: Views,
+    pub(crate) audit: AuditLog,
     /// Mutable because the store registers its metrics only once it is open.
     pub(crate) registry: Mutex<Registry>,
 }
@@ -49,20 +48,7 @@ impl AdminSource for AdminPages {
 
     fn readiness(&self) -> Readiness {
         let active = self.active.borrow().clone();
-        let conditions = Conditions {
-            is_stopping: self.phase.get() != Phase::Running,
-            is_member: self.status.has_joined(),
-            has_config: active.has_config(),
-            mesh_has_config: self.status.newest_revision().0 > 0,
-            never_opened: &active.never_opened,
-        };
-        match conditions.unready_reason() {
-            Some(reason) => Readiness::NotReady(reason),
-            // The proxy does not need the store, so a store error is only a warning.
-            None => Readiness::Ready {
-                warning: self.status.store_error(),
-            },
-        }
+        readiness::judge(&self.status, &active, self.phase.get())
     }
 
     fn config_dump(&self) -> Value {
@@ -81,11 +67,11 @@ impl AdminSource for AdminPages {
     }
 
     fn status(&self) -> Value {
-        let status = self.status.mesh_status();
+        let health = self.status.mesh_health();
+        let status = health.status;
         let nodes: Vec<Value> = status.nodes.iter().map(node).collect();
-        let raft = self.store.get().map(|store| store.status());
         json!({
-            "failure_tolerance": raft.and_then(|raft| failure_tolerance(&raft, &status)),
+            "failure_tolerance": health.failure_tolerance,
             "mesh_id": format!("{:016x}", status.mesh_id),
             "leader": status.leader,
             "has_quorum": status.has_quorum,
@@ -99,6 +85,10 @@ impl AdminSource for AdminPages {
             "quota_bytes": status.quota_bytes,
             "nodes": nodes,
         })
+    }
+
+    fn denied(&self, denial: admin::Denial<'_>) {
+        self.audit.record_denial(&denial);
     }
 
     fn view(&self, query: ViewQuery) -> ViewFuture<'_> {
@@ -125,6 +115,7 @@ fn node(node: &v1::NodeStatus) -> Value {
         "state": strip(node.state().as_str_name(), "CONFIG_STATE_"),
         "config_revision": node.config_revision,
         "version": node.version,
+        "voter_error": control_api::voter_problem(node),
         "store_error": node.store_fault,
         "store_fault": node.store_fault,
     })

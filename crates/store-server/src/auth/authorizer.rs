@@ -14,13 +14,14 @@ use store_api::verdict::Proposed;
 use store_mvcc::{Auth, Caller, Command, Image};
 use store_raft::Store;
 use tonic::Status;
-use tonic::codegen::http::{HeaderMap, header};
+use tonic::codegen::http::{Extensions, HeaderMap, header};
 
 use crate::auth::requirement::Requirement;
 use crate::auth::tokens::{Tokens, now_ms};
 use crate::limits::Limits;
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
+use crate::request::rejected;
 use crate::request::require_leader::has_leader;
 use crate::request::response::auth_error;
 
@@ -105,17 +106,20 @@ impl Authorizer {
         requirement: Requirement,
         mut call: Call,
     ) -> Result<Call, Status> {
-        let common_name = call.extensions().get::<CommonName>().cloned();
-        let common_name = common_name.as_ref();
-        let mut caller = self
-            .authorize_caller(requirement, call.headers(), common_name)
-            .await?;
+        let authorizing = self.authorize_caller(requirement, call.headers(), call.extensions());
+        let mut caller = match authorizing.await {
+            Ok(caller) => caller,
+            Err(status) => {
+                rejected::report(call, &status).await;
+                return Err(status);
+            }
+        };
         if requirement != Requirement::PerMessage {
             // By the time the message arrives, auth may be enabled or the caller's permissions
             // revoked.
             call = rpc::buffer_request(call, MessageLimits::default().request).await?;
             caller = self
-                .authorize_caller(requirement, call.headers(), common_name)
+                .authorize_caller(requirement, call.headers(), call.extensions())
                 .await?;
         }
         call.extensions_mut().insert(caller);
@@ -127,7 +131,7 @@ impl Authorizer {
         &self,
         requirement: Requirement,
         headers: &HeaderMap,
-        common_name: Option<&CommonName>,
+        extensions: &Extensions,
     ) -> Result<Caller, Status> {
         if requirement == Requirement::Open {
             return Ok(Caller::Anonymous);
@@ -135,7 +139,12 @@ impl Authorizer {
         let leader_deadline = LeaderDeadline::of_headers(headers, &self.limits);
         let token = token(headers);
         let check = |image: &Image| {
-            let caller = self.authenticate(image.auth(), token, common_name)?;
+            let caller = self.authenticate(image.auth(), token, extensions.get())?;
+            if let (Some(observer), Caller::User { name, .. }) =
+                (rpc::observer(extensions), &caller)
+            {
+                observer.user(name);
+            }
             requirement
                 .check(image.auth(), &caller)
                 .map_err(auth_error)?;

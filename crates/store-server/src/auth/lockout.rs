@@ -34,9 +34,8 @@ pub(crate) fn check(auth: &Auth, op: &AuthOp, common_name: Option<&str>) -> Resu
         (AuthOp::Enable { .. }, _) if !auth.is_enabled() && has_role(ROOT) => Err(rejected(
             "enabling auth would lock everyone out: no user with the role root has a password, \
              and this request has no client certificate for such a user; run `skein user passwd \
-             root` if root was imported, or else delete it and add it with a password, or send the \
-             request with a certificate whose Common Name is root (the node needs \
-             --client-trusted-ca-file)",
+             root`, or send the request with a certificate whose Common Name is root (the node \
+             needs --client-trusted-ca-file)",
         )),
         (_, Some(name)) if auth.is_enabled() && name != ROOT && has_role(name) => Err(rejected(
             "this would lock everyone out: no other user with the role root has a password, and \

@@ -54,7 +54,9 @@ pub(super) fn requirement_for(path: &str) -> Requirement {
         | "/etcdserverpb.Maintenance/Hash"
         | "/etcdserverpb.Maintenance/HashKV"
         | "/etcdserverpb.Maintenance/Snapshot" => Requirement::Root,
-        "/skein.v1.Config/RotateDataKey" => Requirement::RootLinearizable,
+        "/skein.v1.Config/RotateDataKey" | "/skein.backup.v1.Recovery/SetKey" => {
+            Requirement::RootLinearizable
+        }
         _ if path.starts_with("/importpb.Import/") => Requirement::RootLinearizable,
         "/skein.v1.Mesh/Explain" | "/skein.v1.Mesh/Graph" => Requirement::ReadConfig,
         // A write also needs write permission, which the service checks.

@@ -34,7 +34,7 @@ pub(super) fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// The response to a failed call.
+/// The response to a failed call. It carries `status` as an extension, for outer handlers.
 pub(super) fn from_status(status: &Status) -> Response<Body> {
     let http = http_status(status.code());
     let mut response = json_response(http, error_body(status.code(), status.message()));
@@ -43,6 +43,7 @@ pub(super) fn from_status(status: &Status) -> Response<Body> {
     {
         response.headers_mut().insert(PROPOSED, value);
     }
+    response.extensions_mut().insert(status.clone());
     response
 }
 

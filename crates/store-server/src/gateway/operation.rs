@@ -2,13 +2,18 @@
 //!
 //! A guard in front of the port decides by this, so that the gateway offers no way around it.
 
-use rpc::Call;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use rpc::{Answering, Call};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
 
 use super::pages::Page;
-use super::{error, is_grpc, routes};
+use super::routes::Methods;
+use super::{body, error, is_grpc, routes};
+use crate::request::rejected;
 
 /// The operation that a path of the client port names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,18 +25,19 @@ pub enum Operation<'a> {
         /// The method's name.
         name: &'a str,
     },
-    /// `/health`, `/livez`, `/readyz`, or a check below them.
-    HealthPage,
-    /// `/version` or `/metrics`.
-    InfoPage,
+    /// `/version`, which clients read before they log in; `/health`, `/livez`, `/readyz`, or a
+    /// check below them.
+    PublicPage,
+    /// `/metrics`.
+    MetricsPage,
 }
 
 impl<'a> Operation<'a> {
     /// The operation at `path`.
     pub fn at(path: &'a str) -> Self {
         match Page::at(path) {
-            Some(Page::Health | Page::Checks(_)) => return Self::HealthPage,
-            Some(Page::Version | Page::Metrics) => return Self::InfoPage,
+            Some(Page::Version | Page::Health | Page::Checks(_)) => return Self::PublicPage,
+            Some(Page::Metrics) => return Self::MetricsPage,
             None => {}
         }
         let grpc = || path.strip_prefix('/')?.rsplit_once('/');
@@ -49,6 +55,27 @@ pub fn rejection(call: &Call, status: Status) -> http::Response<Body> {
     }
 }
 
+/// Like [`rejection`], and reports what `call` asked for to its observer.
+pub fn reject(call: Call, status: Status) -> Answering {
+    let response = rejection(&call, status.clone());
+    Box::pin(async move {
+        match is_grpc(call.headers()) {
+            true => rejected::report(call, &status).await,
+            false => rejected::report_with(call, &status, transcode_request).await,
+        }
+        response
+    })
+}
+
+async fn transcode_request(call: Call) -> Option<Bytes> {
+    static METHODS: LazyLock<Methods> = LazyLock::new(Methods::all);
+    let (head, body) = call.into_parts();
+    let method = METHODS.find(head.uri.path())?;
+    let json = body::read_all(&head.headers, body).await.ok()?;
+    let json = (json.len() <= rejected::MESSAGE_BYTES_MAX).then_some(json)?;
+    method.request.to_protobuf(&json).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -60,8 +87,8 @@ mod tests {
         assert_eq!(put, Operation::Method { service, name });
         assert_eq!(Operation::at("/v3/kv/put"), put);
         assert_eq!(Operation::at("/v3beta/kv/put"), put);
-        assert_eq!(Operation::at("/readyz/non_learner"), Operation::HealthPage);
-        assert_eq!(Operation::at("/metrics"), Operation::InfoPage);
+        assert_eq!(Operation::at("/readyz/non_learner"), Operation::PublicPage);
+        assert_eq!(Operation::at("/metrics"), Operation::MetricsPage);
         let (service, name) = ("", "");
         assert_eq!(Operation::at("*"), Operation::Method { service, name });
     }

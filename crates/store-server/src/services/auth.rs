@@ -224,6 +224,20 @@ impl Auth for AuthService {
         let (request, call) = self.split_request(request);
         let hash = self.passwords.hash(request.password).await?;
         let name = request.name;
+        // Older members would ignore the change.
+        let (image, _) = self
+            .read(&call)
+            .await
+            .map_err(|status| Proposed::No.mark(status))?;
+        let (auth, since) = (image.auth(), AuthOp::FIRST_PASSWORD_SINCE);
+        let has_none = auth
+            .user(&name)
+            .is_some_and(|user| user.password_hash.is_none());
+        if has_none && image.cluster_version() < since && auth.check_root(&call.caller).is_ok() {
+            let text =
+                format!("skein: a user's first password needs every node at version {since}");
+            return Err(Proposed::No.mark(Status::failed_precondition(text)));
+        }
         let op = AuthOp::ChangePassword { name, hash };
         let header = self.change(&call, op).await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))

@@ -58,8 +58,10 @@ impl StreamingService<WatchRequest> for OpenSession {
     fn call(&mut self, request: Request<Streaming<WatchRequest>>) -> Self::Future {
         let requires_leader = require_leader::is_required(request.metadata().as_ref());
         let caller = caller_of(&request);
+        let observer = rpc::observer(request.extensions()).cloned();
         let requests = request.into_inner().boxed();
-        let session = Session::open(self.0.clone(), requests, caller, requires_leader);
+        let mut session = Session::open(self.0.clone(), requests, caller, requires_leader);
+        session.observer = observer;
         let frames = stream::unfold(Some(Box::new(session)), async |session| {
             let mut session = session?;
             match session.next_frame().await {

@@ -61,6 +61,8 @@ pub(crate) struct Session {
     /// Changes when the hub is reset, which closes this stream.
     epochs: watch::Receiver<u64>,
     caller: Caller,
+    /// Learns of denied watchers, which do not fail the call.
+    pub(crate) observer: Option<rpc::Observer>,
     /// The auth version at which the watchers were last authorized.
     authorized_at: AuthVersion,
     /// Requests that wait for this node to catch up, and all requests after them.
@@ -76,6 +78,7 @@ impl Session {
     ) -> Self {
         Self {
             caller,
+            observer: None,
             signals: signals(&context.hub, requires_leader),
             authorized_at: context.hub.auth_version(),
             deferred: DeferredRequests::default(),
@@ -199,7 +202,7 @@ impl Session {
         match request {
             RequestUnion::CreateRequest(create) => match self.authorize(&create) {
                 Ok(()) => self.create(create).await,
-                Err(error) => self.deny(error),
+                Err(error) => self.deny(&create, error),
             },
             RequestUnion::CancelRequest(cancel) => self.cancel(cancel.watch_id),
             RequestUnion::ProgressRequest(_) => {

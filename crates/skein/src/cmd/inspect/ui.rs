@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 
 use bytes::Bytes;
 use control_api::report::{Parameter, QueryRequest};
-use dashboard::routes::{ViewError, ViewQuery};
+use dashboard::routes::{self, ViewError, ViewQuery};
 use serde::Serialize;
 use store_client::ClientError;
 use tokio::net::TcpListener;
@@ -61,7 +61,7 @@ impl MeshCommand for Ui {
             if let Some(Err(error)) = &opened {
                 output.note(&format!("failed to start a browser: {error}; open the URL"));
             }
-            let view = async |request| query(session, request).await.map_err(view_error);
+            let view = async |request| response(query(session, request).await);
             server::serve(listener, &token, view).await;
             Ok(())
         };
@@ -85,8 +85,21 @@ async fn query(session: &Session, query: ViewQuery) -> Result<Bytes, ClientError
     fetch(session, &request).await
 }
 
+fn response(result: Result<Bytes, ClientError>) -> hyper::Response<Bytes> {
+    match result {
+        Err(ClientError::Answered {
+            code: Code::PermissionDenied,
+            message,
+        }) => routes::denied("/ui/api/", &unprefixed(&message)),
+        result => routes::view_response(result.map_err(view_error)),
+    }
+}
+
+fn unprefixed(message: &str) -> String {
+    message.trim_start_matches("skein: ").to_owned()
+}
+
 fn view_error(error: ClientError) -> ViewError {
-    let unprefixed = |message: &str| message.trim_start_matches("skein: ").to_owned();
     match error {
         ClientError::NotFound { message } => ViewError::NotFound(unprefixed(&message)),
         ClientError::Refused { message }

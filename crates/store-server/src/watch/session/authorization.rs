@@ -1,7 +1,7 @@
 //! Read permissions of a session's watchers, checked at creation and whenever permissions change.
 
 use store_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
-use store_mvcc::AuthError;
+use store_mvcc::{AuthError, KeyRange};
 
 use super::{NO_WATCH, Session};
 use crate::request::response::auth_error;
@@ -14,7 +14,14 @@ impl Session {
         image.auth().check_read(&self.caller, &range)
     }
 
-    pub(super) fn deny(&mut self, error: AuthError) {
+    fn report_denial(&self, range: &KeyRange, error: AuthError) {
+        if let Some(observer) = &self.observer {
+            observer.stream_error(&auth_error(error), Some(range));
+        }
+    }
+
+    pub(super) fn deny(&mut self, request: &WatchCreateRequest, error: AuthError) {
+        self.report_denial(&watched_range(request), error);
         let newest = self.context.hub.image().revision();
         let refused = WatchResponse {
             header: Some(self.context.headers.at(newest)),
@@ -41,8 +48,9 @@ impl Session {
             .iter()
             .filter_map(|(id, watcher)| {
                 let range = &watcher.filter.range;
-                let result = image.auth().check_read(&self.caller, range);
-                Some((*id, result.err()?))
+                let error = image.auth().check_read(&self.caller, range).err()?;
+                self.report_denial(range, error);
+                Some((*id, error))
             })
             .collect();
         for (watch_id, error) in revoked {

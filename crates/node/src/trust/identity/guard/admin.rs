@@ -6,7 +6,7 @@ use tls::{ClientIdentity, PeerCertificate};
 
 use crate::trust::identity::verifier::{Verdict, Verifier};
 
-/// Gives full access to servers, admins, viewers and the node itself.
+/// Gives full access to servers, admins, viewers and the node itself, and the status to monitors.
 pub(crate) struct AdminPortGuard {
     pub(crate) verifier: Verifier,
     pub(crate) own_id: IdentityId,
@@ -15,36 +15,40 @@ pub(crate) struct AdminPortGuard {
 }
 
 impl AdminPortGuard {
-    fn admits(&self, peer: &PeerCertificate) -> bool {
-        match self.verifier.verify(peer) {
-            Verdict::Registered(caller) => may_read(caller.role()),
-            Verdict::ListedServer => true,
-            Verdict::Rejected => false,
+    fn access_of(&self, peer: &PeerCertificate) -> Option<Access> {
+        let role = match self.verifier.verify(peer) {
+            Verdict::Registered(caller) => caller.role(),
+            Verdict::ListedServer => Role::Server,
+            Verdict::Rejected => return None,
+            Verdict::Unknown(_) if self.verifier.registry().is_some() => return None,
             // Agents have no pinned keys, and a server needs monitoring most when its store has
             // failed. Both rely on the CA and the list of removals.
-            Verdict::Unknown(id) => {
-                self.verifier.registry().is_none() && (may_read(id.role) || id.id == self.own_id)
-            }
+            Verdict::Unknown(id) if id.id == self.own_id => return Some(Access::Full),
+            Verdict::Unknown(id) => id.role,
+        };
+        match role {
+            Role::Server | Role::Admin | Role::Viewer => Some(Access::Full),
+            Role::Monitor => Some(Access::Status),
+            Role::Agent | Role::Xds => None,
         }
-    }
-}
-
-fn may_read(role: Role) -> bool {
-    match role {
-        Role::Server | Role::Admin | Role::Viewer => true,
-        Role::Agent | Role::Xds => false,
     }
 }
 
 impl AdminGuard for AdminPortGuard {
     fn access(&self, client: &ClientIdentity) -> Option<Access> {
-        let is_admitted = client.certificate().is_some_and(|peer| self.admits(peer));
-        Some(if is_admitted || client.has_file_certificate() {
-            Access::Full
-        } else if self.public_metrics {
-            Access::Metrics
-        } else {
-            Access::Health
+        let by_identity = client.certificate().and_then(|peer| self.access_of(peer));
+        Some(match by_identity {
+            Some(access) => access,
+            None if client.has_file_certificate() => Access::Full,
+            None if self.public_metrics => Access::Metrics,
+            None => Access::Health,
         })
+    }
+
+    fn name(&self, client: &ClientIdentity) -> Option<String> {
+        match self.verifier.verify(client.certificate()?) {
+            Verdict::Registered(caller) => Some(caller.record.name.to_string()),
+            _ => None,
+        }
     }
 }

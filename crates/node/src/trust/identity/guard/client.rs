@@ -3,9 +3,12 @@
 
 use std::sync::{Arc, LazyLock};
 
+use admin::Access;
+use control_api::report::{Parameter, QueryRequest};
 use mesh_identity::{Role, SpiffeId};
-use rpc::{Answering, Call, CommonName, Handler, Revoked};
-use store_server::Operation;
+use prost::Message as _;
+use rpc::{Answering, Call, CommonName, Handler, MessageLimits, Revoked};
+use store_server::{Operation, reject};
 use tls::ClientIdentity;
 use tonic::{Code, Status};
 
@@ -35,6 +38,9 @@ pub(crate) struct ClientGuard {
 impl ClientGuard {
     fn admit_identity(&self, caller: MeshCaller, mut call: Call) -> Answering {
         let role = caller.role();
+        if let Some(observer) = rpc::observer(call.extensions()) {
+            observer.identity(caller.record.name.as_str());
+        }
         call.extensions_mut().insert(caller);
         self.admit(Principal::Mesh(role), call)
     }
@@ -42,13 +48,13 @@ impl ClientGuard {
     fn admit(&self, principal: Principal, mut call: Call) -> Answering {
         let route = match policy::route(principal, Operation::at(call.uri().path())) {
             Ok(route) => route,
-            Err(denial) => return reject(&call, denial_status(denial)),
+            Err(denial) => return reject(call, denial_status(denial)),
         };
         if route == Route::Store {
             let is_root = matches!(principal, Principal::Mesh(Role::Server | Role::Admin));
             // Without authentication, the store would let these callers do anything.
             if !is_root && !self.is_auth_enabled() {
-                return reject(&call, errors::not_ready());
+                return reject(call, errors::not_ready());
             }
             if let Principal::Mesh(_) = principal {
                 let user = if is_root { &ROOT } else { &VIEWER };
@@ -62,6 +68,15 @@ impl ClientGuard {
         match route {
             Route::Store => self.store_services.handle(call),
             Route::Direct => self.direct_services.handle(call),
+            Route::StatusViews => {
+                let services = Arc::clone(&self.direct_services);
+                Box::pin(async move {
+                    match restrict_view(call).await {
+                        Ok(call) => services.handle(call).await,
+                        Err(status) => status.into_http(),
+                    }
+                })
+            }
         }
     }
 
@@ -74,7 +89,7 @@ impl ClientGuard {
             return self.dispatch(Route::Direct, call);
         }
         let message = "this server was removed from the mesh";
-        reject(&call, errors::error(Code::Unavailable, message))
+        reject(call, errors::error(Code::Unavailable, message))
     }
 
     fn is_auth_enabled(&self) -> bool {
@@ -97,14 +112,14 @@ impl Handler for ClientGuard {
         match self.verifier.verify(peer) {
             Verdict::Registered(caller) => self.admit_identity(caller, call),
             Verdict::ListedServer => self.admit(Principal::Mesh(Role::Server), call),
-            Verdict::Rejected => reject(&call, errors::removed()),
+            Verdict::Rejected => reject(call, errors::removed()),
             Verdict::Unknown(id) => {
                 let (guard, peer) = (self.clone(), peer.clone());
                 Box::pin(async move {
                     let found = guard.verifier.look_up(&id, &peer).await;
                     match found.and_then(|caller| caller.ok_or_else(errors::removed)) {
                         Ok(caller) => guard.admit_identity(caller, call).await,
-                        Err(status) => store_server::rejection(&call, status),
+                        Err(status) => reject(call, status).await,
                     }
                 })
             }
@@ -129,8 +144,21 @@ fn principal_without_identity(call: &Call) -> Principal {
     }
 }
 
-fn reject(call: &Call, status: Status) -> Answering {
-    Box::pin(std::future::ready(store_server::rejection(call, status)))
+/// Checks which view a query asks for, and keeps the config out of it.
+async fn restrict_view(call: Call) -> Result<Call, Status> {
+    let (call, encoded) = rpc::peek_request(call, MessageLimits::default().request).await?;
+    if let Some(observer) = rpc::observer(call.extensions()) {
+        observer.request(&encoded);
+    }
+    let mut query = QueryRequest::decode(encoded).map_err(errors::invalid)?;
+    if Access::for_view(&query.view) > Access::Status {
+        return Err(errors::error(Code::PermissionDenied, admin::VIEW_DENIED));
+    }
+    let restriction = Access::restriction(&query.view);
+    query
+        .parameters
+        .extend(restriction.map(|(name, value)| Parameter { name, value }));
+    Ok(rpc::replace_request(call, &query))
 }
 
 fn denial_status(denial: Denial) -> Status {

@@ -1,11 +1,12 @@
 //! Which callers may use which operations of the client port. Whatever is not listed is denied to
-//! viewers and agents, so a new method is safe by default.
+//! monitors, viewers and agents, so a new method is safe by default.
 
 use mesh_identity::Role;
 use store_server::Operation;
 
 const ENROLLMENT: &str = "skein.identity.v1.Enrollment";
 const IDENTITY: &str = "skein.identity.v1.Identity";
+const FLEET: &str = "skein.identity.v1.Fleet";
 const AGENT_PACKAGE: &str = "skein.agent.v1.";
 const SERVICE_PACKAGE: &str = "skein.service.v1.";
 const REPORTING: &str = "skein.report.v1.Reporting";
@@ -13,24 +14,33 @@ const MESH: &str = "skein.v1.Mesh";
 const VIEWS: &str = "skein.report.v1.Views";
 const AUTH: &str = "etcdserverpb.Auth";
 
-/// The methods that a viewer may call. `Txn` and `Alarm` can also write, which the store denies to
-/// the viewers' user. `RemoveIdentity` lets a viewer remove only itself.
-const VIEWER_METHODS: &[(&str, &[&str])] = &[
-    ("etcdserverpb.KV", &["Range", "RangeStream", "Txn"]),
-    ("etcdserverpb.Watch", &["Watch"]),
-    ("etcdserverpb.Lease", &["LeaseTimeToLive", "LeaseLeases"]),
+type Methods = &'static [(&'static str, &'static [&'static str])];
+
+/// The methods that a monitor may call. It runs as the viewers' user, so **none of them may return
+/// a key or config**. `Alarm` can also write, which the store denies to that user. `RemoveIdentity`
+/// lets a caller remove only itself.
+const MONITOR_METHODS: Methods = &[
     ("etcdserverpb.Cluster", &["MemberList"]),
     ("etcdserverpb.Maintenance", &["Status", "Alarm"]),
-    ("v3electionpb.Election", &["Leader", "Observe"]),
-    (MESH, &["Status", "Peers", "Explain", "Graph"]),
-    (VIEWS, &["Query"]),
-    ("skein.change.v1.Changes", &["History", "Show", "Diff"]),
+    (MESH, &["Status", "Peers"]),
     ("skein.change.v1.Rollouts", &["Status"]),
     (IDENTITY, &["ListIdentities", "CaStatus", "RemoveIdentity"]),
     (
         "skein.certificate.v1.Certificates",
         &["List", "InternalRoot"],
     ),
+    ("skein.backup.v1.Recovery", &["GetKey"]),
+];
+
+/// The further methods of a viewer. The store denies it a `Txn` that writes.
+const VIEWER_METHODS: Methods = &[
+    ("etcdserverpb.KV", &["Range", "RangeStream", "Txn"]),
+    ("etcdserverpb.Watch", &["Watch"]),
+    ("etcdserverpb.Lease", &["LeaseTimeToLive", "LeaseLeases"]),
+    ("v3electionpb.Election", &["Leader", "Observe"]),
+    (MESH, &["Explain", "Graph"]),
+    (VIEWS, &["Query"]),
+    ("skein.change.v1.Changes", &["History", "Show", "Diff"]),
 ];
 
 /// How a caller presents itself.
@@ -53,6 +63,8 @@ pub(super) enum Route {
     Store,
     /// The services that know no etcd users, some of which work without a store.
     Direct,
+    /// Like `Direct`, for a query that is limited to the views without config.
+    StatusViews,
 }
 
 /// Why a call is denied.
@@ -68,8 +80,8 @@ pub(super) enum Denial {
 /// The route of an operation that needs no credentials.
 pub(super) fn open_route(operation: Operation<'_>) -> Option<Route> {
     match operation {
-        Operation::HealthPage => Some(Route::Store),
-        Operation::InfoPage => None,
+        Operation::PublicPage => Some(Route::Store),
+        Operation::MetricsPage => None,
         Operation::Method { service, name } => match (service, name) {
             ("grpc.health.v1.Health", "Check" | "Watch") | (AUTH, "Authenticate") => {
                 Some(Route::Store)
@@ -101,10 +113,12 @@ pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Ro
             Principal::Mesh(_) | Principal::FileCertificate => Ok(Route::Store),
         };
     };
-    let is_feed = service.starts_with(AGENT_PACKAGE) || service == REPORTING;
+    let is_for_agents = service.starts_with(AGENT_PACKAGE)
+        || service == REPORTING
+        || (service, name) == (FLEET, "UpdateAddresses");
     let is_for_nodes =
         (service, name) == (IDENTITY, "Watch") || service.starts_with(SERVICE_PACKAGE);
-    let needs_identity = is_feed || is_for_nodes || service == IDENTITY;
+    let needs_identity = is_for_agents || is_for_nodes || service == IDENTITY || service == FLEET;
     let role = match principal {
         Principal::Anonymous => return Err(Denial::NoCredentials),
         _ if (service, name) == (AUTH, "AuthDisable") => return Err(Denial::AuthRequired),
@@ -118,11 +132,14 @@ pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Ro
     };
     let is_listed = |(listed, names): &(&str, &[&str])| *listed == service && names.contains(&name);
     match role {
-        Role::Server if !is_feed => Ok(route),
-        Role::Admin if !is_feed && !is_for_nodes => Ok(route),
+        Role::Server if !is_for_agents => Ok(route),
+        Role::Admin if !is_for_agents && !is_for_nodes => Ok(route),
+        Role::Viewer | Role::Monitor if MONITOR_METHODS.iter().any(is_listed) => Ok(route),
+        Role::Monitor if (service, name) == (VIEWS, "Query") => Ok(Route::StatusViews),
         Role::Viewer if VIEWER_METHODS.iter().any(is_listed) => Ok(route),
-        Role::Agent if is_feed || is_for_nodes => Ok(route),
+        Role::Agent if is_for_agents || is_for_nodes => Ok(route),
         Role::Agent if is_status(operation) => Ok(route),
+        Role::Agent if (service, name) == (IDENTITY, "RemoveIdentity") => Ok(route),
         _ => Err(Denial::Role(role)),
     }
 }
@@ -132,7 +149,7 @@ mod tests {
     use super::*;
 
     /// The initials of the principals that may use `path`: none, token, file certificate, server,
-    /// admin, viewer and agent (`g`).
+    /// admin, viewer, monitor and agent (`g`).
     fn allowed(path: &str) -> String {
         let operation = Operation::at(path);
         let principals = [
@@ -142,6 +159,7 @@ mod tests {
             ('s', Principal::Mesh(Role::Server)),
             ('a', Principal::Mesh(Role::Admin)),
             ('v', Principal::Mesh(Role::Viewer)),
+            ('m', Principal::Mesh(Role::Monitor)),
             ('g', Principal::Mesh(Role::Agent)),
         ];
         let passes = |it| open_route(operation).is_some() || route(it, operation).is_ok();
@@ -164,30 +182,40 @@ mod tests {
     #[test]
     fn each_principal_reaches_only_its_operations() {
         for (path, expected) in [
-            ("/readyz", "ntfsavg"),
-            ("/grpc.health.v1.Health/Check", "ntfsavg"),
-            ("/v3/auth/authenticate", "ntfsavg"),
-            ("/skein.identity.v1.Enrollment/Renew", "ntfsavg"),
-            ("/metrics", "fsav"),
+            ("/readyz", "ntfsavmg"),
+            ("/grpc.health.v1.Health/Check", "ntfsavmg"),
+            ("/v3/auth/authenticate", "ntfsavmg"),
+            ("/skein.identity.v1.Enrollment/Renew", "ntfsavmg"),
+            ("/metrics", "fsavm"),
             ("/etcdserverpb.KV/Range", "tfsav"),
             ("/v3/kv/put", "tfsa"),
             ("/etcdserverpb.Lease/LeaseKeepAlive", "tfsa"),
             ("/etcdserverpb.Maintenance/Snapshot", "tfsa"),
             ("/v3beta/auth/disable", ""),
-            ("/skein.v1.Mesh/Status", "tfsavg"),
+            ("/skein.v1.Mesh/Status", "tfsavmg"),
             ("/skein.v1.Mesh/Explain", "tfsav"),
-            ("/skein.report.v1.Views/Query", "tfsav"),
+            ("/skein.report.v1.Views/Query", "tfsavm"),
             ("/skein.change.v1.Changes/Diff", "tfsav"),
             ("/skein.change.v1.Changes/Rollback", "tfsa"),
             ("/skein.identity.v1.Identity/Watch", "sg"),
             ("/skein.identity.v1.Identity/CreateToken", "sa"),
-            ("/skein.identity.v1.Identity/ListIdentities", "sav"),
-            ("/skein.change.v1.Rollouts/Status", "tfsav"),
+            ("/skein.identity.v1.Identity/ListIdentities", "savm"),
+            ("/skein.change.v1.Rollouts/Status", "tfsavm"),
             ("/skein.change.v1.Rollouts/Steer", "tfsa"),
             ("/skein.agent.v1.Feed/Subscribe", "g"),
             ("/skein.report.v1.Reporting/Attach", "g"),
             ("/skein.service.v1.Issuance/Issue", "sg"),
             ("/skein.service.v1.Instances/Register", "sg"),
+            ("/version", "ntfsavmg"),
+            ("/v3/watch", "tfsav"),
+            ("/v3/kv/txn", "tfsav"),
+            ("/v3/lease/timetolive", "tfsav"),
+            ("/v3/election/leader", "tfsav"),
+            ("/v3/cluster/member/list", "tfsavm"),
+            ("/skein.identity.v1.Identity/RemoveIdentity", "savmg"),
+            ("/skein.identity.v1.Fleet/UpdateAddresses", "g"),
+            ("/skein.identity.v1.Fleet/RotateAnchor", "sa"),
+            ("/skein.backup.v1.Recovery/SetKey", "tfsa"),
             ("/some.new.Service/Method", "tfsa"),
         ] {
             assert_eq!(allowed(path), expected, "{path}");

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dashboard::routes::{self, Route, ViewError, ViewQuery};
+use dashboard::routes::{self, Route, ViewQuery};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http_body_util::Full;
@@ -31,7 +31,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 pub(super) async fn serve(
     listener: TcpListener,
     token: &str,
-    view: impl AsyncFn(ViewQuery) -> Result<Bytes, ViewError>,
+    view: impl AsyncFn(ViewQuery) -> Response<Bytes>,
 ) {
     let view = &view;
     let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
@@ -39,7 +39,7 @@ pub(super) async fn serve(
         async move {
             let response: Response<Bytes> = match route {
                 Route::Respond(response) => response,
-                Route::Query(query) => routes::view_response(view(query).await),
+                Route::Query(query) => view(query).await,
             };
             Ok::<_, Infallible>(response.map(Full::new))
         }
