@@ -135,7 +135,7 @@ impl Image {
             Command::KeepAlive(op) => Ok(Response::KeepAlive(self.keep_alive(op))),
             Command::Tick(op) => Ok(Response::Tick(self.tick(*op))),
             Command::Auth(op) => {
-                self.auth.change(op)?;
+                self.auth.change(op, self.cluster_version())?;
                 Ok(Response::Auth)
             }
             Command::Import(op) => {

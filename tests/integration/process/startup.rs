@@ -374,3 +374,15 @@ fn requests_in_flight_get_the_drain_time_on_shutdown() {
     assert_eq!(client.read_response().unwrap().body, "late");
     assert_eq!(mesh.nodes[0].wait().code(), Some(0));
 }
+
+#[test]
+fn root_can_be_given_a_password_after_init() {
+    let mesh = crate::harness::SecureMesh::start(1);
+    mesh.skein(&["user", "passwd", "root", "--new-password", "secret"])
+        .ok();
+    let put_with =
+        |password| mesh.skein(&["put", "a", "b", "--user", "root", "--password", password]);
+    put_with("secret").ok();
+    let refused = put_with("wrong").exits(1).stderr;
+    assert!(refused.contains("authentication failed"), "{refused}");
+}

@@ -488,3 +488,29 @@ fn a_reset_gives_root_a_password_and_invalidates_tokens_but_not_certificates() {
     );
     assert_eq!(auth.check_user(&token("ann")), Ok(()));
 }
+
+#[test]
+fn a_first_password_is_set_only_once_every_member_would_set_it() {
+    let mut machine = Machine::new();
+    let name = || "root".to_owned();
+    change(
+        &mut machine,
+        AuthOp::AddUser {
+            name: name(),
+            hash: None,
+        },
+    )
+    .unwrap();
+    for minor in [2, 3] {
+        let (version, downgrade) = (model::Version { major: 0, minor }, false);
+        let step = Command::SetClusterVersion(SetVersionOp { version, downgrade });
+        machine.apply(&Proposal::internal(step)).result.unwrap();
+        let (name, hash) = (name(), PasswordHash("new".to_owned()));
+        change(&mut machine, AuthOp::ChangePassword { name, hash }).unwrap();
+        let image = machine.image();
+        assert_eq!(
+            image.auth().user("root").unwrap().has_password(),
+            minor == 3
+        );
+    }
+}
