@@ -181,13 +181,14 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(pb::StatusResponse {
             header: Some(self.headers.at(image.revision())),
             version: API_VERSION.to_owned(),
-            db_size: bytes,
+            // `etcdctl endpoint status` divides by the size, which in etcd is never 0.
+            db_size: bytes.max(1),
             leader: leader.map_or(0, |leader| leader.id.0),
             raft_index: status.committed,
             raft_term: status.term,
             raft_applied_index: status.applied,
             errors: problems,
-            db_size_in_use: in_use,
+            db_size_in_use: in_use.max(1),
             is_learner: status.role == Role::Learner,
             storage_version: API_VERSION.to_owned(),
             db_size_quota: i64::try_from(quota.bytes()).unwrap_or(i64::MAX),
