@@ -4,12 +4,14 @@
 //! metrics.
 
 mod exposition;
+mod journal;
 mod log_aliases;
 mod log_fields;
 mod log_queue;
 mod logging;
 
 pub use exposition::Exposition;
+pub use journal::error_prefix;
 pub use logging::{LogFormat, LoggingError, dropped_log_lines, flush_log, init_logging};
 pub use prometheus_client::registry::Registry;
 

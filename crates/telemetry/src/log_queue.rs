@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Lines that arrive while this many bytes are waiting are dropped and counted.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 
-/// A handle to the queue. Each `write` is one whole line.
+/// A handle to the queue.
 #[derive(Debug, Clone)]
 pub(crate) struct LogQueue(Arc<Shared>);
 
@@ -67,17 +67,6 @@ impl LogQueue {
         state.bytes += line.len();
         state.lines.push(line.to_vec());
         self.0.changed.notify_all();
-    }
-}
-
-impl Write for LogQueue {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.push(line);
-        Ok(line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 

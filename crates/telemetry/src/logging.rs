@@ -1,6 +1,6 @@
 //! Sets up the process-wide log subscriber and the panic hook.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write as _};
 use std::str::FromStr;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::time::SystemTime;
 
+use crate::journal::LevelWriter;
 use crate::log_aliases::WithAliases;
 use crate::log_fields::EscapedFields;
 use crate::log_queue::LogQueue;
@@ -75,13 +76,12 @@ pub fn init_logging(format: LogFormat) -> Result<(), LoggingError> {
     let report_gap =
         |lines| tracing::warn!(lines, "log lines were dropped: stderr was not writable");
     let queue = LogQueue::start(std::io::stderr(), report_gap)?;
-    let writer = queue.clone();
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_timer(SystemTime)
         // Internal errors would be written directly to stderr, which may block.
         .log_internal_errors(false)
-        .with_writer(move || writer.clone());
+        .with_writer(queue.clone());
     match format {
         LogFormat::Text => lines
             .with_ansi(std::io::stderr().is_terminal())
@@ -106,7 +106,11 @@ pub fn init_logging(format: LogFormat) -> Result<(), LoggingError> {
             std::backtrace::BacktraceStatus::Captured => backtrace.to_string(),
             _ => String::new(),
         };
-        queue.push(format!("thread '{name}' {panic}\n{trace}").as_bytes());
+        let mut writer = LevelWriter {
+            queue: &queue,
+            level: tracing::Level::ERROR,
+        };
+        let _ = writer.write_all(format!("thread '{name}' {panic}\n{trace}").as_bytes());
         queue.wait_until_written(FLUSH_TIMEOUT);
     }));
     Ok(())

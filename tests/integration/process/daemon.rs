@@ -1,10 +1,11 @@
 //! A node under a service manager: signals, notifications, and a blocked log.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixDatagram;
 
 use rustix::process::Signal;
 
-use crate::harness::{Mesh, WAIT_TIMEOUT, until};
+use crate::harness::{Mesh, SecureMesh, WAIT_TIMEOUT, until};
 
 #[test]
 fn reload_signals_do_not_stop_the_node_and_sigquit_drains() {
@@ -95,4 +96,54 @@ fn the_example_node_config_starts_a_node() {
     let mut mesh = Mesh::prepare(1).with(&["--config", example]);
     mesh.nodes[0].start();
     mesh.wait_formed();
+}
+
+fn unit_setting(prefix: &str) -> &'static str {
+    let mut lines = include_str!("../../../packaging/skein.service").lines();
+    lines.find_map(|line| line.strip_prefix(prefix)).unwrap()
+}
+
+#[test]
+fn under_the_packaged_unit_the_group_reads_access_logs_and_the_journal_gets_priorities() {
+    let mut mesh = Mesh::prepare(1);
+    let journal = "export JOURNAL_STREAM=$(stat -L -c %d:%i /proc/self/fd/2)";
+    mesh.nodes[0].start_after(&format!("umask {}; {journal}", unit_setting("UMask=")));
+    mesh.wait_formed();
+    let [good, bad] = ["shipped.log", "missing/a.log"].map(|it| mesh.dir.path().join(it));
+    mesh.apply(&format!(
+        "{{kind: Defaults, access_log: [{{path: {good:?}}}, {{path: {bad:?}}}]}}"
+    ));
+    until("the log is created", || good.exists());
+    assert_eq!(good.metadata().unwrap().mode() & 0o777, 0o640);
+    let node = &mut mesh.nodes[0];
+    for (priority, text) in [
+        ("<3>", "failed to open an access log"),
+        ("<6>", "config applied"),
+    ] {
+        until(text, || {
+            node.log()
+                .lines()
+                .any(|it| it.starts_with(priority) && it.contains(text))
+        });
+    }
+
+    // The variable is inherited by processes whose stderr leads elsewhere.
+    node.kill();
+    node.start_after("export JOURNAL_STREAM=0:0");
+    until("a line has no priority", || {
+        node.log()
+            .lines()
+            .any(|it| !it.starts_with('<') && it.contains("last-known-good"))
+    });
+}
+
+#[test]
+fn the_packaged_unit_does_not_retry_a_refused_token() {
+    let mut mesh = SecureMesh::start(1);
+    let token = mesh.token("agent", &["--uses", "1"]);
+    let first = mesh.prepare_join(&token);
+    mesh.add(first);
+    let code = mesh.prepare_join(&token).run_to_exit().code.to_string();
+    let mut codes = unit_setting("RestartPreventExitStatus=").split(' ');
+    assert!(codes.any(|it| it == code), "{code}");
 }
