@@ -49,6 +49,7 @@ pub use inspect::explain::service::ExplainedService;
 pub use inspect::explain::target::{ExplainedEndpoint, ExplainedTarget};
 pub use inspect::explain::{ExplainedHost, Explanation, TriedRoute, explain, explain_live};
 pub use inspect::graph::{Graph, GraphEdge, GraphNode, GraphNodeKind, graph, graph_with};
+pub use inspect::mismatches::{hashed_targets, mismatches};
 pub use kind::cluster::discovery::ENDPOINTS_MAX;
 pub use kind::filter;
 pub use kind::plugin::module::{MODULE_BYTES_MAX, ModuleDigest, ModuleId};

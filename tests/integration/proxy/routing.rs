@@ -524,7 +524,7 @@ fn a_port_in_use_fails_only_its_listener_until_it_is_free() {
         failed(&status, "second") && !failed(&status, "web"),
         "{status}"
     );
-    assert_eq!(node.admin("/ready").unwrap().status, 503);
+    assert_eq!(node.admin("/ready").unwrap().status, 200);
 
     drop(taken);
     until("the listener opens by itself", || {
@@ -624,4 +624,25 @@ fn a_node_prefers_the_endpoints_of_its_zone() {
         let response = get(mesh.nodes[0].address(8080), "any", "/").unwrap();
         assert!(response.body.starts_with("near"), "{response:?}");
     }
+}
+
+#[test]
+fn apply_warns_of_an_unused_hash_and_of_h2_on_an_http1_cluster() {
+    let mesh = Mesh::start(1);
+    let warns = |documents: &[&str], field: &str| {
+        let applied = mesh.try_apply(&documents.join("\n---\n"), &["-o", "json"]);
+        applied.ok().json()["warnings"].to_string().contains(field)
+    };
+    let cluster = |fields: &str| format!("{{kind: Cluster, name: a, {fields}}}");
+    let host = "{kind: VirtualHost, name: v, domains: [v], routes: [{to: a, hash: [{header: x}]}]}";
+    for (balance, is_unused) in [("random", true), ("ip_hash", true), ("maglev", false)] {
+        let cluster = cluster(&format!("service: a, balance: {balance}"));
+        assert_eq!(warns(&[&cluster, host], "routes[0].hash"), is_unused);
+        assert_eq!(warns(&[host], "routes[0].hash"), is_unused, "stored");
+    }
+    let [h1, auto] = ["h1", "auto"]
+        .map(|http| cluster(&format!("service: a, http: {http}, tls: {{alpn: [h2]}}")));
+    let tcp = "{kind: Listener, name: l, bind: ':8080', protocol: tcp, to: a}";
+    assert!(warns(&[&h1], "tls.alpn") && warns(&[&h1, tcp, host], "tls.alpn"));
+    assert!(!warns(&[&auto], "tls.alpn") && !warns(&[&h1, tcp], "tls.alpn"));
 }

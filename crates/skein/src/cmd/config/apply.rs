@@ -66,7 +66,8 @@ impl MeshCommand for Apply {
         };
         let report = self.send(session, request).await;
         let mut report = report.map_err(|error| loaded.locate(error))?;
-        report.warnings = loaded.warnings(age::unix_seconds(SystemTime::now()));
+        let stored = loaded.stored_targets(session).await;
+        report.warnings = loaded.warnings(&stored, age::unix_seconds(SystemTime::now()));
         match self.dry_run {
             true => output.show(&report),
             false => self.change.finish(report, session, output).await,

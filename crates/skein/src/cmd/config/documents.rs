@@ -14,9 +14,11 @@ use proxy_config::authorization::unauthorized_routes;
 use proxy_config::resource::Spec;
 use proxy_config::{
     DEFAULT_NAMESPACE, Diagnostic, INPUT_BYTES_MAX, Name, Resource, SourceMap, decode_text,
-    parse_sources, validate_config,
+    hashed_targets, mismatches, parse_sources, parse_value, validate_config,
 };
+use store_api::etcdserverpb::RangeRequest;
 
+use crate::client::session::Session;
 use crate::error::{CommandError, DiagnosticLine};
 
 /// The path that means standard input.
@@ -33,6 +35,9 @@ const READ_BYTES_MAX: u64 = INPUT_BYTES_MAX as u64 + 1;
 
 /// Maximum number of files per command.
 const FILES_MAX: usize = 10_000;
+
+/// The most stored resources that are read to check the documents that refer to them.
+const STORED_TARGETS_MAX: usize = 100;
 
 /// The `-f` option.
 #[derive(Debug, clap::Args)]
@@ -58,15 +63,37 @@ impl Documents {
         error
     }
 
+    /// The stored resources that [`Self::warnings`] needs. The caller may not be allowed to read
+    /// them, so an error only ends the search.
+    pub(crate) async fn stored_targets(&self, session: &Session) -> Vec<Resource> {
+        let mut found = Vec::new();
+        for id in hashed_targets(&self.resources)
+            .iter()
+            .take(STORED_TARGETS_MAX)
+        {
+            let request = RangeRequest {
+                key: id.key().into(),
+                ..Default::default()
+            };
+            let Ok(response) = session.store().range(request).await else {
+                break;
+            };
+            let values = response.kvs.iter();
+            found.extend(values.filter_map(|kv| parse_value(&id.key(), &kv.value).ok()));
+        }
+        found
+    }
+
     /// Returns non-fatal findings, such as certificates that have expired at `now` (Unix seconds).
-    pub(crate) fn warnings(&self, now: u64) -> Vec<DiagnosticLine> {
+    pub(crate) fn warnings(&self, stored: &[Resource], now: u64) -> Vec<DiagnosticLine> {
         let warnings = self.resources.iter();
         let warnings = warnings.filter_map(|resource| secret_warning(resource, now));
         let mut lines: Vec<_> = warnings
             .map(|warning| DiagnosticLine::from_text(warning.to_string()))
             .collect();
         lines.extend(self.uncertified_domains());
-        for mut warning in self.resources.iter().flat_map(unauthorized_routes) {
+        let unauthorized = self.resources.iter().flat_map(unauthorized_routes);
+        for mut warning in unauthorized.chain(mismatches(&self.resources, stored)) {
             // It points at the resource; `locate_lines` finds the field.
             warning.location = None;
             lines.push(DiagnosticLine::from_text(warning.to_string()));
@@ -497,8 +524,8 @@ mod tests {
         .unwrap();
         let loaded = Inputs { inputs: vec![path] }.load(None).unwrap();
         let year = 365 * 86_400;
-        assert!(loaded.warnings(2 * year).is_empty());
-        let [warning] = &*loaded.warnings(4 * year) else {
+        assert!(loaded.warnings(&[], 2 * year).is_empty());
+        let [warning] = &*loaded.warnings(&[], 4 * year) else {
             panic!("expected one warning");
         };
         let expected =

@@ -3,6 +3,7 @@
 //! Only what the user changed is sent, so a concurrent change to another resource survives.
 
 use std::collections::BTreeMap;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use control_api::change;
@@ -16,7 +17,7 @@ use crate::cmd::config::selector::{Label, Selector, reference_to};
 use crate::cmd::config::submit::{self, ChangeFlags};
 use crate::cmd::config::{manifest, resources};
 use crate::error::{CommandError, DiagnosticLine, ErrorKind};
-use crate::output::Output;
+use crate::output::{Output, age};
 
 const INSTRUCTIONS: &str = "\
 # Save and exit to apply. Removing a document deletes its resource.
@@ -103,7 +104,9 @@ impl Edit {
         let loaded = Inputs::new(vec![draft.path()]).load(session.namespace())?;
         let edits = Edits::between(shown, &loaded.resources);
         let report = edits.commit(self.change.request(), shown, session).await;
-        let report = report.map_err(|error| loaded.locate(error))?;
+        let mut report = report.map_err(|error| loaded.locate(error))?;
+        let stored = loaded.stored_targets(session).await;
+        report.warnings = loaded.warnings(&stored, age::unix_seconds(SystemTime::now()));
         self.change.finish(report, session, output).await
     }
 }

@@ -76,7 +76,7 @@ impl Validate {
         if !invalid.is_empty() {
             return Err(loaded.locate(CommandError::invalid_lines(invalid)));
         }
-        let mut warnings = loaded.warnings(age::unix_seconds(SystemTime::now()));
+        let mut warnings = loaded.warnings(&[], age::unix_seconds(SystemTime::now()));
         let about_policy = validated.warnings().into_iter().filter(is_about_policy);
         warnings.extend(about_policy.map(|warning| DiagnosticLine::from(&warning)));
         output.show(&ValidateReport {
