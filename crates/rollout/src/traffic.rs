@@ -77,6 +77,15 @@ impl Series {
 impl fmt::Display for Series {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // No resource has these names, so they would mean nothing to the reader.
+            Self::Listener(name) | Self::Host(name) if name == "_service-port" => {
+                f.write_str("local service instances")
+            }
+            Self::Listener(name) if name == "_service-calls" => f.write_str("services"),
+            Self::Host(name) if name == "_other" => f.write_str("other virtual hosts"),
+            Self::Host(name) if name.contains("service:") => {
+                write!(f, "service {}", Quoted(&name.replacen("service:", "", 1)))
+            }
             Self::Listener(name) => write!(f, "listener {}", Quoted(name)),
             Self::Host(name) => write!(f, "virtual host {}", Quoted(name)),
             Self::Route { host, route } => write!(f, "route {} of {}", Quoted(route), Quoted(host)),

@@ -4,10 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use mesh_report::merge::{EndpointAttempts, rates};
-use mesh_report::report::{self, Counters, FlowKey};
+use mesh_report::report::{self, Counters, FlowKey, OVERFLOW, SERVICE_PORT};
 use mesh_report::view::{EndpointCounts, EndpointRow, EndpointState, Health, Layer, Traffic};
 
 use super::topology::{Link, Structure, Topology, Vertex, short_name};
+
+/// The detail of a vertex that only the reports name.
+const UNKNOWN: &str = "not in this node's config";
 
 /// The whole graph, with traffic and health.
 #[derive(Debug, Default)]
@@ -46,7 +49,9 @@ impl LiveGraph {
     /// a node that runs another version, adds it to the graph.
     pub fn new(topology: &Topology, traffic: &Counters, endpoints: &[EndpointRow]) -> Self {
         let mut tally = Tally::new(&topology.0);
-        for flow in &traffic.flows {
+        // The caller's node has counted each call that arrives at a service port.
+        let flows = traffic.flows.iter();
+        for flow in flows.filter(|flow| *flow.key.listener != *SERVICE_PORT) {
             tally.count(&flow.key, &flow.traffic);
         }
         let clusters = endpoints.chunk_by(|a, b| a.cluster == b.cluster);
@@ -233,11 +238,14 @@ impl<'a> Tally<'a> {
             Layer::VirtualHost => "virtual_host:",
             Layer::Route | Layer::Cluster | Layer::Endpoint => "cluster:",
         };
+        if let Some(label) = built_in_label(name) {
+            return self.add([kind, label].concat(), layer, label, label, "");
+        }
         let namespace = if name.contains('/') { "" } else { "default/" };
         let id = [kind, namespace, name].concat();
         match self.structure.by_id.get(&id) {
             Some(index) => *index,
-            None => self.add(id, layer, short_name(name), short_name(name)),
+            None => self.add(id, layer, short_name(name), short_name(name), UNKNOWN),
         }
     }
 
@@ -249,21 +257,27 @@ impl<'a> Tally<'a> {
         let host = Arc::clone(&self.vertices[host].0);
         let label = match name.parse::<usize>() {
             Ok(index) => format!("routes[{index}]"),
-            Err(_) => name.to_owned(),
+            Err(_) => built_in_label(name).unwrap_or(name).to_owned(),
         };
         // The position may be that of a named route in this node's version.
         let id = format!("{}/~{name}", host.id.replacen("virtual_host", "route", 1));
-        self.add(id, Layer::Route, &format!("{} {label}", host.name), &label)
+        self.add(
+            id,
+            Layer::Route,
+            &format!("{} {label}", host.name),
+            &label,
+            UNKNOWN,
+        )
     }
 
-    fn add(&mut self, id: String, layer: Layer, name: &str, label: &str) -> usize {
+    fn add(&mut self, id: String, layer: Layer, name: &str, label: &str, detail: &str) -> usize {
         *self.added_vertices.entry(id).or_insert_with_key(|id| {
             let vertex = Vertex {
                 id: id.clone(),
                 layer,
                 name: name.to_owned(),
                 label: label.to_owned(),
-                detail: "not in this node's config".to_owned(),
+                detail: detail.to_owned(),
                 filters: Vec::new(),
             };
             (self.vertices).push((Arc::new(vertex), report::Traffic::default()));
@@ -292,6 +306,15 @@ impl<'a> Tally<'a> {
             links: self.links.into_iter().map(link).collect(),
             ..LiveGraph::default()
         }
+    }
+}
+
+/// What to show for a name in the reports that belongs to no resource.
+fn built_in_label(name: &str) -> Option<&'static str> {
+    match name {
+        FlowKey::SERVICE_CALLS => Some("service calls"),
+        OVERFLOW => Some("other traffic"),
+        _ => None,
     }
 }
 

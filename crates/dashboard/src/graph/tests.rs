@@ -286,3 +286,26 @@ fn a_large_graph_shows_its_failing_and_busy_paths_first() {
     let found = draw(&graph, |it| it.search = Search::new("S199"));
     assert_eq!(found.nodes.len(), 5);
 }
+
+#[test]
+fn a_healthy_service_raises_no_alarm_and_shows_no_internal_name() {
+    let calls = traffic(&[
+        "_service-calls service:cart 0 service:cart 10 0",
+        "_service-port _service-port cart local:cart 10 0",
+    ]);
+    let instances = [endpoint(
+        "service:cart",
+        "10.0.0.1:7948",
+        EndpointState::Healthy,
+    )];
+    let graph = LiveGraph::new(&topology("{kind: Service, name: cart}"), &calls, &instances);
+    let view = draw(&graph, |_| {});
+    assert!(view.nodes.iter().all(|it| it.health == Health::Healthy));
+    let shown = format!("{view:?}");
+    for internal in ["_service", "local:", "not in this node"] {
+        assert!(!shown.contains(internal), "{shown}");
+    }
+    let callers = node(&view, "listener:service calls");
+    assert_eq!(callers.traffic.requests_per_second, 10.0);
+    assert_eq!(callers.resource, None);
+}

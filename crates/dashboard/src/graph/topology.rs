@@ -167,7 +167,8 @@ impl Structure {
 impl Vertex {
     /// The resource that defines it, as `Kind/namespace/name`.
     pub fn resource(&self) -> Option<String> {
-        let name = resource_name(&self.id)?;
+        // Built-in vertices have no namespace.
+        let name = resource_name(&self.id).filter(|name| name.contains('/'))?;
         // A Service's cluster and default routes are named `service:NAME`.
         if let Some((namespace, service)) = name.split_once("/service:") {
             return Some(format!("{}/{namespace}/{service}", Kind::Service));

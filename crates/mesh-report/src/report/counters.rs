@@ -48,6 +48,11 @@ pub struct FlowKey {
     pub cluster: Option<Arc<str>>,
 }
 
+impl FlowKey {
+    /// The listener of the first hop of calls between services, also in logs and metrics.
+    pub const SERVICE_CALLS: &str = "_service-calls";
+}
+
 /// The traffic of one way through the proxy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -137,6 +137,28 @@ mod tests {
     }
 
     #[test]
+    fn a_reason_shows_no_internal_name() {
+        for (series, shown) in [
+            (
+                Series::Listener(report::SERVICE_PORT.into()),
+                "local service instances",
+            ),
+            (
+                Series::Host(report::SERVICE_PORT.into()),
+                "local service instances",
+            ),
+            (Series::Listener(FlowKey::SERVICE_CALLS.into()), "services"),
+            (Series::Host(report::OVERFLOW.into()), "other virtual hosts"),
+            (
+                Series::Host("shop/service:cart".into()),
+                "service shop/cart",
+            ),
+        ] {
+            assert_eq!(series.to_string().replace(['`', '"'], ""), shown);
+        }
+    }
+
+    #[test]
     fn a_route_keeps_its_series_when_its_index_changes() {
         let api = "{match: {path_prefix: /api}, to: a}";
         let inserted = "{match: {headers: [{name: x-key, exact: hunter2}]}, to: b}";
