@@ -67,7 +67,9 @@ export class Poller {
     const { status, body } = await get(url, signal);
     if (signal.aborted) return;
     this.isLoading = false;
-    this.isDisconnected = ![200, 400, 404].includes(status);
+    this.isDisconnected = ![200, 400, 403, 404].includes(status);
+    // Each denied request is a line in the audit log.
+    if (status === 403) this.#isLive = false;
     this.error = status === 200 ? null : String(body.error);
     if (!this.isDisconnected) this.data = status === 200 ? body : null;
     this.#schedule(status === 200 ? Math.max(body.origin.refresh_ms, REFRESH_MIN_MS) : RETRY_MS);

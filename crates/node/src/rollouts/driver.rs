@@ -165,6 +165,8 @@ impl Driver {
         let reverted_in = result?;
         if let Some(revision) = reverted_in {
             tracing::warn!(%version, %revision, reason, "reverted a config version");
+            let target = serde_json::json!({ "version": version.0, "config_revision": revision.0 });
+            self.sources.info.audit.record("RevertConfig", target);
         }
         Ok(reverted_in.is_some())
     }

@@ -63,6 +63,10 @@ pub(super) fn top(snapshot: &Snapshot, parameters: &Parameters) -> Result<Top, V
             .map(vertex_row)
             .collect(),
     };
+    // A route's conditions are config, so the guards set this for a monitor.
+    if parameters.choice("details", &[("true", true), ("false", false)])? == Some(false) {
+        rows.iter_mut().for_each(|row| row.detail.clear());
+    }
     rows.retain(|row| search.matches(&row.name) || search.matches(&row.detail));
     rows.sort_by(|a, b| {
         let descending = |figure: Figure| figure(&b.traffic).total_cmp(&figure(&a.traffic));
