@@ -244,7 +244,10 @@ impl Track {
 
 impl Gossiped {
     fn is_live(&self) -> bool {
-        self.status.state() != v1::ConfigState::Down
+        !matches!(
+            self.status.state(),
+            v1::ConfigState::Down | v1::ConfigState::Unspecified
+        )
     }
 }
 
