@@ -104,6 +104,47 @@ fn a_version_that_breaks_the_workers_is_quarantined_until_the_next() {
     }
 }
 
+#[cfg(debug_assertions)]
+#[test]
+fn a_first_version_that_every_node_quarantines_leaves_them_ready() {
+    let mesh = Mesh::start(1);
+    let cluster = "{kind: Cluster, name: skein-test-panic-task, endpoints: ['127.0.0.1:1']}";
+    mesh.try_apply(cluster, &[]).ok();
+    let status = wait_until_refusing(&mesh.nodes[0], "version 1 is quarantined");
+    assert_eq!(status["config_revision"], 0);
+    assert_eq!(mesh.nodes[0].admin("/ready").unwrap().status, 200);
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn a_worker_that_crashes_outside_a_probation_is_restarted_each_time() {
+    let mut mesh = Mesh::prepare(1);
+    let trigger = mesh.dir.path().join("crash");
+    mesh.nodes[0].start_after(&format!(
+        "export SKEIN_TEST_CRASH_FILE={}",
+        trigger.display()
+    ));
+    mesh.wait_formed();
+    let (upstream, node) = (route_to(&mesh, "web"), &mesh.nodes[0]);
+    // This ends the probation without the wait of a minute.
+    local(node, &["pin"]).ok();
+    wait_until_refusing(node, "pinned");
+    for restarts in 1..=2 {
+        std::fs::write(&trigger, "").unwrap();
+        until("the node restarts", || {
+            node.log().matches("restarting the node").count() == restarts
+        });
+        wait_until_serving(node, &upstream);
+    }
+    mesh.wait_formed();
+    let events = mesh.skein(&["events"]).ok().stdout;
+    assert!(
+        events.contains("restarts because a worker panicked"),
+        "{events}"
+    );
+    assert!(!events.contains("quarantined"), "{events}");
+}
+
 #[test]
 fn the_local_administrator_rolls_back_and_pins_without_a_quorum() {
     let mut mesh = Mesh::start(2);

@@ -19,3 +19,10 @@ pub(super) fn inject(snapshot: &Snapshot) {
         std::thread::park();
     }
 }
+
+/// Crashes one worker, whatever the config, each time the file in `SKEIN_TEST_CRASH_FILE` appears.
+pub(super) fn crash_on_request() {
+    let file = std::env::var_os("SKEIN_TEST_CRASH_FILE");
+    let is_requested = file.is_some_and(|file| std::fs::remove_file(file).is_ok());
+    assert!(!is_requested, "injected worker crash");
+}

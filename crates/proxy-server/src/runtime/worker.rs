@@ -120,6 +120,8 @@ impl WorkerThread {
                 }
                 _ = tick.tick() => {
                     heartbeat.beat();
+                    #[cfg(debug_assertions)]
+                    super::test_faults::crash_on_request();
                     let now = Instant::now();
                     worker.routing().sweep(now);
                     worker.filters.sweep();

@@ -35,6 +35,9 @@ pub(super) struct Ledger {
     pub(super) is_running: bool,
     /// The version that a live process has on probation. At a start, that process has died.
     pub(super) on_probation: Option<ConfigRevision>,
+    /// The consecutive processes that lost a worker outside a probation.
+    #[serde(default)]
+    pub(super) worker_restarts: u32,
     /// Oldest first.
     versions: Vec<Entry>,
     /// The last failures, oldest first. The restart that follows one would otherwise erase it from

@@ -20,6 +20,9 @@ use crate::config::safety::restrictions::Restrictions;
 /// For how long after a version is applied a failure counts against it.
 const PROBATION: Duration = Duration::from_secs(60);
 
+/// The longest that a restart for a lost worker is delayed, counted from the start of the process.
+const RESTART_BACKOFF_MAX: Duration = Duration::from_secs(60);
+
 /// Supervises the configs of one process. Methods that change its state block on the disk.
 #[derive(Debug)]
 pub(crate) struct ConfigSupervisor {
@@ -130,6 +133,36 @@ impl ConfigSupervisor {
     pub(super) fn prepare_exit(&self) {
         self.lock().is_stopping = true;
         self.suspend();
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.lock().is_stopping
+    }
+
+    /// Records the loss of a worker for which no version is to blame, and returns the uptime at
+    /// which to restart. That doubles with each process in a row that loses one early.
+    pub(super) fn plan_restart(&self, failure: Failure, uptime: Duration) -> Duration {
+        let event = Event::new(
+            EventKind::Node,
+            &self.name,
+            format!("restarts because {failure}"),
+        );
+        let event = event.with_severity(Severity::Error).at(now_ms());
+        self.events.record(event.clone());
+        let mut state = self.lock();
+        let earlier = match uptime < RESTART_BACKOFF_MAX {
+            true => state.ledger.worker_restarts,
+            false => 0,
+        };
+        self.update(&mut state, |ledger| {
+            ledger.worker_restarts = earlier.saturating_add(1);
+            ledger.keep_event(event);
+        });
+        match state.is_unsaved {
+            // The next process would not know that it has to wait longer.
+            true => RESTART_BACKOFF_MAX,
+            false => Duration::from_secs(2_u64.saturating_pow(earlier)).min(RESTART_BACKOFF_MAX),
+        }
     }
 
     /// Ends the probation if it has lasted long enough. Call it while the workers are healthy.
@@ -328,6 +361,19 @@ mod tests {
             it.update(&mut it.lock(), |ledger| ledger.boot_id = "earlier".into());
         };
         assert_eq!(deaths(reboot), None);
+    }
+
+    #[test]
+    fn restarts_back_off_up_to_a_limit_until_a_process_lasts() {
+        let dir = data_dir(&[1]);
+        let plan = |dir: &Path, uptime| {
+            open(dir)
+                .plan_restart(Failure::WorkerPanicked, Duration::from_secs(uptime))
+                .as_secs()
+        };
+        let planned = [0, 0, 0, 0, 0, 0, 0, 0, 60, 0].map(|uptime| plan(dir.path(), uptime));
+        assert_eq!(planned, [1, 2, 4, 8, 16, 32, 60, 60, 1, 2]);
+        assert_eq!(plan(&dir.path().join("missing"), 0), 60);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! A thread that watches the workers and the local administrator's files.
 //!
 //! It shares no runtime with anything that a config could block. A dead or stuck worker cannot be
-//! replaced, so during a probation the watchdog restarts the whole process.
+//! replaced, so the watchdog restarts the whole process: at once during a probation, where the
+//! quarantine ends a series of restarts, and otherwise with a back-off.
 
 use std::fs::File;
 use std::io;
@@ -35,6 +36,8 @@ pub(crate) fn start(supervisor: &Arc<ConfigSupervisor>, workers: WorkerLiveness)
 
 fn watch(supervisor: &Weak<ConfigSupervisor>, workers: &WorkerLiveness) {
     let mut detector = Detector::default();
+    let started = Instant::now();
+    let mut planned_restart = None;
     loop {
         std::thread::sleep(INTERVAL);
         let Some(supervisor) = supervisor.upgrade() else {
@@ -43,7 +46,10 @@ fn watch(supervisor: &Weak<ConfigSupervisor>, workers: &WorkerLiveness) {
         supervisor.read_instructions();
         let states: Vec<WorkerState> = workers.states().collect();
         match detector.check(&states, workers.panics()) {
-            Finding::Healthy => supervisor.pass_if_due(Instant::now()),
+            Finding::Healthy => {
+                planned_restart = None;
+                supervisor.pass_if_due(Instant::now());
+            }
             Finding::Inconclusive => {}
             Finding::Panics(count) => {
                 for _ in 0..count {
@@ -57,8 +63,17 @@ fn watch(supervisor: &Weak<ConfigSupervisor>, workers: &WorkerLiveness) {
                 restart(failure);
             }
             Finding::WorkerLost(failure) => {
-                tracing::error!(fault = %failure, "a worker is not serving; restart the node");
+                tracing::error!(fault = %failure, "a worker is not serving");
+                planned_restart =
+                    Some((failure, supervisor.plan_restart(failure, started.elapsed())));
             }
+        }
+        if let Some((failure, uptime)) = planned_restart
+            && started.elapsed() >= uptime
+            && !supervisor.is_stopping()
+        {
+            supervisor.prepare_exit();
+            restart(failure);
         }
     }
 }
