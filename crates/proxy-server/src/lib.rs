@@ -55,4 +55,5 @@ pub use runtime::metrics::ProxyMetrics;
 pub use runtime::options::{ProxyOptions, StartError};
 pub use runtime::server::ProxyServer;
 pub use runtime::service_listeners::{ServiceListenerError, ServiceListeners};
+pub use stats::access_log::output::FailingLog;
 pub use stats::instances::{HostedInstance, HostedInstances};

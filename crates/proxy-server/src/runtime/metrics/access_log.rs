@@ -20,7 +20,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, logs: &LogOutputs) -> 
         encoder.encode_descriptor("access_log_file_failed", help, None, MetricType::Gauge)?;
     for file in &files {
         let labels = [("path", &*file.path)];
-        encode_gauge(&mut metric, &labels, file.is_failing.into())?;
+        encode_gauge(&mut metric, &labels, file.error.is_some().into())?;
     }
     let help = "Failed attempts to open or write an access log file";
     let mut metric =

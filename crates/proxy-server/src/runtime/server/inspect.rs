@@ -13,6 +13,7 @@ use tls::Expiry;
 use super::ProxyServer;
 use crate::cluster::ClusterShared;
 use crate::http::explain_hash_key;
+use crate::stats::access_log::output::FailingLog;
 
 impl ProxyServer {
     /// The cluster with this key (`namespace/name`), including its discovered endpoints.
@@ -116,6 +117,16 @@ impl ProxyServer {
             }
         }
         expiries
+    }
+
+    /// The access log files whose latest open or write failed.
+    pub fn failing_access_logs(&self) -> Vec<FailingLog> {
+        let files = self.metrics.stats.logs.file_statuses().into_iter();
+        let failing = files.filter_map(|file| {
+            let (path, error) = (file.path.to_string(), file.error?);
+            Some(FailingLog { path, error })
+        });
+        failing.collect()
     }
 
     fn shared(&self, cluster: &str) -> Option<Arc<ClusterShared>> {

@@ -63,7 +63,7 @@ pub(super) struct Output {
 #[derive(Debug, Default)]
 struct FileState {
     needs_open: AtomicBool,
-    is_failing: AtomicBool,
+    error: Mutex<Option<String>>,
     errors: AtomicU64,
 }
 
@@ -71,10 +71,19 @@ struct FileState {
 #[derive(Debug)]
 pub(crate) struct FileStatus {
     pub(crate) path: Arc<str>,
-    /// The latest attempt to open it or to write to it failed.
-    pub(crate) is_failing: bool,
+    /// Why the latest attempt to open it or to write to it failed, if it did.
+    pub(crate) error: Option<String>,
     /// The number of such failures.
     pub(crate) errors: u64,
+}
+
+/// An access log file that cannot be opened or written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailingLog {
+    /// Its path in the config.
+    pub path: String,
+    /// The latest error.
+    pub error: String,
 }
 
 impl LogOutputs {
@@ -152,7 +161,7 @@ impl LogOutputs {
             let output = output.upgrade()?;
             Some(FileStatus {
                 path: path.clone(),
-                is_failing: output.state.is_failing.load(Ordering::Relaxed),
+                error: output.state.error().clone(),
                 errors: output.state.errors.load(Ordering::Relaxed),
             })
         };
@@ -197,16 +206,20 @@ impl Output {
 }
 
 impl FileState {
+    fn error(&self) -> MutexGuard<'_, Option<String>> {
+        self.error.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Counts a failure, and logs the first of a series.
     fn fail(&self, path: &str, action: &str, error: &dyn std::error::Error) {
         self.errors.fetch_add(1, Ordering::Relaxed);
-        if !self.is_failing.swap(true, Ordering::Relaxed) {
+        if self.error().replace(error.to_string()).is_none() {
             tracing::error!(path, fault = %error, "failed to {action} an access log file");
         }
     }
 
     fn recover(&self, path: &str) {
-        if self.is_failing.swap(false, Ordering::Relaxed) {
+        if self.error().take().is_some() {
             tracing::info!(path, "an access log file works again");
         }
     }
