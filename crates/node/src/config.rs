@@ -7,6 +7,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod cache;
+pub(crate) mod edition;
 pub(crate) mod history;
 pub(crate) mod persist;
 pub(crate) mod plugins;

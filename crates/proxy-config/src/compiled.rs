@@ -32,6 +32,7 @@ pub use crate::pipeline::services::{ServiceChange, Services};
 pub use crate::policy::balance::{Balance, SlowStart};
 pub use crate::policy::connections::{ConnectionKeepalive, Connections, TcpKeepalive};
 pub use crate::policy::direct_response::DirectResponse;
+pub use crate::policy::edition::Edition;
 pub use crate::policy::hash::{HashOn, HashPolicy, NewCookie};
 pub use crate::policy::headers::template::{HeaderTemplate, Variable};
 pub use crate::policy::headers::{HeaderChange, HeaderChanges};

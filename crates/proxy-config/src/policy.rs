@@ -13,6 +13,7 @@ pub(crate) mod balance;
 pub(crate) mod connections;
 pub(crate) mod default_authorization;
 pub(crate) mod direct_response;
+pub(crate) mod edition;
 pub(crate) mod hash;
 pub(crate) mod headers;
 pub(crate) mod health_check;

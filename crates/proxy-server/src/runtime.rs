@@ -4,6 +4,7 @@
 //! [`listeners`] run on each worker thread. The two sides communicate through [`command`].
 
 mod command;
+mod dual_stack;
 pub(crate) mod listener_plan;
 mod listeners;
 pub(crate) mod liveness;

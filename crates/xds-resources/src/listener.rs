@@ -36,6 +36,8 @@ pub(crate) fn translate(
     let Listener {
         name,
         bind,
+        // Envoy's machine may have no IPv6, so it gets only the one address.
+        is_any_family: _,
         protocol,
         tls,
         proxy_protocol,

@@ -16,6 +16,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use model::{ConfigRevision, MeshId};
+use proxy_config::compiled::Edition;
 use proxy_config::{ConfigSet, Resource};
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +38,9 @@ pub(crate) struct LastKnownGood {
     /// The mesh that the config belongs to.
     pub(crate) mesh_id: Option<MeshId>,
     pub(crate) config_revision: ConfigRevision,
+    /// The edition that the mesh started with.
+    #[serde(default)]
+    pub(crate) first_edition: Edition,
     /// The store key and canonical JSON of each resource.
     pub(crate) resources: Vec<(String, String)>,
 }
@@ -53,6 +57,7 @@ impl LastKnownGood {
 #[derive(Debug)]
 pub(crate) struct ConfigWriter {
     data_dir: PathBuf,
+    first_edition: Mutex<Edition>,
     /// What this process has written. If `None`, the next save rewrites the base.
     written: Mutex<Option<Written>>,
     /// `None` until it is first needed.
@@ -73,8 +78,16 @@ impl ConfigWriter {
     pub(crate) fn new(data_dir: PathBuf) -> Self {
         Self {
             data_dir,
+            first_edition: Mutex::default(),
             written: Mutex::default(),
             undo: Mutex::default(),
+        }
+    }
+
+    /// Sets the edition for the following saves. Only the base file holds it.
+    pub(crate) fn set_first_edition(&self, edition: Edition) {
+        if std::mem::replace(&mut *lock(&self.first_edition), edition) != edition {
+            *lock(&self.written) = None;
         }
     }
 
@@ -165,6 +178,7 @@ impl ConfigWriter {
         let base = LastKnownGood {
             mesh_id,
             config_revision,
+            first_edition: *lock(&self.first_edition),
             resources: all,
         };
         let (checksum, bytes) = write(&self.data_dir.join(FILE), HEADER, &base)?;

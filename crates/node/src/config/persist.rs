@@ -35,7 +35,8 @@ pub(crate) fn restore(
         tracing::error!(fault = %error, "failed to load the last-known-good config");
         None
     });
-    let saved = KeptConfig::from(saved.unwrap_or_default());
+    let saved = saved.unwrap_or_default();
+    let (first_edition, saved) = (saved.first_edition, KeptConfig::from(saved));
     let resources = parse(&saved, &ConfigSet::default());
     let displaced = DisplacedConfig {
         mesh_id: saved.mesh_id,
@@ -50,6 +51,7 @@ pub(crate) fn restore(
     });
     supervisor.resume(saved.mesh_id, config.revision);
     let compiled = compile(&config.resources, target, None, config.revision);
+    let compiled = compiled.with_first_edition(first_edition);
     ActiveConfig {
         hold: restrictions.hold(saved.mesh_id, config.revision),
         ..ActiveConfig::from_disk(compiled, saved.mesh_id)
@@ -134,6 +136,7 @@ pub(crate) async fn run(
                 // In this order, a crash never leaves a config without its modules.
                 let resources = config.compiled.applied();
                 modules.save(resources);
+                writer.set_first_edition(config.compiled.config.first_edition);
                 let saved = writer.save(resources, config.mesh_id, config.revision());
                 saved.inspect(|()| {
                     modules.prune(writer.previous_plugins().iter().chain([resources]));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::{ConfigRevision, MeshId};
-use proxy_config::compiled::TargetNode;
+use proxy_config::compiled::{Edition, TargetNode};
 use proxy_config::{Compiled, Diagnostic, compile};
 use proxy_dns::DnsDiscovery;
 use proxy_server::{PrivateKeys, ProxyServer};
@@ -125,7 +125,8 @@ impl Reconciler {
         if previous.mesh_id != update.mesh_id {
             source.invalidate();
         }
-        let result = self.apply(update, &previous, withheld).await;
+        let first_edition = source.first_edition();
+        let result = self.apply(update, first_edition, &previous, withheld).await;
         if result.is_err() {
             source.invalidate();
             self.report_panic(&previous, revision);
@@ -137,6 +138,7 @@ impl Reconciler {
     async fn apply(
         &self,
         update: ConfigUpdate,
+        first_edition: Edition,
         previous: &Arc<ActiveConfig>,
         withheld: &mut Withheld,
     ) -> Result<(), JoinError> {
@@ -167,6 +169,7 @@ impl Reconciler {
             return Ok(());
         }
         let compiled = self.compile(config, previous).await?;
+        let compiled = compiled.with_first_edition(first_edition);
         (withheld.displaced).take_if(|it| it.mesh_id != mesh_id || it.revision() <= revision);
         self.activate(compiled, mesh_id, false).await;
         Ok(())

@@ -3,6 +3,7 @@
 //! It names no store type, so a source need not be backed by a local store.
 
 use model::{ConfigRevision, MeshId};
+use proxy_config::compiled::Edition;
 use proxy_config::{ConfigSet, Validated};
 
 /// A stream of committed config revisions.
@@ -12,6 +13,9 @@ pub(crate) trait ConfigSource: Send {
     ///
     /// Must be cancel safe.
     fn next(&mut self) -> impl Future<Output = ConfigUpdate> + Send;
+
+    /// The edition that the mesh of the last update started with.
+    fn first_edition(&self) -> Edition;
 
     /// Discards any cached state, so that the next load starts from scratch.
     fn invalidate(&mut self);

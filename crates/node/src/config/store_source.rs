@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use model::NodeName;
+use proxy_config::compiled::Edition;
 use store_mvcc::Image;
 use tokio::sync::watch;
 
@@ -13,6 +14,7 @@ use crate::base::state::images::{ImageStream, VerifiedImage};
 use crate::base::state::info::NodeInfo;
 use crate::base::state::store::StoreHandle;
 use crate::config::cache::ConfigCache;
+use crate::config::edition;
 use crate::config::plugins::cache::ModuleCache;
 use crate::config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
 use crate::config::staging::record::{self, Current};
@@ -32,6 +34,7 @@ pub(crate) struct StoreSource {
     images: Option<ImageStream>,
     /// The active roll-out in the last image.
     rollout: Option<Current>,
+    first_edition: Edition,
 }
 
 impl StoreSource {
@@ -50,6 +53,7 @@ impl StoreSource {
             is_serving,
             images: None,
             rollout: None,
+            first_edition: Edition::default(),
         }
     }
 
@@ -76,6 +80,7 @@ impl ConfigSource for StoreSource {
             self.rollout = None;
         }
         record::refresh(&mut self.rollout, &image);
+        self.first_edition = edition::first(&image);
         let (cache, node) = (self.cache.clone(), self.info.options.name.clone());
         let awaited = self.rollout.as_ref();
         let awaited = awaited.filter(|it| it.is_waiting(&node));
@@ -85,6 +90,10 @@ impl ConfigSource for StoreSource {
             is_correction: repaired,
             load: Box::new(move || load(&cache, &image, &node)),
         }
+    }
+
+    fn first_edition(&self) -> Edition {
+        self.first_edition
     }
 
     fn invalidate(&mut self) {

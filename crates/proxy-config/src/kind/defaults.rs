@@ -13,6 +13,7 @@ use crate::kind::resource::{Metadata, ResourceId};
 use crate::kind::secret::secret_dependency;
 use crate::policy::access_log::{AccessLog, AccessLogsSpec};
 use crate::policy::default_authorization::DefaultAuthorizationSpec;
+use crate::policy::edition::Edition;
 use crate::policy::retry::RetrySpec;
 use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
 use crate::policy::tls::managed::AcmeSpec;
@@ -31,6 +32,12 @@ const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DefaultsSpec {
+    /// The release whose defaults the mesh follows.
+    ///
+    /// Default: that of the release under which the mesh got its first config.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub edition: Option<Edition>,
     /// The `timeout` of routes that set none, including the response body. `0s` disables it.
     ///
     /// Default: `15s`, for the response head only.
@@ -137,6 +144,7 @@ impl ResourceKind for DefaultsSpec {
 
     fn validate(&self, metadata: &Metadata, at: Validator<'_>) {
         let Self {
+            edition: _,
             route_timeout: _,
             max_request_body: _,
             retry,
@@ -232,6 +240,7 @@ impl CompiledDefaults {
 
     fn new(spec: &DefaultsSpec) -> Self {
         let DefaultsSpec {
+            edition,
             route_timeout,
             max_request_body,
             ref retry,
@@ -255,6 +264,7 @@ impl CompiledDefaults {
         let or = |time: Option<Time>, default| time.map_or(default, |time| time.0);
         let max_head_bytes = max_head_size.and_then(|size| usize::try_from(size.0).ok());
         let settings = Defaults {
+            edition,
             trusted_hops: trusted_hops.unwrap_or(built_in.trusted_hops),
             access_logs: access_log
                 .as_ref()
@@ -291,6 +301,8 @@ impl CompiledDefaults {
 /// Mesh-wide settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Defaults {
+    /// The edition that the operator has chosen, if any.
+    pub edition: Option<Edition>,
     /// The number of proxies in front whose `x-forwarded-for` is trusted.
     pub trusted_hops: u32,
     /// The access logs; empty if there are none.
@@ -318,6 +330,7 @@ pub struct Defaults {
 impl Default for Defaults {
     fn default() -> Self {
         Self {
+            edition: None,
             trusted_hops: 0,
             access_logs: Arc::default(),
             escaped_slashes: EscapedSlashes::default(),

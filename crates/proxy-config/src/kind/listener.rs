@@ -315,6 +315,7 @@ impl ListenerTemplate {
         Listener {
             name: self.name.clone(),
             bind: self.bind.resolve(node.proxy_ip),
+            is_any_family: self.bind.ip.is_none() && node.proxy_ip.is_unspecified(),
             protocol,
             tls: self.tls.clone(),
             proxy_protocol: self.proxy_protocol.clone(),
@@ -323,12 +324,14 @@ impl ListenerTemplate {
 }
 
 /// A compiled listener.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Listener {
     /// The listener's name.
     pub name: ResourceName,
     /// The address to bind, with the node's `--proxy-ip` filled in.
     pub bind: SocketAddr,
+    /// Neither the config nor the node names an address, so it may serve both IP families.
+    pub is_any_family: bool,
     /// The protocol and its settings.
     pub protocol: Protocol,
     /// TLS termination, if enabled.

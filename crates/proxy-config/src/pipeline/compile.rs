@@ -29,6 +29,7 @@ use crate::pipeline::filters::Filters;
 use crate::pipeline::link::Linked;
 use crate::pipeline::services::Services;
 use crate::pipeline::set::ConfigSet;
+use crate::policy::edition::Edition;
 use crate::value::name::ResourceName;
 use crate::value::selector::TargetNode;
 
@@ -56,9 +57,16 @@ pub struct CompiledConfig {
     pub defaults: Arc<Defaults>,
     /// The node's zone.
     pub zone: Option<Arc<str>>,
+    /// The edition that the mesh started with.
+    pub first_edition: Edition,
 }
 
 impl CompiledConfig {
+    /// The edition whose defaults apply.
+    pub fn edition(&self) -> Edition {
+        self.defaults.edition.unwrap_or(self.first_edition)
+    }
+
     /// Whether a listener of this node serves the managed certificate of this issuer for `host`.
     pub fn needs_certificate(&self, issuer: &str, host: &str) -> bool {
         let mut listeners = self.listeners.values();
@@ -192,6 +200,14 @@ pub struct Compiled {
 }
 
 impl Compiled {
+    /// Sets the edition that applies unless the Defaults name one. A config that is compiled from
+    /// this one inherits it.
+    #[must_use]
+    pub fn with_first_edition(mut self, edition: Edition) -> Self {
+        Arc::make_mut(&mut self.config).first_edition = edition;
+        self
+    }
+
     /// The node-independent part, if nothing was rejected.
     pub fn checked(&self) -> Option<Validated> {
         let linked = self.linked.clone();

@@ -11,11 +11,13 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd as _};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use rustix::io::Errno;
+use rustix::process::{Resource, getrlimit};
 pub(crate) use socket_store::{Endpoint as BindAddress, Transport};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::time::{Instant, sleep};
@@ -24,6 +26,8 @@ use tokio::time::{Instant, sleep};
 const BACKLOG: i32 = 1024;
 /// The requested receive buffer size of a UDP socket.
 const UDP_BUFFER_BYTES: usize = 1 << 20;
+/// Listeners leave this many file descriptors, or a quarter of a low limit, to the rest of the node.
+const RESERVED_FDS: u64 = 256;
 /// How long systemd may take to close its copy of a socket.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -184,6 +188,13 @@ pub(crate) fn is_shareable(requested: BindAddress) -> bool {
     bind_shared().is_ok()
 }
 
+/// Whether this process can have sockets of the address's IP family. A wildcard address can then
+/// be bound even if no interface has an address of that family.
+pub(crate) fn has_family(address: SocketAddr) -> bool {
+    let error = Socket::new(Domain::for_address(address), Type::DGRAM, None).err();
+    error.as_ref().and_then(Errno::from_io_error) != Some(Errno::AFNOSUPPORT)
+}
+
 /// Closes the stored sockets of `owner` that are not at one of these addresses.
 pub(crate) fn retain_stored(owner: Owner, is_served: impl Fn(BindAddress) -> bool) {
     socket_store::retain(owner.as_str(), is_served);
@@ -261,6 +272,11 @@ fn open(BindAddress { transport, address }: BindAddress) -> io::Result<Socket> {
         Transport::Udp => (Type::DGRAM, Protocol::UDP),
     };
     let socket = Socket::new(Domain::for_address(address), kind, Some(protocol))?;
+    // A new descriptor has the lowest free number, so all below it are in use.
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    if u64::from(socket.as_raw_fd().unsigned_abs()) >= limit - RESERVED_FDS.min(limit / 4) {
+        return Err(Errno::MFILE.into());
+    }
     if transport == Transport::Tcp {
         // A previous process's connections in TIME_WAIT must not block the address. On a UDP socket
         // this option would let other processes take the address.
@@ -269,7 +285,7 @@ fn open(BindAddress { transport, address }: BindAddress) -> io::Result<Socket> {
         crate::net::udp::enable_packet_info(&socket, address.ip())?;
     }
     if address.is_ipv6() {
-        // `[::]` means IPv6 only. IPv4 needs a separate listener.
+        // `[::]` means IPv6 only. IPv4 has its own socket.
         socket.set_only_v6(true)?;
     }
     socket.set_nonblocking(true)?;

@@ -15,6 +15,7 @@ use crate::context::ListenerRole;
 use crate::net::bind::{
     BindAddress, BindError, ListenSocket, SharedPorts, Transport, is_shareable,
 };
+use crate::runtime::dual_stack::{Wanted, twin_name, with_twins};
 
 /// The result of applying one listener of a config.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +32,7 @@ pub struct ListenerOutcome {
 /// A listener that is bound and served.
 #[derive(Debug, Clone)]
 pub(super) struct BoundListener {
+    /// The name in `config`, unless this is a twin.
     pub(super) name: ResourceName,
     /// The address in the config.
     pub(super) configured: BindAddress,
@@ -82,14 +84,22 @@ impl ListenerPlan {
             blocked: Vec::new(),
             shared_ports,
             failed: Vec::new(),
-            configured: Vec::new(),
+            configured: config
+                .listeners
+                .values()
+                .map(|it| (it.name.clone(), it.bind))
+                .collect(),
             acceptors,
         };
-        for (name, listener) in &config.listeners {
+        let wanted = &with_twins(config);
+        for (name, listener) in wanted {
+            // A twin does not open or move without its listener.
+            if plan.error_of(&listener.name).is_some() {
+                continue;
+            }
             let address = listener.bind;
             let configured = bind_address(listener);
-            plan.configured.push((name.clone(), address));
-            let old = || unclaimed(name, before, config);
+            let old = || unclaimed(name, before, wanted);
             let duplicate = plan
                 .active
                 .iter()
@@ -117,7 +127,28 @@ impl ListenerPlan {
             }
             plan.open(name, listener, before, old(), workers);
         }
+        plan.keep_twins_of_failed(before, wanted);
         plan
+    }
+
+    /// A listener that stays at its previous address keeps the twin that it had there.
+    fn keep_twins_of_failed(&mut self, before: &[BoundListener], wanted: &Wanted) {
+        let twins = self.failed.iter().filter_map(|(name, ..)| {
+            let kept = self.active.iter().find(|active| active.name == *name)?;
+            let twin = unclaimed(&twin_name(name), before, wanted)?;
+            (twin.bound.transport == kept.bound.transport).then(|| BoundListener {
+                config: kept.config.clone(),
+                acceptor: kept.acceptor.clone(),
+                ..twin
+            })
+        });
+        let twins: Vec<_> = twins.collect();
+        self.active.extend(twins);
+    }
+
+    fn error_of(&self, name: &ResourceName) -> Option<&BindError> {
+        let failed = self.failed.iter().find(|(failed, ..)| failed == name);
+        failed.map(|(.., error)| error)
     }
 
     /// Binds the listener's address, or marks the listener as blocked. On failure it falls back to
@@ -184,7 +215,7 @@ impl ListenerPlan {
             bound,
             config: listener.clone(),
             role: ListenerRole::Edge,
-            acceptor: self.acceptor(name),
+            acceptor: self.acceptor(&listener.name),
             failed_move: None,
         }
     }
@@ -197,8 +228,8 @@ impl ListenerPlan {
     /// The acceptors of the listeners that will be served.
     pub(super) fn active_acceptors(&self) -> BTreeMap<ResourceName, Arc<ServerContext>> {
         let active = self.active.iter();
-        let acceptors =
-            active.filter_map(|active| Some((active.name.clone(), active.acceptor.clone()?)));
+        let acceptors = active
+            .filter_map(|active| Some((active.config.name.clone(), active.acceptor.clone()?)));
         acceptors.collect()
     }
 
@@ -227,7 +258,7 @@ impl ListenerPlan {
                 }
                 Err(error) => {
                     let name = next.name;
-                    if !self.failed.iter().any(|(failed, ..)| *failed == name) {
+                    if self.error_of(&name).is_none() {
                         self.failed.push((name.clone(), next.config.bind, error));
                     }
                     let is_still_bound = self.active.iter().any(|active| active.name == name);
@@ -245,10 +276,12 @@ impl ListenerPlan {
 
     pub(super) fn outcomes(&self) -> Vec<ListenerOutcome> {
         let outcome = |(name, bind): &(ResourceName, SocketAddr)| {
-            let failed = self.failed.iter().find(|(failed, ..)| failed == name);
+            let failed = self
+                .error_of(name)
+                .or_else(|| self.error_of(&twin_name(name)));
             let active = self.active.iter().find(|active| active.name == *name);
             let result = match (failed, active) {
-                (Some((_, _, error)), _) => Err(error.clone()),
+                (Some(error), _) => Err(error.clone()),
                 (None, Some(active)) => Ok(active.bound.address),
                 (None, None) => Err(BindError::InUse(*bind)),
             };
@@ -266,10 +299,10 @@ impl ListenerPlan {
 fn unclaimed(
     name: &ResourceName,
     before: &[BoundListener],
-    config: &CompiledConfig,
+    wanted: &Wanted,
 ) -> Option<BoundListener> {
     let old = before.iter().find(|old| old.name == *name)?;
-    let mut others = config.listeners.iter().filter(|(other, _)| *other != name);
+    let mut others = wanted.iter().filter(|(other, _)| *other != name);
     let is_claimed = others.any(|(_, it)| bind_address(it).overlaps(old.bound));
     (!is_claimed).then(|| old.clone())
 }

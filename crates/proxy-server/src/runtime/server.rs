@@ -345,8 +345,8 @@ impl ProxyServer {
         let mut listeners = BTreeMap::new();
         let mut by_address = BTreeMap::new();
         for active in bound.all() {
-            let label = active.name.to_string();
-            // The loopback listeners of services have one name, and share its counters.
+            let label = active.config.name.to_string();
+            // A listener's two IP families share its counters, as do the addresses of services.
             let kept = (listeners
                 .get(&label)
                 .or_else(|| sources.listeners.get(&label)))
@@ -400,7 +400,7 @@ impl ProxyServer {
             if worker.send(Command::Apply(apply)).await.is_ok() {
                 waits.push(finished);
             } else {
-                tracing::error!(worker = index, "a worker has stopped; restart the node");
+                tracing::error!(worker = index, "a worker has stopped");
             }
         }
         for wait in waits {

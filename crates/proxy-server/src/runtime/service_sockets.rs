@@ -13,6 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use mesh_report::report::FlowKey;
 use proxy_config::compiled::{
     ClientSettings, CompiledConfig, HeaderChanges, HttpListener, Listener, Protocol, ResourceName,
     Service, Services,
@@ -37,8 +38,6 @@ const UNPRIVILEGED_PROXY_PORT: u16 = 7949;
 const ADDRESSES_MAX: usize = 4096;
 /// The file in the data directory that holds the services' addresses.
 const ADDRESSES_FILE: &str = "service-addresses";
-/// The name of the loopback listeners in logs and metrics. No resource can have such a name.
-const OUTBOUND_NAME: &str = "_service-calls";
 
 /// The listeners for service calls.
 #[derive(Debug)]
@@ -315,9 +314,10 @@ fn outbound_listener(bind: SocketAddr, config: &CompiledConfig) -> Arc<Listener>
     Arc::new(Listener {
         name: ResourceName {
             namespace: "default".into(),
-            name: OUTBOUND_NAME.into(),
+            name: FlowKey::SERVICE_CALLS.into(),
         },
         bind,
+        is_any_family: false,
         protocol: Protocol::Http(http),
         tls: None,
         proxy_protocol: None,

@@ -100,6 +100,7 @@ pub(super) fn replay(data_dir: &Path, base_checksum: u32, base: LastKnownGood) -
     let LastKnownGood {
         mut mesh_id,
         mut config_revision,
+        first_edition,
         resources,
     } = base;
     let mut resources: BTreeMap<String, String> = resources.into_iter().collect();
@@ -124,6 +125,7 @@ pub(super) fn replay(data_dir: &Path, base_checksum: u32, base: LastKnownGood) -
     LastKnownGood {
         mesh_id,
         config_revision,
+        first_edition,
         resources: resources.into_iter().collect(),
     }
 }

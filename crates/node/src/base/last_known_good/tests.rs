@@ -28,6 +28,7 @@ fn saved(data_dir: &Path, writer: &ConfigWriter, revision: u64, ports: &[u16]) -
         .collect();
     resources.sort();
     let expected = LastKnownGood {
+        first_edition: Edition::default(),
         mesh_id: MESH,
         config_revision: ConfigRevision(revision),
         resources,

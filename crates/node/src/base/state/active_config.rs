@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::{ConfigRevision, MeshId};
 use proxy_config::Compiled;
-use proxy_config::compiled::ResourceName;
+use proxy_config::compiled::{Edition, ResourceName};
 use proxy_server::ListenerOutcome;
 
 use crate::base::state::hold::Hold;
@@ -22,7 +22,7 @@ pub(crate) struct ActiveConfig {
     pub(crate) hold: Option<Hold>,
     /// The result of opening each listener.
     pub(crate) listeners: Vec<ListenerOutcome>,
-    /// The listeners that have never been open in this process.
+    /// Those of the first listeners of this process that have never been open.
     pub(crate) never_opened: BTreeSet<ResourceName>,
 }
 
@@ -48,18 +48,22 @@ impl ActiveConfig {
         self.revision().0 > 0
     }
 
+    /// The mesh's edition, if there is a later one to switch to.
+    pub(crate) fn outdated_edition(&self) -> Option<Edition> {
+        Some(self.compiled.config.edition()).filter(|it| self.has_config() && *it < Edition::LATEST)
+    }
+
     pub(crate) fn has_failed_listeners(&self) -> bool {
         self.listeners.iter().any(|it| it.result.is_err())
     }
 
-    /// Records new listener results. A listener that fails to change keeps serving its previous
-    /// version, so it still counts as opened.
+    /// Records new listener results. One that is added beside others, or fails to change, does not
+    /// count as never opened: it must not take a serving node out of service.
     pub(crate) fn set_listeners(&mut self, listeners: Vec<ListenerOutcome>) {
-        let was_open = |name: &ResourceName| {
-            self.listeners.iter().any(|it| it.name == *name) && !self.never_opened.contains(name)
-        };
+        let counts =
+            |name: &&ResourceName| self.listeners.is_empty() || self.never_opened.contains(*name);
         let failed = listeners.iter().filter(|it| it.result.is_err());
-        let never_opened = failed.map(|it| &it.name).filter(|name| !was_open(name));
+        let never_opened = failed.map(|it| &it.name).filter(counts);
         self.never_opened = never_opened.cloned().collect();
         self.listeners = listeners;
     }

@@ -16,9 +16,9 @@ use super::{Branch, is_config, refusal};
 use crate::config::history::{
     self, ChangeRequest, Delivery, Difference, Origin, Retention, UNDO_BYTES_MAX, Version,
 };
-use crate::config::plugins;
 use crate::config::staging::gate::{self, Proposed};
 use crate::config::staging::record;
+use crate::config::{edition, plugins};
 
 /// The circumstances of one change.
 pub(super) struct Recording<'a> {
@@ -101,7 +101,7 @@ impl Recording<'_> {
         Ok(Some(VersionOp {
             note: version.note().into(),
             trim_through,
-            records: records.into_txn(),
+            records: edition::record_if_first(records, image).into_txn(),
         }))
     }
 

@@ -32,6 +32,10 @@ impl ConfigSource for MemorySource {
         update
     }
 
+    fn first_edition(&self) -> Edition {
+        Edition::LATEST
+    }
+
     fn invalidate(&mut self) {
         self.invalidations.send_modify(|count| *count += 1);
     }

@@ -64,6 +64,7 @@ impl ExplainedListener {
         let Listener {
             name,
             bind,
+            is_any_family: _,
             protocol,
             tls,
             proxy_protocol: _,

@@ -68,6 +68,7 @@ pub(super) static INBOUND_LISTENER: LazyLock<Arc<Listener>> = LazyLock::new(|| {
         name,
         // The node binds the port, by its flags.
         bind: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
+        is_any_family: false,
         protocol,
         tls: None,
         proxy_protocol: None,

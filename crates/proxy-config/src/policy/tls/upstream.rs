@@ -62,7 +62,7 @@ pub struct ClusterTlsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub minimum_version: Option<TlsVersion>,
     /// The ALPN protocols, in order of preference. Requests always use the cluster's `http`
-    /// version, so offering `h2` with `http: h1` can break them.
+    /// version, so `h2` with `http: h1` is only for clusters behind a `tcp` listener.
     ///
     /// Default: follows `http`; none for `h1`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

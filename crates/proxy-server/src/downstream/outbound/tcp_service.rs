@@ -56,6 +56,7 @@ fn listener_for(accepted_by: &ActiveListener, service: &Service) -> ActiveListen
     let config = Listener {
         name: accepted_by.config.name.clone(),
         bind: accepted_by.address,
+        is_any_family: false,
         protocol: Protocol::Tcp(tcp),
         tls: None,
         proxy_protocol: None,

@@ -1,0 +1,41 @@
+//! Editions: the one switch for defaults that change between releases.
+//!
+//! To change a default, make it depend on `CompiledConfig::edition`, and describe it at the variant
+//! of the unreleased edition.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The release whose defaults a mesh follows. An upgrade never changes it.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema,
+)]
+pub enum Edition {
+    /// The defaults of Skein 0.1 and 0.2.
+    #[default]
+    #[serde(rename = "v0.2")]
+    V0_2,
+    /// A Listener with `bind: ":port"` serves both IPv4 and IPv6, unless `--proxy-ip` names a
+    /// single address.
+    #[serde(rename = "v0.3")]
+    V0_3,
+}
+
+impl Edition {
+    /// The edition of new meshes.
+    pub const LATEST: Self = Self::V0_3;
+    /// How an operator switches to [`Self::LATEST`].
+    pub const UPGRADE_ADVICE: &str = "read what edition v0.3 changes in the changelog, then set \
+        `edition: v0.3` in the Defaults resource with `skein config edit`";
+}
+
+impl fmt::Display for Edition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::V0_2 => "v0.2",
+            Self::V0_3 => "v0.3",
+        })
+    }
+}
