@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: "An internal task of {{ $labels.instance }} has exited; read its log and restart it."
       - alert: SkeinConfigRejected
-        expr: skein_config_refused > 0
+        expr: skein_config_refused > 0 or skein_listeners_failed > 0
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -1,6 +1,7 @@
 //! What an operator sees when nodes come and go: readiness, the log, and `skein status`.
 
-use std::net::TcpListener;
+use std::io::Write as _;
+use std::net::{TcpListener, TcpStream};
 
 use rustix::process::Signal;
 
@@ -18,7 +19,8 @@ fn ready(node: &Node) -> Option<u16> {
 
 #[test]
 fn a_listener_that_never_opened_fails_readiness_and_opens_while_the_store_is_busy() {
-    let mesh = Mesh::start(1);
+    // The other node serves the listener.
+    let mesh = Mesh::start(2);
     let node = &mesh.nodes[0];
     let writers = Writers::start(&mesh);
     let taken = [8080, 8081].map(|port| TcpListener::bind(node.address(port)).unwrap());
@@ -40,6 +42,65 @@ fn a_listener_that_never_opened_fails_readiness_and_opens_while_the_store_is_bus
 }
 
 #[test]
+fn listeners_that_fail_on_every_node_leave_them_ready_also_after_a_restart() {
+    let mut mesh = Mesh::start(2);
+    // Each node can open only the listener that the other cannot.
+    let listeners = mesh.nodes.iter().map(|node| {
+        let (name, port) = (&node.name, 8080 + u16::from(node.name == "n2"));
+        let text = format!("{{kind: Listener, name: {name}, bind: ':{port}', protocol: http}}");
+        (text, TcpListener::bind(node.address(port)).unwrap())
+    });
+    let (listeners, _taken): (Vec<_>, Vec<_>) = listeners.unzip();
+    mesh.try_apply(&listeners.join("\n---\n"), &[]).ok();
+    let check = |mesh: &Mesh| {
+        for node in &mesh.nodes {
+            until("the node sees both failures", || {
+                ["n1", "n2"].iter().all(|name| {
+                    node.status_of(name)
+                        .is_some_and(|it| it["state"] == "REFUSED")
+                })
+            });
+            assert_eq!(ready(node), Some(200));
+            assert_eq!(node.metric("skein_listeners_failed "), 1.0);
+            assert!(logged(node, &["a listener is not open", "in use"]));
+        }
+    };
+    check(&mesh);
+    mesh.nodes.iter_mut().for_each(Node::kill);
+    mesh.nodes.iter_mut().for_each(Node::start);
+    check(&mesh);
+}
+
+#[test]
+fn listeners_leave_file_descriptors_for_the_admin_port() {
+    let mut mesh = Mesh::prepare(1);
+    mesh.nodes[0].start_after("ulimit -n 256");
+    mesh.wait_formed();
+    let listener =
+        |port| format!("{{kind: Listener, name: l{port}, bind: ':{port}', protocol: http}}");
+    let listeners: Vec<_> = (8000..8256).map(listener).collect();
+    mesh.try_apply(&listeners.join("\n---\n"), &[]).ok();
+    let node = &mesh.nodes[0];
+    until("some listeners fail", || {
+        node.metric("skein_listeners_failed ") > 0.0
+    });
+    let _idle = [(); 16].map(|()| TcpStream::connect(node.address(2379)).unwrap());
+    node.skein(&["put", "a", "b"]).ok();
+    assert_eq!(ready(node), Some(200));
+}
+
+#[test]
+fn an_empty_store_reports_a_size_that_etcdctl_can_divide_by() {
+    let mesh = Mesh::start(1);
+    let request = "POST /v3/maintenance/status HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
+                   content-length: 2\r\n\r\n{}";
+    let mut stream = TcpStream::connect(mesh.nodes[0].address(2379)).unwrap();
+    stream.write_all(request.as_bytes()).unwrap();
+    let status = std::io::read_to_string(stream).unwrap();
+    assert!(status.contains(r#""dbSize":"1""#), "{status}");
+}
+
+#[test]
 fn a_node_that_joins_opens_a_listener_whose_secret_exists() {
     let mut mesh = Mesh::start(1);
     let pair = Authority::new(mesh.dir.path(), "ca").issue("site", &[mesh.nodes[0].ip]);
@@ -54,7 +115,7 @@ fn a_node_that_joins_opens_a_listener_whose_secret_exists() {
         .with(&["--gossip-key-file", key.to_str().unwrap()]);
     joiner.start();
     until("the new node is ready", || ready(&joiner) == Some(200));
-    std::net::TcpStream::connect(joiner.address(8443)).expect("ready means listening");
+    TcpStream::connect(joiner.address(8443)).expect("ready means listening");
     mesh.nodes.push(joiner);
     mesh.wait_synced();
 }

@@ -1,26 +1,81 @@
 //! The rule behind `/ready`: whether a load balancer should send traffic to this node.
 //!
 //! The store's health is not part of it, because the proxy does not need the store.
+//!
+//! A config reaches every node, so a node that cannot run it is unready only while enough others
+//! can. Those are ready, and thus no config makes all nodes unready.
 
 use std::collections::BTreeSet;
 
+use admin::Readiness;
+use control_api::v1::{ConfigState, NodeStatus};
 use proxy_config::compiled::ResourceName;
+
+use crate::base::state::active_config::ActiveConfig;
+use crate::base::state::phase::Phase;
+use crate::observe::status::handle::StatusHandle;
+
+/// Decides whether this node is ready.
+pub(crate) fn judge(status: &StatusHandle, active: &ActiveConfig, phase: Phase) -> Readiness {
+    let is_refusing = active.hold.is_some() || !active.compiled.rejected.is_empty();
+    let is_withheld = !active.has_config() && (is_refusing || status.is_waiting(active.revision()));
+    let nodes = match is_withheld || !active.never_opened.is_empty() {
+        true => status.mesh_status().nodes,
+        false => Vec::new(),
+    };
+    let mut never_opened = active.never_opened.clone();
+    never_opened.retain(|name| {
+        let name = name.to_string();
+        half_serve(
+            nodes
+                .iter()
+                .filter(|node| node.listeners.iter().any(|it| it.name == name)),
+        )
+    });
+    let conditions = Conditions {
+        is_stopping: phase != Phase::Running,
+        is_member: status.has_joined(),
+        has_config: active.has_config(),
+        mesh_has_config: match is_withheld {
+            true => half_serve(nodes.iter()),
+            false => status.newest_revision().0 > 0,
+        },
+        never_opened: &never_opened,
+    };
+    match conditions.unready_reason() {
+        Some(reason) => Readiness::NotReady(reason),
+        None => Readiness::Ready {
+            warning: status.store_error(),
+        },
+    }
+}
+
+/// Whether at least half of the live ones among `nodes` run a config with all listeners open.
+fn half_serve<'a>(nodes: impl Iterator<Item = &'a NodeStatus>) -> bool {
+    let live =
+        nodes.filter(|node| !matches!(node.state(), ConfigState::Down | ConfigState::Unspecified));
+    let (serving, failing): (Vec<_>, Vec<_>) = live.partition(|node| {
+        node.config_revision > 0 && node.listeners.iter().all(|it| it.fault.is_empty())
+    });
+    !serving.is_empty() && serving.len() >= failing.len()
+}
 
 /// The inputs of the readiness decision.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Conditions<'a> {
-    pub(crate) is_stopping: bool,
-    pub(crate) is_member: bool,
+struct Conditions<'a> {
+    is_stopping: bool,
+    is_member: bool,
     /// This node has an active config.
-    pub(crate) has_config: bool,
-    /// The local store or a peer has a config.
-    pub(crate) mesh_has_config: bool,
-    pub(crate) never_opened: &'a BTreeSet<ResourceName>,
+    has_config: bool,
+    /// There is a config that this node is about to apply, or that enough others serve.
+    mesh_has_config: bool,
+    /// The listeners that have never opened here, and that enough other nodes serve.
+    never_opened: &'a BTreeSet<ResourceName>,
 }
 
 impl Conditions<'_> {
     /// Why the node is not ready; `None` if it is.
-    pub(crate) fn unready_reason(self) -> Option<String> {
+    fn unready_reason(self) -> Option<String> {
         if self.is_stopping {
             return Some("this node is stopping".to_owned());
         }

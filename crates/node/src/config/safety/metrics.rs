@@ -1,4 +1,4 @@
-//! The metrics of pins, quarantines and worker failures. All are read at scrape time.
+//! The metrics of pins, quarantines, and failed listeners and workers. All are read at scrape time.
 
 use std::fmt;
 use std::sync::Arc;
@@ -46,6 +46,10 @@ impl Collector for SafetyCollector {
         let help = "1 while this node runs an earlier config because the newest made it fail";
         let is_quarantined = matches!(hold, Some(Hold::Quarantined(_)));
         gauge("skein_config_quarantined", help, is_quarantined.into())?;
+        let active = self.active.borrow().clone();
+        let failed = active.listeners.iter().filter(|it| it.result.is_err());
+        let help = "Listeners that this node could not open as configured";
+        gauge("skein_listeners_failed", help, failed.count() as i64)?;
         let help = "Proxy workers that have crashed, or made no progress for 3 s";
         gauge("skein_workers_stalled", help, self.workers.stalled() as i64)?;
         let panics = ConstCounter::new(self.workers.panics());
