@@ -1,5 +1,6 @@
 //! Snapshots, restore and disaster recovery.
 
 mod recovery;
+mod recovery_key;
 mod secure_mesh;
 mod snapshots;

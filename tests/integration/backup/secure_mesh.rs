@@ -5,10 +5,10 @@ use serde_json::json;
 use crate::harness::{Authority, Mesh, Node, SecureMesh, get, skein, skein_with_input, until};
 
 const HOST: &str = "shop.example";
-const PASSPHRASE: &[u8] = b"correct horse battery\n";
+pub(super) const PASSPHRASE: &[u8] = b"correct horse battery\n";
 
 /// A plaintext listener that forwards to the TLS listener of `node`, which uses a Secret.
-fn config(mesh: &Mesh, node: &Node) -> String {
+pub(super) fn config(mesh: &Mesh, node: &Node) -> String {
     let ca = Authority::new(mesh.dir.path(), "site-ca");
     let pair = ca.issue_with("shop", &[], |parameters| {
         parameters.subject_alt_names = vec![rcgen::SanType::DnsName(HOST.try_into().unwrap())];
@@ -41,11 +41,11 @@ fn config(mesh: &Mesh, node: &Node) -> String {
     )
 }
 
-fn serves_secret(node: &Node) -> bool {
+pub(super) fn serves_secret(node: &Node) -> bool {
     get(node.address(8080), HOST, "/").is_ok_and(|response| response.body == "over TLS")
 }
 
-fn destroy(node: &mut Node) {
+pub(super) fn destroy(node: &mut Node) {
     node.kill();
     std::fs::remove_dir_all(&node.data).unwrap();
 }
@@ -128,6 +128,51 @@ fn a_recovered_server_keeps_its_identity_and_locks_out_the_others() {
     let refused = mesh.nodes[1].data.to_str().unwrap();
     assert_ne!(skein(&["get", "a", "--data-dir", refused]).code, 0);
     mesh.add_server();
+}
+
+/// Why `recover` refuses to run on the first of two nodes.
+fn probe_second(mesh: &Mesh, flags: &[String]) -> String {
+    let (data, other) = (mesh.nodes[0].data.to_str().unwrap(), mesh.nodes[1].client());
+    // Without `https://` it differs from the recorded address, so its server must identify itself.
+    let mut command = vec!["recover", "--data-dir", data, "--endpoints", &other];
+    command.extend(flags.iter().map(String::as_str));
+    skein(&command).exits(3).stderr
+}
+
+#[test]
+fn recover_identifies_a_member_with_the_built_in_ca() {
+    let mut mesh = SecureMesh::start(2);
+    mesh.nodes[0].kill();
+    // An empty certificate is treated like an expired one.
+    std::fs::write(mesh.nodes[0].credentials().join("cert.pem"), "").unwrap();
+    until("the member is identified, also without a leader", || {
+        probe_second(&mesh, &[]).contains("2 of 2 voters are available")
+    });
+    std::fs::remove_dir_all(mesh.nodes[0].credentials()).unwrap();
+    assert!(probe_second(&mesh, &[]).contains("failed to identify"));
+}
+
+#[test]
+fn recover_identifies_a_member_with_certificate_files() {
+    let mut mesh = Mesh::prepare(2);
+    let ca = Authority::new(mesh.dir.path(), "ca");
+    let flags = ca.issue("root", &[]).arguments(&ca);
+    for node in std::mem::take(&mut mesh.nodes) {
+        let pair = ca.issue(&node.name, &[node.ip]);
+        let mut node = node
+            .with(&["--client-cert-file", &pair.cert])
+            .with(&["--client-key-file", &pair.key])
+            .with(&["--client-trusted-ca-file", ca.ca()]);
+        node.tls.clone_from(&flags);
+        node.start();
+        mesh.nodes.push(node);
+    }
+    mesh.wait_formed();
+    mesh.nodes[0].stop();
+    assert!(probe_second(&mesh, &[]).contains("failed to identify"));
+    until("the member is identified", || {
+        probe_second(&mesh, &flags).contains("the quorum is not lost")
+    });
 }
 
 #[test]

@@ -8,6 +8,28 @@ pub struct ExportResponse {
     #[prost(string, tag = "1")]
     pub data_keys: ::prost::alloc::string::String,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetKeyRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetKeyResponse {
+    /// Empty if the mesh has no recovery key.
+    #[prost(string, tag = "1")]
+    pub public_key: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetKeyRequest {
+    /// The new key. Setting the mesh's current key again changes nothing.
+    #[prost(string, tag = "1")]
+    pub public_key: ::prost::alloc::string::String,
+    /// The mesh's current key, or empty if it has none. Any other value fails the call.
+    #[prost(string, tag = "2")]
+    pub replaces: ::prost::alloc::string::String,
+    /// Optional: shows that the caller already has the mesh's current data key.
+    #[prost(string, tag = "3")]
+    pub proof: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetKeyResponse {}
 /// Generated server implementations.
 pub mod keys_server {
     #![allow(missing_docs)]
@@ -181,6 +203,219 @@ pub mod keys_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.backup.v1.Keys", "Export"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod recovery_server {
+    #![allow(missing_docs)]
+    use std::sync::Arc;
+    /// The public half of the recovery key, to which every snapshot's data keys are encrypted.
+    pub trait Recovery: Send + Sync + 'static {
+        /// Returns the mesh's key.
+        fn get_key(
+            &self,
+            request: tonic::Request<super::GetKeyRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::GetKeyResponse>, tonic::Status>,
+        > + Send;
+        /// Sets the mesh's key. Requires the same as `Keys.Export`, or root and a proof.
+        fn set_key(
+            &self,
+            request: tonic::Request<super::SetKeyRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SetKeyResponse>, tonic::Status>,
+        > + Send;
+    }
+    /// Dispatches the calls of the service to a [`Recovery`].
+    #[derive(Debug)]
+    pub struct RecoveryServer<T> {
+        inner: Arc<T>,
+        limits: rpc::MessageLimits,
+    }
+    impl<T> RecoveryServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                limits: rpc::MessageLimits::default(),
+            }
+        }
+        /// Overrides the default message size limits.
+        #[must_use]
+        pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
+            Self { limits, ..self }
+        }
+    }
+    impl<T> Clone for RecoveryServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                inner: Arc::clone(&self.inner),
+                limits: self.limits,
+            }
+        }
+    }
+    impl<T: Recovery> rpc::Service for RecoveryServer<T> {
+        const NAME: &'static str = "skein.backup.v1.Recovery";
+        fn call(&self, call: rpc::Call) -> rpc::Answering {
+            let (inner, limits) = (Arc::clone(&self.inner), self.limits);
+            match rpc::method(&call) {
+                "GetKey" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.get_key(request).await },
+                    )
+                }
+                "SetKey" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.set_key(request).await },
+                    )
+                }
+                _ => rpc::no_such_method(&call),
+            }
+        }
+    }
+}
+/// Generated client implementations.
+pub mod recovery_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The public half of the recovery key, to which every snapshot's data keys are encrypted.
+    #[derive(Debug, Clone)]
+    pub struct RecoveryClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl RecoveryClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> RecoveryClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RecoveryClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RecoveryClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the mesh's key.
+        pub async fn get_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetKeyResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.backup.v1.Recovery/GetKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.backup.v1.Recovery", "GetKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets the mesh's key. Requires the same as `Keys.Export`, or root and a proof.
+        pub async fn set_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::SetKeyResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.backup.v1.Recovery/SetKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.backup.v1.Recovery", "SetKey"));
             self.inner.unary(req, path, codec).await
         }
     }

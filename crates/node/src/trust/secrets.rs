@@ -1,5 +1,6 @@
 //! Validation and encryption of Secrets, and the data keys that encrypt them.
 
 pub(crate) mod data_keys;
+pub(crate) mod envelope;
 pub(crate) mod missing;
 pub(crate) mod seal;

@@ -20,6 +20,7 @@ use store_client::prefix_end;
 
 use crate::client::runner::Remote;
 use crate::client::session::{MeshCommand, Session};
+use crate::cmd::backup::snapshot::warn_of_obsolete_keys;
 use crate::error::CommandError;
 use crate::output::{Output, Report};
 
@@ -47,12 +48,12 @@ impl SecretCommand {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
-  skein secret rotate-key              # then back up a node's `data-keys` file again
+  skein secret rotate-key
 
 Rotate the key if the `data-keys` file, or a disk that holds it, may have been exposed. Traffic and
 certificates are unaffected, and the rotation continues if this command or a node stops halfway.
-Each node deletes the old key about 15 s after it last needs it. Restoring an older snapshot then
-requires a copy of `data-keys` from that time.")]
+Each node deletes the old key about 15 s after it last needs it. The recovery key restores
+snapshots from before and after the rotation.")]
 pub(crate) struct RotateKey {}
 
 impl MeshCommand for RotateKey {
@@ -70,6 +71,7 @@ impl MeshCommand for RotateKey {
         let before = sealed_secrets(&config().await?);
         let old: BTreeSet<String> = before.into_iter().map(|(_, sealed_by)| sealed_by).collect();
         let v1::RotateDataKeyResponse { key_id } = session.rotate_data_key().await?;
+        warn_of_obsolete_keys(session, output).await;
         let (mut last, mut last_progress) = (usize::MAX, Instant::now());
         loop {
             let (remaining, done): (Vec<_>, Vec<_>) = sealed_secrets(&config().await?)

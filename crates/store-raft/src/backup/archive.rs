@@ -45,13 +45,17 @@ pub struct ArchiveInfo {
     pub sha256: [u8; 32],
     /// Opaque bytes that were added with [`PendingArchive::with_attachment`].
     pub attachment: Option<Bytes>,
+    /// Opaque bytes from the node that took it: its encrypted data keys.
+    pub envelope: Option<Bytes>,
 }
 
-/// A further field of [`pb::ArchiveMeta`]. Readers that do not know it skip it.
+/// Further fields of [`pb::ArchiveMeta`]. Readers that do not know one skip it.
 #[derive(Message)]
-struct Attachment {
+struct Extensions {
     #[prost(bytes = "bytes", optional, tag = "100")]
-    bytes: Option<Bytes>,
+    attachment: Option<Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "101")]
+    envelope: Option<Bytes>,
 }
 
 /// An error from reading an archive.
@@ -79,30 +83,42 @@ pub enum ArchiveReadError {
 /// [`ArchiveReadError`], with the location of any corruption.
 pub fn read_archive(path: &Path) -> Result<(ArchiveInfo, Image), ArchiveReadError> {
     let archive = Archive::open(path)?;
-    let contents = archive.snapshot();
-    let corrupt = |error: &dyn std::fmt::Display| ArchiveError::Corrupt(error.to_string());
-    let meta = pb::ArchiveMeta::decode(contents.meta().clone()).map_err(|error| corrupt(&error))?;
-    let local = Version::CURRENT;
-    if let Some(needs) = meta.needs {
-        let needs = convert::version_from_pb(needs).map_err(|error| corrupt(&error))?;
-        if needs > local {
-            return Err(ArchiveReadError::Newer { needs, local });
+    let info = ArchiveInfo::of(&archive)?;
+    Ok((info, snapshot::read(archive.snapshot()).map_err(corrupt)?))
+}
+
+impl ArchiveInfo {
+    /// Decodes the metadata of `archive`, without loading its state.
+    ///
+    /// # Errors
+    /// [`ArchiveReadError`].
+    pub fn of(archive: &Archive) -> Result<Self, ArchiveReadError> {
+        let contents = archive.snapshot();
+        let meta = pb::ArchiveMeta::decode(contents.meta().clone()).map_err(corrupt)?;
+        let local = Version::CURRENT;
+        if let Some(needs) = meta.needs {
+            let needs = convert::version_from_pb(needs).map_err(corrupt)?;
+            if needs > local {
+                return Err(ArchiveReadError::Newer { needs, local });
+            }
         }
+        let extensions = Extensions::decode(contents.meta().clone()).map_err(corrupt)?;
+        Ok(Self {
+            written_by: meta.written_by,
+            taken: UNIX_EPOCH + Duration::from_millis(meta.taken_ms),
+            mesh_id: (meta.mesh_id != 0).then_some(MeshId(meta.mesh_id)),
+            node_id: NodeId(meta.node_id),
+            index: contents.index(),
+            bytes: archive.bytes(),
+            sha256: archive.sha256(),
+            attachment: extensions.attachment,
+            envelope: extensions.envelope,
+        })
     }
-    let image = snapshot::read(contents).map_err(|error| corrupt(&error))?;
-    let attachment =
-        Attachment::decode(contents.meta().clone()).map_err(|error| corrupt(&error))?;
-    let info = ArchiveInfo {
-        written_by: meta.written_by,
-        taken: UNIX_EPOCH + Duration::from_millis(meta.taken_ms),
-        mesh_id: (meta.mesh_id != 0).then_some(MeshId(meta.mesh_id)),
-        node_id: NodeId(meta.node_id),
-        index: contents.index(),
-        bytes: archive.bytes(),
-        sha256: archive.sha256(),
-        attachment: attachment.bytes,
-    };
-    Ok((info, image))
+}
+
+fn corrupt(error: impl std::fmt::Display) -> ArchiveError {
+    ArchiveError::Corrupt(error.to_string())
 }
 
 /// An archive that is ready to be streamed or written. Its bytes are produced on demand.
@@ -111,7 +127,7 @@ pub struct PendingArchive {
     image: Image,
     index: u64,
     meta: Bytes,
-    bytes: u64,
+    record_bytes: u64,
 }
 
 impl Store {
@@ -119,12 +135,14 @@ impl Store {
     pub async fn archive(&self) -> PendingArchive {
         let state = self.state();
         let (mesh, node) = (self.mesh_id(), self.id());
-        let taken = SystemTime::now();
+        let (store, taken) = (self.clone(), SystemTime::now());
         // Computing the size of a large store takes a while.
         let measured = tokio::task::spawn_blocking(move || {
             let index = state.applied_index();
+            // First, while the node still has the keys of this image.
+            let envelope = store.envelope(&state.image).map(Bytes::from);
             lifecycle::run_low_priority(|| {
-                PendingArchive::new(state.image, index, mesh, node, taken)
+                PendingArchive::new(state.image, index, mesh, node, taken).with_envelope(envelope)
             })
         });
         match measured.await {
@@ -154,27 +172,37 @@ impl PendingArchive {
             node_id: node.0,
             needs: agreed.map(|agreed| convert::version_to_pb(agreed.version)),
         };
-        let meta = Bytes::from(meta.encode_to_vec());
-        let bytes = archive_bytes(index, &meta, snapshot::record_bytes(&image));
         Self {
+            record_bytes: snapshot::record_bytes(&image),
             image,
             index,
-            meta,
-            bytes,
+            meta: meta.encode_to_vec().into(),
         }
     }
 
     /// Adds bytes that the store does not interpret, under the archive's checksum.
     #[must_use]
     pub fn with_attachment(self, bytes: Bytes) -> Self {
-        let attachment = Attachment { bytes: Some(bytes) }.encode_to_vec();
-        let meta = Bytes::from([&self.meta[..], &attachment].concat());
-        let bytes = archive_bytes(self.index, &meta, snapshot::record_bytes(&self.image));
-        Self {
-            meta,
-            bytes,
-            ..self
-        }
+        self.with(&Extensions {
+            attachment: Some(bytes),
+            envelope: None,
+        })
+    }
+
+    /// Adds [`ArchiveInfo::envelope`], likewise.
+    #[must_use]
+    pub fn with_envelope(self, envelope: Option<Bytes>) -> Self {
+        self.with(&Extensions {
+            attachment: None,
+            envelope,
+        })
+    }
+
+    /// Concatenating protobuf messages merges their fields.
+    fn with(mut self, extensions: &Extensions) -> Self {
+        let fields = extensions.encode_to_vec();
+        self.meta = [&self.meta[..], &fields].concat().into();
+        self
     }
 
     /// The store revision in the archive.
@@ -184,7 +212,7 @@ impl PendingArchive {
 
     /// Its length in bytes.
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        archive_bytes(self.index, &self.meta, self.record_bytes)
     }
 
     /// Writes the archive to `out`. Blocks.

@@ -1,31 +1,33 @@
 //! Prepares the identities of a mesh that is restored from a snapshot, or recovered from one node.
 //!
 //! The new mesh has one server. All former ones are removed, so that they cannot come back with
-//! their old logs, and their names are free. The CA, the agents and the logins stay.
+//! their old logs, and their names are free. The CA, the agents and the logins stay, unless
+//! `new_ca` replaces them.
+
+pub(crate) mod new_ca;
 
 use std::path::Path;
 
 use mesh_identity::{
     Addresses, Credentials, CredentialsDir, DirectoryError, IdentityId, IdentityRecord, KeyPair,
-    Labels, Profile, Removals, Role, record_key, unix_now,
+    Labels, Profile, RecoveryKey, Removals, Role, record_key, unix_now,
 };
-use model::{Host, MeshId, NodeName};
-use store_mvcc::{Image, Machine, Proposal};
+use model::{MeshId, NodeName};
+use store_mvcc::{Command, Image, Machine, Proposal};
 use tonic::Status;
 
-use crate::trust::identity::ca_state;
+use crate::base::options::fleet::AdvertisedHost;
 use crate::trust::identity::stored::{self, Versioned};
+use crate::trust::identity::{ca_state, succession};
 use crate::trust::records::{self, Change};
 use crate::trust::secrets::data_keys::{DataKeyFile, DataKeys};
+use crate::trust::secrets::missing::Undecryptable;
 
 /// The identities of a mesh cannot be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityRestoreError {
     /// The data keys are missing, or do not decrypt the CA.
-    #[error(
-        "the mesh has the built-in CA, whose key cannot be decrypted; use a snapshot that was \
-         saved with --with-keys, or pass a server's `data-keys` file as --data-key-file"
-    )]
+    #[error("the key of the mesh's CA cannot be decrypted")]
     NoDataKey,
     /// An agent or a login has the new server's name.
     #[error("an agent or a login is named {0}; choose another --name")]
@@ -42,18 +44,34 @@ pub fn has_builtin_ca(image: &Image) -> bool {
 
 /// Removes the identities of all servers but `survivor`.
 pub fn remove_other_servers(image: Image, survivor: IdentityId) -> Image {
-    let is_other = |it: &IdentityRecord| it.role == Role::Server && it.id != survivor;
+    remove(image, |it| it.role == Role::Server && it.id != survivor)
+}
+
+fn remove(image: Image, is_removed: impl Fn(&IdentityRecord) -> bool) -> Image {
     let removals = Versioned::<Removals>::get(&image, record_key::REMOVALS);
     let mut removals = removals.unwrap_or_default().value;
     let mut change = Change::new();
-    for server in stored::identities(&image).into_iter().filter(is_other) {
-        removals.add(&server, unix_now());
-        change = change.delete(&record_key::identity(server.id));
+    for identity in stored::identities(&image).into_iter().filter(is_removed) {
+        removals.add(&identity, unix_now());
+        change = change.delete(&record_key::identity(identity.id));
     }
     for id in stored::departures(&image) {
         change = change.delete(&stored::departure_key(id));
     }
     apply(image, change.put(record_key::REMOVALS, &removals, None))
+}
+
+/// The settings of a restored mesh's first server.
+#[derive(Debug)]
+pub struct RestoreOptions<'a> {
+    /// Its name.
+    pub name: NodeName,
+    /// Its host. Unless that was given, it is detected again when the server starts.
+    pub advertise: Option<AdvertisedHost>,
+    /// Lets agents follow even if the CA was rotated after the snapshot.
+    pub recovery_key: Option<&'a RecoveryKey>,
+    /// The original mesh lives on, and keeps its agents.
+    pub is_copy: bool,
 }
 
 /// The state of a restored mesh, and the credentials of its only server.
@@ -71,14 +89,26 @@ impl RestoredServer {
     pub fn new(
         image: Image,
         keys: Option<&DataKeyFile>,
-        name: NodeName,
-        advertise: Option<&Host>,
+        options: RestoreOptions<'_>,
     ) -> Result<Self, IdentityRestoreError> {
-        let keys = keys.map(DataKeys::read_only);
+        let RestoreOptions {
+            name,
+            advertise,
+            recovery_key,
+            is_copy,
+        } = options;
+        let missing = Undecryptable::find(&image, keys).records;
+        let is_usable = !missing
+            .iter()
+            .any(|key| key.starts_with(record_key::PREFIX));
+        let keys = keys.filter(|_| is_usable).map(DataKeys::read_only);
         let keys = keys.ok_or(IdentityRestoreError::NoDataKey)?;
-        let gossip_keys = ca_state::gossip_keys(&image, &keys);
-        let gossip_keys = gossip_keys.map_err(|_| IdentityRestoreError::NoDataKey)?;
-        let (key, advertise) = (KeyPair::generate(), advertise.map(Host::to_string));
+        let gossip_keys = ca_state::gossip_keys(&image, &keys).map_err(unusable)?;
+        // A copy must not hold a proof that it succeeds the original.
+        let restart = succession::restart_ca(&image, &keys, recovery_key.filter(|_| !is_copy));
+        let image = apply(image, restart.map_err(unusable)?);
+        let is_advertise_detected = Some(advertise.as_ref().is_none_or(|it| it.is_detected));
+        let (key, advertise) = (KeyPair::generate(), advertise.map(|it| it.host.to_string()));
         let server = IdentityRecord {
             id: IdentityId::generate(),
             role: Role::Server,
@@ -91,17 +121,21 @@ impl RestoredServer {
             token_id: None,
             created_at: unix_now(),
         };
-        let image = remove_other_servers(image, server.id);
+        let image = remove(image, |it| {
+            it.role == Role::Server || (is_copy && it.role == Role::Agent)
+        });
         let others = stored::identities(&image);
         if others.iter().any(|other| other.name == server.name) {
             return Err(IdentityRestoreError::NameTaken(server.name));
         }
         let change = stored::add_identity(Change::new(), &image, &server);
         let image = apply(image, change);
-        let unusable = |status: Status| IdentityRestoreError::Records(status.message().to_owned());
         let certificate = ca_state::issue(&image, &keys, server.subject(), unix_now());
         let credentials = Credentials {
-            profile: Profile::of(&server, advertise),
+            profile: Profile {
+                is_advertise_detected,
+                ..Profile::of(&server, advertise)
+            },
             certificate: certificate.map_err(unusable)?,
             // The node replaces this with the document of its new mesh id.
             trust: ca_state::trust(&image, MeshId::default()).map_err(unusable)?,
@@ -120,9 +154,19 @@ impl RestoredServer {
     }
 }
 
+fn unusable(status: Status) -> IdentityRestoreError {
+    IdentityRestoreError::Records(status.message().to_owned())
+}
+
 fn apply(image: Image, change: Change) -> Image {
+    execute(image, change.into_command())
+}
+
+fn execute(image: Image, command: Command) -> Image {
     let mut machine = Machine::from_image(image);
-    let outcome = machine.apply(&Proposal::internal(change.into_command()));
-    outcome.result.expect("the change writes each key once");
+    let outcome = machine.apply(&Proposal::internal(command));
+    outcome
+        .result
+        .expect("the command was prepared for this image");
     machine.image()
 }

@@ -1,9 +1,10 @@
 //! This node's copy of the mesh's data keys, which encrypt the private keys of Secrets.
 //!
-//! The keys live in a file in the data directory, never in the Raft log or a snapshot. `sharing`
-//! replicates them between nodes.
+//! The keys live in a file in the data directory, never in the Raft log. `sharing` replicates them
+//! between nodes, and a snapshot has them only in encrypted form.
 
 mod agent_key;
+mod file;
 mod ring;
 mod rotation;
 mod sharing;
@@ -23,6 +24,7 @@ use tls::{LoadError, PemSource};
 use tokio::sync::watch;
 
 pub(crate) use agent_key::AgentKey;
+pub use file::DataKeyFile;
 #[cfg(any(test, fuzzing))]
 pub(crate) use ring::check_round_trip;
 use ring::{DataKey, DataKeyRing, KeyRingError};
@@ -121,7 +123,7 @@ impl DataKeys {
         Self::new(path, gossip, state)
     }
 
-    /// The keys of `file`, for decrypting only.
+    /// The keys of `file`, which are never saved or replicated.
     pub(crate) fn read_only(file: &DataKeyFile) -> Self {
         Self::new(
             PathBuf::new(),
@@ -174,6 +176,11 @@ impl DataKeys {
         Some(key.seal(secret, pem))
     }
 
+    /// Seals under the newest key, for a mesh that does not run yet.
+    pub(crate) fn seal_offline(&self, secret: &ResourceName, pem: &str) -> Option<PrivateKey> {
+        Some(self.state().ring.newest()?.seal(secret, pem))
+    }
+
     fn wait_for_key(&self, find: impl Fn(&State) -> Option<DataKey>) -> Option<DataKey> {
         let start = Instant::now();
         let mut state = self.state();
@@ -187,9 +194,9 @@ impl DataKeys {
         }
     }
 
-    /// All keys, as the contents of a `data-keys` file.
-    pub(crate) fn text(&self) -> String {
-        self.state().ring.text()
+    /// A copy of all keys.
+    pub(crate) fn to_file(&self) -> DataKeyFile {
+        DataKeyFile(self.state().ring.clone())
     }
 
     /// Seals a private key under a throwaway data key.
@@ -346,53 +353,6 @@ fn write(path: &Path, ring: &DataKeyRing) -> Result<(), DataKeyError> {
         path: path.to_owned(),
         source,
     })
-}
-
-/// The contents of a `data-keys` file.
-#[derive(Debug)]
-pub struct DataKeyFile(DataKeyRing);
-
-impl DataKeyFile {
-    /// Reads a data key file.
-    ///
-    /// # Errors
-    /// The file is missing, unreadable or corrupt.
-    pub fn read(file: &Path) -> Result<Self, DataKeyError> {
-        if let Err(source) = std::fs::metadata(file) {
-            let path = file.to_owned();
-            return Err(DataKeyError::Io { path, source });
-        }
-        read(file).map(Self)
-    }
-
-    /// Parses the contents of a data key file.
-    ///
-    /// # Errors
-    /// A line is malformed.
-    pub fn parse(text: &str) -> Result<Self, KeyRingError> {
-        DataKeyRing::parse(text).map(Self)
-    }
-
-    /// The contents of the file.
-    pub fn text(&self) -> String {
-        self.0.text()
-    }
-
-    /// Whether the file contains the key with this id.
-    pub fn has(&self, id: &str) -> bool {
-        self.0.find(id).is_some()
-    }
-
-    /// Adds the keys to those in the data directory of a stopped node.
-    ///
-    /// # Errors
-    /// The node's file cannot be read or written. It is left unchanged.
-    pub fn add_to(&self, data_dir: &Path) -> Result<(), DataKeyError> {
-        let path = data_dir.join(FILE);
-        let mut ring = read(&path)?;
-        ring.restore(self.0.clone());
-        write(&path, &ring)
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Finds what a set of data keys cannot decrypt, for backups and restores.
 
 use model::CONFIG_PREFIX;
+use proxy_config::compiled::ResourceName;
 use proxy_config::resource::Spec;
 use proxy_config::{Kind, PrivateKey, ResourceId, parse_value};
 use store_mvcc::{Image, KeyRange};
@@ -20,25 +21,36 @@ pub struct Undecryptable {
 impl Undecryptable {
     /// Checks everything in `image` against `keys`.
     pub fn find(image: &Image, keys: Option<&DataKeyFile>) -> Self {
-        let is_missing = |secret: &PrivateKey| {
-            let sealed = secret.sealed();
-            sealed.is_some_and(|(id, _)| !keys.is_some_and(|keys| keys.has(id)))
+        let is_missing = |name: ResourceName, secret: &PrivateKey| {
+            secret.sealed().is_some() && !keys.is_some_and(|keys| keys.opens(&name, secret))
         };
         let config = KeyRange::prefix(CONFIG_PREFIX);
         let secrets = image.live(&config).filter_map(|entry| {
             let key = str::from_utf8(&entry.key).ok()?;
             let id = ResourceId::from_key(key).filter(|id| id.kind == Kind::Secret)?;
-            let Spec::Secret(spec) = parse_value(key, &entry.value).ok()?.spec else {
+            let secret = parse_value(key, &entry.value).ok()?;
+            let Spec::Secret(spec) = &secret.spec else {
                 return None;
             };
-            is_missing(&spec.private_key?).then(|| id.to_string())
+            is_missing(secret.name(), spec.private_key.as_ref()?).then(|| id.to_string())
         });
         let records = records::list(image, "").into_iter();
-        let records =
-            records.filter_map(|(key, record)| is_missing(&record.secret?).then_some(key));
+        let records = records.filter_map(|(key, record)| {
+            is_missing(records::sealing_name(&key), &record.secret?).then_some(key)
+        });
         Self {
             secrets: secrets.collect(),
             records: records.collect(),
         }
+    }
+
+    /// Names the first part and counts the others. Returns `None` if everything can be decrypted.
+    pub fn summary(&self) -> Option<String> {
+        let mut parts = self.secrets.iter().chain(&self.records);
+        let first = parts.next()?;
+        Some(match parts.count() {
+            0 => first.clone(),
+            others => format!("{first} and {others} more"),
+        })
     }
 }

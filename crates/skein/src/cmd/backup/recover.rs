@@ -3,6 +3,7 @@
 //! It shows what the node has and what may be lost, and asks for confirmation. It refuses to run
 //! while the reachable members could still form a quorum.
 
+mod probe;
 mod report;
 mod survey;
 
@@ -10,15 +11,17 @@ use std::io::{self, BufRead, IsTerminal};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use mesh_identity::CredentialsDir;
+use mesh_identity::{Credentials, CredentialsDir};
 use node::{has_builtin_ca, remove_other_servers};
 use store_mvcc::Image;
 use store_raft::{RecoverError, SurvivingState};
 
+use self::probe::{ProbeTls, Prober};
 use self::report::{RecoverReport, Recovered};
 use self::survey::{Reachability, survey};
 use crate::client::options::duration;
 use crate::cmd::backup::root_password::{NewRootPassword, ResetRootPassword};
+use crate::cmd::node::act_as_owner;
 use crate::error::{CommandError, ErrorKind};
 use crate::output::{Format, Output, age};
 
@@ -52,6 +55,8 @@ pub(crate) struct Recover {
     /// Additional client addresses to check, for members that have moved
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     endpoints: Vec<String>,
+    #[command(flatten)]
+    tls: ProbeTls,
     /// Timeout for reaching each member
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = duration)]
     timeout: Duration,
@@ -70,6 +75,8 @@ impl Recover {
     /// Checks the other members, asks for confirmation, and recovers.
     pub(crate) fn run(self, output: &mut Output<'_>) -> Result<(), CommandError> {
         let new_password = self.root_password.read()?;
+        let tls = self.tls.dialer()?;
+        act_as_owner(&self.data_dir)?;
         let mut state = SurvivingState::open(&self.data_dir).map_err(command_error)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -88,7 +95,12 @@ impl Recover {
                 ..RecoverReport::new(&self.data_dir, &state, Vec::new())
             });
         }
-        let survey = runtime.block_on(survey(&state, &self.endpoints, self.timeout));
+        let prober = Prober {
+            credentials: CredentialsDir::of_node(&self.data_dir).load()?,
+            tls,
+            timeout: self.timeout,
+        };
+        let survey = runtime.block_on(survey(&state, &self.endpoints, &prober));
         if let Some(address) = survey.unclear {
             return Err(CommandError::new(
                 ErrorKind::Refused,
@@ -112,7 +124,7 @@ impl Recover {
         let now = age::unix_seconds(SystemTime::now());
         let backup = format!("{BACKUP_PREFIX}{now}");
         let root_password_reset = new_password.is_some();
-        state.set_image(self.new_state(state.image(), new_password)?);
+        state.set_image(new_state(state.image(), new_password, prober.credentials));
         let renewed = state.force_new_cluster(&backup).map_err(command_error)?;
         let mut recovered = Recovered::new(
             renewed.mesh_id,
@@ -122,24 +134,6 @@ impl Recover {
         recovered.root_password_reset = root_password_reset;
         report.recovered = Some(recovered);
         output.show(&report)
-    }
-
-    /// The state that the new mesh starts with.
-    fn new_state(
-        &self,
-        image: &Image,
-        password: Option<NewRootPassword>,
-    ) -> Result<Image, CommandError> {
-        let mut image = image.clone();
-        if let Some(password) = password {
-            let auth = password.set_in(image.auth());
-            image = image.with_auth(auth);
-        }
-        let credentials = CredentialsDir::of_node(&self.data_dir).load();
-        match credentials.map_err(|error| CommandError::failed(error.to_string()))? {
-            Some(own) if has_builtin_ca(&image) => Ok(remove_other_servers(image, own.profile.id)),
-            _ => Ok(image),
-        }
     }
 
     /// Shows what would be lost and asks for confirmation.
@@ -162,6 +156,19 @@ impl Recover {
             CommandError::failed(format!("failed to read the confirmation: {error}"))
         })?;
         Ok(line.trim() == "yes")
+    }
+}
+
+/// The state that the new mesh starts with.
+fn new_state(image: &Image, password: Option<NewRootPassword>, own: Option<Credentials>) -> Image {
+    let mut image = image.clone();
+    if let Some(password) = password {
+        let auth = password.set_in(image.auth());
+        image = image.with_auth(auth);
+    }
+    match own {
+        Some(own) if has_builtin_ca(&image) => remove_other_servers(image, own.profile.id),
+        _ => image,
     }
 }
 

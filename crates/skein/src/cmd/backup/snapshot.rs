@@ -1,12 +1,15 @@
 //! `skein snapshot`: saves, inspects and restores snapshot files. `store-raft` defines the format.
 
-mod keys;
+mod key;
+mod passphrase;
 mod restore;
 mod save;
 mod status;
+mod unlock;
 
 use std::process::ExitCode;
 
+pub(crate) use self::key::warn_of_obsolete_keys;
 use crate::client::runner::{Remote, run_local};
 
 /// Save, verify and restore snapshots of the store
@@ -15,12 +18,15 @@ pub(crate) enum SnapshotCommand {
     Save(Remote<save::Save>),
     Status(status::Status),
     Restore(restore::Restore),
+    #[command(subcommand)]
+    Key(key::KeyCommand),
 }
 
 impl SnapshotCommand {
     pub(crate) fn run(self) -> ExitCode {
         match self {
             Self::Save(command) => command.run(),
+            Self::Key(command) => command.run(),
             Self::Status(command) => run_local(command.output, |output| command.run(output)),
             Self::Restore(command) => run_local(command.output, |output| command.run(output)),
         }

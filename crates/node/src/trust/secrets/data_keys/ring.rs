@@ -28,7 +28,7 @@ const RETIRED: &str = "retired";
 /// The comment at the top of the file.
 const HEADER: &str = "\
 # Skein's data keys. They decrypt the mesh's Secrets, which cannot be recovered without them.
-# Keep a copy, but store it separately from snapshots.
+# They change over time. To back them up with every snapshot, run `skein snapshot key create`.
 ";
 
 /// One data key.

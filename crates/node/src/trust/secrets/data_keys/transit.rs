@@ -71,7 +71,7 @@ impl DataKeys {
     }
 
     fn export_as(&self, transit: Transit) -> Vec<u8> {
-        let text = self.text();
+        let text = self.to_file().text();
         match transit {
             Transit::PeerTls => [PLAIN_KEYS_PREFIX, &text].concat().into_bytes(),
             Transit::GossipKey => self.0.gossip.seal_envelope(KEYS_CONTEXT, text.as_bytes()),
@@ -136,7 +136,7 @@ mod tests {
         caller
             .import(&server.share(&caller.export()).unwrap())
             .unwrap();
-        assert_eq!(caller.text(), server.text());
+        assert_eq!(caller.to_file().text(), server.to_file().text());
         assert_eq!(caller.seal_forwarded("key", b"value"), b"value");
     }
 }

@@ -2,16 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use control_api::v1;
-use control_api::v1::mesh_client::MeshClient;
 use futures_util::future::{join, join_all};
 use model::NodeId;
 use serde::Serialize;
-use store_client::{Client, ClientOptions};
 use store_raft::{Member, SurvivingState};
-use tokio::net::TcpStream;
+
+use super::probe::{NodeIdentity, ProbeError, Prober, without_scheme};
 
 /// The result of probing the other members.
 pub(super) struct Survey {
@@ -59,28 +56,11 @@ pub(super) enum Reachability {
     None,
 }
 
-/// The identity that a node reports.
-#[derive(Debug, PartialEq, Eq)]
-struct NodeIdentity {
-    mesh: u64,
-    member: u64,
-    leader: bool,
-}
-
-/// Why a probe returned no identity.
-#[derive(Debug, PartialEq, Eq)]
-enum ProbeError {
-    /// Nothing accepts connections at the address.
-    Unreachable,
-    /// A server may be there, but it did not identify itself.
-    Unidentified,
-}
-
 /// Probes the other members, at their recorded addresses and at `endpoints`.
 pub(super) async fn survey(
     state: &SurvivingState,
     endpoints: &[String],
-    timeout: Duration,
+    prober: &Prober,
 ) -> Survey {
     let addresses: BTreeSet<&String> = state
         .voters
@@ -92,7 +72,7 @@ pub(super) async fn survey(
         .filter(|address| !address.is_empty())
         .collect();
     let probes = addresses.into_iter().map(async |address| {
-        let probed = probe(address, timeout).await;
+        let probed = prober.probe(address).await;
         (address.as_str(), probed)
     });
     // A client port may listen on loopback only, but the peer port is always reachable.
@@ -100,12 +80,8 @@ pub(super) async fn survey(
         .voters
         .iter()
         .filter(|voter| voter.id != state.node_id);
-    let peer_ports = voters.map(async |voter| {
-        (
-            voter.id,
-            accepts_connections(&voter.peer_addr, timeout).await,
-        )
-    });
+    let peer_ports =
+        voters.map(async |voter| (voter.id, prober.connects_to(&voter.peer_addr).await));
     let (probes, peer_ports) = join(join_all(probes), join_all(peer_ports)).await;
     let in_mesh = |identity: &NodeIdentity| identity.mesh == state.mesh_id.0;
     let known = probes.iter().filter_map(|(_, probed)| probed.as_ref().ok());
@@ -150,60 +126,9 @@ pub(super) async fn survey(
     }
 }
 
-/// Asks the node at `address` to identify itself.
-async fn probe(address: &str, timeout: Duration) -> Result<NodeIdentity, ProbeError> {
-    let options = ClientOptions {
-        deadline: timeout,
-        connect_timeout: timeout,
-        // It is enough to know that a server which requires TLS or a user is there.
-        tls: None,
-        credentials: None,
-    };
-    // Drop the scheme, so that the probe uses plaintext.
-    let address = address
-        .split_once("://")
-        .map_or(address, |(_, plain)| plain);
-    // An unparsable address might still be a running member.
-    let client = Client::new([address], options).map_err(|_| ProbeError::Unidentified)?;
-    if let Ok(status) = client.status().await {
-        let header = status.header.unwrap_or_default();
-        return Ok(NodeIdentity {
-            mesh: header.cluster_id,
-            member: header.member_id,
-            leader: status.leader != 0,
-        });
-    }
-    // A node rejects etcd clients until it has joined a mesh, but it does report its status.
-    let status = client.read(async |channel| {
-        let mut client = MeshClient::new(channel);
-        let status = client.status(v1::StatusRequest {}).await?;
-        Ok(status.into_inner())
-    });
-    if status.await.is_ok_and(|status| status.mesh_id == 0) {
-        return Ok(NodeIdentity {
-            mesh: 0,
-            member: 0,
-            leader: false,
-        });
-    }
-    if accepts_connections(address, timeout).await {
-        Err(ProbeError::Unidentified)
-    } else {
-        Err(ProbeError::Unreachable)
-    }
-}
-
 /// Whether `address` is a loopback address, which means a different node on each machine.
 fn is_loopback(address: &str) -> bool {
-    let address = address
-        .split_once("://")
-        .map_or(address, |(_, plain)| plain);
-    address
+    without_scheme(address)
         .parse()
         .is_ok_and(|it: SocketAddr| it.ip().is_loopback())
-}
-
-async fn accepts_connections(address: &str, timeout: Duration) -> bool {
-    let connected = tokio::time::timeout(timeout, TcpStream::connect(address)).await;
-    matches!(connected, Ok(Ok(_)))
 }

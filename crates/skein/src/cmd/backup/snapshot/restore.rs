@@ -2,29 +2,35 @@
 //!
 //! A non-empty directory is never modified.
 
-use std::io::{self, Write};
+mod report;
+
+use std::io;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
-use model::{Host, MeshId, NodeId, NodeName};
-use node::{DataKeyFile, RestoredServer, Undecryptable, has_builtin_ca, rollout_after_restore};
-use serde::Serialize;
-use store_mvcc::Image;
+use mesh_identity::RecoveryKey;
+use model::{Host, NodeName};
+use node::{
+    AdvertisedHost, DataKeyFile, IdentityRestoreError, NewCa, RestoreOptions, RestoredServer,
+    Undecryptable, has_builtin_ca, rollout_after_restore,
+};
 use store_raft::{ArchiveInfo, RestoreError, create_cluster, prepare_restore, read_archive};
 
-use super::keys::PassphraseSource;
+use self::report::RestoreReport;
+use super::passphrase::PassphraseSource;
 use super::status::unreadable;
-use crate::cmd::backup::root_password::{self, ResetRootPassword};
-use crate::cmd::node::host_name;
-use crate::error::{CommandError, ErrorKind};
-use crate::output::{Format, Output, Report};
+use super::unlock::{advice, open_envelope, read_data_keys, read_recovery_key, refused};
+use crate::cmd::backup::root_password::ResetRootPassword;
+use crate::cmd::node::{act_as_owner, host_name};
+use crate::error::CommandError;
+use crate::output::{Format, Output};
 
 /// Create the first node of a new mesh from a snapshot file
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  skein snapshot restore nightly.skein --data-dir /var/lib/skein
-  skein snapshot restore nightly.skein --data-dir /var/lib/skein --bump-revision 1000000
+  skein snapshot restore nightly.skein --data-dir /var/lib/skein --recovery-key-file recovery.key
+  skein snapshot restore nightly.skein --data-dir /var/lib/skein --new-ca   # the keys are lost
   skein init --data-dir /var/lib/skein      # then start it, if the mesh has the built-in CA
   skein node --data-dir /var/lib/skein …    # or else start it like this
   skein node --join 10.0.0.1:7946 …         # and the others, with empty data directories
@@ -42,14 +48,23 @@ pub(crate) struct Restore {
     /// a revision reused
     #[arg(long, value_name = "N")]
     bump_revision: Option<NonZeroU32>,
-    /// The `data-keys` file of any node of the original mesh; required to decrypt the CA and the
-    /// Secrets, unless the snapshot was saved with --with-keys
+    /// The recovery key (`-` for standard input), which decrypts the CA and the Secrets
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["data_key_file", "passphrase_file"])]
+    recovery_key_file: Option<PathBuf>,
+    /// A server's `data-keys` file from the time of the snapshot, if that was saved without a
+    /// recovery key and without --with-keys
     #[arg(long, value_name = "FILE")]
     data_key_file: Option<PathBuf>,
+    /// Restore even if the keys are lost: create a new CA, and discard all identities and tokens
+    #[arg(long)]
+    new_ca: bool,
+    /// Leave the agents to the original mesh, for a drill or a test environment
+    #[arg(long)]
+    copy: bool,
     /// The restored server's name, in a mesh with the built-in CA [default: the host name]
     #[arg(long)]
     name: Option<NodeName>,
-    /// The host that it advertises, in a mesh with the built-in CA [default: as for `skein init`]
+    /// The host that it advertises, in a mesh with the built-in CA [default: detected at each start]
     #[arg(long, value_name = "HOST")]
     advertise: Option<Host>,
     #[command(flatten)]
@@ -67,63 +82,65 @@ pub(crate) struct Restore {
     pub(super) output: Format,
 }
 
-/// The result of `snapshot restore`.
-#[derive(Debug, Serialize)]
-struct RestoreReport {
-    file: String,
-    data_dir: String,
-    mesh_id: MeshId,
-    node_id: NodeId,
-    restored_mesh_id: Option<MeshId>,
-    revision: i64,
-    config_revision: u64,
-    keys: usize,
-    leases: usize,
-    secrets_without_key: Vec<String>,
-    root_password_reset: bool,
-    builtin_ca: bool,
-    /// What becomes of the snapshot's active roll-out.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    active_rollout: Option<String>,
-}
-
 impl Restore {
     /// The keys from `--data-key-file`, or else those in the snapshot.
-    fn data_keys(&self, info: &ArchiveInfo) -> Result<Option<DataKeyFile>, CommandError> {
-        match (&self.data_key_file, &info.attachment) {
-            (Some(file), _) => DataKeyFile::read(file)
-                .map(Some)
-                .map_err(|error| CommandError::failed(format!("--data-key-file: {error}"))),
-            (None, Some(encrypted)) => self.passphrase.read()?.decrypt(encrypted).map(Some),
-            (None, None) => Ok(None),
+    fn data_keys(
+        &self,
+        info: &ArchiveInfo,
+        recovery_key: Option<&RecoveryKey>,
+    ) -> Result<Option<DataKeyFile>, CommandError> {
+        match (recovery_key, &self.data_key_file, &info.attachment) {
+            (Some(key), _, _) => open_envelope(&self.file, info, key),
+            (_, Some(file), _) => read_data_keys(file).map(Some),
+            (_, _, Some(encrypted)) if !self.new_ca || self.passphrase.is_given() => {
+                self.passphrase.read()?.decrypt(encrypted).map(Some)
+            }
+            _ => Ok(None),
         }
     }
 
-    /// The identity of the restored server, if the mesh has the built-in CA.
-    fn new_server(
-        &self,
-        image: &Image,
-        keys: Option<&DataKeyFile>,
-    ) -> Result<Option<RestoredServer>, CommandError> {
-        if !has_builtin_ca(image) {
-            return Ok(None);
+    /// Why the data keys were not enough, and which would be.
+    fn key_advice(&self, info: &ArchiveInfo) -> String {
+        let advice = advice(info, self.recovery_key_file.is_some());
+        match &self.data_key_file {
+            Some(file) => format!(
+                "the keys in {} are obsolete, too new or from another mesh (they change with each \
+                 rotation, and when a server is removed); {advice}",
+                file.display()
+            ),
+            None => advice,
         }
-        let name = self.name.clone().map_or_else(host_name, Ok)?;
+    }
+
+    fn server_options<'a>(
+        &self,
+        recovery_key: Option<&'a RecoveryKey>,
+    ) -> Result<RestoreOptions<'a>, CommandError> {
         let default_route = || node::default_route_ip().map(Host::Ip);
-        let advertise = self.advertise.clone().or_else(default_route);
-        let server = RestoredServer::new(image.clone(), keys, name, advertise.as_ref());
-        let refused = |error| format!("{}: {error}", self.file.display());
-        server
-            .map(Some)
-            .map_err(|error| CommandError::new(ErrorKind::Refused, refused(error)))
+        let host = self.advertise.clone().or_else(default_route);
+        let is_detected = self.advertise.is_none();
+        Ok(RestoreOptions {
+            name: self.name.clone().map_or_else(host_name, Ok)?,
+            advertise: host.map(|host| AdvertisedHost { host, is_detected }),
+            recovery_key: recovery_key.filter(|_| !self.new_ca),
+            is_copy: self.copy,
+        })
+    }
+
+    fn identity_error(&self, info: &ArchiveInfo, error: &IdentityRestoreError) -> CommandError {
+        let reason = match error {
+            IdentityRestoreError::NoDataKey => format!(
+                "{error}; {}. If the keys are lost, --new-ca restores everything that is not secret",
+                self.key_advice(info)
+            ),
+            _ => error.to_string(),
+        };
+        refused(&self.file, reason)
     }
 
     fn error(&self, error: RestoreError) -> CommandError {
         match error {
-            RestoreError::Version(text) => CommandError::new(
-                ErrorKind::Refused,
-                format!("{}: {text}", self.file.display()),
-            ),
+            RestoreError::Version(text) => refused(&self.file, text),
             error => CommandError::failed(error.to_string()),
         }
     }
@@ -131,16 +148,27 @@ impl Restore {
     pub(super) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
         let new_password = self.root_password.read()?;
         let root_password_reset = new_password.is_some();
+        let recovery_key = self.recovery_key_file.as_deref().map(read_recovery_key);
+        let recovery_key = recovery_key.transpose()?;
         let read = read_archive(&self.file);
         let (info, mut image) = read.map_err(|error| unreadable(&self.file, &error))?;
-        let keys = self.data_keys(&info)?;
+        let mut keys = self.data_keys(&info, recovery_key.as_ref())?;
         if let Some(password) = new_password {
             let auth = password.set_in(image.auth());
             image = image.with_auth(auth);
         }
-        let image =
-            prepare_restore(image, self.bump_revision).map_err(|error| self.error(error))?;
-        let server = self.new_server(&image, keys.as_ref())?;
+        image = prepare_restore(image, self.bump_revision).map_err(|error| self.error(error))?;
+        let identity_error = |error| self.identity_error(&info, &error);
+        let mut lost = None;
+        if self.new_ca {
+            let new = NewCa::new(&image, keys).map_err(identity_error)?;
+            (image, keys, lost) = (new.image, Some(new.keys), Some(new.lost));
+        }
+        let server = has_builtin_ca(&image).then(|| {
+            let options = self.server_options(recovery_key.as_ref())?;
+            RestoredServer::new(image.clone(), keys.as_ref(), options).map_err(identity_error)
+        });
+        let server = server.transpose()?;
         let image = server.as_ref().map_or(image, |server| server.image.clone());
         // Runs before the directory is marked complete, so that no node can start without the keys.
         let add = |dir: &Path| {
@@ -149,6 +177,7 @@ impl Restore {
             let saved = server.iter().try_for_each(|it| it.save_credentials(dir));
             saved.map_err(io::Error::other)
         };
+        act_as_owner(&self.data_dir)?;
         let created = create_cluster(&image, info.index, &self.data_dir, add);
         let identity = created.map_err(|error| self.error(error))?;
         let secrets_without_key = Undecryptable::find(&image, keys.as_ref()).secrets;
@@ -166,64 +195,9 @@ impl Restore {
             root_password_reset,
             builtin_ca: server.is_some(),
             active_rollout: rollout_after_restore(&image),
+            lost,
+            key_advice: self.key_advice(&info),
+            is_copy: self.copy,
         })
-    }
-}
-
-impl Report for RestoreReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(
-            out,
-            "restored {} keys and {} leases at revision {}, config revision {}",
-            self.keys, self.leases, self.revision, self.config_revision
-        )?;
-        writeln!(
-            out,
-            "{} is now node {}, the only member of the new mesh {}",
-            self.data_dir, self.node_id, self.mesh_id
-        )?;
-        if self.root_password_reset {
-            writeln!(out, "{}", root_password::RESET_NOTICE)?;
-        }
-        if let Some(notice) = &self.active_rollout {
-            writeln!(out, "The snapshot was saved during a roll-out: {notice}.")?;
-        }
-        if !self.secrets_without_key.is_empty() {
-            writeln!(
-                out,
-                "The data keys are missing, so the private keys of these Secrets cannot \
-                 be decrypted: {}.",
-                self.secrets_without_key.join(", "),
-            )?;
-            writeln!(
-                out,
-                "Remove {} and restore again with --data-key-file set to a node's `data-keys` \
-                 file, or apply these Secrets again.",
-                self.data_dir
-            )?;
-        }
-        if self.builtin_ca {
-            writeln!(
-                out,
-                "Next: start the node with `skein init --data-dir {}`, and add servers with new \
-                 tokens.",
-                self.data_dir
-            )?;
-            return writeln!(
-                out,
-                "Agents and logins reconnect if a server has one of the old addresses."
-            );
-        }
-        writeln!(
-            out,
-            "Next: start the node with `skein node --data-dir {} …` and wait until it appears in \
-             `skein status`.",
-            self.data_dir
-        )?;
-        out.write_all(
-            b"Then start the others with --join and empty data directories; they replicate from \
-              this node.\n\
-              Restore on one machine only: each restore creates a separate mesh.\n",
-        )
     }
 }

@@ -16,8 +16,9 @@ use store_client::{Client, ClientError, Tried};
 use store_disk::PartialFile;
 use store_raft::{PendingArchive, read_archive};
 
-use super::keys::{Passphrase, PassphraseSource};
+use super::passphrase::{Passphrase, PassphraseSource};
 use super::status::{SnapshotReport, unreadable};
+use super::unlock::read_data_keys;
 use crate::client::session::{MeshCommand, Session};
 use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
@@ -88,7 +89,7 @@ impl MeshCommand for Save {
         let (report, file) = result?;
         let finished = file.finish(&self.file);
         finished.map_err(|error| write_error(&self.file, &error))?;
-        output.show(&report)
+        report.show(output)
     }
 }
 
@@ -204,15 +205,14 @@ impl Save {
         let file = file.map_err(fatal)?;
         // Pass only the path, so that cancellation drops and removes the file immediately.
         let (unfinished, path) = (file.path().to_owned(), self.file.clone());
-        let checked = blocking(move || SnapshotReport::read(&unfinished, &path)).await;
+        let checked = blocking(move || SnapshotReport::read(&unfinished, &path, None)).await;
         Ok((checked.map_err(SaveError::Fatal)?, file))
     }
 
     async fn data_keys(&self, client: &Client) -> Result<DataKeyFile, SaveError> {
         let failed = |text| SaveError::Fatal(CommandError::failed(text));
         if let Some(file) = &self.data_key_file {
-            let keys = DataKeyFile::read(file);
-            return keys.map_err(|error| failed(format!("--data-key-file: {error}")));
+            return read_data_keys(file).map_err(SaveError::Fatal);
         }
         let call = |channel| async move { KeysClient::new(channel).export(ExportRequest {}).await };
         let text = client.read(call).await?.into_inner().data_keys;
@@ -228,15 +228,16 @@ fn with_keys(
     encrypted: Vec<u8>,
 ) -> Result<PendingArchive, CommandError> {
     let (info, image) = read_archive(download).map_err(|error| unreadable(target, &error))?;
-    let missing = Undecryptable::find(&image, Some(keys));
-    if let Some(first) = missing.secrets.iter().chain(&missing.records).next() {
+    if let Some(missing) = Undecryptable::find(&image, Some(keys)).summary() {
         return Err(CommandError::failed(format!(
-            "the data keys do not decrypt {first}, so nothing was saved; if the key is being \
-             rotated, try again"
+            "the data keys do not decrypt {missing}, so nothing was saved; use current keys, or \
+             try again if the key is being rotated"
         )));
     }
     let archive = PendingArchive::new(image, info.index, info.mesh_id, info.node_id, info.taken);
-    Ok(archive.with_attachment(encrypted.into()))
+    Ok(archive
+        .with_envelope(info.envelope)
+        .with_attachment(encrypted.into()))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

@@ -4,10 +4,14 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use mesh_identity::{IdentityId, RecoveryKey};
 use model::{MeshId, NodeId};
+use node::{KeyEnvelope, RestoreOptions, RestoredServer, Undecryptable, has_builtin_ca};
 use serde::Serialize;
-use store_raft::{ArchiveInfo, ArchiveReadError, read_archive};
+use store_mvcc::Image;
+use store_raft::{ArchiveInfo, ArchiveReadError, prepare_restore, read_archive};
 
+use super::unlock::{advice, open_envelope, read_recovery_key, refused};
 use crate::error::{CommandError, ErrorKind};
 use crate::output::age;
 use crate::output::{Format, Output, Report};
@@ -17,12 +21,18 @@ use crate::output::{Format, Output, Report};
 #[command(after_help = "\
 Examples:
   skein snapshot status nightly.skein
+  skein snapshot status nightly.skein --recovery-key-file recovery.key
   skein snapshot status nightly.skein -o json | jq .revision
 
-The exit code is 3 if the file is corrupt, truncated, from a newer version, or not a snapshot.")]
+The exit code is 3 if the file is corrupt, truncated, from a newer version, or not a snapshot, or if
+the recovery key does not restore all of it.")]
 pub(crate) struct Status {
     /// Snapshot file
     file: PathBuf,
+    /// Restore the snapshot in memory with this recovery key (`-` for standard input), to prove
+    /// that it can be restored
+    #[arg(long, value_name = "FILE")]
+    recovery_key_file: Option<PathBuf>,
     /// Output format for results and errors
     #[arg(
         short,
@@ -36,7 +46,8 @@ pub(crate) struct Status {
 
 impl Status {
     pub(super) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
-        output.show(&SnapshotReport::read(&self.file, &self.file)?)
+        let key = self.recovery_key_file.as_deref().map(read_recovery_key);
+        SnapshotReport::read(&self.file, &self.file, key.transpose()?.as_ref())?.show(output)
     }
 }
 
@@ -58,13 +69,24 @@ pub(super) struct SnapshotReport {
     mesh_id: Option<MeshId>,
     node_id: NodeId,
     has_keys: bool,
+    recovery_key: Option<String>,
+    restore_tested: bool,
+    warning: Option<String>,
 }
 
 impl SnapshotReport {
     /// Verifies the file at `path`, and reports it under the name `file`.
-    pub(super) fn read(path: &Path, file: &Path) -> Result<Self, CommandError> {
+    pub(super) fn read(
+        path: &Path,
+        file: &Path,
+        key: Option<&RecoveryKey>,
+    ) -> Result<Self, CommandError> {
         let read = read_archive(path).map_err(|error| unreadable(file, &error))?;
         let (info, image) = read;
+        if let Some(key) = key {
+            test_restore(file, &info, &image, key)?;
+        }
+        let envelope = KeyEnvelope::of(&info);
         let ArchiveInfo {
             written_by,
             taken,
@@ -74,6 +96,7 @@ impl SnapshotReport {
             bytes,
             sha256,
             attachment,
+            envelope: _,
         } = info;
         let agreed = image.meta().version;
         Ok(Self {
@@ -92,8 +115,67 @@ impl SnapshotReport {
             mesh_id,
             node_id,
             has_keys: attachment.is_some(),
+            warning: key_warning(&image, envelope.as_ref()).filter(|_| attachment.is_none()),
+            recovery_key: envelope.map(|envelope| envelope.recovery_key),
+            restore_tested: key.is_some(),
         })
     }
+
+    /// Writes the report, and its warning.
+    pub(super) fn show(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
+        output.show(self)?;
+        if let Some(warning) = &self.warning {
+            output.note(&format!("warning: {warning}"));
+        }
+        Ok(())
+    }
+}
+
+/// Why a recovery key would not restore all of `image`.
+fn key_warning(image: &Image, envelope: Option<&KeyEnvelope>) -> Option<String> {
+    Some(match envelope {
+        Some(envelope) => format!(
+            "the server lacked the data key of {}; save from another server, and apply any Secret \
+             whose key is lost again",
+            envelope.missing.as_ref()?
+        ),
+        None => format!(
+            "the snapshot has no recovery key, so restoring {} needs a copy of `data-keys` from \
+             the same time; for later snapshots, run `skein snapshot key create FILE`",
+            Undecryptable::find(image, None).summary()?
+        ),
+    })
+}
+
+/// Decrypts every private key, and takes the steps of a restore that precede writing.
+fn test_restore(
+    file: &Path,
+    info: &ArchiveInfo,
+    image: &Image,
+    key: &RecoveryKey,
+) -> Result<(), CommandError> {
+    let keys = open_envelope(file, info, key)?;
+    if let Some(missing) = Undecryptable::find(image, keys.as_ref()).summary() {
+        let advice = advice(info, true);
+        return Err(refused(
+            file,
+            format!("{missing} cannot be decrypted; {advice}"),
+        ));
+    }
+    let image = prepare_restore(image.clone(), None).map_err(|error| refused(file, error))?;
+    if has_builtin_ca(&image) {
+        let unused_name = format!("test-{}", IdentityId::generate());
+        let options = RestoreOptions {
+            name: unused_name
+                .parse()
+                .expect("an id has only letters and digits"),
+            advertise: None,
+            recovery_key: Some(key),
+            is_copy: false,
+        };
+        RestoredServer::new(image, keys.as_ref(), options).map_err(|error| refused(file, error))?;
+    }
+    Ok(())
 }
 
 /// Maps an error reading a snapshot to a command error.
@@ -122,6 +204,15 @@ impl Report for SnapshotReport {
             self.config_revision
         )?;
         writeln!(out, "  {} keys, {} leases", self.keys, self.leases)?;
+        if let Some(id) = &self.recovery_key {
+            writeln!(
+                out,
+                "  includes the data keys, encrypted to the recovery key {id}"
+            )?;
+        }
+        if self.restore_tested {
+            writeln!(out, "  restored in memory, with every private key")?;
+        }
         if self.has_keys {
             writeln!(out, "  includes the data keys, encrypted with a passphrase")?;
         }

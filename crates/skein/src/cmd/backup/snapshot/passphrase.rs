@@ -10,10 +10,11 @@ use chacha20poly1305::aead::Aead;
 use chacha20poly1305::{Key, KeyInit, XChaCha20Poly1305, XNonce};
 use node::DataKeyFile;
 
-use crate::client::options::read_password;
+use crate::client::options::{read_password, variable};
 use crate::error::{CommandError, ErrorKind};
 use crate::prompt::{Entries, read_credential};
 
+const VARIABLE: &str = "SKEIN_PASSPHRASE";
 const FORMAT_VERSION: u8 = 1;
 const SALT_BYTES: usize = 16;
 const NONCE_BYTES: usize = 24;
@@ -37,6 +38,11 @@ pub(super) struct PassphraseSource {
 pub(super) struct Passphrase(String);
 
 impl PassphraseSource {
+    /// Whether the passphrase can be read without a prompt.
+    pub(super) fn is_given(&self) -> bool {
+        self.passphrase_file.is_some() || variable(VARIABLE).is_some()
+    }
+
     /// Reads the passphrase of an existing file.
     pub(super) fn read(&self) -> Result<Passphrase, CommandError> {
         self.read_with(Entries::One)
@@ -54,8 +60,7 @@ impl PassphraseSource {
     }
 
     fn read_with(&self, entries: Entries) -> Result<Passphrase, CommandError> {
-        let variable = std::env::var_os("SKEIN_PASSPHRASE").filter(|value| !value.is_empty());
-        let text = match (&self.passphrase_file, variable) {
+        let text = match (&self.passphrase_file, variable(VARIABLE)) {
             (Some(file), _) => Some(read_password(file)?),
             (None, Some(value)) => value.into_string().ok(),
             (None, None) => String::from_utf8(read_credential("passphrase", entries)?).ok(),
