@@ -2,7 +2,7 @@
 
 use mesh_report::view::ViewName;
 
-use crate::harness::{Lines, Login, SecureMesh, get, https_get};
+use crate::harness::{Lines, Login, SecureMesh, get, https_get, until};
 use crate::identity::access::{Client, words};
 
 const CONFIG: &str = r#"
@@ -12,7 +12,7 @@ kind: VirtualHost
 name: shop
 domains: ["*"]
 routes:
-  - match: { headers: [{ name: x-key, exact: hunter2 }] }
+  - match: { query: [{ name: key, exact: hunter2 }] }
     respond: { status: 200, body: hunter2 }
 "#;
 
@@ -86,22 +86,20 @@ fn check_views(mesh: &SecureMesh, monitor: &Login) {
             assert!(!response.body.contains("hunter2"), "{}", response.body);
         }
     }
-    let search = "top?by=route&search=hunter";
-    assert!(
-        node.admin(&format!("/ui/api/{search}"))
-            .unwrap()
-            .body
-            .contains("hunter2")
+    // `top` lists only routes with recent traffic.
+    let send = || get(node.address(8080), "shop", "/?key=hunter2").unwrap();
+    let search = "top?search=hunter";
+    until(
+        "the route is listed, with its condition for a server",
+        || {
+            assert_eq!(send().status, 200);
+            let listed = fetch("top?details=true").map(|response| response.body);
+            assert!(!listed.concat().contains("hunter2"), "{listed:?}");
+            for found in fetch(search) {
+                assert!(!found.body.contains("shop"), "{}", found.body);
+            }
+            let full = node.admin(&format!("/ui/api/{search}")).unwrap();
+            full.body.contains("hunter2") && listed.iter().all(|body| body.contains("shop"))
+        },
     );
-    for (query, has_route) in [("top?by=route&details=true", true), (search, false)] {
-        for response in fetch(query) {
-            assert_eq!(
-                response.body.contains("shop"),
-                has_route,
-                "{}",
-                response.body
-            );
-            assert!(!response.body.contains("hunter2"), "{}", response.body);
-        }
-    }
 }
