@@ -10,6 +10,7 @@ pub(crate) mod local_reads;
 pub(crate) mod revisions;
 pub(crate) mod rollout;
 pub(crate) mod set;
+pub(crate) mod tolerance;
 pub(crate) mod watch;
 
 use std::collections::BTreeSet;

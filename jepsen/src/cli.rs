@@ -35,7 +35,7 @@ pub(crate) struct Arguments {
     pub(crate) time: Duration,
 
     /// Faults to inject: `all`, `none`, or a list of kill, pause, partition, network, members,
-    /// damage, compact, clock, disk-full, power, fsync, comeback, upgrade, rotate
+    /// damage, compact, clock, disk-full, power, fsync, comeback, upgrade, rotate, port
     #[arg(long, default_value = ALL, value_name = "FAULT,…", value_parser = list::<FaultKind>)]
     pub(crate) faults: List<FaultKind>,
 

@@ -354,7 +354,7 @@ impl Cluster {
         Ok(Client::new(endpoints, self.access.client_options())?)
     }
 
-    /// Waits until every node has a quorum and sees all nodes as synced voters.
+    /// Waits until every node has a quorum and sees all nodes as synced, healthy voters.
     pub(crate) async fn wait_until_healthy(&mut self, timeout: Duration) -> anyhow::Result<()> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -378,6 +378,11 @@ impl Cluster {
             let synced = seen.iter().filter(|peer| peer["state"] == "SYNCED").count();
             let count = self.nodes.len();
             anyhow::ensure!(synced == count, "{name} sees {synced} of {count} SYNCED");
+            let tolerance = &status["failure_tolerance"];
+            anyhow::ensure!(
+                *tolerance == (count - 1) / 2,
+                "{name} reports the tolerance {tolerance}"
+            );
             let linearizable = MemberListRequest { linearizable: true };
             let members = self
                 .client(&[index])?

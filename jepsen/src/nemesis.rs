@@ -8,6 +8,7 @@ mod membership;
 mod network;
 mod rotation;
 pub(crate) mod schedule;
+mod tolerance;
 mod upgrade;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use store_client::Client;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use crate::checker::tolerance::Sample;
 use crate::clock::Clock;
 use crate::cluster::{Cluster, Node};
 use crate::disk::{DiskFault, Loss};
@@ -67,6 +69,7 @@ enum Recovery {
         others: Vec<usize>,
     },
     HealPartition,
+    OpenPorts,
     HealNetwork,
     ResetClocks(Vec<usize>),
     Stop(JoinHandle<()>),
@@ -81,6 +84,7 @@ pub(crate) async fn run(
     clock: Clock,
     end: Duration,
     records: &mut Vec<FaultRecord>,
+    samples: &mut Vec<Sample>,
 ) -> anyhow::Result<()> {
     let events = steps.iter().enumerate();
     let mut events: Vec<(Duration, bool, usize)> = events
@@ -94,7 +98,14 @@ pub(crate) async fn run(
         if is_start && when >= end {
             continue;
         }
-        clock.sleep_until(when.min(end)).await;
+        let paused = active
+            .values()
+            .flat_map(|(_, recovery)| paused_by(recovery));
+        let paused: Vec<usize> = paused.copied().collect();
+        tokio::select! {
+            () = clock.sleep_until(when.min(end)) => {}
+            () = tolerance::sample_when_steady(cluster, &paused, clock, samples) => {}
+        }
         cluster.retry_failed_joins().await?;
         if is_start {
             let Step { kind, fault, .. } = steps[index];
@@ -121,6 +132,14 @@ pub(crate) async fn run(
         }
     }
     Ok(())
+}
+
+fn paused_by(recovery: &Recovery) -> &[usize] {
+    match recovery {
+        Recovery::Resume(nodes) => nodes,
+        Recovery::Comeback { old, .. } => std::slice::from_ref(old),
+        _ => &[],
+    }
 }
 
 /// Injects a fault, and returns its description and how to heal it.
@@ -157,6 +176,10 @@ async fn inject(
         Fault::Partition(cut) => (
             network::partition(cut, &targets, cluster),
             Recovery::HealPartition,
+        ),
+        Fault::Port(block) => (
+            network::block_port(block, targets[0], cluster),
+            Recovery::OpenPorts,
         ),
         Fault::Network(packet_faults) => (
             network::degrade(packet_faults, cluster),
@@ -257,6 +280,9 @@ fn heal(recovery: Recovery, cluster: &mut Cluster) -> anyhow::Result<()> {
             }
         }
         Recovery::HealPartition => network::heal_partition(cluster),
+        Recovery::OpenPorts => cluster
+            .network
+            .change(|_, _, link| link.blocked_port = None),
         Recovery::HealNetwork => network::restore(cluster),
         Recovery::ResetClocks(nodes) => {
             for index in nodes {
@@ -310,6 +336,7 @@ fn has_effect(fault: Fault, targets: &[usize], runs: &[bool]) -> bool {
     match fault {
         Fault::Kill(_)
         | Fault::Pause(_)
+        | Fault::Port(_)
         | Fault::Comeback
         | Fault::Clock { .. }
         | Fault::Power { .. }
@@ -352,6 +379,7 @@ async fn select_targets(fault: Fault, cluster: &Cluster) -> Vec<usize> {
         | Fault::Power { target, .. }
         | Fault::Disk { target, .. }
         | Fault::DiskFull(target) => resolve(target, cluster).await,
+        Fault::Port(block) => resolve(block.target, cluster).await,
         Fault::Partition(cut) => match network::target(cut) {
             Some(target) => resolve(target, cluster).await,
             None => Vec::new(),

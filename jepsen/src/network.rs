@@ -17,6 +17,8 @@ use tun_rs::{DeviceBuilder, SyncDevice};
 pub(crate) use switch::Link;
 use switch::Switch;
 
+pub(crate) const PEER_PORT: u16 = 2380;
+pub(crate) const GOSSIP_PORT: u16 = 7946;
 /// The last byte of the address of the harness and its clients.
 const HOST: u8 = 254;
 
@@ -76,6 +78,12 @@ impl Network {
     /// A command that runs `program` in the node's namespace, under the command's own process id.
     pub(crate) fn command(&self, node: usize, program: &str) -> Command {
         self.namespaces[node].command(program)
+    }
+
+    /// Whether a node can connect to another's peer port, which takes packets in both directions.
+    pub(crate) fn can_call(&self, from: usize, to: usize) -> bool {
+        let (out, back) = (self.switch.link(from, to), self.switch.link(to, from));
+        !out.cut && !back.cut && out.blocked_port != Some(PEER_PORT)
     }
 
     /// Calls `change` with the source, destination and settings of each link. The harness has the

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::builds::Builds;
-use crate::checker::{Anomaly, revisions};
+use crate::checker::{Anomaly, revisions, tolerance};
 use crate::cli::Arguments;
 use crate::client::{Ledger, lock};
 use crate::clock::Clock;
@@ -26,7 +26,7 @@ use crate::nemesis::schedule::{FaultKind, generate};
 use crate::nemesis::{self, FaultRecord};
 use crate::network::Network;
 use crate::report;
-use crate::verdict::{Verdict, WorkloadResult};
+use crate::verdict::{Counts, Verdict, WorkloadResult};
 use crate::workload::{NodeInfo, TestContext, Workload};
 
 /// How long the nodes may take to bootstrap.
@@ -74,10 +74,10 @@ pub(crate) async fn run(arguments: &Arguments, dir: &Path) -> anyhow::Result<boo
         .map(|&workload| (workload, tokio::spawn(workload.run(context.clone()))))
         .collect();
     let steps = generate(arguments.seed, &kinds, nodes, arguments.time);
-    let mut records = Vec::new();
+    let (mut records, mut samples, end) = (Vec::new(), Vec::new(), arguments.time);
     // From here on, a harness error does not abort the run: the histories are still checked.
-    let injected = nemesis::run(&steps, &mut cluster, clock, arguments.time, &mut records).await;
-    clock.sleep_until(arguments.time).await;
+    let injected = nemesis::run(&steps, &mut cluster, clock, end, &mut records, &mut samples).await;
+    clock.sleep_until(end).await;
     let healed_all = cluster.heal_all();
     let recovered = cluster.wait_until_healthy(RECOVERY_TIMEOUT).await;
     heal.send_replace(Some(recovered.is_ok()));
@@ -105,6 +105,7 @@ pub(crate) async fn run(arguments: &Arguments, dir: &Path) -> anyhow::Result<boo
     }
     let mut verdicts = vec![nodes_verdict(&cluster, recovery_error)];
     verdicts.extend(elections);
+    verdicts.extend(tolerance_verdict(&kinds, &samples));
     verdicts.extend(harness_verdict(harness_errors));
     verdicts.extend(missing_faults_verdict(arguments, &kinds, &records));
     verdicts.extend(check_histories(finished, &lock(&ledger)));
@@ -230,6 +231,19 @@ fn missing_faults_verdict(
     Some(Verdict {
         name: "faults",
         anomaly: Some(Anomaly::undecided(&message)),
+        ..Verdict::default()
+    })
+}
+
+/// Only `port` alone is sure to stay steady for long enough, so other runs may have no samples.
+fn tolerance_verdict(kinds: &[FaultKind], samples: &[tolerance::Sample]) -> Option<Verdict> {
+    (!samples.is_empty() || kinds == [FaultKind::Port]).then(|| Verdict {
+        name: "tolerance",
+        counts: Some(Counts {
+            done: samples.len(),
+            ..Counts::default()
+        }),
+        anomaly: tolerance::check(samples).err(),
         ..Verdict::default()
     })
 }

@@ -1,9 +1,9 @@
-//! Network faults: partitions, and packet loss, duplication and delay. Clients are never
-//! partitioned from the nodes.
+//! Network faults: partitions, blocked ports, and packet loss, duplication and delay. Clients are
+//! never partitioned from the nodes.
 
 use super::names;
 use crate::cluster::Cluster;
-use crate::nemesis::schedule::{PacketFaults, Partition, Target};
+use crate::nemesis::schedule::{PacketFaults, Partition, Paths, PortBlock, Target};
 use crate::network::Link;
 
 /// The nodes that a partition singles out, if any.
@@ -64,6 +64,25 @@ pub(super) fn heal_partition(cluster: &Cluster) {
     cluster.network.change(|_, _, link| link.cut = false);
 }
 
+/// Blocks one port on some paths of `node`, and returns the description.
+pub(super) fn block_port(block: PortBlock, node: usize, cluster: &Cluster) -> String {
+    let (count, port) = (cluster.nodes.len(), block.port);
+    let others = Vec::from_iter((0..count).filter(|other| *other != node));
+    let (sources, destinations) = match block.paths {
+        Paths::Inbound => (others, vec![node]),
+        Paths::Outbound => (vec![node], others),
+        Paths::ToNext => (vec![node], vec![(node + 1) % count]),
+        Paths::AmongOthers => (others.clone(), others),
+    };
+    cluster.network.change(|from, to, link| {
+        if from != to && sources.contains(&from) && destinations.contains(&to) {
+            link.blocked_port = Some(port);
+        }
+    });
+    let (from, to) = (names(&sources, cluster), names(&destinations, cluster));
+    format!("block port {port} from {from} to {to}")
+}
+
 /// Applies packet faults to all links, and returns their description.
 pub(super) fn degrade(packet_faults: PacketFaults, cluster: &Cluster) -> String {
     let PacketFaults {
@@ -75,6 +94,7 @@ pub(super) fn degrade(packet_faults: PacketFaults, cluster: &Cluster) -> String 
     cluster.network.change(|_, _, link| {
         *link = Link {
             cut: link.cut,
+            blocked_port: link.blocked_port,
             loss,
             duplication: twice,
             delay,
@@ -95,6 +115,7 @@ pub(super) fn restore(cluster: &Cluster) {
     cluster.network.change(|_, _, link| {
         *link = Link {
             cut: link.cut,
+            blocked_port: link.blocked_port,
             ..Link::default()
         };
     });

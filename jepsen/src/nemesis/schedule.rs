@@ -10,9 +10,12 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 
 use crate::disk::{DiskFault, Loss};
+use crate::network::{GOSSIP_PORT, PEER_PORT};
 
 /// How long a fault lasts, in milliseconds.
 const DURATION_MS: std::ops::Range<u64> = 1_500..10_000;
+/// How long a port is blocked: long enough for the reported tolerance to be checked.
+const PORT_DURATION: Duration = Duration::from_secs(7);
 /// The quiet time between faults, in milliseconds.
 const QUIET_MS: std::ops::Range<u64> = 3_000..8_000;
 /// How much longer a slow sync takes, in milliseconds.
@@ -51,6 +54,8 @@ pub(crate) enum FaultKind {
     Upgrade,
     /// A rotation of the CA or the gossip key
     Rotate,
+    /// The peer or gossip port blocked, in one direction or between some nodes
+    Port,
 }
 
 impl FaultKind {
@@ -76,6 +81,7 @@ pub(crate) enum Fault {
     Kill(Target),
     Pause(Target),
     Partition(Partition),
+    Port(PortBlock),
     Network(PacketFaults),
     /// The node's disk is wiped.
     Replace(Target),
@@ -155,6 +161,25 @@ pub(crate) enum Partition {
     DropInbound(Target),
 }
 
+/// A firewall rule that drops the packets to one port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PortBlock {
+    pub(crate) port: u16,
+    pub(crate) target: Target,
+    pub(crate) paths: Paths,
+}
+
+/// The paths that a rule covers, relative to its target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Paths {
+    Inbound,
+    Outbound,
+    /// From the target to one other node.
+    ToNext,
+    /// All but the target's, which leaves a star.
+    AmongOthers,
+}
+
 /// Packet faults, applied to all links.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(crate) struct PacketFaults {
@@ -176,15 +201,20 @@ pub(crate) fn generate(seed: u64, kinds: &[FaultKind], nodes: usize, time: Durat
     let mut remaining: Vec<FaultKind> = Vec::new();
     let mut from = millis(&mut rng, QUIET_MS);
     while !kinds.is_empty() {
-        let until = from + millis(&mut rng, DURATION_MS);
-        if until > time {
-            break;
-        }
+        let duration = millis(&mut rng, DURATION_MS);
         if remaining.is_empty() {
             remaining = kinds.to_vec();
             remaining.shuffle(&mut rng);
         }
         let kind = remaining.pop().expect("refilled above if it was empty");
+        let until = from
+            + match kind {
+                FaultKind::Port => PORT_DURATION,
+                _ => duration,
+            };
+        if until > time {
+            break;
+        }
         let fault = random_fault(kind, nodes, &mut rng);
         steps.push(Step {
             from,
@@ -241,6 +271,7 @@ fn random_fault(kind: FaultKind, nodes: usize, rng: &mut SmallRng) -> Fault {
             3 => Partition::DropOutbound(single),
             _ => Partition::DropInbound(single),
         }),
+        FaultKind::Port => Fault::Port(random_port_block(single, rng)),
         FaultKind::Network => Fault::Network(random_packet_faults(rng)),
         FaultKind::Members => match rng.random_range(0..5) {
             0 => Fault::Replace(single),
@@ -279,6 +310,24 @@ fn random_fault(kind: FaultKind, nodes: usize, rng: &mut SmallRng) -> Fault {
             },
             loss: loss(rng),
         },
+    }
+}
+
+fn random_port_block(target: Target, rng: &mut SmallRng) -> PortBlock {
+    let paths = [
+        Paths::Inbound,
+        Paths::Outbound,
+        Paths::ToNext,
+        Paths::AmongOthers,
+    ];
+    PortBlock {
+        port: if rng.random_bool(0.8) {
+            PEER_PORT
+        } else {
+            GOSSIP_PORT
+        },
+        target,
+        paths: paths[rng.random_range(0..paths.len())],
     }
 }
 

@@ -1,7 +1,7 @@
 //! The switch: forwards packets between the nodes' TUN devices, or drops, duplicates or delays
 //! them.
 //!
-//! Each direction of each link has its own settings. Only a packet's destination is inspected.
+//! Each direction of each link has its own settings. Only a packet's headers are inspected.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -25,6 +25,8 @@ const DELAYED_MAX: usize = 100_000;
 pub(crate) struct Link {
     /// Whether all packets are dropped.
     pub(crate) cut: bool,
+    /// The TCP or UDP destination port whose packets are dropped.
+    pub(crate) blocked_port: Option<u16>,
     /// The probability that a packet is lost.
     pub(crate) loss: f64,
     /// The probability that a packet is duplicated.
@@ -82,6 +84,10 @@ impl Switch {
         self.ports[port].0
     }
 
+    pub(super) fn link(&self, from: usize, to: usize) -> Link {
+        self.links.read().unwrap_or_else(PoisonError::into_inner)[from][to]
+    }
+
     pub(super) fn change(&self, change: impl Fn(usize, usize, &mut Link)) {
         let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
         for (from, row) in links.iter_mut().enumerate() {
@@ -110,8 +116,10 @@ impl Switch {
     }
 
     fn forward(&self, from: usize, to: usize, packet: &[u8], rng: &mut SmallRng) {
-        let link = self.links.read().unwrap_or_else(PoisonError::into_inner)[from][to];
-        if link.cut || rng.random_bool(link.loss) {
+        let link = self.link(from, to);
+        let is_blocked =
+            link.blocked_port.is_some() && link.blocked_port == destination_port(packet);
+        if link.cut || is_blocked || rng.random_bool(link.loss) {
             return;
         }
         let between_nodes = from.max(to) + 1 < self.ports.len();
@@ -154,4 +162,11 @@ impl Switch {
             waiting = woken.unwrap_or_else(PoisonError::into_inner).0;
         }
     }
+}
+
+/// The destination port of an IPv4 packet with TCP or UDP (RFC 791, 3.1).
+fn destination_port(packet: &[u8]) -> Option<u16> {
+    let (header_bytes, protocol) = (usize::from(packet.first()? & 0x0f) * 4, *packet.get(9)?);
+    let port = packet.get(header_bytes + 2..)?.first_chunk()?;
+    matches!(protocol, 6 | 17).then_some(u16::from_be_bytes(*port))
 }
