@@ -1,12 +1,12 @@
 """The steady clients: which there are, what each depends on, and what happened to its requests.
 
 The programs in load/ send the requests. Each gets its clients as a JSON argument, and prints a JSON line per request:
-the client's name, followed by the fields of an Outcome.
+the client's name, followed by the fields of an Outcome. On the laptop, addresses.json has each place's address.
 """
 
 import itertools
 import json
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -17,7 +17,7 @@ LOAD = Path(__file__).with_name("load")
 # A request that takes longer has stalled. Skein needs up to 7 s to notice a silent node.
 TIMEOUT_SECONDS = 10
 
-# A place is a role and an address in the deployment. It keeps its name when its machine is replaced.
+# A place is a role in the deployment. It keeps its name when its machine is replaced by one at another address.
 SERVERS = ("m1", "m2", "m3")
 AGENT = "m9"
 PLACES = (*SERVERS, AGENT)
@@ -66,12 +66,12 @@ class Clients:
         self._by_name = {it.name: it for it in clients}
         self._bytes_read: dict[Path, int] = {}
 
-    def start(self, program: str, host: Host, addresses: dict[str, str]) -> None:
-        """Starts the program's clients of the places in `addresses`."""
+    def start(self, program: str, host: Host, places: Collection[str]) -> None:
+        """Starts the program's clients of these places."""
         argument = [
-            {"name": it.name, "kind": it.kind, "address": addresses[it.place], "pause": it.pause_seconds}
+            {"name": it.name, "kind": it.kind, "place": it.place, "pause": it.pause_seconds}
             for it in self._by_name.values()
-            if it.program == program and it.place in addresses
+            if it.program == program and it.place in places
         ]
         host.start(program, *COMMANDS[program], json.dumps(argument), env={"TIMEOUT_SECONDS": str(TIMEOUT_SECONDS)})
         self._bytes_read.setdefault(host.home / f"{program}.out", 0)

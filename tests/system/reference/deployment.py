@@ -1,5 +1,6 @@
 """The machines and what runs on them, set up as docs/start/deployment.md describes."""
 
+import itertools
 import json
 import secrets
 import shutil
@@ -9,13 +10,21 @@ from pathlib import Path
 from clients import AGENT, PLACES, SERVERS, Clients
 from harness.checks import check, check_equal, until
 from harness.client import request
+from harness.hosts import Host
 from harness.machines import Bridge, Machine
 from harness.meshes import Mesh
 from harness.nodes import Node
 from harness.sandbox import Sandbox
 
 HERE = Path(__file__).parent
-SCHEDULED_SNAPSHOTS = ("--snapshot-dir=snapshots", "--snapshot-interval=5s", "--snapshot-keep=6")
+STORE_NAME = "store.internal"
+SERVER_FLAGS = (
+    f"--tls-san={STORE_NAME}",
+    "--audit-log=audit.jsonl",
+    "--snapshot-dir=snapshots",
+    "--snapshot-interval=5s",
+    "--snapshot-keep=6",
+)
 # Each service's places, its port, and its command, which takes the port as its last argument.
 INSTANCES = {
     "web": (PLACES, 8000, ("python3", HERE / "apps/web.py")),
@@ -26,7 +35,10 @@ INSTANCES = {
 
 
 class Deployment:
-    """`laptop` is the operator's machine. It also runs the clients that are outside the mesh."""
+    """`laptop` is the operator's machine. It also runs the clients that are outside the mesh.
+
+    `monitor` is another account on it, whose login has that role.
+    """
 
     def __init__(self, box: Sandbox) -> None:
         box.resolve_services()
@@ -35,8 +47,11 @@ class Deployment:
         self.password = secrets.token_hex(12)
         self.release = 1
         self.dashboard_url = ""
-        self.removed_nodes: list[str] = []
-        self.nodes = {place: self._new_node(place, place) for place in PLACES}
+        self.monitor = Host("monitor", box.home / "monitor", box.environment)
+        self._replacements = itertools.count(1)
+        self.nodes = {place: self._new_node(place, place, int(place.removeprefix("m"))) for place in PLACES}
+        box.replace_file("/etc/hosts", "")
+        self._publish_addresses()
 
     @property
     def mesh(self) -> Mesh:
@@ -48,8 +63,11 @@ class Deployment:
 
     def set_up(self) -> None:
         laptop, first = self.laptop, self.mesh.init().server()
-        laptop.skein("login", first.token("admin"))
-        shutil.copy(first.data_dir / "data-keys", laptop.home)
+        for host, role in ((laptop, "admin"), (self.monitor, "monitor")):
+            host.skein("login", first.token(role), f"--name={role}", f"--server={STORE_NAME}", "--timeout=60s")
+        # Neither file is written again, whatever happens to the servers.
+        self.operate("snapshot", "key", "create", "recovery.key")
+        laptop.write("ca.pem", self.operate("ca", "export"))
         shutil.copytree(HERE / "config/mesh", laptop.home / "config")
         self.apply("--wait")
         for place in PLACES:
@@ -63,7 +81,7 @@ class Deployment:
         for place in PLACES:
             self.start_worker(place)
         for program in ("visitors", "orders"):
-            self.clients.start(program, laptop, {place: node.ip for place, node in self.nodes.items()})
+            self.clients.start(program, laptop, PLACES)
 
     def operate(self, *arguments: object) -> str:
         """Runs a command of the operator, with patience for a busy test machine."""
@@ -72,15 +90,15 @@ class Deployment:
     def apply(self, *flags: str) -> None:
         self.operate("apply", "-f", "config", "--owner=git", "--prune", *flags)
 
-    def export_ca(self) -> None:
-        roots = json.loads(self.operate("ca", "status", "-o", "json"))["roots"]
-        self.laptop.write("ca.new", "".join(it["certificate"] for it in roots)).replace(self.laptop.home / "ca.pem")
-
     def replace_machine(self, place: str) -> None:
-        """The new machine has the same address, and another name."""
-        self.nodes[place].host.power_off()
-        self.removed_nodes.append(self.nodes[place].name)
-        self.nodes[place] = self._new_node(place, f"{place}-{len(self.removed_nodes)}")
+        """The new machine has another name and another address, and an empty disk."""
+        old, count = self.nodes[place].host, next(self._replacements)
+        in_use = {node.ip for node in self.nodes.values()}
+        numbers = (10 + it % 240 for it in itertools.count(count))
+        number = next(it for it in numbers if f"{self.bridge.subnet}.{it}" not in in_use)
+        self.nodes[place] = self._new_node(place, f"{place}-{count}", number)
+        self._publish_addresses()
+        old.power_off()
 
     def crash(self, place: str) -> None:
         """Kills every process of the machine, and closes the stored sockets."""
@@ -106,8 +124,7 @@ class Deployment:
                 self.nodes[place].host.start(name, "skein", "run", name, f"--port={port}", "--", *command, port)
 
     def start_worker(self, place: str) -> None:
-        node = self.nodes[place]
-        self.clients.start("worker", node.host, {place: node.ip})
+        self.clients.start("worker", self.nodes[place].host, [place])
 
     def wait_for_instances(self, places: Sequence[str] = PLACES) -> None:
         """Waits until the instances at `places` are healthy, as the first of them, a server, sees it."""
@@ -127,9 +144,14 @@ class Deployment:
         check_equal(f"the dashboard's status ({response.text[:200]})", response.status, 200)
         return response.json()
 
-    def _new_node(self, place: str, name: str) -> Node:
-        machine = Machine(self.bridge, int(place.removeprefix("m")), name)
-        flags = SCHEDULED_SNAPSHOTS if place in SERVERS else ()
+    def _publish_addresses(self) -> None:
+        laptop, addresses = self.laptop, {place: node.ip for place, node in self.nodes.items()}
+        laptop.write("addresses.new", json.dumps(addresses)).replace(laptop.home / "addresses.json")
+        laptop.write("hosts", "127.0.0.1 localhost\n" + "".join(f"{addresses[it]} {STORE_NAME}\n" for it in SERVERS))
+
+    def _new_node(self, place: str, name: str, number: int) -> Node:
+        machine = Machine(self.bridge, number, name)
+        flags = SERVER_FLAGS if place in SERVERS else ()
         return Node(machine, f"--config={HERE / 'config/node.yaml'}", *flags, supervised=True)
 
     def _add_store_user(self) -> None:
@@ -137,4 +159,3 @@ class Deployment:
         self.operate("role", "add", "shop")
         self.operate("role", "grant-permission", "shop", "readwrite", "/shop/", "--prefix")
         self.operate("user", "grant-role", "shop", "shop")
-        self.export_ca()

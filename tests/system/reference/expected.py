@@ -43,20 +43,6 @@ STALLED = "timed out|status 503: .*the drain timeout expired"
 
 FAULTS = [
     Fault(
-        "D1",
-        "The dashboard reports that a healthy Service with traffic has no endpoints",
-        step=".*",
-        source="dashboard",
-        symptom=r"^cluster:default/local:\w+: it has no endpoints$",
-    ),
-    Fault(
-        "K1",
-        "Patroni cannot connect with a password, because GET /version requires a login",
-        step="set-up",
-        source="patroni",
-        symptom="Failed to get list of machines from .*/v3beta: .*invalid auth token",
-    ),
-    Fault(
         "O3",
         "A stopping node accepts calls to its own instances but cannot deliver them, which also prolongs its drain",
         step="restart-m2",
@@ -73,26 +59,11 @@ FAULTS = [
         depends_on_timing=True,
     ),
     Fault(
-        "O5",
-        "After a server's removal, scheduled snapshots no longer restore with the saved copy of the data keys",
-        step="replace-server",
-        source="scheduled-snapshot",
-        symptom="built-in CA, whose key cannot be decrypted",
-    ),
-    Fault(
         "O12",
         "The names of Services do not resolve while the caller's node restarts",
         step=r"restart-(m\d)",
         source=r"(by-dns|redis)@\1",
         symptom="No address associated with hostname|Temporary failure in name resolution",
-        depends_on_timing=True,
-    ),
-    Fault(
-        "removed-instances",
-        "A removed node's instances get calls again, until their leases expire two minutes later",
-        step=".*",
-        source="dashboard",
-        symptom=r"^endpoint:\S+ on a removed node: \d+ % of the requests fail$",
         depends_on_timing=True,
     ),
     Fault(

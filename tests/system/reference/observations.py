@@ -4,20 +4,20 @@ import json
 import re
 from collections.abc import Iterator
 
-from clients import AGENT, SERVERS
-from deployment import INSTANCES, Deployment
+from clients import AGENT
+from deployment import INSTANCES, STORE_NAME, Deployment
 from harness.checks import check, check_equal, until
 
 # The clients send requests there that must be refused, and the dashboard is right to point that out.
 REFUSING = re.compile(
-    r"listener:.*|virtual_host:default/(redirect|shop|service:(web|api)|_service-port)"
-    r"|cluster:default/service:(web|api)|route:default/((redirect|shop|service:(web|api))/0|_service-port/~rejected)"
+    r"listener:.*|virtual_host:default/(redirect|shop|service:(web|api))"
+    r"|cluster:default/service:(web|api)|route:default/(redirect|shop|service:(web|api))/0"
 )
 CLIENT_ERRORS = re.compile(r"\d+ % of the requests end in a client error")
 
 
 def status(deployment: Deployment) -> Iterator[str]:
-    report = deployment.laptop.json("status")
+    report = deployment.monitor.json("status")
     if not report["has_quorum"] or report["failure_tolerance"] != 1:
         yield f"quorum: {report['has_quorum']}, failure tolerance: {report['failure_tolerance']}"
     names = [node["name"] for node in report["nodes"]]
@@ -51,8 +51,7 @@ def dashboard(deployment: Deployment) -> Iterator[str]:
             yield problem["message"]
     for box in deployment.dashboard("graph?show=problems")["nodes"]:
         if box["reason"] and not (REFUSING.fullmatch(box["id"]) and CLIENT_ERRORS.fullmatch(box["reason"])):
-            is_removed = any(f"/{name}/" in box["id"] for name in deployment.removed_nodes)
-            yield f"{box['id']}{' on a removed node' if is_removed else ''}: {box['reason']}"
+            yield f"{box['id']}: {box['reason']}"
     yield from (f"no figures from {node}" for node in overview["origin"]["missing"])
 
 
@@ -80,7 +79,7 @@ def stored_jobs(deployment: Deployment) -> set[str]:
 
 def patroni(deployment: Deployment) -> Iterator[str]:
     """Patroni uses the JSON gateway. It retries forever, so its first error ends the attempt."""
-    etcd = {"hosts": [deployment.nodes[it].address("client") for it in SERVERS], "protocol": "https"}
+    etcd = {"host": f"{STORE_NAME}:2379", "use_proxies": True, "protocol": "https"}
     etcd |= {"cacert": "ca.pem", "username": "shop", "password": deployment.password}
     config = deployment.laptop.write("patroni.json", json.dumps({"scope": "db", "namespace": "/shop/", "etcd3": etcd}))
     process = deployment.laptop.start("patroni", "patronictl", "-c", config, "list")

@@ -2,15 +2,17 @@
 
 import contextlib
 import http.client
+import json
 import shutil
 import time
 from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
 
+import access
 from clients import PLACES, SERVERS, TIMEOUT_SECONDS
-from deployment import Deployment
-from harness.checks import check, check_equal, until
+from deployment import INSTANCES, Deployment
+from harness.checks import Fatal, check, check_equal, eventually, until
 from judge import Judge
 from observations import patroni
 
@@ -23,7 +25,7 @@ def one_round(spared: Collection[str] = ()) -> dict[str, Step]:
     return {
         **{f"restart-{it}": partial(restart, place=it) for it in PLACES if it not in spared},
         "kill-leader": partial(kill_leader, candidates=servers),
-        "replace-server": partial(replace_server, candidates=servers),
+        **{f"replace-{it}": partial(replace_server, place=it) for it in servers},
         "rotate-ca": rotate_ca,
         "roll-out": roll_out,
         **({} if spared else {"restore": restore}),
@@ -44,14 +46,15 @@ def set_up(deployment: Deployment, judge: Judge) -> None:
     until("every client succeeds", lambda: all(it.has_succeeded(since=0) for it in deployment.clients.all()))
     for place in PLACES:
         judge.end_outage(place)
-    for error in patroni(deployment):
-        judge.report("patroni", error)
+    _check_access(deployment, judge)
 
 
 def restart(deployment: Deployment, judge: Judge, place: str) -> None:
     """As `systemctl restart skein` does. The sockets stay open, so no request is excused."""
     judge.accept_error_rates()
     node = deployment.nodes[place]
+    only_here = [name for name, (places, *_) in INSTANCES.items() if places == (place,)]
+    _ask_whether_it_can_stop(deployment, place, obstacles=only_here)
     with contextlib.ExitStack() as idle_clients:
         # Browsers leave connections open. With this many, each worker is likely to have one.
         for _ in range(8):
@@ -73,16 +76,15 @@ def kill_leader(deployment: Deployment, judge: Judge, candidates: list[str]) -> 
     machine.disconnect()
     deployment.crash(place)
     judge.wait_until_blamed(place)
+    _ask_whether_it_can_stop(deployment, next(it for it in SERVERS if it != place), obstacles=["quorum"])
     judge.wait_for_progress()
     machine.connect()
     deployment.boot(place)
     judge.end_outage(place)
 
 
-def replace_server(deployment: Deployment, judge: Judge, candidates: list[str]) -> None:
-    """A follower crashes for good. Its removal also rotates the CA, the gossip key and the data key."""
-    leader = deployment.leader()
-    place = next(it for it in reversed(candidates) if it != leader)
+def replace_server(deployment: Deployment, judge: Judge, place: str) -> None:
+    """A server crashes for good. Its removal also rotates the CA, the gossip key and the data key."""
     judge.begin_outage(place)
     deployment.crash(place)
     judge.wait_until_blamed(place)
@@ -91,12 +93,10 @@ def replace_server(deployment: Deployment, judge: Judge, candidates: list[str]) 
     deployment.replace_machine(place)
     deployment.join(place)
     judge.end_outage(place)
-    _rehearse_scheduled_restore(deployment, judge, place)
+    _release(deployment, "--wait")
 
 
 def rotate_ca(deployment: Deployment, _judge: Judge) -> None:
-    """The store's clients keep the root from before the rotation, which must still work."""
-
     def roots() -> set[str]:
         return {it["fingerprint"] for it in deployment.laptop.json("ca", "status")["roots"]}
 
@@ -105,7 +105,6 @@ def rotate_ca(deployment: Deployment, _judge: Judge) -> None:
         return {it.read_bytes() for it in files}
 
     nodes = deployment.nodes.values()
-    deployment.export_ca()
     old_roots, old_certificates = roots(), certificates()
     deployment.operate("ca", "rotate", "--now", "--wait")
     until("the old root is dropped", lambda: not roots() & old_roots)
@@ -113,54 +112,83 @@ def rotate_ca(deployment: Deployment, _judge: Judge) -> None:
 
 
 def roll_out(deployment: Deployment, _judge: Judge) -> None:
-    file = deployment.laptop.home / "config/edge.yaml"
-    file.write_text(file.read_text().replace(f"release-{deployment.release}", f"release-{deployment.release + 1}"))
-    deployment.release += 1
-    deployment.apply("--rollout")
-    _wait_for_release(deployment)
+    _release(deployment, "--rollout")
 
 
 def restore(deployment: Deployment, judge: Judge) -> None:
-    """All servers crash and lose their disks. The agent keeps serving, and follows the restored mesh."""
+    """All servers are lost, and restored on other machines. The agent keeps serving, and follows by itself."""
     laptop, (first, *others) = deployment.laptop, SERVERS
-    backup = laptop.home / "backup.skein"
-    passphrase = f"--passphrase-file={laptop.write('passphrase', 'the reference backup')}"
     backup_started = time.monotonic()
-    deployment.operate("snapshot", "save", backup, "--force", "--with-keys", passphrase)
+    backup = _fetch_scheduled_snapshot(deployment)
     for place in SERVERS:
         judge.begin_outage(place)
     for place in SERVERS:
         deployment.crash(place)
-    for place in SERVERS:
-        shutil.rmtree(deployment.nodes[place].data_dir)
     judge.wait_for_progress()
     for command in ("status", "doctor"):
         check(laptop.attempt("skein", command, "--timeout=1s").returncode, f"{command} succeeds without any server")
-    node = deployment.nodes[first]
-    node.host.skein("snapshot", "restore", backup, f"--data-dir={node.data_dir}", passphrase)
+    for place in SERVERS:
+        deployment.replace_machine(place)
+    node, key = deployment.nodes[first], laptop.home / "recovery.key"
+    node.host.skein("snapshot", "restore", backup, f"--data-dir={node.data_dir}", f"--recovery-key-file={key}")
     judge.give_up_orders(since=backup_started)
-    deployment.boot(first)
+    deployment.boot(first, "init")
     judge.end_outage(first)
     for place in others:
         deployment.join(place)
         judge.end_outage(place)
     _wait_for_release(deployment)
+    _release(deployment, "--wait")
+    _check_access(deployment, judge)
 
 
-def _rehearse_scheduled_restore(deployment: Deployment, judge: Judge, place: str) -> None:
-    """Restores the next scheduled snapshot into a spare directory, with the keys that were copied at set-up."""
-    machine = deployment.nodes[place].host
+def _fetch_scheduled_snapshot(deployment: Deployment) -> Path:
+    """Copies a snapshot that has every write until now to the laptop."""
+    laptop, server = deployment.laptop, deployment.mesh.server()
+    revision = laptop.json("get", "/shop/", "--prefix", "--timeout=60s")["revision"]
+    copy = laptop.home / "backup.skein"
 
-    def snapshots() -> set[Path]:
-        return set(machine.home.glob("snapshots/[!.]*.skein"))
+    def is_recent() -> bool:
+        snapshots = list(server.host.home.glob("snapshots/[!.]*.skein"))
+        check(snapshots, "there is none")
+        shutil.copy(max(snapshots), copy)
+        return laptop.json("snapshot", "status", copy)["revision"] >= revision
 
-    earlier = snapshots()
-    snapshot = max(until("a snapshot is saved", lambda: snapshots() - earlier))
-    keys = deployment.laptop.home / "data-keys"
-    done = machine.attempt("skein", "snapshot", "restore", snapshot, "--data-dir=rehearsal", f"--data-key-file={keys}")
-    if done.returncode != 0:
-        judge.report("scheduled-snapshot", done.stderr.strip())
-    shutil.rmtree(machine.home / "rehearsal", ignore_errors=True)
+    until(f"a scheduled snapshot has revision {revision}", is_recent)
+    return copy
+
+
+def _ask_whether_it_can_stop(deployment: Deployment, place: str, obstacles: list[str]) -> None:
+    name = deployment.nodes[place].name
+
+    def is_right() -> bool:
+        done = deployment.laptop.attempt("skein", "doctor", f"--can-stop={name}", "-o", "json")
+        output = done.stdout + done.stderr
+        if obstacles and done.returncode == 0:
+            raise Fatal(f"doctor lets {name} stop despite {obstacles}: {output}")
+        check(done.returncode == int(bool(obstacles)) and '"findings"' in done.stdout, output)
+        failures = [it for it in json.loads(done.stdout)["findings"] if it["outcome"] == "failure"]
+        for obstacle in obstacles:
+            check(any(it["check"] == obstacle or f"default/{obstacle}" in it["message"] for it in failures), output)
+        return True
+
+    verdict = f"is needed for {', '.join(obstacles)}" if obstacles else "can stop"
+    eventually(f"doctor reports that {name} {verdict}", is_right)
+
+
+def _check_access(deployment: Deployment, judge: Judge) -> None:
+    for error in patroni(deployment):
+        judge.report("patroni", error)
+    access.check_monitor(deployment)
+    access.check_audit_log(deployment)
+
+
+def _release(deployment: Deployment, how: str) -> None:
+    file = deployment.laptop.home / "config/edge.yaml"
+    file.write_text(file.read_text().replace(f"release-{deployment.release}", f"release-{deployment.release + 1}"))
+    deployment.release += 1
+    deployment.apply(how)
+    _wait_for_release(deployment)
 
 
 def _wait_for_release(deployment: Deployment) -> None:

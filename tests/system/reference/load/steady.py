@@ -33,8 +33,8 @@ def require(holds: object, problem: str) -> None:
 
 
 def run(kinds: Mapping[str, Callable[[str], Send]]) -> None:
-    """`kinds` has a function for each kind of client, which creates one from its node's address."""
-    clients = [Traffic(it["name"], kinds[it["kind"]](it["address"]), it["pause"]) for it in json.loads(sys.argv[1])]
+    """`kinds` has a function for each kind of client, which creates one for a place."""
+    clients = [Traffic(it["name"], kinds[it["kind"]](it["place"]), it["pause"]) for it in json.loads(sys.argv[1])]
     while True:
         time.sleep(0.1)
         for client in clients:

@@ -6,6 +6,7 @@ import http.client
 import json
 import ssl
 from contextlib import closing, suppress
+from pathlib import Path
 
 from steady import TIMEOUT_SECONDS, Send, fetch, require, run
 
@@ -17,20 +18,22 @@ TLS = ssl.create_default_context(cafile="site-root.pem")
 class Connection(http.client.HTTPConnection):
     """A connection to the shop on one node."""
 
-    def __init__(self, address: str, port: int) -> None:
-        super().__init__(address, port, timeout=TIMEOUT_SECONDS)
+    def __init__(self, place: str, port: int) -> None:
+        super().__init__(place, port, timeout=TIMEOUT_SECONDS)
+        self.place = place
 
     def connect(self) -> None:
+        self.host = json.loads(Path("addresses.json").read_text())[self.place]
         super().connect()
         if self.port == 443:
             self.sock = TLS.wrap_socket(self.sock, server_hostname=DOMAIN)
 
 
-def page(address: str) -> Send:
+def page(place: str) -> Send:
     """Edge, web, api, on a new connection. The result is the release."""
 
     def send() -> str:
-        with closing(Connection(address, 443)) as connection:
+        with closing(Connection(place, 443)) as connection:
             headers, body = fetch(connection, "/", 200, {"host": DOMAIN, "accept-encoding": "gzip"})
         require(headers["content-encoding"] == "gzip", "the page is not compressed")
         require(gzip.decompress(body) == b"<p>Items for web</p>" * 100, "the page has other content")
@@ -39,9 +42,9 @@ def page(address: str) -> Send:
     return send
 
 
-def partner(address: str) -> Send:
+def partner(place: str) -> Send:
     """Edge, api, on a keep-alive connection: once with a wrong key, and once with the right one."""
-    connection = Connection(address, 443)
+    connection = Connection(place, 443)
 
     def exchange() -> None:
         common = {"host": DOMAIN, "origin": ORIGIN}
@@ -64,14 +67,14 @@ def partner(address: str) -> Send:
     return send
 
 
-def port_80(address: str) -> Send:
+def port_80(place: str) -> Send:
     """A redirect to HTTPS, and a path that a filter denies."""
 
     def send() -> None:
-        with closing(Connection(address, 80)) as connection:
+        with closing(Connection(place, 80)) as connection:
             headers, _ = fetch(connection, "/cart", 301, {"host": DOMAIN})
         require(headers["location"] == f"https://{DOMAIN}/cart", f"redirected to {headers['location']}")
-        with closing(Connection(address, 80)) as connection:
+        with closing(Connection(place, 80)) as connection:
             fetch(connection, "/admin", 403, {"host": DOMAIN})
 
     return send

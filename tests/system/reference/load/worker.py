@@ -24,21 +24,21 @@ def call_api(host: str, target: str) -> None:
     require(json.loads(body) == {"caller": "worker"}, f"api saw {body!r}")
 
 
-def by_proxy(_address: str) -> Send:
+def by_proxy(_place: str) -> Send:
     return lambda: call_api(PROXY, "http://api.skein/v1/items")
 
 
-def by_dns(_address: str) -> Send:
+def by_dns(_place: str) -> Send:
     return lambda: call_api("api.skein", "/v1/items")
 
 
-def billing(_address: str) -> Send:
+def billing(_place: str) -> Send:
     """A service whose only instance is on the caller's machine."""
     until("billing has started", lambda: call(PROXY, "http://billing.skein/", 200))
     return lambda: call_api(PROXY, "http://billing.skein/")
 
 
-def denied(_address: str) -> Send:
+def denied(_place: str) -> Send:
     """A service that the worker may not call, and a path that it may not."""
 
     def send() -> None:
@@ -48,7 +48,7 @@ def denied(_address: str) -> Send:
     return send
 
 
-def redis_pool(_address: str) -> Send:
+def redis_pool(_place: str) -> Send:
     """Adds to a set. The result is the acknowledged member."""
     # Only one worker needs this import, which is slow.
     import redis

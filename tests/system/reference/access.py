@@ -1,0 +1,46 @@
+"""What the monitor login may see, and what the audit log records."""
+
+import json
+import ssl
+import uuid
+
+from deployment import Deployment
+from harness.checks import check, check_equal, confirm, eventually
+from harness.client import request
+
+
+def check_monitor(deployment: Deployment) -> None:
+    """Scrapes as Prometheus does, with the files that `skein env` renews."""
+
+    def scrapes() -> bool:
+        files = deployment.monitor.run("sh", "-ec", 'eval "$(skein env)"; printenv ETCDCTL_CERT ETCDCTL_KEY')
+        tls = ssl.create_default_context(cafile=deployment.laptop.home / "ca.pem")
+        tls.load_cert_chain(*files.splitlines())
+        for node in deployment.nodes.values():
+            response = request(f"https://{node.address('admin')}/metrics", tls=tls)
+            check("skein_config_refused" in response.text, f"{node.name} responds with {response.text[:200]}")
+        return True
+
+    eventually("the monitor reads every node's metrics", scrapes)
+
+
+def check_audit_log(deployment: Deployment) -> None:
+    key, value = f"/shop/settings/{uuid.uuid4()}", str(uuid.uuid4())
+    deployment.operate("put", key, value)
+    read = deployment.monitor.attempt("skein", "get", key, "--timeout=60s")
+    confirm("permission denied" in read.stderr and value not in read.stdout, "the monitor cannot read a key")
+
+    def log() -> str:
+        """The complete lines of all servers."""
+        texts = [(it.host.home / "audit.jsonl").read_text() for it in deployment.mesh.servers]
+        return "".join(it[: it.rfind("\n") + 1] for it in texts)
+
+    def has_entries() -> bool:
+        entries = list(map(json.loads, log().splitlines()))
+        found = {(it["who"].get("name") or it["who"].get("user"), it["action"], it["outcome"]) for it in entries}
+        wanted = {("admin", "KV/Put", "ok"), ("shop", "KV/Put", "ok"), ("monitor", "KV/Range", "denied")}
+        check_equal("the missing entries", wanted - found, set())
+        return any(it.get("target") == {"key": key} and it["outcome"] == "ok" for it in entries)
+
+    eventually("the audit log has the writes of the admin and the application, and that denial", has_entries)
+    confirm(not any(it in log() for it in (value, deployment.password, "skein1_")), "it has no value or credential")
