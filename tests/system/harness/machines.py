@@ -30,7 +30,7 @@ class Machine(Host):
     def __init__(self, bridge: Bridge, number: int, name: str = "") -> None:
         name, box = name or f"m{number}", bridge.box
         super().__init__(name, box.home / name, box.environment)
-        self.bridge, self.address = bridge, f"{bridge.subnet}.{number}"
+        self.bridge = bridge
         hold = f"echo {name} > /proc/sys/kernel/hostname && echo created && exec sleep infinity"
         holder = box.start(f"{name}-namespaces", "unshare", "--net", "--uts", "sh", "-c", hold)
         holder.wait_for("created")
@@ -40,10 +40,17 @@ class Machine(Host):
         box.ip(f"link add name to-{name} type veth peer name eth0 netns {holder.pid}")
         self.connect()
         self.ip("link set lo up")
+        self.renumber(number)
+
+    def renumber(self, number: int) -> None:
+        """Replaces its address on the bridge. A default route on another interface stays."""
+        self.address = f"{self.bridge.subnet}.{number}"
+        self.ip("-4 address flush dev eth0")
         # A machine that replaces another at its address is reachable at once, despite the others' ARP caches.
         self.ip(f"link set eth0 address 02:00:00:00:00:{number:02x} up")
         self.ip(f"address add {self.address}/24 dev eth0")
-        self.ip(f"route add default via {bridge.gateway}")
+        if not self.ip("route show default"):
+            self.ip(f"route add default via {self.bridge.gateway}")
 
     def connect(self) -> None:
         self.bridge.box.ip(f"link set to-{self.name} master {Bridge.DEVICE} up")
