@@ -61,7 +61,6 @@ impl ScheduledSnapshots {
     /// Never returns.
     pub(crate) async fn run(self, store: StoreHandle) {
         let mut status = BackupStatus {
-            dir: self.schedule.dir.clone(),
             interval: self.schedule.interval,
             last: None,
             error: None,

@@ -24,7 +24,6 @@ pub(crate) struct BackupStats {
 /// A node's schedule, and how it is going.
 #[derive(Debug, Clone)]
 pub(crate) struct BackupStatus {
-    pub(crate) dir: PathBuf,
     pub(crate) interval: Duration,
     /// The newest verified snapshot of this mesh, which may be from before the node started.
     pub(crate) last: Option<LastBackup>,
