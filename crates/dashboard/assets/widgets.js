@@ -97,7 +97,8 @@ export function facts(entries) {
  */
 export function table(rows, keyOf, columns) {
   const head = columns.map((column) => h("th", { scope: "col", class: column.class }, column.title));
-  const cells = (/** @type {Row} */ row) => columns.map((column) => h("td", { class: column.class }, column.cell(row)));
+  const cells = (/** @type {Row} */ row) =>
+    columns.map((column) => h("td", { class: column.class, "data-title": column.title }, column.cell(row)));
   const body = rows.map((row) => h("tr", { key: keyOf(row) }, cells(row)));
   return h("div.table", { key: "table" }, h("table", {}, h("thead", {}, h("tr", {}, head)), h("tbody", {}, body)));
 }

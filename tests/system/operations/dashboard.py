@@ -113,6 +113,23 @@ const unnamed = [...document.querySelectorAll("a, button, input, textarea")].fil
   (e) => !(e.textContent || e.ariaLabel || e.labels?.length));
 return [...faint, ...unnamed].map((e) => e.outerHTML);
 """
+# Returns the tables that scroll sideways, and the words in their cells that are broken across lines.
+CRAMPED = """
+const tables = [...document.querySelectorAll(".table")];
+const found = tables.filter((e) => e.scrollWidth > e.clientWidth).map(() => "a table is too wide");
+for (const cell of document.querySelectorAll(arguments[0])) {
+  const texts = document.createTreeWalker(cell, NodeFilter.SHOW_TEXT);
+  for (let text; (text = texts.nextNode()); ) {
+    for (const word of text.data.matchAll(/(?<=^| )[a-z]{2,20}(?= |$)/gi)) {
+      const range = new Range();
+      range.setStart(text, word.index);
+      range.setEnd(text, word.index + word[0].length);
+      if (range.getClientRects().length > 1) found.push(word[0]);
+    }
+  }
+}
+return found;
+"""
 
 
 class Shop:
@@ -155,6 +172,15 @@ def assert_readable_in_both_themes(browser: Browser, path: str) -> None:
         browser.screenshot(f"{path.split('?')[0]}-{theme}")
         browser.script("document.getElementById('theme').click()")
     assert len(backgrounds) == 2, backgrounds
+
+
+def assert_tables_fit(browser: Browser, path: str) -> None:
+    for width, cells in ((1280, "td.name"), (390, ".table td")):
+        browser.resize(width, 900)
+        browser.script("document.querySelector('.table')?.scrollIntoView()")
+        browser.screenshot(f"{path.split('?')[0]}-{width}")
+        assert not (found := browser.script(CRAMPED, cells)), f"{path} at {width} px: {found}"
+    browser.resize(1440, 900)
 
 
 def check_access(shop: Shop, _: Browser) -> None:
@@ -200,6 +226,7 @@ def check_every_page_in_both_themes(shop: Shop, browser: Browser) -> None:
         browser.open(shop.dashboard + path)
         browser.expect(*expected)
         assert_readable_in_both_themes(browser, path)
+        assert_tables_fit(browser, path)
 
 
 def check_the_keyboard_alone_is_enough(shop: Shop, browser: Browser) -> None:
@@ -353,10 +380,16 @@ def check_calls_between_services(shop: Shop, browser: Browser) -> None:
     browser.expect(".edge-label", "denied")
     until("both callers are shown", lambda: len(browser.texts(".edge")) == 2)
     assert_readable_in_both_themes(browser, "services")
+    assert_tables_fit(browser, "services")
     browser.click(".box[aria-label^=web]")
     until("only the calls of web are shown", lambda: len(browser.texts(".box")) == 2)
     browser.click("a[href*=Authorization]")
     browser.expect(".source", "path_prefix: /v1")
+    for page, text in (("graph", "service calls"), ("top", "api"), ("overview", "Quorum")):
+        browser.click(f"nav a[href*={page}]")
+        browser.expect("main", text)
+        found = re.findall("_service|local:|it has no endpoints|not in this node", browser.texts("main")[0])
+        assert not found, f"{page}: {found}"
     assert not (errors := browser.script_errors()), errors
 
 

@@ -139,7 +139,7 @@ function nodes({ nodes, mesh_id, cluster_version }) {
     { title: "Nodes", aside: detail(`Mesh ${mesh_id}`, cluster_version && `, cluster version ${cluster_version}`) },
     table(rows, (node) => node.name, [
       { title: "Node", cell: name },
-      { title: "State", cell: (node) => badge(node.state) },
+      { title: "State", cell: (node) => badge(node.state, node.state === "unknown" ? "warn" : undefined) },
       { title: "Role", class: "short", cell: (node) => node.role },
       { title: "Zone", cell: (node) => node.zone || format.NONE },
       { title: "Skein", class: "short", cell: (node) => node.version },

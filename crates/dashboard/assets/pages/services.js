@@ -55,8 +55,8 @@ function calls(rows) {
     count > 0 ? [h("span.toned", { class: tone }, format.whole(count)), detail(reason)] : h("span.quiet", {}, 0);
   return table(rows, (row) => `${row.caller} ${row.service}`, [
     { title: "Health", class: "narrow", cell: (row) => stateIcon(row.health) },
-    { title: "Caller", cell: (row) => focusLink(row.caller) },
-    { title: "Service", cell: (row) => focusLink(row.service) },
+    { title: "Caller", class: "name", cell: (row) => focusLink(row.caller) },
+    { title: "Service", class: "name", cell: (row) => focusLink(row.service) },
     ...TRAFFIC_COLUMNS,
     { title: "Denied", cell: (row) => denials(row.denied, row.denied_by, "bad") },
     { title: "Dry run would deny", cell: (row) => denials(row.would_deny, row.would_deny_by, "warn") },
@@ -71,7 +71,7 @@ function policies(rows) {
   /** @param {ServiceRow} row */
   const rules = (row) => [...row.rules.map(line), row.omitted_rules > 0 && detail(`${row.omitted_rules} more`)];
   return table(rows, (row) => row.name, [
-    { title: "Service", cell: (row) => [focusLink(row.name), detail(row.protocol)] },
+    { title: "Service", class: "name", cell: (row) => [focusLink(row.name), detail(row.protocol)] },
     { title: "Segments", cell: (row) => row.segments.join(", ") || format.NONE },
     { title: "Rules", cell: (row) => (row.rules.length > 0 ? rules(row) : format.NONE) },
     {
