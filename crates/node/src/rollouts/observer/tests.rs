@@ -16,7 +16,10 @@ fn live(node: &str, generation: u64) -> Gossiped {
             report: None,
         },
         generation,
-        status: v1::NodeStatus::default(),
+        status: v1::NodeStatus {
+            state: v1::ConfigState::Synced.into(),
+            ..Default::default()
+        },
     }
 }
 
