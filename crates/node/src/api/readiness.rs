@@ -17,6 +17,12 @@ use crate::observe::status::handle::StatusHandle;
 
 /// Decides whether this node is ready.
 pub(crate) fn judge(status: &StatusHandle, active: &ActiveConfig, phase: Phase) -> Readiness {
+    // A server that lost its disk and founded an empty mesh must not get the old mesh's traffic.
+    if !active.has_config()
+        && let Some(warning) = status.other_mesh_warning()
+    {
+        return Readiness::NotReady(warning);
+    }
     let is_refusing = active.hold.is_some() || !active.compiled.rejected.is_empty();
     let is_withheld = !active.has_config() && (is_refusing || status.is_waiting(active.revision()));
     let nodes = match is_withheld || !active.never_opened.is_empty() {
