@@ -99,11 +99,7 @@ pub(super) fn select(etcd: Accounts, existing: &Names, warnings: &mut Vec<String
     for User { name, roles } in etcd.users {
         if existing.users.contains(&name) {
             let remedy = match name.as_str() {
-                ROOT => {
-                    "; in a mesh from `skein init` it cannot have a password, so create another \
-                     user for clients that log in as root, with `skein user add` and `skein user \
-                     grant-role`"
-                }
+                ROOT => "; set its password with `skein user passwd root`",
                 _ => "",
             };
             warnings.push(format!(
