@@ -19,14 +19,14 @@ WRITES_PER_PHASE = 100
 
 
 class ApiServer:
-    def __init__(self, host: Host, endpoints: list[str], *flags: str) -> None:
+    def __init__(self, host: Host, *flags: str) -> None:
         self.token, self.port = secrets.token_hex(), Ports()["api"]
         self.created: list[str] = []
         self.seen: list[str] = []
         host.write("tokens.csv", f"{self.token},admin,admin,system:masters\n")
         openssl(host, "genrsa -out accounts.key 2048")
         host.start(
-            "kube-apiserver", "kube-apiserver", "--etcd-servers", ",".join(f"http://{it}" for it in endpoints), *flags,
+            "kube-apiserver", "kube-apiserver", *flags,
             "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
             f"--secure-port={self.port}", "--cert-dir=certificates", "--token-auth-file=tokens.csv",
             "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key",

@@ -66,7 +66,7 @@ def main() -> None:
         Mesh([node]).bootstrap()
         until("etcd serves", lambda: request(f"http://{ETCD}:2379/health").status == 200)
         balancer = Balancer(ETCD)
-        api = ApiServer(box, [f"{BALANCER}:2379"])
+        api = ApiServer(box, f"--etcd-servers=http://{BALANCER}:2379")
         api.start_clients("watch=true&resourceVersion=0")
         api.wait_for_writes()
         command = ["skein", "import", "etcd", f"--from=http://{ETCD}:2379", "--timeout=20s", *node.connection_flags()]
