@@ -4,5 +4,9 @@
 # needs: cc ip unshare nsenter setpriv
 set -euo pipefail
 jepsen=$(dirname "$0")/with_jepsen.sh
+# This run has no workload, and checks only the reported failure tolerance.
+"$jepsen" --time 1m --faults port --workloads none --seed "${JEPSEN_SEED:-1}" &
+trap wait EXIT
 "$jepsen" --time 1m --faults kill,pause,partition,power --seed "${JEPSEN_SEED:-1}"
+wait $!
 "$jepsen" crash-points --points 50

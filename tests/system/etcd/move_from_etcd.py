@@ -86,7 +86,7 @@ def prepare_etcd(shell: Shell) -> str:
 
 
 def follow_the_guide(shell: Shell) -> None:
-    limit_viewers, follow, cut_over, set_passwords, replace_root, abort, restore, import_snapshot = guide_commands()
+    limit_viewers, follow, cut_over, set_passwords, set_root, abort, restore, import_snapshot = guide_commands()
     etcdctl = prepare_etcd(shell)
     start_skein(shell.host, "first", "init", SKEIN)
 
@@ -131,7 +131,7 @@ def follow_the_guide(shell: Shell) -> None:
     confirm("new password" in report and "shop" in report, "the users without a password are listed")
     confirm("viewer" not in report, "viewers no longer have access to the imported keys")
     confirm("/shop/stock" in shell.run(set_passwords), "an imported user reads its keys")
-    confirm("skein user add" in report and "/shop/stock" in shell.run(replace_root), "another user replaces root")
+    confirm("skein user passwd root" in report and "/shop/stock" in shell.run(set_root), "root gets a password")
     skein_etcdctl = 'eval "$(skein env)"; etcdctl'
     until("the short lease has expired", lambda: dump(shell, skein_etcdctl) == dump(shell, etcdctl) == snapshot)
     confirm("TTL(600s)" in shell.run(f"{skein_etcdctl} lease timetolive {lease}"), "a lease keeps its id and TTL")

@@ -46,8 +46,8 @@ name: shop
 endpoints: ["{GATEWAY}:8000"]
 """
 
-HEALTH_CHECKS = {2379: ["/health", "/livez", "/readyz"], 9901: ["/ready"]}
-PAGES = {2379: ["/metrics", "/version"], 9901: ["/", "/metrics", "/status", "/config_dump"]}
+HEALTH_CHECKS = {2379: ["/health", "/livez", "/readyz", "/version"], 9901: ["/ready"]}
+PAGES = {2379: ["/metrics"], 9901: ["/", "/metrics", "/status", "/config_dump"]}
 GATEWAY_CALLS = ["/v3/kv/range", "/v3/kv/put", "/v3/cluster/member/list", "/v3/maintenance/status"]
 GRPC_CALLS = [
     "/etcdserverpb.KV/Range",

@@ -5,7 +5,7 @@
 """Runs packaging/keepalived.conf, unchanged, on three machines.
 
 The node that holds the public address is stopped, then the next is killed, then the next loses its whole machine.
-Each time exactly one other node must take the address and serve. The address must also serve while no node is ready.
+Each time exactly one other node must take the address and serve. A listener that cannot open must not disturb it.
 """
 
 import itertools
@@ -68,18 +68,19 @@ def fail_over(event: str, nodes: list[Node], traffic: Traffic, fault: Callable[[
     return victim, failures
 
 
-def check_unready(mesh: Mesh, traffic: Traffic) -> None:
-    """A listener on an address that no machine has makes every node unready."""
+def check_broken_listener(mesh: Mesh, traffic: Traffic) -> None:
+    """A listener on an address that no machine has is refused, and leaves every node ready."""
     listener = '{kind: Listener, name: broken, bind: "192.0.2.200:81", protocol: http}'
     mesh.server().apply(f"{CONFIG}---\n{listener}")
-    until("no node is ready", lambda: not any(it.is_ready() for it in mesh.nodes))
+    until("every node refuses it", lambda: set(mesh.states().values()) == {"REFUSED"})
     # Longer than keepalived needs for two failed checks.
     deadline = time.monotonic() + 4
     while time.monotonic() < deadline:
+        check(all(it.is_ready() for it in mesh.nodes), "a node is not ready")
         traffic.wait_for_successes(RESPONSES)
     mesh.server().skein("config", "delete", "Listener/broken")
-    mesh.wait_until_ready()
-    print("no node ready: the address keeps serving")
+    mesh.wait_until_synced()
+    print("a broken listener: every node stays ready, and the address keeps serving")
 
 
 def main() -> None:
@@ -97,7 +98,7 @@ def main() -> None:
         stopped, failures = fail_over("SIGTERM", nodes, traffic, lambda it: it.process.terminate())
         check(failures <= 1, "a graceful stop may fail only the request that is in flight when the address moves")
         stopped.start().wait_until_ready()
-        check_unready(mesh, traffic)
+        check_broken_listener(mesh, traffic)
         killed, _ = fail_over("SIGKILL", nodes, traffic, Node.kill)
         killed.start().wait_until_ready()
         fail_over("power off", nodes, traffic, lambda it: it.host.power_off())

@@ -2,7 +2,7 @@
 # tier: long
 # summary: Every dashboard query and alert of the examples, in a real Prometheus
 # needs: openssl prometheus promtool
-"""Runs every query in config-examples/monitoring against a real Prometheus that scrapes a mesh.
+"""Runs every query in config-examples/monitoring against a real Prometheus that scrapes a mesh as a monitor.
 
 Fails if a query is invalid, if it names a metric, label or label value that the mesh does not export, or if a panel has
 no data. The mesh has some deliberate problems, and then loses two of its three nodes; exactly the alerts for those must
@@ -14,6 +14,7 @@ import functools
 import json
 import random
 import re
+import ssl
 import urllib.parse
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -23,6 +24,7 @@ from harness.addresses import Ports
 from harness.certificates import make_certificate
 from harness.checks import Failure, Fatal, until
 from harness.client import request
+from harness.manual import code_blocks
 from harness.meshes import Mesh, loopback_nodes
 from harness.paths import ROOT
 from harness.sandbox import Sandbox, sandbox
@@ -109,7 +111,10 @@ def start_mesh(box: Sandbox) -> Mesh:
     cert, key = make_certificate(box, "localhost", f"DNS:localhost,IP:{last.ip}", days=2)
     # Some metrics exist only with these flags.
     last.flags += ["--client-cert-file", cert, "--client-key-file", key, "--snapshot-dir", box.home / "snapshots"]
-    mesh, ports = Mesh(nodes).bootstrap(), Ports(first.ip)
+    mesh, ports = Mesh(nodes).init(), Ports(first.ip)
+    first.skein("snapshot", "key", "create", "recovery.key")
+    tls = ssl.create_default_context(cadata=first.skein("ca", "export"))
+    tls.load_cert_chain(first.data_dir / "credentials/cert.pem", first.data_dir / "credentials/key.pem")
     config = CONFIG.format(
         folder=box.home,
         ports=ports,
@@ -124,20 +129,23 @@ def start_mesh(box: Sandbox) -> Mesh:
         edge = f"http://{random.choice(nodes).ip}:{ports['edge']}"
         for path in ("/", "/missing", "/down", "/guarded"):
             request(edge + path, seconds=10)
-        request(f"http://{first.address('client')}/v3/kv/put", "POST", '{"key": "YQ==", "value": "Yg=="}', seconds=10)
+        put = f"https://{first.address('client')}/v3/kv/put"
+        request(put, "POST", '{"key": "YQ==", "value": "Yg=="}', tls=tls, seconds=10)
 
     Traffic("requests", send, 0.05)
     return mesh
 
 
 class Prometheus:
-    """Runs the sample config against `targets`, with every interval and `for` cut to a second."""
+    """Runs the sample config with the manual's TLS settings, and with every interval and `for` cut to a second."""
 
     def __init__(self, box: Sandbox, targets: list[str]) -> None:
         config = (MONITORING / "prometheus.yml").read_text()
         config, count = re.subn(r"targets: .*", f"targets: {json.dumps(targets)}", config)
         if count != 1:
             raise Failure("prometheus.yml must have one list of targets")
+        manual = "".join(code_blocks("operate/observability.md", {"/var/lib/prometheus": box.home}))
+        config += re.search(r"(?s) +scheme: https.*?key\.pem\n", manual)[0]
         box.write("prometheus.yml", re.sub(r"_interval: \w+", "_interval: 1s", config))
         rules = (MONITORING / "alerts.yml").read_text()
         box.write("alerts.yml", re.sub(r"(?m)^( +for): \w+$", r"\1: 1s", rules))
@@ -257,6 +265,8 @@ def run(box: Sandbox) -> None:
     if not dashboards:
         raise Failure("there are no dashboards")
     mesh = start_mesh(box)
+    box.skein("login", mesh.server().token("monitor"))
+    box.skein("env")
     prometheus = Prometheus(box, mesh.addresses("admin"))
     retry(lambda: prometheus.expect_alerts(EXPECTED_ALERTS, exactly=True))
     print("firing:", *sorted(EXPECTED_ALERTS))

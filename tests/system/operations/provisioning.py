@@ -9,7 +9,7 @@ import shutil
 import ssl
 
 from fleet import confirm_working
-from harness.checks import check, confirm, eventually
+from harness.checks import check, check_equal, confirm, eventually
 from harness.client import request
 from harness.machines import Bridge, Machine
 from harness.meshes import Mesh
@@ -68,13 +68,13 @@ def check_second_init(bridge: Bridge) -> None:
     def doctor_gives_the_cause() -> bool:
         done = first.host.attempt("skein", "doctor", "-o", "json")
         check('"findings"' in done.stdout, done.stdout + done.stderr)
-        problems = [it["message"] for it in json.loads(done.stdout)["findings"] if it["outcome"] != "ok"]
+        problems = [it["message"] for it in json.loads(done.stdout)["findings"] if it["outcome"] == "failure"]
         check(any("another mesh" in it for it in problems), f"it reports {problems}")
         return True
 
     eventually("after `init` on an empty disk, doctor reports that another mesh calls", doctor_gives_the_cause)
-    confirm(first.admin("/ready").status == 503, "that server is not ready")
-    confirm(all(it.is_ready() for it in mesh.servers[1:]), "the other two are")
+    check_equal("the status of its /ready", first.admin("/ready").status, 503)
+    confirm(all(it.is_ready() for it in mesh.servers[1:]), "only the other two servers are ready")
 
 
 def main() -> None:

@@ -71,8 +71,8 @@ class Unit:
         """Runs a command with a login outside the guest, which is much faster."""
         return self.guest.box.skein(*arguments, "--timeout=2m", stdin=stdin, seconds=GUEST_SECONDS)
 
-    def journal(self) -> str:
-        return self.guest.run("journalctl", "--unit=skein", "--output=cat")
+    def journal(self, *filters: str) -> str:
+        return self.guest.run("journalctl", "--unit=skein", "--output=cat", *filters)
 
     def serves(self, scheme: str) -> bool:
         response = request(f"{scheme}://{self.guest.address}/", host=SITE, tls=self.tls, seconds=GUEST_SECONDS)
@@ -127,6 +127,7 @@ def check_hardening(unit: Unit, upstream: Upstream) -> None:
     unit.tls.load_verify_locations(cadata=until("there is an internal root", lambda: unit.skein("cert", "root")))
     eventually("ports 80 and 443 serve through a plugin", unit.works)
     eventually("the access log is written", lambda: SITE in guest.run("cat", "/var/log/skein/access.log"))
+    confirm(guest.run("stat", "--format=%a", "/var/log/skein/access.log").strip() == "640", "its group may read it")
 
 
 def check_restart(unit: Unit) -> None:
@@ -165,7 +166,8 @@ def check_failures(unit: Unit) -> None:
 def check_invalid_settings(unit: Unit) -> None:
     unit.guest.shell("echo 'no-such-flag: 1' >>/etc/skein/node.yaml; ! systemctl restart skein")
     check_equal("the unit", (unit["ActiveState"], unit["ExecMainStatus"]), ("failed", "2"))
-    confirm("no-such-flag" in unit.journal(), "an error in node.yaml is logged, and causes no restart loop")
+    confirm("no-such-flag" in unit.journal("--priority=err"), "a mistake in node.yaml is logged as an error")
+    confirm(unit["RestartPreventExitStatus"] == "2 3", "neither that nor a refused token causes a restart loop")
     unit.guest.shell("sed -i /no-such-flag/d /etc/skein/node.yaml")
 
 
