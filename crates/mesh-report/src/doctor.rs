@@ -38,6 +38,8 @@ pub struct Facts {
     pub voters: usize,
     /// How many more of them may fail.
     pub failure_tolerance: usize,
+    /// Set if the measuring node has founded an empty mesh at the address of another mesh's server.
+    pub mistaken_founding: Option<String>,
     /// Whether a change of the voters is in flight.
     pub is_changing_voters: bool,
     /// Set while the mesh keeps the defaults of an earlier release, as `problem; remedy`.
@@ -271,7 +273,14 @@ fn nodes(facts: &Facts) -> Vec<Finding> {
                 "allow UDP between the gossip ports of all nodes",
             );
         }
-        if let Some(error) = &node.error {
+        if let Some(error) = facts
+            .mistaken_founding
+            .as_ref()
+            .filter(|_| node.name == facts.measured_from)
+        {
+            let (problem, remedy) = error.split_once("; ").unwrap_or((error, "see its log"));
+            add(Outcome::Failure, problem.to_owned(), remedy);
+        } else if let Some(error) = &node.error {
             add(Outcome::Warning, error.clone(), "see its log for details");
         }
         if let Some(reason) = &node.missing {

@@ -151,6 +151,12 @@ fn dial_n2(facts: &mut Facts, from: usize, port: Port, error: Option<&str>) {
 }
 
 #[test]
+fn an_empty_mesh_in_the_place_of_a_server_fails() {
+    let found = problems(|it| it.mistaken_founding = Some("another mesh calls; join it".into()));
+    assert_eq!(found, ["nodes Failure n1"]);
+}
+
+#[test]
 fn an_unhealthy_voter_fails_even_with_failures_left() {
     let found = problems(|it| it.nodes[1].voter_problem = Some("it lags".into()));
     assert_eq!(found, ["quorum Failure n2"]);

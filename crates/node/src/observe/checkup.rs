@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use self::disks::Directory;
 pub(crate) use self::ports::AddressBook;
 use crate::base::state::info::NodeInfo;
-use crate::mesh::backup::{BackupStats, Restorable};
+use crate::mesh::backup::{BackupStats, RESERVED_BYTES, Restorable};
 use crate::mesh::reports::ReportPart;
 use crate::observe::status::board::unix_seconds;
 
@@ -84,7 +84,7 @@ impl CheckupPart {
         let snapshots = options
             .snapshots
             .iter()
-            .map(|it| Directory::new("snapshot", &it.dir, SMALL_FILES_BYTES));
+            .map(|it| Directory::new("snapshot", &it.dir, RESERVED_BYTES));
         let directories = std::iter::once(data).chain(snapshots).collect();
         Self {
             info,

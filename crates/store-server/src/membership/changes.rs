@@ -12,7 +12,7 @@ use store_api::etcdserverpb as etcd;
 use store_api::skeinpb as pb;
 use store_api::skeinpb::change_members_request::Change;
 use store_api::verdict::Proposed;
-use store_raft::{Member, MembershipError, RaftStatus, Role, Store, convert};
+use store_raft::{Member, MembershipError, RaftStatus, Role, Store, VoterProblem, convert};
 use tls::Dialer;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
@@ -29,6 +29,8 @@ use crate::request::error::WriteError;
 /// How long to wait for voters to respond before a change is validated. A new leader has not heard
 /// from them yet.
 const VOTER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How much longer to wait while a voter is unconfirmed, which takes an fsync after an election.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Makes membership changes on the leader. Cheap to clone.
 #[derive(Clone)]
@@ -93,6 +95,14 @@ impl MembershipChanges {
         };
         // The validation reports unresponsive voters and a stopped store.
         let _ = timeout(VOTER_RESPONSE_TIMEOUT, statuses.wait_for(is_settled)).await;
+        let is_judged = |status: &RaftStatus| {
+            let is_pending = status
+                .unhealthy
+                .values()
+                .any(|it| *it == VoterProblem::Unconfirmed);
+            is_settled(status) || !status.quorum || !is_pending
+        };
+        let _ = timeout(VERDICT_TIMEOUT, statuses.wait_for(is_judged)).await;
         self.store.status()
     }
 

@@ -121,6 +121,8 @@ pub(super) async fn log_changes(statuses: watch::Receiver<RaftStatus>, events: E
         {
             let (name, peer_addr) = (&voter.name, &voter.peer_addr);
             match raft.unhealthy.get(&voter.id).copied() {
+                // It turns into a verdict within seconds.
+                Some(VoterProblem::Unconfirmed) => {}
                 Some(problem) if logged.insert(voter.id, problem) != Some(problem) => {
                     let reason = explain(&raft, problem);
                     tracing::warn!(voter = %name, %peer_addr, reason, "voter is unhealthy; run `skein doctor`");

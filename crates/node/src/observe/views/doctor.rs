@@ -166,6 +166,10 @@ pub(super) fn build(
         has_quorum: status.has_quorum,
         voters: context.raft.voters.len(),
         failure_tolerance: context.failure_tolerance.unwrap_or(0),
+        mistaken_founding: sources
+            .status
+            .other_mesh_warning()
+            .filter(|_| status.config_revision == 0),
         is_changing_voters: context.raft.joint,
         outdated_defaults: context.active.outdated_edition().map(advice),
         quota_percent: used.checked_div(status.quota_bytes).unwrap_or(0),

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use mesh_report::view::{Doctor, Outcome, ViewName};
 use model::NodeName;
 
-use super::views::{NO_PARAMETERS, ViewQuery};
+use super::views::{ViewQuery, is_too_new};
 use crate::client::session::{MeshCommand, Session};
 use crate::error::CommandError;
 use crate::output::{Output, Report};
@@ -59,9 +59,9 @@ impl DoctorCommand {
             .with("fresh", Some(true))
             .with("can_stop", self.can_stop.as_ref());
         match query.send(session).await {
-            Err(error) if error.message.contains(NO_PARAMETERS) => match self.can_stop {
+            Err(error) if is_too_new(&error) => match self.can_stop {
                 Some(_) => Err(CommandError::failed(
-                    "--can-stop needs a server that runs 0.3 or later; select one with --endpoints",
+                    "--can-stop needs a server that runs 0.3 or later, and none responded",
                 )),
                 None => plain.send(session).await,
             },

@@ -17,7 +17,9 @@ use crate::error::CommandError;
 use crate::output::Output;
 
 /// Part of the error of a server whose version of a view takes no parameters.
-pub(super) const NO_PARAMETERS: &str = "has no parameters";
+const NO_PARAMETERS: &str = "has no parameters";
+/// Why such a server is skipped.
+const TOO_OLD: &str = "it runs a version without this view";
 
 /// A view with its parameters.
 #[derive(Debug, Clone)]
@@ -69,13 +71,18 @@ pub(crate) async fn fetch(session: &Session, request: &QueryRequest) -> Result<B
                         || status.message().contains(NO_PARAMETERS))
                         && skipped.fetch_add(1, Ordering::Relaxed) + 1 < endpoints =>
                 {
-                    Err(Status::unavailable("it runs a version without this view"))
+                    Err(Status::unavailable(TOO_OLD))
                 }
                 Err(status) => Err(status),
             }
         }
     };
     session.store().read(call).await
+}
+
+/// Whether a query failed because the servers that responded are too old for it.
+pub(super) fn is_too_new(error: &CommandError) -> bool {
+    error.message.contains(NO_PARAMETERS) || error.message.contains(TOO_OLD)
 }
 
 /// One line for each node whose report a view lacks.
