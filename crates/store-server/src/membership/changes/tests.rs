@@ -52,9 +52,7 @@ fn removal_requires_a_quorum_of_the_remaining_voters() {
     assert!(check_remove(&one_dead, NodeId(4)).is_ok(), "it has no vote");
     // The same holds for a voter that responds, but does not keep up.
     let mut lagging = healthy;
-    lagging
-        .unhealthy
-        .insert(NodeId(3), store_raft::VoterProblem::Lagging);
+    lagging.unhealthy.insert(NodeId(3), VoterProblem::Lagging);
     assert!(check_remove(&lagging, NodeId(3)).is_ok());
     assert_eq!(message(check_remove(&lagging, NodeId(2))), not_enough);
     // The last voter cannot be removed, even if there are learners.
