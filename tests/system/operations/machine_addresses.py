@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from fleet import confirm_working, page
-from harness.checks import check_equal, confirm, skip_part
+from harness.checks import check_equal, confirm, skip_part, until
 from harness.machines import Bridge, Machine
 from harness.meshes import Mesh
 from harness.nodes import Node
@@ -64,6 +64,13 @@ def check_moves(bridge: Bridge) -> None:
 
     move({m3: 13, running: 14})
     confirm_working(mesh, "these two move")
+
+    running.stop()
+    running.host.ip("-4 address flush dev eth0")
+    running.start()
+    until("the agent has chosen its address", lambda: ":9901" in running.host.run("ss", "-ltn"))
+    running.host.renumber(14)
+    confirm_working(mesh, "the agent keeps its address if it starts before that interface is configured")
 
     visits = Traffic("requests to the running agent", lambda: page(running.ip), 0.1)
     move({m1: 2, m2: 13, m3: 11})
