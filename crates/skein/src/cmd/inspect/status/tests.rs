@@ -103,6 +103,7 @@ fn json_has_every_field() {
             "subject": "name api.test:80", "message": "timed out; no addresses",
             "about": "name api.test:80", "fault": "timed out; no addresses",
         }],
+        "voter_error": null,
         "store_error": null, "store_fault": null, "since_unix": 1_000, "load_percent": 37,
     });
     assert_eq!(json["nodes"][0], first);
