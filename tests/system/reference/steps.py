@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 import access
-from clients import PLACES, SERVERS, TIMEOUT_SECONDS
+from clients import AGENT, PLACES, SERVERS, TIMEOUT_SECONDS
 from deployment import INSTANCES, Deployment
 from harness.checks import Fatal, check, check_equal, eventually, until
 from judge import Judge
@@ -120,6 +120,8 @@ def restore(deployment: Deployment, judge: Judge) -> None:
     laptop, (first, *others) = deployment.laptop, SERVERS
     backup_started = time.monotonic()
     backup = _fetch_scheduled_snapshot(deployment)
+    agent = deployment.nodes[AGENT].process
+    logged = len(agent.log())
     for place in SERVERS:
         judge.begin_outage(place)
     for place in SERVERS:
@@ -128,6 +130,8 @@ def restore(deployment: Deployment, judge: Judge) -> None:
     for command in ("status", "doctor"):
         check(laptop.attempt("skein", command, "--timeout=1s").returncode, f"{command} succeeds without any server")
     for place in SERVERS:
+        line = f"peer is down peer={deployment.nodes[place].name} "
+        until(f"the agent logs `{line}`", lambda line=line: line in agent.log()[logged:])
         deployment.replace_machine(place)
     node, key = deployment.nodes[first], laptop.home / "recovery.key"
     node.host.skein("snapshot", "restore", backup, f"--data-dir={node.data_dir}", f"--recovery-key-file={key}")
