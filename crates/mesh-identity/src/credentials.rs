@@ -29,6 +29,9 @@ pub struct Profile {
     pub advertise: Option<String>,
     /// Whether that host was detected rather than given; `None` until the node has run as 0.3.
     pub is_advertise_detected: Option<bool>,
+    /// Whether the machine then had a default route on another interface.
+    #[serde(default)]
+    pub is_off_default_route: bool,
     /// A server's latest `--tls-san`.
     #[serde(default)]
     pub tls_names: Vec<String>,
@@ -47,6 +50,7 @@ impl Profile {
             labels: record.labels.clone(),
             advertise,
             is_advertise_detected: None,
+            is_off_default_route: false,
             tls_names: Vec::new(),
             servers: Vec::new(),
         }

@@ -34,7 +34,7 @@ mod services;
 mod trust;
 mod xds;
 
-pub use base::net::routes::{default_route_ip, ip_towards};
+pub use base::net::routes::{default_route_ip, ip_towards, is_local_ip, is_on_default_route};
 pub use base::options::addresses::{AddressFlags, Addresses, PortAddresses, PortFlags};
 pub use base::options::fleet::{AdvertisedHost, FleetOptions};
 pub use base::options::services::{ServiceAddresses, ServiceDns};

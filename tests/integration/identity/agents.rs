@@ -237,7 +237,8 @@ async fn an_agents_credentials_and_disk_yield_only_its_own_config() {
         Code::ResourceExhausted
     );
     let first = streams[0].message().await.unwrap().unwrap();
-    let keys: BTreeSet<String> = first.entries.into_iter().map(|entry| entry.key).collect();
+    let mut keys: BTreeSet<String> = first.entries.into_iter().map(|entry| entry.key).collect();
+    assert!(keys.remove("/skein/first-edition"));
     let expected = ["Listener/shop", "Secret/shop", "VirtualHost/all"];
     assert_eq!(
         keys,

@@ -91,7 +91,7 @@ fn a_name_is_taken_only_from_a_dead_node_and_only_with_a_token_for_that() {
 }
 
 #[test]
-fn a_running_agent_follows_a_restore_that_predates_its_keys_but_not_while_its_server_lives() {
+fn a_running_agent_follows_a_restore_that_predates_its_keys_but_never_a_copy() {
     let mut mesh = SecureMesh::start(1);
     let agent = mesh.add_agent(&[]);
     mesh.apply(&page(201));
@@ -102,30 +102,42 @@ fn a_running_agent_follows_a_restore_that_predates_its_keys_but_not_while_its_se
     mesh.skein(&["gossip", "rotate-key", "--wait"]).ok();
     mesh.skein(&["ca", "rotate", "--now", "--wait"]).ok();
 
-    let mut restored = mesh.prepare(&["node"]);
-    let (data, ip) = (restored.data.display().to_string(), restored.ip.to_string());
-    skein(&[
-        "snapshot",
-        "restore",
-        &file,
-        "--recovery-key-file",
-        &key,
-        "--data-dir",
-        &data,
-        "--name",
-        &restored.name,
-        "--advertise",
-        &ip,
-    ])
-    .ok();
-    restored.start();
-    until("the agent has heard of the copy", || {
-        mesh.nodes[agent].log().contains("a restored mesh")
+    let restore = |mesh: &mut SecureMesh| {
+        let mut node = mesh.prepare(&["node"]);
+        let (data, ip) = (node.data.display().to_string(), node.ip.to_string());
+        let place = [
+            "--data-dir",
+            &data,
+            "--name",
+            &node.name,
+            "--advertise",
+            &ip,
+        ];
+        skein(
+            &[
+                &["snapshot", "restore", &file, "--recovery-key-file", &key][..],
+                &place,
+            ]
+            .concat(),
+        )
+        .ok();
+        node.start();
+        node
+    };
+    let _copy = restore(&mut mesh);
+    until("the mesh reports the copy", || {
+        mesh.skein(&["status"])
+            .stdout
+            .contains("ignores a restored mesh")
     });
     mesh.apply(&page(202));
     wait_for_page(&mesh.nodes[agent], 202);
 
-    mesh.nodes[0] = restored;
+    mesh.nodes[0].kill();
+    until("the agent has no server", || {
+        mesh.nodes[agent].metric("skein_agent_stream_failures_total") >= 5.0
+    });
+    mesh.nodes[0] = restore(&mut mesh);
     wait_for_page(&mesh.nodes[agent], 201);
     mesh.wait_formed();
     mesh.apply(&page(203));
@@ -214,4 +226,19 @@ fn a_removed_node_and_login_stay_locked_out_after_a_thousand_more_removals() {
     host.call_until("web", url, 200);
     removed.skein(&["status"]).exits(1);
     assert_eq!(mesh.nodes[0].status_of(&removed.name), None);
+}
+
+#[test]
+fn a_lone_server_that_founds_a_second_mesh_is_not_ready_while_its_agent_looks_for_it() {
+    let mut mesh = SecureMesh::start(1);
+    mesh.add_agent(&[]);
+    let server = &mut mesh.nodes[0];
+    server.kill();
+    std::fs::remove_dir_all(&server.data).unwrap();
+    server.start();
+    until("it names the cause", || {
+        server
+            .admin("/ready")
+            .is_some_and(|page| page.status == 503 && page.body.contains("another mesh"))
+    });
 }

@@ -216,6 +216,7 @@ fn decode_credentials(response: api::JoinResponse, key: KeyPair) -> Result<Crede
             labels: identity.labels,
             advertise: None,
             is_advertise_detected: None,
+            is_off_default_route: false,
             tls_names: Vec::new(),
             servers: Vec::new(),
         },

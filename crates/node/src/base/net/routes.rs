@@ -19,12 +19,27 @@ pub fn default_route_ip() -> Option<IpAddr> {
     UNROUTED.into_iter().find_map(source_ip)
 }
 
+/// Whether `ip` is the address of the default route; `None` if its IP version has no such route.
+pub fn is_on_default_route(ip: IpAddr) -> Option<bool> {
+    source_ip(UNROUTED[usize::from(ip.is_ipv6())]).map(|source| source == ip)
+}
+
+/// Whether this machine has `ip`. Binding it would also succeed with `ip_nonlocal_bind`.
+pub fn is_local_ip(ip: IpAddr) -> bool {
+    match ip {
+        // The route to a secondary IPv4 address starts at the primary one.
+        IpAddr::V4(_) => UdpSocket::bind((ip, 0))
+            .and_then(|it| it.connect((ip, 9)))
+            .is_ok(),
+        IpAddr::V6(_) => source_ip(ip) == Some(ip),
+    }
+}
+
 /// The address from which this machine reaches `servers`, other than over loopback. Blocks.
 ///
 /// A specific route is preferred, because the default route also leads to addresses that are no
 /// longer in use.
 pub fn ip_towards(servers: &[HostPort]) -> Option<IpAddr> {
-    let defaults = UNROUTED.map(source_ip);
     let deadline = Instant::now() + LOOKUP_TIMEOUT;
     let sources = servers.iter().filter_map(|server| {
         let addresses = resolve(server, deadline).into_iter();
@@ -32,7 +47,7 @@ pub fn ip_towards(servers: &[HostPort]) -> Option<IpAddr> {
             .filter_map(|address| source_ip(address.ip()))
             .min_by_key(IpAddr::is_ipv6)
     });
-    sources.min_by_key(|source| defaults.contains(&Some(*source)))
+    sources.min_by_key(|source| is_on_default_route(*source) == Some(true))
 }
 
 fn resolve(server: &HostPort, deadline: Instant) -> Vec<SocketAddr> {

@@ -23,6 +23,8 @@ use crate::observe::status::load::Load;
 
 /// How long changes of the [`Batched`] sources are collected before they are published.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
+/// Warnings about certificates, addresses and other meshes come and go with time alone.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Gossips this node's metadata whenever it may have changed; never returns.
 pub(crate) async fn gossip_metadata(status: StatusHandle) {
@@ -38,6 +40,7 @@ pub(crate) async fn gossip_metadata(status: StatusHandle) {
         tokio::select! {
             () = immediate.changed() => {}
             () = batched.changed() => {}
+            () = tokio::time::sleep(REFRESH_INTERVAL) => {}
         }
     }
 }

@@ -26,8 +26,9 @@ pub(crate) fn refusal(code: Code, reason: &'static str, message: impl Display) -
 
 /// The caller's identity does not exist any more. Clients take this as final.
 pub(crate) fn removed() -> Status {
-    let message = "this identity was removed from the mesh; a node needs a new token and an empty \
-                   data directory, and a login a new `skein login`";
+    let message = "this identity was removed from the mesh; with a new token, run `skein login` \
+                   for a login, `skein join --rejoin` on an agent, and `skein join` on a server \
+                   with an empty data directory";
     refusal(Code::PermissionDenied, "removed", message)
 }
 

@@ -11,16 +11,17 @@ use mesh_identity::{
     Certificate, Credentials, CredentialsDir, DirectoryError, GossipKeys, Profile, RenewalError,
     Trust, unix_now,
 };
-use model::HostPort;
+use model::{Host, HostPort};
 use tls::{Dialer, LoadError, MeshCredentials, ServerCheck, date};
 use tokio::sync::watch;
 
+use crate::base::net::routes::{is_local_ip, is_on_default_route};
 use crate::base::options::fleet::FleetOptions;
 
 /// What a removed node logs and reports.
-const REMOVED: &str = "this node was removed from the mesh and is locked out; to add it again, \
-                       empty its data directory and run `skein join` with a new token, or on an \
-                       agent `skein join --rejoin`";
+const REMOVED: &str = "this node was removed from the mesh and is locked out; to add it again \
+                       with a new token, run `skein join --rejoin` on an agent, and on a server \
+                       empty its data directory and run `skein join`";
 /// How long a call from another mesh is reported. That mesh repeats it within seconds.
 const OTHER_MESH_TIME: Duration = Duration::from_secs(15);
 
@@ -45,8 +46,24 @@ pub enum IdentityError {
 pub(super) struct Problems {
     pub(super) renewal: Option<String>,
     pub(super) save: Option<String>,
-    /// The last server of another mesh that has looked for one of its nodes here.
+    pub(super) address: Option<String>,
+    /// The last announcement from a copy of this mesh.
+    pub(super) copy: Option<(HostPort, Instant)>,
+    /// The last node of another mesh that has looked for one of its servers here.
     pub(super) other_mesh: Option<(SocketAddr, Instant)>,
+}
+
+impl Problems {
+    pub(super) fn copy_warning(&self) -> Option<String> {
+        let (server, _) = self
+            .copy
+            .as_ref()
+            .filter(|(_, time)| time.elapsed() < OTHER_MESH_TIME)?;
+        Some(format!(
+            "this node ignores a restored mesh at {server}, which ran beside its own; restore a drill \
+             with --copy, or to change over, stop the old servers and restart this node"
+        ))
+    }
 }
 
 /// The counters behind the metrics.
@@ -91,6 +108,12 @@ impl LocalIdentity {
         if let Some(advertised) = &options.advertise {
             profile.advertise = Some(advertised.host.to_string());
             profile.is_advertise_detected = Some(advertised.is_detected);
+            if let Host::Ip(ip) = advertised.host
+                && is_local_ip(ip)
+                && let Some(is_on) = is_on_default_route(ip)
+            {
+                profile.is_off_default_route = !is_on;
+            }
         }
         profile.tls_names.clone_from(&options.tls_names);
         profile.servers.clone_from(&options.servers);
@@ -179,8 +202,8 @@ impl LocalIdentity {
         (is_alone && time.elapsed() < OTHER_MESH_TIME).then(|| {
             format!(
                 "another mesh is contacting this address from {}; if this machine lost its disk, \
-                 empty the data directory and run `skein join` instead of `skein init`; otherwise \
-                 run `skein member remove` in that mesh",
+                 empty the data directory and run `skein join` or restore a backup; otherwise run \
+                 `skein member remove` in that mesh, or stop it",
                 from.ip()
             )
         })
@@ -196,7 +219,9 @@ impl LocalIdentity {
         let cause = problems.renewal.as_deref();
         certificate_warning(&certificate, cause, unix_now())
             .or_else(|| problems.save.clone())
+            .or_else(|| problems.address.clone())
             .or(other_mesh)
+            .or_else(|| problems.copy_warning())
     }
 
     pub(crate) fn certificate(&self) -> Certificate {

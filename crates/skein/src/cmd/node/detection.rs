@@ -3,7 +3,7 @@
 //! A host that was given stays. One that was detected is detected again, from the route towards the
 //! servers.
 
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 
 use mesh_identity::{Profile, Trust};
 use model::{Host, HostPort};
@@ -60,45 +60,124 @@ pub(super) fn choose(
     servers.extend_from_slice(given);
     // A lone server keeps an address that it still has, and otherwise stays in its network.
     let own = || node::ip_towards(&[Host::Ip(previous).with_port(0)]);
-    let kept = || Some(previous).filter(|ip| is_local(*ip));
+    let is_previous_local = node::is_local_ip(previous);
     let current = node::ip_towards(&servers)
-        .or_else(kept)
+        .or_else(|| is_previous_local.then_some(previous))
         .or_else(own)
-        .or_else(node::default_route_ip);
-    decide(
+        .or_else(node::default_route_ip)
+        .unwrap_or(previous);
+    let routes = Routes {
         previous,
-        current.unwrap_or(previous),
-        profile.is_advertise_detected.is_some(),
-        is_local(previous),
-    )
+        current,
+        is_previous_local,
+        was_off_default: profile.is_off_default_route,
+        is_on_default: node::is_on_default_route(current) == Some(true),
+    };
+    match profile.is_advertise_detected {
+        Some(_) => routes.detect_again(),
+        None => routes.after_upgrade(),
+    }
 }
 
-/// Version 0.2 did not record whether it had detected the address. One that differs from the route
-/// may be the outside of a NAT, so it stays.
-fn decide(
+/// The address of the last start, and the one that the routes suggest now.
+#[derive(Clone, Copy)]
+struct Routes {
     previous: IpAddr,
     current: IpAddr,
-    was_detected: bool,
     is_previous_local: bool,
-) -> Choice {
-    if current == previous {
-        return Choice::new(Host::Ip(current), true, None);
-    }
-    if was_detected {
-        let notice = format!("this machine's address has changed from {previous} to {current}");
-        return Choice::new(Host::Ip(current), true, Some(notice));
-    }
-    let notice = format!(
-        "this node advertises {previous}, which is not an address of this machine; if it has \
-         moved, start it once with --advertise {current}"
-    );
-    Choice::new(
-        Host::Ip(previous),
-        false,
-        Some(notice).filter(|_| !is_previous_local),
-    )
+    was_off_default: bool,
+    is_on_default: bool,
 }
 
-fn is_local(ip: IpAddr) -> bool {
-    UdpSocket::bind((ip, 0)).is_ok()
+impl Routes {
+    fn detect_again(self) -> Choice {
+        let Self {
+            previous, current, ..
+        } = self;
+        // While a tunnel or a second interface is not up yet, the default route leads everywhere.
+        let is_guess = self.is_on_default && (self.was_off_default || self.is_previous_local);
+        if current == previous || is_guess {
+            return Choice::new(Host::Ip(previous), true, None);
+        }
+        let notice = format!("this machine's address has changed from {previous} to {current}");
+        Choice::new(Host::Ip(current), true, Some(notice))
+    }
+
+    /// Version 0.2 did not record whether it had detected the address. One that differs from the
+    /// route may be the outside of a NAT, so it stays.
+    fn after_upgrade(self) -> Choice {
+        let Self {
+            previous,
+            current,
+            is_previous_local,
+            ..
+        } = self;
+        let notice = (!is_previous_local).then(|| format!(
+            "this node advertises {previous}, which is not an address of this machine; if it has \
+             moved, start it once with --advertise"
+        ));
+        Choice::new(
+            Host::Ip(previous),
+            is_previous_local && current == previous,
+            notice,
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_moved_machine_takes_its_new_address_but_one_with_a_late_tunnel_or_a_nat_does_not() {
+        let (previous, current) = ([10, 9, 0, 2].into(), [192, 168, 5, 2].into());
+        let moved = Routes {
+            previous,
+            current,
+            is_previous_local: false,
+            was_off_default: false,
+            is_on_default: true,
+        };
+        let late_tunnel = Routes {
+            was_off_default: true,
+            ..moved
+        };
+        let unchanged = Routes {
+            current: previous,
+            is_previous_local: true,
+            ..moved
+        };
+        for (choice, ip, is_detected) in [
+            (moved.detect_again(), current, true),
+            (late_tunnel.detect_again(), previous, true),
+            (
+                Routes {
+                    is_on_default: false,
+                    ..late_tunnel
+                }
+                .detect_again(),
+                current,
+                true,
+            ),
+            (
+                Routes {
+                    is_previous_local: true,
+                    ..moved
+                }
+                .detect_again(),
+                previous,
+                true,
+            ),
+            (moved.after_upgrade(), previous, false),
+            (unchanged.after_upgrade(), previous, true),
+        ] {
+            assert_eq!(
+                choice.advertised,
+                Some(AdvertisedHost {
+                    host: Host::Ip(ip),
+                    is_detected
+                })
+            );
+        }
+    }
 }

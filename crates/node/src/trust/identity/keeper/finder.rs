@@ -1,15 +1,17 @@
 //! Keeps this node and the servers in contact when either side has moved.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use control_api::identity::fleet_client::FleetClient;
 use mesh_gossip::{Beacon, Gossip};
 use mesh_identity::{Addresses, Announcement, Restoration, Trust, client};
-use model::HostPort;
+use model::{HostPort, MeshId};
 use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 
+use crate::base::net::routes::is_local_ip;
 use crate::trust::identity::keeper::backoff::{ATTEMPT_TIMEOUT, Backoff, shuffled_servers};
 use crate::trust::identity::keeper::renewal::{Goal, consider};
 use crate::trust::identity::local::LocalIdentity;
@@ -18,26 +20,48 @@ use crate::trust::identity::local::LocalIdentity;
 /// followed.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// For how long announcements are ignored after one from a copy of the mesh.
-const COPY_PAUSE: Duration = Duration::from_secs(10);
+/// The number of copies of the mesh that are remembered.
+const COPIES_MAX: usize = 64;
+/// How often the machine is checked for the advertised address.
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Follows `--server` and the servers' announcements. Never returns.
 pub(super) async fn run(identity: &LocalIdentity, gossip: &Gossip) {
     let follow_hints = async {
-        let given = identity.fallback_servers();
+        let (given, mut copies) = (identity.fallback_servers(), VecDeque::new());
         if !given.is_empty() {
-            follow(identity, given, None).await;
+            copies.extend(follow(identity, given, None).await);
         }
         let mut beacons = gossip.beacons();
         while beacons.changed().await.is_ok() {
             let beacon = beacons.borrow_and_update().clone();
-            if let Some(news) = beacon.and_then(|beacon| read(identity, &beacon)) {
-                follow(identity, vec![news.server], news.restoration).await;
-                sleep(INTERVAL).await;
+            let Some(news) = beacon.and_then(|beacon| read(identity, &beacon)) else {
+                continue;
+            };
+            // An outage of the original must not hand its nodes to a copy.
+            if copies.contains(&news.mesh_id) && news.mesh_id != identity.trust().mesh_id {
+                report_copy(identity, news.server);
+                continue;
             }
+            copies.extend(follow(identity, vec![news.server], news.restoration).await);
+            copies.drain(..copies.len().saturating_sub(COPIES_MAX));
+            sleep(INTERVAL).await;
         }
     };
-    tokio::join!(follow_hints, contact_silent_servers(identity, gossip));
+    tokio::join!(
+        follow_hints,
+        contact_silent_servers(identity, gossip),
+        watch_address(identity)
+    );
+}
+
+fn report_copy(identity: &LocalIdentity, server: HostPort) {
+    let mut problems = identity.problems();
+    let was_reported = problems.copy_warning().is_some();
+    problems.copy = Some((server, Instant::now()));
+    if let Some(warning) = problems.copy_warning().filter(|_| !was_reported) {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// The announcement in `beacon`, unless this node knows all that it says.
@@ -57,12 +81,13 @@ fn read(identity: &LocalIdentity, beacon: &Beacon) -> Option<Announcement> {
     (!is_listed || announcement.mesh_id != trust.mesh_id).then_some(announcement)
 }
 
-/// Takes the trust document of one of `servers`, which must not be empty, if it is newer.
+/// Takes the trust document of one of `servers`, which must not be empty, if it is newer. Returns
+/// their mesh's id instead if that is a copy: a restored mesh that runs beside this node's.
 async fn follow(
     identity: &LocalIdentity,
     servers: Vec<HostPort>,
     restoration: Option<Restoration>,
-) {
+) -> Option<MeshId> {
     let credentials = identity.credentials();
     let renewal = match restoration.filter(|it| it.succeeds(&credentials.trust)) {
         Some(it) => {
@@ -76,19 +101,16 @@ async fn follow(
         }
         None => Box::pin(client::renew_from(servers, &credentials, ATTEMPT_TIMEOUT)).await,
     };
-    let renewal = match renewal {
-        Ok(renewal) => renewal,
-        Err(error) => return tracing::debug!(why = %error, "found no server at another address"),
-    };
-    // A restored mesh may be a copy, which must not take nodes from the original.
+    let log =
+        |error: &client::Error| tracing::debug!(why = %error, "found no server at another address");
+    let renewal = renewal.inspect_err(log).ok()?;
     if renewal.trust.mesh_id != credentials.trust.mesh_id {
         let listed = credentials.trust.client_addresses().cloned().collect();
         match Box::pin(client::renew_from(listed, &credentials, ATTEMPT_TIMEOUT)).await {
             Ok(own) if own.trust.mesh_id == credentials.trust.mesh_id => {
-                tracing::warn!(server = %renewal.server, "ignored a restored mesh, because this node's servers still respond");
-                return sleep(COPY_PAUSE).await;
+                return Some(renewal.trust.mesh_id);
             }
-            Err(client::Error::Refused(_)) => return,
+            Err(client::Error::Refused(_)) => return None,
             _ => {}
         }
     }
@@ -96,6 +118,32 @@ async fn follow(
     if consider(identity, renewal, Goal::NewerTrust).is_ok() {
         identity.set_removed(false);
         tracing::info!(%server, "found the servers at a new address");
+    }
+    None
+}
+
+/// Reports a detected address that this machine does not have, for as long as that lasts.
+async fn watch_address(identity: &LocalIdentity) {
+    let profile = identity.profile();
+    let detected = profile
+        .advertise
+        .as_ref()
+        .filter(|_| profile.is_advertise_detected == Some(true));
+    let Some(ip) = detected.and_then(|host| host.parse().ok()) else {
+        return;
+    };
+    loop {
+        let problem = (!is_local_ip(ip)).then(|| {
+            format!(
+                "this machine does not have the advertised address {ip}; bring its interface up, \
+             restart the node, or set --advertise"
+            )
+        });
+        let previous = std::mem::replace(&mut identity.problems().address, problem.clone());
+        if let (None, Some(problem)) = (previous, problem) {
+            tracing::warn!("{problem}");
+        }
+        sleep(ADDRESS_INTERVAL).await;
     }
 }
 
@@ -121,10 +169,26 @@ async fn contact_silent_servers(identity: &LocalIdentity, gossip: &Gossip) {
                     .map(|it| it.host().with_port(port)),
             );
         }
+        // If a lone server has founded another mesh, only its agents are left to let it know.
+        let lone = match &trust.servers[..] {
+            [only] if trust.anchor.is_some() && !targets.is_empty() => {
+                only.addresses.client.clone()
+            }
+            _ => None,
+        };
+        let beacon = lone.map(|server| Announcement {
+            server,
+            mesh_id: trust.mesh_id,
+            restoration: None,
+        });
+        let beacon = beacon.map(|it| it.encode(&identity.gossip_keys()));
         for target in targets {
             let found = lookup_host(target.to_string()).await.into_iter().flatten();
             for address in found.filter(|it| it.is_ipv4() == gossip.address().is_ipv4()) {
                 gossip.contact(address);
+                if let Some(beacon) = &beacon {
+                    gossip.send_beacon(address, beacon);
+                }
             }
         }
     }

@@ -112,7 +112,9 @@ async fn renew_remotely(identity: &LocalIdentity, goal: Goal) -> Result<(), Stri
                 consider(identity, renewal, goal)
             }
             Err(error) => {
-                refusals += usize::from(matches!(error, client::Error::Refused(_)));
+                // A copy of the mesh, in which this node does not exist, may be at a fallback address.
+                let is_listed = server.id.is_some();
+                refusals += usize::from(is_listed && matches!(error, client::Error::Refused(_)));
                 Err(error.to_string())
             }
         };

@@ -33,6 +33,20 @@ pub(super) async fn run(
     let Some(current) = current.filter(|it| it.profile.role == Role::Agent) else {
         return Ok(());
     };
+    // The token's servers may be gone. Those that the agent knows count if the token is for their CA.
+    let (mut token, trust) = (token.clone(), &current.trust);
+    if trust
+        .history
+        .iter()
+        .chain([trust.lasting_root()])
+        .any(|root| root.fingerprint() == token.root)
+    {
+        token
+            .servers
+            .retain(|server| trust.client_addresses().all(|known| known != server));
+        token.servers.splice(..0, trust.client_addresses().cloned());
+    }
+    let token = &token;
     let servers = attempt::servers(node, token);
     if client::renew_from(servers, &current, CHECK_TIMEOUT)
         .await
@@ -65,7 +79,11 @@ async fn enroll(
     staged: &CredentialsDir,
     timeout: Duration,
 ) -> Result<(), CommandError> {
-    let checked = attempt::enrollment(node, token, CHECK_TIMEOUT)?
+    // Each silent server delays the next by a second.
+    let time = CHECK_TIMEOUT.max(Duration::from_secs(
+        attempt::servers(node, token).len() as u64
+    ));
+    let checked = attempt::enrollment(node, token, time)?
         .check(None, None)
         .await;
     if unless_resuming(checked, staged)?.is_some_and(|grant| grant.role != Role::Agent) {
