@@ -33,7 +33,7 @@ pub use metadata::{
 };
 pub use metrics::{DropReason, GossipMetrics};
 pub use peers::{Liveness, Peer, Peers};
-pub use probe::{ProbeError, probe};
+pub use probe::{ProbeError, overhear, probe};
 pub use shares::{PeerShares, ShareBudget};
 pub use transport::network::DatagramSocket;
 pub use transport::socket::Beacon;

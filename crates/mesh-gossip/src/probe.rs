@@ -1,4 +1,4 @@
-//! Checks that a node's gossip port is reachable, without a key.
+//! What can be learned without a key: that a gossip port is reachable, or that nodes call one.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -40,6 +40,25 @@ pub async fn probe(target: SocketAddr, timeout: Duration) -> Result<(), ProbeErr
         Ok(outcome) => outcome.map_err(|source| ProbeError::Send { target, source }),
         Err(_) => Err(ProbeError::NoResponse(target)),
     }
+}
+
+/// Listens on `bind` for `time`, and returns the first node of any mesh that sends to it.
+pub async fn overhear(bind: &str, time: Duration) -> io::Result<Option<SocketAddr>> {
+    let (socket, mut buffer) = (UdpSocket::bind(bind).await?, vec![0; DATAGRAM_MAX]);
+    let first_caller = async {
+        loop {
+            let (length, from) = socket.recv_from(&mut buffer).await?;
+            if let Some(Datagram::Sealed { .. } | Datagram::Beacon(_)) =
+                datagram::parse_header(&buffer[..length])
+            {
+                return Ok(from);
+            }
+        }
+    };
+    tokio::time::timeout(time, first_caller)
+        .await
+        .ok()
+        .transpose()
 }
 
 async fn exchange(target: SocketAddr) -> io::Result<()> {

@@ -68,6 +68,8 @@ fn all_machines_start_at_once_and_a_server_that_lost_its_disk_only_joins() {
         .skein(&["get", "a", "--cacert", out.join("ca.pem").to_str().unwrap()])
         .ok();
     let before = mesh.identity_of("n1").unwrap();
+    let warning = login.skein(&["member", "remove", "n4"]).ok().stderr;
+    assert!(warning.contains("skein token revoke"), "{warning}");
 
     for node in &mut mesh.nodes[..3] {
         node.kill();
@@ -97,6 +99,21 @@ fn a_token_founds_no_mesh_after_its_time() {
     start(&mut mesh, out.join("server.token"));
     until("it advises a restore", || {
         mesh.nodes[0].log().contains("skein snapshot restore")
+    });
+    assert!(!mesh.nodes[0].credentials().exists());
+}
+
+#[test]
+fn a_single_server_that_lost_its_disk_founds_no_mesh_while_its_agent_runs() {
+    let (mut mesh, out) = provision(1, &[]);
+    start(&mut mesh, out.join("server.token"));
+    start(&mut mesh, out.join("agent.token"));
+    mesh.wait_formed();
+    mesh.nodes[0].kill();
+    std::fs::remove_dir_all(&mesh.nodes[0].data).unwrap();
+    mesh.nodes[0].start();
+    until("it hears the agent", || {
+        mesh.nodes[0].log().contains("an earlier mesh")
     });
     assert!(!mesh.nodes[0].credentials().exists());
 }

@@ -126,7 +126,12 @@ fn found(
         return Err(FoundingError::NotEmpty(options.data_dir.clone()));
     }
     let key = KeyPair::generate();
-    let founder = server_record(options, data_dir.identity().node_id, &key, now);
+    let mut founder = server_record(options, data_dir.identity().node_id, &key, now);
+    // A provisioned founder holds the servers' token, like the others.
+    founder.token_id = tokens
+        .iter()
+        .find(|it| it.role == Role::Server && it.replace)
+        .map(|it| it.id);
     let mesh_id = MeshId(rand::random_range(1..=u64::MAX));
     let gossip_keys = GossipKeys::generate();
     let credentials = Credentials {

@@ -161,11 +161,11 @@ impl MeshCommand for Remove {
         let member = find_member(&all, &self.member)?;
         let status = session.status().await?;
         // Before the removal, which may take away the server that this command uses.
-        if nodes
-            .iter()
-            .any(|it| it.name == member.name && it.role() == Role::Server)
-        {
-            warn_of_obsolete_keys(session, output).await;
+        if let Some(node) = nodes.iter().find(|it| it.name == member.name) {
+            identities::warn_of_usable_token(session, node, output).await;
+            if node.role() == Role::Server {
+                warn_of_obsolete_keys(session, output).await;
+            }
         }
         if let Some(node) = others.iter().find(|node| node.name == member.name) {
             identities::remove(session, node).await?;

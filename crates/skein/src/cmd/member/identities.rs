@@ -1,7 +1,9 @@
 //! The nodes that a mesh with the built-in CA has besides the members of its store cluster.
 
 use control_api::identity::identity_client::IdentityClient;
-use control_api::identity::{IdentityInfo, ListIdentitiesRequest, RemoveIdentityRequest, Role};
+use control_api::identity::{
+    IdentityInfo, ListIdentitiesRequest, ListTokensRequest, RemoveIdentityRequest, Role, TokenState,
+};
 use store_api::etcdserverpb::Member;
 use store_client::ClientError;
 use tonic::Code;
@@ -9,6 +11,7 @@ use tonic::Code;
 use crate::client::session::Session;
 use crate::cmd::identity::service;
 use crate::error::CommandError;
+use crate::output::Output;
 
 /// The agents, and the servers that are not among `members`. There are none without the built-in
 /// CA, and an etcd user cannot see them.
@@ -51,4 +54,27 @@ pub(super) async fn remove(session: &Session, node: &IdentityInfo) -> Result<(),
         client.remove_identity(RemoveIdentityRequest { id }).await
     });
     removed.await.map(drop)
+}
+
+/// Warns if `node` could join again with the token that it may still have.
+pub(super) async fn warn_of_usable_token(
+    session: &Session,
+    node: &IdentityInfo,
+    output: &mut Output<'_>,
+) {
+    let listed = service::read(session, async |mut it| {
+        it.list_tokens(ListTokensRequest {}).await
+    });
+    // The removal reports a failure of its own.
+    let tokens = listed.await.unwrap_or_default().tokens;
+    let IdentityInfo { name, token_id, .. } = node;
+    if tokens
+        .iter()
+        .any(|it| it.id == *token_id && it.state() == TokenState::Active)
+    {
+        output.note(&format!(
+            "the token that {name} joined with is still usable; to keep that machine out, also run \
+             `skein token revoke {token_id}`"
+        ));
+    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mesh_identity::client::{self, RollCall};
 use mesh_identity::{FoundingPlan, Provisioning, Token, unix_now};
-use model::Host;
+use model::{Host, HostPort};
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
@@ -19,6 +19,8 @@ use crate::output::Output;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long a server looks for its mesh before each roll call, for each address.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Every node calls a silent server at least once a second.
+const LISTEN_TIME: Duration = Duration::from_secs(3);
 /// The number of different reasons for waiting that are reported.
 const REASONS_MAX: usize = 100;
 
@@ -102,7 +104,10 @@ async fn is_founder(
     let decide = async {
         while let Err(error @ client::Error::Unreachable(_)) = enrollment.check(None, None).await {
             let obstacle = match unix_now() < plan.expires_at {
-                true => roll_call.take().await.err(),
+                true => match roll_call.take().await {
+                    Ok(()) => other_nodes(&addresses.gossip.listen[0]).await,
+                    Err(obstacle) => Some(obstacle),
+                },
                 false => Some(format!(
                     "the token could found a new mesh only until {}; if all servers are lost, run \
                      `skein snapshot restore` on one",
@@ -119,5 +124,17 @@ async fn is_founder(
     tokio::select! {
         is_founder = decide => Ok(is_founder),
         _ = join_all(responders) => Err(CommandError::failed("failed to listen on --client-addr")),
+    }
+}
+
+/// Reports a node that expects a server here: an agent, or a server that the token does not list.
+async fn other_nodes(gossip: &HostPort) -> Option<String> {
+    match mesh_gossip::overhear(&gossip.to_string(), LISTEN_TIME).await {
+        Ok(caller) => caller.map(|caller| format!(
+            "the node at {} belongs to an earlier mesh of this address; restore that with `skein \
+             snapshot restore`, or stop its nodes to found a new one",
+            caller.ip()
+        )),
+        Err(error) => Some(format!("--gossip-addr {gossip}: {error}")),
     }
 }
