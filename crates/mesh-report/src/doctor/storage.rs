@@ -87,7 +87,11 @@ pub(super) fn backups(facts: &Facts) -> Vec<Finding> {
         }
         if let Some(reason) = &backup.unrestorable {
             let (problem, remedy) = reason.split_once("; ").unwrap_or((reason, remedy));
-            add(Outcome::Warning, problem.to_owned(), remedy);
+            add(
+                failure_if(backup.has_recovery_key),
+                problem.to_owned(),
+                remedy,
+            );
         }
     }
     if scheduled().next().is_none() {

@@ -237,6 +237,12 @@ fn a_backup_must_be_recent_and_restorable() {
     );
     assert_eq!(backup(|it| it.age_secs = None), ["backups Warning n2"]);
     assert_eq!(
+        backup(
+            |it| (it.has_recovery_key, it.unrestorable) = (true, Some("a key is missing".into()))
+        ),
+        ["backups Failure n2"]
+    );
+    assert_eq!(
         backup(|it| it.unrestorable = Some("no key".into())),
         ["backups Warning n2"]
     );

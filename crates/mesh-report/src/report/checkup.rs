@@ -87,6 +87,8 @@ pub struct Backup {
     pub interval_secs: u64,
     /// The age of the last one, if there is one.
     pub age_secs: Option<u64>,
+    /// Whether that one was saved for a recovery key. Otherwise its keys may be kept elsewhere.
+    pub has_recovery_key: bool,
     /// Why that one cannot be restored completely, as `problem; remedy`.
     pub unrestorable: Option<String>,
     /// Why the last attempt failed.

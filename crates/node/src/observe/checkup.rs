@@ -122,6 +122,7 @@ impl CheckupPart {
                 .last
                 .as_ref()
                 .map(|it| now.saturating_sub(it.saved_unix)),
+            has_recovery_key: status.last.iter().any(|it| it.has_recovery_key),
             unrestorable: status.last.and_then(|it| match it.restorable {
                 Restorable::Yes => None,
                 Restorable::No(reason) => Some(format!("{}: {reason}", it.path.display())),

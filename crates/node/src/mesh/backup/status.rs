@@ -37,6 +37,7 @@ pub(crate) struct LastBackup {
     pub(crate) path: PathBuf,
     pub(crate) saved_unix: u64,
     pub(crate) restorable: Restorable,
+    pub(crate) has_recovery_key: bool,
 }
 
 /// Whether a snapshot restores with nothing but the recovery key.
@@ -64,7 +65,9 @@ impl BackupStats {
 impl LastBackup {
     /// `image` is the mesh's current state, which shows whether it needs data keys at all. Blocks.
     pub(super) fn of(file: &VerifiedFile, image: &Image) -> Self {
-        let problem = match KeyEnvelope::of(&file.info) {
+        let envelope = KeyEnvelope::of(&file.info);
+        let has_recovery_key = envelope.is_some();
+        let problem = match envelope {
             Some(envelope) => envelope.missing.map(|missing| {
                 format!(
                     "this server lacked the data key of {missing}; check that it reaches the \
@@ -81,6 +84,7 @@ impl LastBackup {
             path: file.path.clone(),
             saved_unix: seconds(file.info.taken),
             restorable: problem.map_or(Restorable::Yes, Restorable::No),
+            has_recovery_key,
         }
     }
 }

@@ -29,8 +29,8 @@ pub enum IdentityRestoreError {
     /// The data keys are missing, or do not decrypt the CA.
     #[error("the key of the mesh's CA cannot be decrypted")]
     NoDataKey,
-    /// An agent or a login has the new server's name.
-    #[error("an agent or a login is named {0}; choose another --name")]
+    /// An agent has the new server's name.
+    #[error("an agent is named {0}; choose another --name")]
     NameTaken(NodeName),
     /// The records are unusable.
     #[error("failed to restore the mesh's CA: {0}")]
@@ -125,7 +125,10 @@ impl RestoredServer {
             it.role == Role::Server || (is_copy && it.role == Role::Agent)
         });
         let others = stored::identities(&image);
-        if others.iter().any(|other| other.name == server.name) {
+        if others
+            .iter()
+            .any(|other| other.role.is_node() && other.name == server.name)
+        {
             return Err(IdentityRestoreError::NameTaken(server.name));
         }
         let change = stored::add_identity(Change::new(), &image, &server);

@@ -24,9 +24,13 @@ pub(super) fn restart_ca(
     let root_keys = root_keys.map_err(|error| Status::internal(error.to_string()))?;
     let secret = keys.seal_offline(&sealing_name(record_key::CA), &root_keys.to_secret());
     let secret = secret.ok_or_else(|| Status::internal("no data key is active"))?;
-    Ok(Change::new().put(record_key::CA, &ca, Some(secret)).put(
-        record_key::RESTORATION,
-        &Restoration::sign(&ca, recovery_key),
-        None,
-    ))
+    // The former servers have the gossip key too.
+    Ok(ca_state::request_gossip_rotation(image, Change::new())?
+        .change
+        .put(record_key::CA, &ca, Some(secret))
+        .put(
+            record_key::RESTORATION,
+            &Restoration::sign(&ca, recovery_key),
+            None,
+        ))
 }

@@ -44,7 +44,8 @@ impl DataKeyFile {
     }
 
     /// Adds a key that takes over from the others.
-    pub(crate) fn with_new_key(mut self) -> Self {
+    #[must_use]
+    pub fn with_new_key(mut self) -> Self {
         let now_ms = unix_now().saturating_mul(1000);
         if self.0.rotate(now_ms).is_err() {
             self.0.add(DataKey::generate(now_ms));

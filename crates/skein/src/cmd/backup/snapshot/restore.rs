@@ -31,8 +31,7 @@ use crate::output::{Format, Output};
 Examples:
   skein snapshot restore nightly.skein --data-dir /var/lib/skein --recovery-key-file recovery.key
   skein snapshot restore nightly.skein --data-dir /var/lib/skein --new-ca   # the keys are lost
-  skein init --data-dir /var/lib/skein      # then start it, if the mesh has the built-in CA
-  skein node --data-dir /var/lib/skein …    # or else start it like this
+  skein node --data-dir /var/lib/skein …    # then start it
   skein node --join 10.0.0.1:7946 …         # and the others, with empty data directories
 
 Restore on one machine only; the others replicate from it. Revisions, history, config and leases
@@ -163,6 +162,9 @@ impl Restore {
         if self.new_ca {
             let new = NewCa::new(&image, keys).map_err(identity_error)?;
             (image, keys, lost) = (new.image, Some(new.keys), Some(new.lost));
+        } else if recovery_key.is_some() && has_builtin_ca(&image) {
+            // The former servers are removed, and their disks hold the old data keys.
+            keys = keys.map(DataKeyFile::with_new_key);
         }
         let server = has_builtin_ca(&image).then(|| {
             let options = self.server_options(recovery_key.as_ref())?;

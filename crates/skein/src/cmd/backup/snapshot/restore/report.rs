@@ -99,7 +99,7 @@ impl RestoreReport {
         if self.builtin_ca {
             writeln!(
                 out,
-                "Next: start the node with `skein init --data-dir {}`, and add servers with new \
+                "Next: start the node with `skein node --data-dir {}`, and add servers with new \
                  tokens.",
                 self.data_dir
             )?;
@@ -109,7 +109,8 @@ impl RestoreReport {
             } else if self.is_copy {
                 "This copy has no agents; they stay with the original mesh."
             } else {
-                "The snapshot's agents follow this mesh once none of their own servers responds."
+                "The snapshot's agents follow this mesh if none of their own servers responds. For a \
+                 drill, do not start it: restore again with --copy."
             };
             return writeln!(out, "{agents}");
         }
