@@ -113,7 +113,9 @@ impl<'a> Output<'a> {
     /// Writes a progress message in text mode. Write errors are ignored.
     pub(crate) fn note(&mut self, line: &str) {
         if self.format == Format::Text {
-            let _ = writeln!(self.err, "{}", escape::inline(line));
+            // One write, because the command of `skein run` shares standard error.
+            let line = format!("{}\n", escape::inline(line));
+            let _ = self.err.write_all(line.as_bytes());
         }
     }
 
