@@ -137,7 +137,12 @@ class Fleet:
 
     def wait_for_nodes(self) -> None:
         self.mesh.wait_until_ready().wait_for_voters()
-        until("all servers serve xDS", lambda: len(self.report()["servers"]) == len(NODES))
+
+        def serve_one_revision() -> bool:
+            revisions = [server["config_revision"] for server in self.report()["servers"]]
+            return len(revisions) == len(NODES) and len(set(revisions)) == 1
+
+        until("all servers serve the same config by xDS", serve_one_revision)
 
     def start_clients(self) -> None:
         for name, ip in ENVOYS.items():

@@ -20,7 +20,7 @@ pub fn xds(origin: Origin, reports: &BTreeMap<NodeName, Report>, limit: usize) -
             node: node.to_string(),
             address: xds.address.clone(),
             authentication: xds.authentication,
-            config_revision: served,
+            config_revision: xds.config_revision.unwrap_or(served),
             clients: xds.connected,
         });
         clients.extend(xds.clients.iter().map(|client| XdsClientRow {

@@ -12,6 +12,8 @@ pub struct XdsReport {
     pub address: String,
     /// What clients must present.
     pub authentication: XdsAuthentication,
+    /// The config revision that it has translated. Version 0.2 omits it.
+    pub config_revision: Option<u64>,
     /// The number of connected clients.
     pub connected: usize,
     /// A bounded selection of them, those with a NACK first.

@@ -57,13 +57,14 @@ impl ReportPart for XdsPart {
         clients.sort_by_key(|it| (it.nacks.is_empty(), it.is_synced));
         let connected = clients.len();
         let listed = clients.into_iter().take(CLIENTS_MAX);
-        let unsupported = self.source.publisher.published.borrow().unsupported.clone();
+        let published = self.source.publisher.published.borrow();
         report.xds = Some(XdsReport {
             address: self.address.clone(),
             authentication: self.source.authentication.kind(),
             connected,
             clients: listed.map(|status| self.client(status)).collect(),
-            unsupported,
+            config_revision: Some(published.revision.0),
+            unsupported: published.unsupported.clone(),
         });
     }
 }
