@@ -83,6 +83,7 @@ fn assert_same(got: &Status, expected: &Status) {
 async fn any_node_grants_reports_and_revokes_leases() {
     let mesh = Mesh::form(3).await;
     for (n, node) in mesh.running().enumerate() {
+        let started = Instant::now();
         let granted = grant(node, 0, 60).await.unwrap();
         let id = granted.id;
         assert!(id > 0 && granted.ttl == 60, "{granted:?}");
@@ -95,7 +96,8 @@ async fn any_node_grants_reports_and_revokes_leases() {
         }
         for other in mesh.running() {
             let response = time_to_live(other, id).await;
-            assert!((58..=60).contains(&response.ttl), "{response:?}");
+            let least = 58 - started.elapsed().as_secs().cast_signed();
+            assert!((least..=60).contains(&response.ttl), "{response:?}");
             assert_eq!((response.id, response.granted_ttl), (id, 60));
             assert_eq!(response.keys, [keys[1].clone(), keys[0].clone()]);
             assert_eq!(leases(other).await, HashSet::from([id]));
