@@ -28,6 +28,7 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("rpc", 2, ""),
     ("proxy-dns", 2, "proxy"),
     ("service-local", 2, ""),
+    ("service-netns", 3, "proxy"),
     ("socket-store", 2, ""),
     ("import", 2, ""),
     ("xds-resources", 2, ""),
