@@ -29,6 +29,21 @@ impl Client {
         state.phase == Phase::Open && !state.should_retire()
     }
 
+    /// Whether the connection has ended with an error, which any of its requests may have caused.
+    pub fn has_failed(&self) -> bool {
+        self.0.borrow().has_failed
+    }
+
+    /// How many streams this side has reset.
+    pub fn resets_sent(&self) -> u64 {
+        self.0.borrow().output.resets
+    }
+
+    /// The size of the largest header list that the server accepts, if it has announced one.
+    pub fn header_list_limit(&self) -> Option<usize> {
+        self.0.borrow().peer.list_bytes_max
+    }
+
     /// How many streams may have handles at once. `None` until the server's SETTINGS have arrived.
     pub fn stream_limit(&self) -> Option<usize> {
         self.0.borrow().stream_limit()

@@ -2,14 +2,20 @@
 
 use crate::frame::FRAME_BYTES_MAX;
 
+/// A response's header block is read up to this size, only to keep the compression state, because
+/// the connection carries the requests of other clients.
+const RESPONSE_BLOCK_BYTES_MAX: usize = 16 << 20;
+
 /// The limits of a connection. Neither window may be below the protocol's default of 65,535.
 #[derive(Debug, Clone, Copy)]
 pub struct Config {
     /// How many streams a client may have open. Ignored on a client.
     pub streams_max: u32,
-    /// How far a body may run ahead of its reader, in bytes.
+    /// How far a body may run ahead of its reader at first, in bytes.
     pub stream_window: u32,
-    /// The same for all bodies together.
+    /// The size up to which that window [grows](crate::Connection::grow_windows).
+    pub stream_window_max: u32,
+    /// The initial window of all bodies together.
     pub connection_window: u32,
     /// The size limit of trailers. The caller applies it to heads, which it counts as in HTTP/1.1.
     pub head_bytes_max: usize,
@@ -22,19 +28,37 @@ impl Config {
         self.head_bytes_max.saturating_mul(3).saturating_add(8192)
     }
 
-    /// A header block that decodes to more than this ends the connection.
-    pub(crate) fn decoded_bytes_max(&self) -> usize {
-        self.list_bytes_max().saturating_mul(4)
+    pub(crate) fn request_limits(&self) -> BlockLimits {
+        BlockLimits {
+            kept_bytes: self.list_bytes_max(),
+            decoded_bytes: self.list_bytes_max().saturating_mul(4),
+            wire_bytes: self
+                .head_bytes_max
+                .saturating_add(FRAME_BYTES_MAX)
+                .saturating_mul(4),
+        }
     }
 
-    /// A header block of more than this on the wire ends the connection.
-    pub(crate) fn block_bytes_max(&self) -> usize {
-        let bytes = self.head_bytes_max.saturating_mul(4);
-        bytes.saturating_add(4 * FRAME_BYTES_MAX)
+    pub(crate) fn response_limits(&self) -> BlockLimits {
+        BlockLimits {
+            kept_bytes: self.list_bytes_max(),
+            decoded_bytes: 2 * RESPONSE_BLOCK_BYTES_MAX,
+            wire_bytes: RESPONSE_BLOCK_BYTES_MAX,
+        }
     }
+}
 
-    /// So does a block in more frames than this: a CONTINUATION flood (CVE-2024-27316).
-    pub(crate) fn block_frames_max(&self) -> usize {
-        32 + self.block_bytes_max() / 4096
+/// The limits of a received header block. Exceeding any but the first ends the connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BlockLimits {
+    pub(crate) kept_bytes: usize,
+    pub(crate) decoded_bytes: usize,
+    pub(crate) wire_bytes: usize,
+}
+
+impl BlockLimits {
+    /// More frames are a CONTINUATION flood (CVE-2024-27316).
+    pub(crate) fn frames(self) -> usize {
+        32 + self.wire_bytes / 4096
     }
 }

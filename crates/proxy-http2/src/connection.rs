@@ -8,8 +8,9 @@ use std::time::Instant;
 use crate::client::Client;
 use crate::config::Config;
 use crate::error::{ConnectionError, Reason, StreamError};
+use crate::growth::WindowBudget;
 use crate::message::Request;
-use crate::state::{Phase, Role, Shared, State};
+use crate::state::{Growth, Phase, Role, Shared, State};
 use crate::stream::Stream;
 
 /// One side of a connection. Dropping it fails the streams that are still open.
@@ -39,13 +40,18 @@ impl Connection {
         (Self(state.clone()), Client(state))
     }
 
+    /// Lets the windows grow within `budget`. Call it once, just before the first write.
+    pub fn grow_windows(&self, budget: WindowBudget, now: Instant) {
+        self.0.borrow_mut().growth = Growth::new(budget, now);
+    }
+
     /// Whether to read from the socket now. It is false once the connection is closed, and while
     /// the peer does not read the responses and acknowledgements that it has asked for.
     pub fn wants_input(&self) -> bool {
         self.0.borrow().wants_input()
     }
 
-    /// Processes received bytes, however they are split. `now` is rarely called.
+    /// Processes received bytes, however they are split. Short messages do not call `now`.
     pub fn receive(&self, input: &[u8], now: impl Fn() -> Instant) {
         self.0.borrow_mut().receive(input, &now);
     }

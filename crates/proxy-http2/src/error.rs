@@ -15,12 +15,14 @@ impl Reason {
     pub const FLOW_CONTROL_ERROR: Self = Self(3);
     /// A frame arrived on a closed stream.
     pub const STREAM_CLOSED: Self = Self(5);
-    /// A frame is too large.
+    /// A frame has an invalid size.
     pub const FRAME_SIZE_ERROR: Self = Self(6);
     /// The request was not processed.
     pub const REFUSED_STREAM: Self = Self(7);
     /// The stream is no longer needed.
     pub const CANCEL: Self = Self(8);
+    /// A header block cannot be decoded.
+    pub const COMPRESSION_ERROR: Self = Self(9);
     /// The connection behind a CONNECT stream failed.
     pub const CONNECT_ERROR: Self = Self(10);
     /// The peer causes excessive load.
@@ -68,6 +70,11 @@ impl ConnectionError {
 
     pub(crate) fn flow_control(cause: &'static str) -> Self {
         let reason = Reason::FLOW_CONTROL_ERROR;
+        Self { reason, cause }
+    }
+
+    pub(crate) fn frame_size(cause: &'static str) -> Self {
+        let reason = Reason::FRAME_SIZE_ERROR;
         Self { reason, cause }
     }
 

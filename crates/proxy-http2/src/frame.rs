@@ -1,6 +1,6 @@
 //! The frame layout (RFC 9113, 4.1), and the splitting of received bytes into frames.
 
-use crate::error::{ConnectionError, Reason};
+use crate::error::ConnectionError;
 
 /// The first bytes that a client sends (RFC 9113, 3.4).
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -61,9 +61,10 @@ impl<'a> Frame<'a> {
         if !self.has(PADDED) {
             return Ok(self.payload);
         }
-        let first = self.payload.split_first();
-        first
-            .and_then(|(padding, rest)| rest.get(..rest.len().checked_sub((*padding).into())?))
+        let (padding, rest) = self.payload.split_first().ok_or_else(wrong_length)?;
+        let length = rest.len().checked_sub((*padding).into());
+        length
+            .map(|length| &rest[..length])
             .ok_or_else(|| ConnectionError::protocol("the padding is longer than its frame"))
     }
 
@@ -80,10 +81,7 @@ pub(crate) fn frame_bytes(input: &[u8]) -> Result<usize, ConnectionError> {
     };
     match u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize {
         length @ ..=FRAME_BYTES_MAX => Ok(HEADER_BYTES + length),
-        _ => Err(ConnectionError {
-            reason: Reason::FRAME_SIZE_ERROR,
-            cause: "a frame is too large",
-        }),
+        _ => Err(ConnectionError::frame_size("a frame is too large")),
     }
 }
 
@@ -104,5 +102,5 @@ pub(crate) fn u31(bytes: [u8; 4]) -> u32 {
 }
 
 pub(crate) fn wrong_length() -> ConnectionError {
-    ConnectionError::protocol("a frame has the wrong length")
+    ConnectionError::frame_size("a frame has the wrong length")
 }

@@ -10,7 +10,7 @@ use http::{Method, StatusCode};
 
 use crate::frame::{Frame, PREFACE};
 use crate::hpack::{Decoder, Encoder};
-use crate::{Config, Connection, Incoming, Reason, RequestLine, Stream};
+use crate::{Config, Connection, Incoming, Reason, RequestLine, Stream, WindowBudget};
 
 type FuzzFn = fn(&[u8]);
 
@@ -25,6 +25,7 @@ pub const TARGETS: &[(&str, FuzzFn)] = &[
 const CONFIG: Config = Config {
     streams_max: 4,
     stream_window: 65_535,
+    stream_window_max: 1 << 20,
     connection_window: 65_535,
     head_bytes_max: 200,
 };
@@ -77,6 +78,8 @@ pub(crate) fn check_server(frames: &[u8]) {
     assert_eq!(output(usize::MAX), output(7));
 
     let connection = Connection::server(CONFIG);
+    let budget = WindowBudget::new(1 << 20);
+    connection.grow_windows(budget.clone(), now);
     let (mut streams, mut output) = (Vec::new(), Vec::new());
     for input in input.chunks(23) {
         connection.receive(input, || now);
@@ -90,6 +93,7 @@ pub(crate) fn check_server(frames: &[u8]) {
         output.extend(take_output(&connection));
     }
     check_end(&connection, streams, &output);
+    assert_eq!(budget.used(), 0);
 }
 
 /// A client with several requests in flight survives any frames.

@@ -14,6 +14,7 @@ mod error;
 mod frame;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod growth;
 mod hpack;
 mod message;
 mod output;
@@ -28,6 +29,7 @@ pub use config::Config;
 pub use connection::{Connection, Incoming, Pinger};
 pub use error::{ConnectionError, Reason, StreamError};
 pub use frame::PREFACE;
+pub use growth::WindowBudget;
 pub use hpack::FieldWriter;
 pub use message::{Flaw, Request, RequestLine, Response};
 pub use stream::Stream;

@@ -24,6 +24,8 @@ pub(crate) struct Output {
     data_bytes: usize,
     /// The last frame, if it is DATA that may still be extended.
     open_data: Option<OpenData>,
+    /// The number of RST_STREAM frames so far.
+    pub(crate) resets: u64,
     pub(crate) encoder: Encoder,
     /// The task that writes to the socket, while it waits.
     pub(crate) waker: Option<Waker>,
@@ -85,6 +87,7 @@ impl Output {
     }
 
     pub(crate) fn reset(&mut self, stream: u32, reason: Reason) {
+        self.resets += 1;
         self.frame(RST_STREAM, 0, stream, &reason.0.to_be_bytes());
     }
 

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
-use crate::config::Config;
+use crate::config::BlockLimits;
 use crate::error::{ConnectionError, StreamError};
 use crate::hpack::{Decoder, Defect, Field, Name};
 use crate::message::{Flaw, Request, Response};
@@ -36,15 +36,14 @@ impl Section {
         &mut self,
         decoder: &mut Decoder,
         block: &[u8],
-        config: &Config,
+        limits: BlockLimits,
     ) -> Result<(), ConnectionError> {
-        let (kept_max, decoded_max) = (config.list_bytes_max(), config.decoded_bytes_max());
         decoder.decode(block, |field| {
             self.size += field.size;
-            if self.size > decoded_max {
+            if self.size > limits.decoded_bytes {
                 return Err(ConnectionError::overload("a header list is far too large"));
             }
-            match self.size > kept_max {
+            match self.size > limits.kept_bytes {
                 true => self.is_truncated = true,
                 false => self.add(field),
             }
@@ -58,11 +57,13 @@ impl Section {
             Some(Defect::PaddedValue) => self.has_padded_value = true,
             Some(Defect::QuoteInName) => self.has_quoted_name = true,
             Some(Defect::ConnectionSpecific) => return self.fail("a field is connection-specific"),
+            Some(Defect::InvalidValue) => return self.fail("a field value is invalid"),
             Some(Defect::InvalidPseudoValue) => return self.fail("a pseudo-header is invalid"),
         }
         let value = field.value.as_bytes();
         let is_repeated = match &field.name {
             Name::Regular(_) => return self.add_regular(field.into_owned()),
+            Name::Invalid(_) => return self.fail("a field name is invalid"),
             Name::Method => replace(&mut self.method, Method::from_bytes(value).ok()),
             Name::Scheme => std::mem::replace(&mut self.has_scheme, true),
             Name::Path => replace(&mut self.path, Some(without_fragment(value))),
@@ -96,8 +97,17 @@ impl Section {
         self.malformed.get_or_insert(cause);
     }
 
-    pub(crate) fn has_method(&self) -> bool {
+    fn has_request_pseudo_header(&self) -> bool {
         self.method.is_some()
+            || self.has_scheme
+            || self.authority.is_some()
+            || self.path.is_some()
+            || self.protocol.is_some()
+    }
+
+    /// Whether it is a request head rather than trailers, even malformed ones.
+    pub(crate) fn is_request(&self) -> bool {
+        self.method.is_some() && (self.path.is_some() || self.authority.is_some())
     }
 
     /// `None` if it is malformed.
@@ -141,13 +151,8 @@ impl Section {
             return Err(StreamError::HeadTooLarge);
         }
         self.check_fields()?;
-        let is_request = self.method.is_some()
-            || self.has_scheme
-            || self.authority.is_some()
-            || self.path.is_some()
-            || self.protocol.is_some();
         match self.status {
-            Some(status) if !is_request => Ok(Response {
+            Some(status) if !self.has_request_pseudo_header() => Ok(Response {
                 status,
                 headers: self.fields,
                 content_length: self.content_length,
@@ -158,12 +163,14 @@ impl Section {
         }
     }
 
-    /// Pseudo-header fields are dropped.
     pub(crate) fn into_trailers(self, bytes_max: usize) -> Result<HeaderMap, StreamError> {
         if self.is_truncated || self.size > bytes_max {
             return Err(StreamError::Violation("the trailers are too large"));
         }
         self.check_fields()?;
+        if self.status.is_some() || self.has_request_pseudo_header() {
+            return Err(StreamError::Violation("the trailers have a pseudo-header"));
+        }
         Ok(self.fields)
     }
 

@@ -1,7 +1,7 @@
 //! The state that all handles of a connection share, and the connection's start and end.
 //!
-//! `receive`, `headers` and `control` handle the peer's frames. `send` schedules ours, and
-//! `streams` tracks each stream from open to closed.
+//! `receive`, `headers` and `control` handle the peer's frames. `send` schedules ours, `streams`
+//! tracks each stream from open to closed, and `windows` grants the peer its windows.
 
 mod control;
 mod headers;
@@ -11,6 +11,7 @@ mod receive;
 mod send;
 mod streams;
 mod wakeup;
+mod windows;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -19,6 +20,7 @@ use std::rc::Rc;
 use self::control::{PeerSettings, Ping};
 use self::headers::PartialBlock;
 use self::streams::Streams;
+pub(crate) use self::windows::Growth;
 use crate::config::Config;
 use crate::error::{ConnectionError, Reason, StreamError};
 use crate::frame::{PING, PREFACE, U31_MAX};
@@ -28,8 +30,8 @@ use crate::output::Output;
 use crate::token_bucket::TokenBucket;
 use crate::window::{DEFAULT_WINDOW, ReceiveWindow, SendWindow};
 
-/// The connection ends after this many streams were reset for the peer's errors. The count never
-/// falls, so at half of it the connection is replaced gracefully.
+/// A server closes after this many streams were reset for the peer's errors. The count never
+/// falls, so at half of it a connection is replaced gracefully.
 const STREAM_ERRORS_MAX: usize = 4096;
 /// Reading pauses while this many bytes of frames that the peer can provoke wait to be written.
 const PROVOKED_BYTES_MAX: usize = 128 * 1024;
@@ -65,6 +67,8 @@ pub(crate) struct State {
     pub(crate) config: Config,
     pub(crate) phase: Phase,
     pub(crate) error: Option<ConnectionError>,
+    /// The peer has sent GOAWAY with an error, or the connection ended with open streams.
+    pub(crate) has_failed: bool,
     pub(crate) peer: PeerSettings,
     pub(crate) ping: Ping,
     pub(crate) streams: Streams,
@@ -88,7 +92,10 @@ pub(crate) struct State {
     self_dependent: Option<u32>,
     decoder: Decoder,
     empty_frames: TokenBucket,
+    /// Limits the changes of the initial window, each of which visits every stream.
+    window_changes: TokenBucket,
     receive_window: ReceiveWindow,
+    pub(crate) growth: Growth,
 
     send_window: SendWindow,
     /// The keys of the streams that have a backlog and may send, in the order of their turns.
@@ -104,6 +111,7 @@ impl State {
             config,
             phase: Phase::Open,
             error: None,
+            has_failed: false,
             peer: PeerSettings::default(),
             ping: Ping::default(),
             streams: Streams::default(),
@@ -120,7 +128,9 @@ impl State {
             self_dependent: None,
             decoder: Decoder::default(),
             empty_frames: TokenBucket::default(),
+            window_changes: TokenBucket::default(),
             receive_window: ReceiveWindow::new(config.connection_window),
+            growth: Growth::default(),
             send_window: SendWindow::new(DEFAULT_WINDOW),
             send_queue: VecDeque::new(),
             provoked_bytes: 0,
@@ -197,6 +207,7 @@ impl State {
     /// Fails all streams with `error`. What they have received can still be read.
     pub(crate) fn end(&mut self, error: StreamError) {
         self.phase = Phase::Closed;
+        self.has_failed |= self.error.is_some() || self.streams.open_count() > 0;
         while let Some((_, key)) = self.streams.newest_open() {
             self.fail_stream(key, error);
         }

@@ -3,6 +3,8 @@
 mod against_h2;
 mod flow_control;
 mod frames;
+mod growth;
+mod isolation;
 
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
@@ -16,6 +18,7 @@ use crate::{Client, Config, Connection, Incoming, RequestLine, Stream};
 const CONFIG: Config = Config {
     streams_max: 10,
     stream_window: 70_000,
+    stream_window_max: 16 << 20,
     connection_window: 200_000,
     head_bytes_max: 60_000,
 };

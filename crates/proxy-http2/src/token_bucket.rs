@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// Events that may occur at once: ten times the stream limit.
+/// Events that may occur at once.
 const BURST: u32 = 1000;
 /// One more event is allowed after this time, which makes 100 a second.
 const REFILL: Duration = Duration::from_millis(10);
@@ -11,11 +11,20 @@ const REFILL: Duration = Duration::from_millis(10);
 #[derive(Debug, Default)]
 pub struct TokenBucket {
     spent: u32,
+    burst: u32,
     /// The time up to which tokens were refilled.
     refilled: Option<Instant>,
 }
 
 impl TokenBucket {
+    /// A bucket that allows `burst` events at once, if that is more than the default.
+    pub fn with_burst(burst: u32) -> Self {
+        Self {
+            burst,
+            ..Self::default()
+        }
+    }
+
     /// Takes a token; false if there is none.
     pub fn try_take(&mut self, now: Instant) -> bool {
         let since = self.refilled.unwrap_or(now);
@@ -26,7 +35,7 @@ impl TokenBucket {
             0 => now,
             _ => since + REFILL * due,
         });
-        let is_allowed = self.spent < BURST;
+        let is_allowed = self.spent < BURST.max(self.burst);
         self.spent += u32::from(is_allowed);
         is_allowed
     }

@@ -8,6 +8,7 @@ pub(crate) const DEFAULT_WINDOW: u32 = 65_535;
 /// How much the peer may still send.
 #[derive(Debug)]
 pub(crate) struct ReceiveWindow {
+    size: usize,
     remaining: usize,
     /// Consumed by the reader, and not yet returned to the peer.
     released: usize,
@@ -16,9 +17,19 @@ pub(crate) struct ReceiveWindow {
 impl ReceiveWindow {
     pub(crate) fn new(size: u32) -> Self {
         Self {
+            size: size as usize,
             remaining: size as usize,
             released: 0,
         }
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.size
+    }
+
+    /// The received bytes that have not been consumed.
+    pub(crate) fn unread(&self) -> usize {
+        self.size - self.remaining - self.released
     }
 
     /// Counts received bytes. False if they exceed the window.
@@ -28,12 +39,15 @@ impl ReceiveWindow {
         remaining.is_some()
     }
 
-    /// Counts consumed bytes. Returns the increment for a WINDOW_UPDATE if one is due.
+    /// Counts consumed bytes, and moves the size towards `target`: it can shrink only by
+    /// withholding those bytes. Returns the increment for a WINDOW_UPDATE if one is due.
     ///
     /// The threshold follows what remains rather than the full size, so that stalled streams, which
     /// hold part of the connection's window, cannot keep the rest from being returned.
-    pub(crate) fn release(&mut self, count: usize) -> Option<u32> {
-        self.released += count;
+    pub(crate) fn release(&mut self, count: usize, target: usize) -> Option<u32> {
+        let granted = self.size - self.released - count;
+        self.size = target.max(granted);
+        self.released = self.size - granted;
         if self.released == 0 || self.released < self.remaining / 2 {
             return None;
         }

@@ -9,19 +9,17 @@ use http::HeaderValue;
 use super::field::{Field, Name};
 use super::table::{FIRST_DYNAMIC, STATIC, TABLE_BYTES};
 use super::{huffman, integer};
-use crate::error::ConnectionError;
+use crate::error::{ConnectionError, Reason};
 
 /// A larger buffer for Huffman strings is not kept for the next block.
 const SCRATCH_BYTES_MAX: usize = 1024;
 
 static STATIC_FIELDS: LazyLock<Vec<Field>> = LazyLock::new(|| {
     let field = |(name, value): &(&str, &'static str)| {
-        let field =
-            Name::parse(name.as_bytes()).and_then(|name| Field::new(name, value.as_bytes()));
         Field {
             // Workers would contend for the reference count of an allocated value.
             value: HeaderValue::from_static(value),
-            ..field.expect("the static table is valid")
+            ..Field::new(Name::parse(name.as_bytes()), value.as_bytes())
         }
     };
     STATIC.iter().map(field).collect()
@@ -101,10 +99,11 @@ impl Decoder {
 
     fn literal(&mut self, input: &mut &[u8], index_bits: u32) -> Result<Field, ConnectionError> {
         let name = match integer::decode(input, index_bits).ok_or_else(invalid)? {
-            0 => Name::parse(string(input, &mut self.scratch).ok_or_else(invalid)?)?,
+            0 => Name::parse(string(input, &mut self.scratch).ok_or_else(invalid)?),
             index => self.get(index)?.name.clone(),
         };
-        Field::new(name, string(input, &mut self.scratch).ok_or_else(invalid)?)
+        let value = string(input, &mut self.scratch).ok_or_else(invalid)?;
+        Ok(Field::new(name, value))
     }
 
     fn evict(&mut self) {
@@ -130,5 +129,8 @@ fn string<'a, 'b: 'a>(input: &mut &'b [u8], scratch: &'a mut Vec<u8>) -> Option<
 }
 
 fn invalid() -> ConnectionError {
-    ConnectionError::protocol("a header block cannot be decoded")
+    ConnectionError {
+        reason: Reason::COMPRESSION_ERROR,
+        cause: "a header block cannot be decoded",
+    }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use super::field::is_connection_specific;
 use super::table::{FIRST_DYNAMIC, STATIC, TABLE_BYTES, field_size};
@@ -15,6 +15,9 @@ use super::{huffman, integer};
 /// Values from this length are Huffman-coded. nginx applies its limit of 8 KiB to the coded length,
 /// and closes the connection if it is exceeded.
 const HUFFMAN_BYTES_MIN: usize = 1024;
+/// A longer `Cookie` is split, to stay within servers' limits on the size of a field. A field for
+/// every cookie would exceed their limits on the number of fields, such as Node's 128.
+const COOKIE_BYTES_MAX: usize = 4000;
 
 /// The sending side of a connection's compression state.
 #[derive(Debug)]
@@ -146,6 +149,8 @@ impl FieldWriter<'_> {
             !name.bytes().any(|byte| byte.is_ascii_uppercase()),
             "{name}"
         );
+        // Some peers end the connection for padding (RFC 9113, 8.2.1), which a filter may add.
+        let value = value.trim_ascii();
         match is_secret(name, value) {
             true => self.add_secret(name.as_bytes(), value),
             false => self.encoder.encode(self.out, name.as_bytes(), value),
@@ -156,6 +161,9 @@ impl FieldWriter<'_> {
     pub fn forward(&mut self, name: &HeaderName, value: &HeaderValue) {
         if is_connection_specific(name, value.as_bytes()) {
             return;
+        }
+        if name == header::COOKIE {
+            return self.add_cookies(value.as_bytes());
         }
         match value.is_sensitive() {
             true => self.add_secret(name.as_str().as_bytes(), value.as_bytes()),
@@ -168,6 +176,20 @@ impl FieldWriter<'_> {
         for (name, value) in fields {
             self.forward(name, value);
         }
+    }
+
+    /// The receiver joins the fields with the separator at which they are split (RFC 9113, 8.2.3).
+    fn add_cookies(&mut self, mut rest: &[u8]) {
+        let is_separator = |pair: &[u8]| pair == b"; ";
+        while rest.len() > COOKIE_BYTES_MAX {
+            let last_within = rest[..COOKIE_BYTES_MAX].windows(2).rposition(is_separator);
+            let Some(at) = last_within.or_else(|| rest.windows(2).position(is_separator)) else {
+                break;
+            };
+            self.add("cookie", &rest[..at]);
+            rest = &rest[at + 2..];
+        }
+        self.add("cookie", rest);
     }
 
     fn add_secret(&mut self, name: &[u8], value: &[u8]) {

@@ -3,7 +3,6 @@
 use http::{HeaderName, HeaderValue, Method, header};
 
 use super::table::field_size;
-use crate::error::ConnectionError;
 
 /// A field name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,22 +14,21 @@ pub(crate) enum Name {
     Protocol,
     Status,
     Regular(HeaderName),
+    /// Not a name. The table still needs its length.
+    Invalid(usize),
 }
 
 impl Name {
-    pub(super) fn parse(name: &[u8]) -> Result<Self, ConnectionError> {
-        Ok(match name {
+    pub(super) fn parse(name: &[u8]) -> Self {
+        match name {
             b":method" => Self::Method,
             b":scheme" => Self::Scheme,
             b":authority" => Self::Authority,
             b":path" => Self::Path,
             b":protocol" => Self::Protocol,
             b":status" => Self::Status,
-            _ => Self::Regular(
-                HeaderName::from_lowercase(name)
-                    .map_err(|_| ConnectionError::protocol("a field name is invalid"))?,
-            ),
-        })
+            _ => HeaderName::from_lowercase(name).map_or(Self::Invalid(name.len()), Self::Regular),
+        }
     }
 
     pub(crate) fn as_bytes(&self) -> &[u8] {
@@ -42,13 +40,15 @@ impl Name {
             Self::Protocol => b":protocol",
             Self::Status => b":status",
             Self::Regular(name) => name.as_str().as_bytes(),
+            Self::Invalid(_) => b":invalid",
         }
     }
 }
 
-/// What is wrong with a field, where that concerns only its stream.
+/// What is wrong with a field. It concerns only its stream (RFC 9113, 8.1.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Defect {
+    InvalidValue,
     InvalidPseudoValue,
     ConnectionSpecific,
     QuoteInName,
@@ -67,16 +67,21 @@ pub(crate) struct Field {
 }
 
 impl Field {
-    pub(super) fn new(name: Name, value: &[u8]) -> Result<Self, ConnectionError> {
-        let invalid = || ConnectionError::protocol("a field value is invalid");
-        let size = field_size(name.as_bytes(), value);
+    pub(super) fn new(name: Name, value: &[u8]) -> Self {
+        let size = match name {
+            Name::Invalid(length) => length + field_size(&[], value),
+            _ => field_size(name.as_bytes(), value),
+        };
         let (text, defect) = match &name {
             Name::Regular(name) => {
                 let trimmed = trim(value);
                 let padding = (trimmed.len() < value.len()).then_some(Defect::PaddedValue);
                 (trimmed, name_defect(name, value).or(padding))
             }
-            Name::Method if Method::from_bytes(value).is_err() => return Err(invalid()),
+            Name::Invalid(_) => (&[][..], None),
+            Name::Method if Method::from_bytes(value).is_err() => {
+                (&[][..], Some(Defect::InvalidPseudoValue))
+            }
             // It becomes an `Upgrade` field, which may be a list.
             Name::Protocol if value.split(|byte| *byte == b' ').all(is_pseudo_value) => {
                 (value, None)
@@ -84,12 +89,16 @@ impl Field {
             _ if is_pseudo_value(value) => (value, None),
             _ => (&[][..], Some(Defect::InvalidPseudoValue)),
         };
-        Ok(Self {
+        let (value, defect) = match HeaderValue::from_bytes(text) {
+            Ok(value) => (value, defect),
+            Err(_) => (HeaderValue::from_static(""), Some(Defect::InvalidValue)),
+        };
+        Self {
             name,
-            value: HeaderValue::from_bytes(text).map_err(|_| invalid())?,
+            value,
             size,
             defect,
-        })
+        }
     }
 }
 

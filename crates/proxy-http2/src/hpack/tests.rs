@@ -111,6 +111,18 @@ proptest! {
         prop_assert_eq!(decoded, input);
     }
 
+    #[test]
+    fn long_cookies_are_split_into_few_fields_without_loss(sizes in vec((0_usize..6000, 0_usize..12), 1..40)) {
+        let cookies: Vec<_> = sizes.iter().map(|(size, shift)| format!("a={}", "b".repeat(size >> shift))).collect();
+        let (joined, mut block) = (cookies.join("; "), Vec::new());
+        Encoder::default().start_block(&mut block).forward(&http::header::COOKIE, &joined.parse().unwrap());
+        let fields = decode(&mut Decoder::default(), &block).unwrap();
+        let values: Vec<_> = fields.iter().map(|(_, value)| str::from_utf8(value).unwrap()).collect();
+        prop_assert!(values.iter().all(|value| value.len() <= 4000 || !value.contains(';')));
+        prop_assert!(values.len() <= 1 + joined.len() / 1990);
+        prop_assert_eq!(values.join("; "), joined);
+    }
+
     /// The values have equal ends, so their hashes collide.
     #[test]
     fn the_tables_stay_in_step(

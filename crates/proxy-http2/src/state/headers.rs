@@ -2,6 +2,7 @@
 
 use super::inbound::Expected;
 use super::{Phase, Role, State};
+use crate::config::BlockLimits;
 use crate::error::{ConnectionError, Reason, StreamError};
 use crate::frame::{self, CONTINUATION, END_HEADERS, END_STREAM, Frame, WITH_PRIORITY};
 use crate::section::Section;
@@ -66,12 +67,12 @@ impl State {
             ));
         }
         block.frames += 1;
-        if block.frames > self.config.block_frames_max() {
+        if block.frames > self.block_limits().frames() {
             return Err(ConnectionError::overload(
                 "a header block has too many frames",
             ));
         }
-        if block.bytes.len() + frame.payload.len() > self.config.block_bytes_max() {
+        if block.bytes.len() + frame.payload.len() > self.block_limits().wire_bytes {
             self.blame_size(frame.stream);
             return Err(ConnectionError::overload("a header block is far too large"));
         }
@@ -99,11 +100,19 @@ impl State {
         )
     }
 
+    fn block_limits(&self) -> BlockLimits {
+        match self.role {
+            Role::Server => self.config.request_limits(),
+            Role::Client => self.config.response_limits(),
+        }
+    }
+
     fn on_block(&mut self, start: BlockStart, block: &[u8]) -> Result<(), ConnectionError> {
         self.blocks += 1;
         self.empty_frames.refund();
         let mut section = Section::default();
-        section.decode(&mut self.decoder, block, &self.config)?;
+        let limits = self.block_limits();
+        section.decode(&mut self.decoder, block, limits)?;
         if start.depends_on_itself || self.self_dependent == Some(start.stream) {
             section.fail(SELF_DEPENDENCY);
         }
@@ -112,17 +121,20 @@ impl State {
             return self.on_request(start, section);
         }
         let Some(key) = self.stream_for(id)? else {
-            // A response or trailers may have been in flight when we reset the stream.
-            return match section.has_method() {
-                true => Err(ConnectionError::protocol("a request reuses a stream id")),
-                false => Ok(()),
+            if self.role == Role::Client || !section.is_request() {
+                return self.on_closed_stream(id);
+            }
+            // RFC 9113, 5.1 and 5.1.1.
+            let reason = match self.streams.take_ended_by_peer(id) {
+                true => Reason::STREAM_CLOSED,
+                false => Reason::PROTOCOL_ERROR,
             };
+            let cause = "a request reuses a stream id";
+            return Err(ConnectionError { reason, cause });
         };
         let inbound = &mut self.streams[key].inbound;
         if inbound.is_ended() {
-            return Err(ConnectionError::protocol(
-                "HEADERS follow the end of their stream",
-            ));
+            return self.on_frame_after_end(id);
         }
         if let Err(error) =
             inbound.on_section(section, start.end_stream, self.config.head_bytes_max)

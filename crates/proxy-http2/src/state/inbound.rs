@@ -8,6 +8,7 @@ use http::{HeaderMap, Method, StatusCode};
 
 use super::wakeup::Wakeup;
 use crate::error::StreamError;
+use crate::growth::Meter;
 use crate::message::Response;
 use crate::section::Section;
 use crate::window::ReceiveWindow;
@@ -37,6 +38,12 @@ pub(crate) struct Inbound {
     pub(super) window: ReceiveWindow,
     /// Received data that still counts against the windows.
     pub(super) unreleased: usize,
+    /// What the window has borrowed from the budget.
+    pub(super) loan: usize,
+    /// Only a long body has one.
+    pub(super) meter: Option<Box<Meter>>,
+    /// Received data that the meter has not counted yet.
+    pub(super) unmeasured: usize,
     interim: VecDeque<Response>,
     interim_bytes: usize,
     response: Option<Response>,
@@ -54,6 +61,9 @@ impl Inbound {
             expected,
             window: ReceiveWindow::new(window),
             unreleased: 0,
+            loan: 0,
+            meter: None,
+            unmeasured: 0,
             interim: VecDeque::new(),
             interim_bytes: 0,
             response: None,
@@ -67,6 +77,14 @@ impl Inbound {
     /// Whether the peer has ended the stream.
     pub(crate) fn is_ended(&self) -> bool {
         matches!(self.expected, Expected::Nothing)
+    }
+
+    /// The bytes that have yet to arrive, if a length was declared.
+    pub(super) fn remaining_length(&self) -> Option<usize> {
+        match self.expected {
+            Expected::Body(Some(length)) => Some(length.try_into().unwrap_or(usize::MAX)),
+            _ => None,
+        }
     }
 
     /// Whether the stream has ended, and all its data and trailers have been taken.
@@ -137,6 +155,7 @@ impl Inbound {
             self.end()?;
         }
         if self.piece.len() + data.len() > PIECE_BYTES {
+            self.piece.shrink_to_fit();
             self.pieces.push_back(mem::take(&mut self.piece));
         }
         self.piece.extend_from_slice(data);

@@ -3,7 +3,7 @@
 use std::mem;
 use std::time::Instant;
 
-use super::{Phase, State};
+use super::{Phase, Role, State};
 use crate::error::{ConnectionError, Reason, StreamError};
 use crate::frame::{
     self, CONTINUATION, DATA, END_STREAM, Frame, GOAWAY, HEADERS, PING, PRIORITY, PUSH_PROMISE,
@@ -79,8 +79,8 @@ impl State {
             (HEADERS, 1..) => self.on_headers(frame),
             (PRIORITY, 1..) => self.on_priority(frame),
             (RST_STREAM, 1..) => self.on_reset(frame),
-            (SETTINGS, 0) => self.on_settings(frame),
-            (PING, 0) => self.on_ping(frame),
+            (SETTINGS, 0) => self.on_settings(frame, now),
+            (PING, 0) => self.on_ping(frame, now),
             (GOAWAY, 0) => self.on_goaway(frame),
             (WINDOW_UPDATE, _) => self.on_window_update(frame),
             (PUSH_PROMISE, _) => invalid("server push is disabled"),
@@ -99,10 +99,10 @@ impl State {
         let (id, length) = (frame.stream, frame.payload.len());
         let (data, end_stream) = (frame.unpadded()?, frame.has(END_STREAM));
         // Some peers send an empty frame for each flush or as a heartbeat. In bulk they are an
-        // attack (CVE-2019-9518).
+        // attack (CVE-2019-9518), but one response must not end the connection of other requests.
         if !data.is_empty() {
             self.empty_frames.refund();
-        } else if !end_stream && !self.empty_frames.try_take(now()) {
+        } else if !end_stream && self.role == Role::Server && !self.empty_frames.try_take(now()) {
             return Err(ConnectionError::overload("too many empty DATA frames"));
         }
         let key = self.stream_for(id)?;
@@ -113,13 +113,12 @@ impl State {
         }
         let Some(key) = key else {
             self.release_connection(length);
-            return self.on_closed_data(id);
+            return self.on_closed_stream(id);
         };
         let stream = &mut self.streams[key];
         if stream.inbound.is_ended() {
-            return Err(ConnectionError::protocol(
-                "DATA follows the end of its stream",
-            ));
+            self.release_connection(length);
+            return self.on_frame_after_end(id);
         }
         let received = match stream.inbound.window.try_take(length) {
             true => (stream.inbound.on_data(data, end_stream))
@@ -143,14 +142,17 @@ impl State {
             // With less of the window left, bytes that were consumed earlier may now be due.
             self.release_connection(0);
         }
+        if !end_stream {
+            self.measure(key, data.len(), now);
+        }
         self.close_if_done(key);
         Ok(())
     }
 
-    /// DATA may have been in flight when we reset its stream, but not after the peer ended it.
-    fn on_closed_data(&mut self, id: u32) -> Result<(), ConnectionError> {
+    /// A frame may have been in flight when we reset its stream, but not after the peer ended it.
+    pub(super) fn on_closed_stream(&mut self, id: u32) -> Result<(), ConnectionError> {
         match self.streams.take_ended_by_peer(id) {
-            true => self.stream_error(id, Reason::STREAM_CLOSED, StreamError::Closed),
+            true => self.on_frame_after_end(id),
             false => Ok(()),
         }
     }

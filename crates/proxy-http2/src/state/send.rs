@@ -43,6 +43,7 @@ impl State {
             }
             write(fields);
         });
+        self.grow_in_advance(key);
         Ok(key)
     }
 
@@ -88,6 +89,9 @@ impl State {
     }
 
     pub(crate) fn send_trailers(&mut self, key: usize, trailers: HeaderMap) {
+        if self.peer.rejects_trailers {
+            return self.send_data(key, &[], true);
+        }
         let stream = &mut self.streams[key];
         stream.outbound.is_ended = true;
         if !stream.outbound.backlog.is_empty() {

@@ -10,7 +10,7 @@ use slab::Slab;
 
 use super::inbound::{Expected, Inbound};
 use super::outbound::Outbound;
-use super::{Phase, Role, STREAM_ERRORS_MAX, State};
+use super::{Role, STREAM_ERRORS_MAX, State};
 use crate::error::{ConnectionError, Reason, StreamError};
 
 /// A table for more streams than this is freed when the connection becomes idle.
@@ -153,7 +153,8 @@ impl State {
         error: StreamError,
     ) -> Result<(), ConnectionError> {
         self.stream_errors += 1;
-        if self.stream_errors > STREAM_ERRORS_MAX {
+        // A server can cause errors only on the streams that its client opens.
+        if self.role == Role::Server && self.stream_errors > STREAM_ERRORS_MAX {
             return Err(ConnectionError::overload("too many stream errors"));
         }
         self.output.reset(id, reason);
@@ -161,6 +162,12 @@ impl State {
             self.fail_stream(key, error);
         }
         Ok(())
+    }
+
+    /// Handles DATA or HEADERS on a stream that the peer has ended (RFC 9113, 5.1).
+    pub(super) fn on_frame_after_end(&mut self, id: u32) -> Result<(), ConnectionError> {
+        let error = StreamError::Violation("a frame follows the end of its stream");
+        self.stream_error(id, Reason::STREAM_CLOSED, error)
     }
 
     /// Closes an open stream, and discards its backlog.
@@ -202,6 +209,7 @@ impl State {
         if stream.handles > 0 {
             return;
         }
+        self.growth.set_stream_loan(&mut stream.inbound.loan, 0);
         let unreleased = std::mem::take(&mut stream.inbound.unreleased);
         if stream.is_open {
             stream.inbound.discard();
@@ -211,27 +219,5 @@ impl State {
             self.streams.all.remove(key);
         }
         self.release_connection(unreleased);
-    }
-
-    /// Lets the peer send `count` more bytes on a stream.
-    pub(crate) fn release(&mut self, key: usize, count: usize) {
-        let stream = &mut self.streams[key];
-        let count = count.min(stream.inbound.unreleased);
-        stream.inbound.unreleased -= count;
-        if stream.is_open
-            && !stream.inbound.is_ended()
-            && let Some(increment) = stream.inbound.window.release(count)
-        {
-            self.output.window_update(stream.id, increment);
-        }
-        self.release_connection(count);
-    }
-
-    pub(super) fn release_connection(&mut self, count: usize) {
-        if self.phase != Phase::Closed
-            && let Some(increment) = self.receive_window.release(count)
-        {
-            self.output.window_update(0, increment);
-        }
     }
 }

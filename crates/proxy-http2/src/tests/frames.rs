@@ -16,7 +16,7 @@ fn encode(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&header(kind, flags, stream, payload.len())[..], payload].concat()
 }
 
-fn receive(connection: &Connection, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+pub(super) fn receive(connection: &Connection, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     connection.receive(&encode(kind, flags, stream, payload), Instant::now);
 }
 
@@ -113,6 +113,32 @@ fn a_flood_of_interim_responses_is_dropped() {
         other => panic!("{other:?}"),
     };
     assert!((1000..10_000).contains(&(0..).take_while(is_interim).count()));
+}
+
+#[test]
+fn a_flood_of_window_size_changes_ends_the_connection() {
+    let (server, now) = (Pair::new().far, Instant::now());
+    let changes = [1, 2].map(|size| encode(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, size]));
+    server.receive(&changes.concat().repeat(600), || now);
+    assert_eq!(server.error().unwrap().reason, Reason::ENHANCE_YOUR_CALM);
+}
+
+#[test]
+fn nginx_gets_no_request_trailers() {
+    for (frame_size, last_frame) in [(0xff, DATA), (0x7f, HEADERS)] {
+        let (connection, client) = Connection::client(CONFIG);
+        let settings = [
+            [0, 3, 0, 0, 0, 128],
+            [0, 4, 0, 1, 0, 0],
+            [0, 5, 0, frame_size, 0xff, 0xff],
+        ];
+        receive(&connection, SETTINGS, 0, 0, settings.as_flattened());
+        let request = client.send_request(POST, false, |_| ()).unwrap();
+        take_output(&connection);
+        let trailers = [(http::header::ETAG, 1.into())].into_iter().collect();
+        request.finish(Some(trailers)).unwrap();
+        assert_eq!(take_output(&connection)[3], last_frame);
+    }
 }
 
 /// Frames that are mostly well-formed, so that a connection gets far.

@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use proxy_config::compiled::ClientTimeouts;
+use proxy_config::compiled::{ClientTimeouts, Http2Options, Protocol};
 use proxy_http2::{Config, Connection, Incoming, Reason, Request, TokenBucket};
 use tokio::time::Instant;
 
@@ -29,24 +29,13 @@ use crate::http::inbound::peer::Peer;
 use crate::http::request::connection::ConnectionInfo;
 use crate::net::io::Stream;
 use crate::net::timer::{Elapsed, Timer, earlier};
-use crate::protocol::http2::Transport;
 use crate::protocol::http2::keepalive::ping_timeout;
+use crate::protocol::http2::{Transport, settings};
 use crate::stats::rejection::RejectReason;
 
-/// The limit of concurrent streams per connection (Envoy's recommendation for edge proxies).
-const CONCURRENT_STREAMS_MAX: u32 = 100;
-/// Streams that the client has reset may still be winding down. Above this total it opens and
-/// resets them faster than they finish, and the connection is closed.
-const STREAM_TASKS_MAX: usize = 4 * CONCURRENT_STREAMS_MAX as usize;
-/// How far a request body may run ahead of its upstream. This bounds the memory of one upload.
-const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
-/// The window for all request bodies of a connection. It is smaller than the sum of the stream
-/// windows, so many uploads to a slow upstream stall together (Envoy's recommendation for edge
-/// proxies).
-const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
-/// The same on the service port. Its streams belong to different clients, so those that stall must
-/// not hold up the others.
-const PEER_CONNECTION_WINDOW_BYTES: u32 = CONCURRENT_STREAMS_MAX * STREAM_WINDOW_BYTES;
+/// How many new streams are started before the others run.
+const ACCEPT_BATCH: usize = 100;
+const SPARE_TIMERS_MAX: usize = 100;
 /// A stream that the client resets within this time, before its response starts, is wasted work.
 const RAPID_RESET_WINDOW: Duration = Duration::from_secs(1);
 /// How long a closed connection lingers for a client that is still reading (nginx's
@@ -57,6 +46,8 @@ const LINGER_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct Http2Connection {
     info: ConnectionInfo,
+    /// The listener's settings when the connection was accepted.
+    options: Http2Options,
     /// The caller, on the service port.
     service_peer: Option<Rc<Peer>>,
     /// When the connection was ready for its first request.
@@ -82,8 +73,13 @@ struct ConnectionState {
 
 impl Http2Connection {
     pub(super) fn new(info: ConnectionInfo, accepted: Instant) -> Self {
+        let options = match &info.listener.active().config.protocol {
+            Protocol::Http(http) => http.http2,
+            _ => Http2Options::default(),
+        };
         Self {
             info,
+            options,
             service_peer: None,
             accepted,
             state: ConnectionState {
@@ -103,6 +99,21 @@ impl Http2Connection {
             service_peer: Some(peer),
             ..Self::new(info, accepted)
         }
+    }
+
+    fn config(&self) -> Config {
+        let routing = self.info.worker.routing();
+        let head_bytes_max = self.info.listener.head_size(&routing.config.defaults).bytes;
+        match self.service_peer {
+            Some(_) => settings::shared(self.options, head_bytes_max),
+            None => settings::for_client(self.options, head_bytes_max),
+        }
+    }
+
+    /// Streams that the client has reset may still be winding down. Above this total it opens and
+    /// resets them faster than they finish, and the connection is closed.
+    fn stream_tasks_max(&self) -> usize {
+        2 * (self.options.max_concurrent_streams as usize + ACCEPT_BATCH)
     }
 
     /// Whether the client should send its next requests on another connection.
@@ -125,7 +136,7 @@ impl Http2Connection {
         let since = self.state.idle_since.get()?;
         let timeouts = self.timeouts();
         let has_unsent = self.state.has_unsent.get();
-        let idle = if has_unsent {
+        let idle = if has_unsent && !timeouts.stream_idle.is_zero() {
             timeouts.stream_idle
         } else if self.state.has_served.get() {
             timeouts.idle
@@ -169,7 +180,7 @@ impl Http2Connection {
 
     fn put_timer(&self, timer: Timer) {
         let mut timers = self.spare_timers.borrow_mut();
-        if timers.len() < CONCURRENT_STREAMS_MAX as usize {
+        if timers.len() < SPARE_TIMERS_MAX {
             timers.push(timer);
         }
     }
@@ -230,18 +241,18 @@ enum CloseReason {
 
 /// Serves an HTTP/2 connection until it closes.
 pub(super) async fn serve(client: Rc<Http2Connection>, io: Stream, timer: &mut Timer) {
-    let mut config = config(client.info.worker.routing().config.defaults.max_head_bytes);
-    if client.service_peer.is_some() {
-        config.connection_window = PEER_CONNECTION_WINDOW_BYTES;
-    }
-    let mut transport = Transport::new(Connection::server(config), io);
+    let mut transport = Transport::new(Connection::server(client.config()), io);
     let keepalive = ping_timeout(
         transport.connection.pinger(),
         client.info.listener.keepalive(),
         transport.activity.clone(),
     );
     let mut streams = StreamSet::new();
-    let mut stats = StreamStats::default();
+    let mut stats = StreamStats {
+        // A client may cancel all its streams at once.
+        resets: TokenBucket::with_burst(client.options.max_concurrent_streams * 5 / 4),
+        ..StreamStats::default()
+    };
     let mut parked = None;
     let driving = poll_fn(|cx| {
         let start = |request, stream| {
@@ -285,15 +296,6 @@ pub(super) async fn serve(client: Rc<Http2Connection>, io: Stream, timer: &mut T
     }
 }
 
-fn config(head_bytes_max: usize) -> Config {
-    Config {
-        streams_max: CONCURRENT_STREAMS_MAX,
-        stream_window: STREAM_WINDOW_BYTES,
-        connection_window: CONNECTION_WINDOW_BYTES,
-        head_bytes_max,
-    }
-}
-
 /// Reads the client's frames, runs the streams that can make progress, and writes their frames.
 fn poll_connection<S>(
     cx: &mut Context<'_>,
@@ -314,7 +316,7 @@ where
     while has_more {
         has_more = accept(client, connection, streams, &start);
         streams.poll(cx, |outcome| stats.record(outcome));
-        if stats.is_abuse || streams.len() > STREAM_TASKS_MAX {
+        if stats.is_abuse || streams.len() > client.stream_tasks_max() {
             return Poll::Ready(CloseReason::Abuse);
         }
     }
@@ -340,14 +342,14 @@ where
 }
 
 /// Starts new streams, and returns whether there may be more. It takes a limited number, so that
-/// those that the client has already reset finish before they can exceed [`STREAM_TASKS_MAX`].
+/// those that the client has already reset finish before they can exceed the limit of tasks.
 fn accept<S: Future>(
     client: &Http2Connection,
     connection: &Connection,
     streams: &mut StreamSet<S>,
     start: impl Fn(Request, proxy_http2::Stream) -> Pin<Box<S>>,
 ) -> bool {
-    for _ in 0..CONCURRENT_STREAMS_MAX {
+    for _ in 0..ACCEPT_BATCH {
         match connection.accept() {
             Some(Incoming::Request(request, stream)) => {
                 client.state.has_served.set(true);

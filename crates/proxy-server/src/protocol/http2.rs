@@ -9,6 +9,7 @@ mod opener;
 pub(crate) mod preface;
 mod response_reader;
 mod response_writer;
+pub(crate) mod settings;
 mod transport;
 pub(crate) mod tunnel;
 

@@ -1,15 +1,13 @@
 //! HTTP/2 protocol violations: whether the stream or the connection ends, and with which error
 //! code.
-//!
-//! RFC 9113, 5.4 allows PROTOCOL_ERROR in place of a more specific code.
 
-use h2::{Reason, server};
+use h2::Reason;
 
 use crate::harness::{Backend, TestProxy, config, eventually};
 use crate::http2::{
     ACK, CONTINUATION, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, GOAWAY, HEADERS, PING,
-    RST_STREAM, Raw, SETTINGS, WINDOW_UPDATE, block, block_frames, packed, read_all, read_response,
-    request_to, send_text, upstream,
+    RST_STREAM, Raw, SETTINGS, WINDOW_UPDATE, block, block_frames, packed, read_response,
+    request_to,
 };
 
 const PRIORITY: u8 = 2;
@@ -53,7 +51,7 @@ fn case(name: &'static str, reason: Reason, frame: Frame) -> Case {
 }
 
 fn field_block_errors() -> Vec<Case> {
-    let reason = Reason::PROTOCOL_ERROR;
+    let reason = Reason::COMPRESSION_ERROR;
     let padding = get_followed_by(&[0, 1, b'a', 0x82, 0xff, 0xff]);
     vec![
         case("4.3 no such field", reason, get_followed_by(&[0xff, 0x20])),
@@ -65,12 +63,12 @@ fn field_block_errors() -> Vec<Case> {
 }
 
 fn frame_size_errors() -> Vec<Case> {
-    let reason = Reason::PROTOCOL_ERROR;
+    let reason = Reason::FRAME_SIZE_ERROR;
     let too_large = frame(DATA, 0, 1, &[0; 16_385]);
     let priority = frame(HEADERS, COMPLETE | WITH_PRIORITY, 1, &[0; 3]);
     let padded = vec![open_post(), frame(DATA, PADDED, 1, &[])];
     vec![
-        case("4.2 too large", Reason::FRAME_SIZE_ERROR, too_large),
+        case("4.2 too large", reason, too_large),
         ("6.1 no length of padding", reason, padded),
         case("6.2 half a priority", reason, priority),
         case("6.3", reason, frame(PRIORITY, 0, 1, &[0; 4])),
@@ -91,7 +89,7 @@ fn flow_control_errors() -> Vec<Case> {
     let reason = Reason::FLOW_CONTROL_ERROR;
     let more = frame(WINDOW_UPDATE, 0, 0, &[0x7f, 0xff, 0xff, 0xff]);
     vec![
-        case("6.5.2 initial", Reason::PROTOCOL_ERROR, setting(4, 1 << 31)),
+        case("6.5.2 initial", reason, setting(4, 1 << 31)),
         case("6.9.1 overflow", reason, more),
     ]
 }
@@ -100,8 +98,6 @@ fn protocol_errors() -> Vec<Case> {
     let reason = Reason::PROTOCOL_ERROR;
     let get = block(&GET);
     let padded = vec![open_post(), frame(DATA, PADDED, 1, &[9, 0])];
-    let after_end_stream =
-        |kind, payload: &[u8]| vec![get_followed_by(&[]), frame(kind, COMPLETE, 1, payload)];
     let between = vec![
         frame(HEADERS, END_STREAM, 1, &get),
         frame(PING, 0, 0, &[0; 8]),
@@ -111,16 +107,6 @@ fn protocol_errors() -> Vec<Case> {
             "5.1 DATA on an idle stream",
             reason,
             frame(DATA, 0, 1, b"x"),
-        ),
-        (
-            "5.1 DATA after END_STREAM",
-            reason,
-            after_end_stream(DATA, b"x"),
-        ),
-        (
-            "5.1 HEADERS after END_STREAM",
-            reason,
-            after_end_stream(HEADERS, &[]),
         ),
         case(
             "5.1.1 even stream",
@@ -180,6 +166,11 @@ async fn a_stream_error_resets_only_the_stream() {
     let trailers = |fields| frame(HEADERS, COMPLETE, 1, &block(fields));
     let one_field = |size| block_frames(1, END_STREAM, &block(&[("a", &"x".repeat(size))]));
     let cases = [
+        (
+            "6.9 zero increment",
+            vec![frame(WINDOW_UPDATE, 0, 1, &[0; 4])],
+        ),
+        ("8.1 pseudo-header", vec![trailers(&[(":path", "/")])]),
         ("8.2.1 a quote in a name", vec![trailers(&[("a\"", "b")])]),
         (
             "8.1 no end",
@@ -204,19 +195,19 @@ async fn a_stream_error_resets_only_the_stream() {
 }
 
 #[tokio::test]
-async fn a_pseudo_field_in_trailers_is_never_forwarded() {
-    let backend = upstream(server::Builder::new(), |(request, respond), _| async move {
-        let (_, trailers) = read_all(&mut request.into_body()).await.unwrap();
-        send_text(respond, format!("{trailers:?}"));
-    })
-    .await;
-    let proxy = TestProxy::start(&config("", "http: h2", &[backend.address])).await;
-    let mut raw = Raw::connect(proxy.address("edge")).await;
-    let trailers = block(&[(":path", "/evil"), ("a", "b")]);
-    raw.send(&[open_post(), frame(HEADERS, COMPLETE, 1, &trailers)])
-        .await;
-    let seen = raw.until(DATA).await.unwrap().payload;
-    assert_eq!(String::from_utf8(seen).unwrap(), r#"Some({"a": "b"})"#);
+async fn a_frame_after_the_end_of_a_request_resets_only_its_stream() {
+    let (proxy, _backend) = start_proxy().await;
+    for more in [
+        frame(DATA, END_STREAM, 1, b"x"),
+        frame(HEADERS, COMPLETE, 1, &block(&[("a", "b")])),
+    ] {
+        let mut raw = Raw::connect(proxy.address("edge")).await;
+        raw.send(&[get_followed_by(&[]), more]).await;
+        let reset = raw.until(RST_STREAM).await.expect("a reset");
+        assert_eq!((reset.stream, reset.code()), (1, Reason::STREAM_CLOSED));
+        raw.get(3, &GET).await;
+        assert_eq!(raw.until(HEADERS).await.expect("a response").stream, 3);
+    }
 }
 
 #[tokio::test]
@@ -354,7 +345,7 @@ async fn an_error_after_an_unread_body_is_logged_as_a_downstream_protocol_error(
     proxy
         .wait_for_metric("cluster_upstream_rq_pending_active", "", 1.0)
         .await;
-    let trailers = frame(HEADERS, COMPLETE, 3, &block(&[("connection", "close")]));
+    let trailers = frame(HEADERS, COMPLETE, 3, &block(&GET));
     raw.send(&[frame(DATA, 0, 3, b"x"), trailers]).await;
     raw.until(RST_STREAM).await.expect("a reset");
     eventually("the log", || proxy.log.lines().len() == 1).await;
@@ -374,6 +365,7 @@ async fn requests_ended_by_a_client_error_are_logged_as_a_downstream_protocol_er
         (whole(), connection_error()),
         (open_post(), connection_error()),
         (whole(), stream_error),
+        (whole(), (frame(DATA, END_STREAM, 1, b"x"), RST_STREAM)),
     ];
     for (request, (bad_frame, expected_kind)) in cases {
         let mut raw = Raw::connect(proxy.address("edge")).await;
@@ -387,7 +379,7 @@ async fn requests_ended_by_a_client_error_are_logged_as_a_downstream_protocol_er
             .wait_for_metric("http_downstream_rq_active", "", 0.0)
             .await;
     }
-    eventually("the log", || proxy.log.lines().len() == 3).await;
+    eventually("the log", || proxy.log.lines().len() == 4).await;
     for line in proxy.log.lines() {
         assert_eq!(
             (&line["flags"], &line["status"]),
@@ -436,6 +428,7 @@ async fn a_response_with_invalid_trailers_is_aborted() {
     let cases = [
         block(&[("connection", "close")]),
         block(&[("a\"", "b")]),
+        block(&[(":status", "200")]),
         packed(20),
         packed(60),
         block(&[("a", &"x".repeat(210_000))]),
@@ -448,17 +441,6 @@ async fn a_response_with_invalid_trailers_is_aborted() {
         let result = read_response(response).await;
         assert!(!result.is_ok_and(|it| it.status != 502), "{number}");
     }
-}
-
-#[tokio::test]
-async fn a_pseudo_field_in_response_trailers_is_never_forwarded() {
-    let trailers = block(&[(":status", "500"), ("a", "b")]);
-    let (proxy, _backend) = responding(Vec::new(), trailers, "").await;
-    let mut raw = Raw::connect(proxy.address("edge")).await;
-    raw.get(1, &GET).await;
-    raw.until(DATA).await.unwrap();
-    // A literal with a new name, and two strings of one byte each.
-    assert_eq!(raw.until(HEADERS).await.unwrap().payload.len(), 5);
 }
 
 #[tokio::test]

@@ -170,18 +170,24 @@ async fn empty_data_frames_are_limited_by_rate() {
 
 #[tokio::test]
 async fn more_streams_than_allowed_are_refused_one_by_one() {
-    let (proxy, _backend) = silent().await;
+    let (proxy, _backend) = waiting().await;
     let mut raw = Raw::connect(proxy.address("edge")).await;
-    let frames: Vec<_> = (0..101).map(|n| get(2 * n + 1)).collect();
+    let frames: Vec<_> = (0..1025).map(|n| get(2 * n + 1)).collect();
     raw.send(&frames).await;
     let refused = raw.until(RST_STREAM).await.unwrap();
     assert_eq!(
         (refused.stream, refused.code()),
-        (201, Reason::REFUSED_STREAM)
+        (2049, Reason::REFUSED_STREAM)
     );
     proxy
-        .wait_for_metric("http_downstream_rq_active", "", 100.0)
+        .wait_for_metric("http_downstream_rq_active", "", 1024.0)
         .await;
+    let cancellations: Vec<_> = (0..1024).map(|n| cancel(2 * n + 1)).collect();
+    raw.send(&cancellations).await;
+    proxy
+        .wait_for_metric("http_downstream_rq_active", "", 0.0)
+        .await;
+    assert!(raw.round_trip().await, "cancelling them all is no flood");
 }
 
 #[tokio::test]
@@ -257,6 +263,9 @@ async fn a_malformed_head_resets_only_its_stream() {
         with(("keep-alive", "1")),
         with(("proxy-connection", "close")),
         with(("upgrade", "websocket")),
+        with((":unknown", "x")),
+        with(("Upper", "x")),
+        with(("a", "\x01")),
         with(("te", "gzip")),
         with((":protocol", "websocket")),
     ];
@@ -278,12 +287,6 @@ async fn a_malformed_head_resets_only_its_stream() {
     proxy
         .wait_for_metric("http_downstream_rq_refused_total", "malformed_head", count)
         .await;
-    // An invalid field name is a connection error.
-    for name in [":unknown", "Upper"] {
-        let mut raw = Raw::connect(proxy.address("edge")).await;
-        raw.get(1, &with((name, "x"))).await;
-        expect_goaway(&mut raw, Reason::PROTOCOL_ERROR).await;
-    }
 }
 
 #[tokio::test]

@@ -112,8 +112,8 @@ async fn translates_an_http1_request_to_http2() {
     let expected = [
         "GET http://shop:8/p?q",
         "x-b: 2",
-        "x-forwarded-for: 127.0.0.1",
         "x-forwarded-proto: http",
+        "x-forwarded-for: 127.0.0.1",
         "te: trailers",
     ];
     assert_eq!(seen, expected);
@@ -150,7 +150,9 @@ async fn trailers_pass_in_both_directions_for_both_versions() {
 
 #[tokio::test]
 async fn a_connection_is_shared_up_to_the_lower_stream_limit() {
-    for (theirs, requests, connections) in [(250, 150, 2), (3, 8, 3)] {
+    for (ours, theirs, requests, connections) in
+        [(100, 250, 150, 2), (1000, 250, 150, 1), (100, 3, 8, 3)]
+    {
         let all = Arc::new(Barrier::new(requests));
         let opened = Arc::new(AtomicUsize::new(0));
         let mut builder = server::Builder::new();
@@ -165,14 +167,13 @@ async fn a_connection_is_shared_up_to_the_lower_stream_limit() {
             }
         })
         .await;
-        let proxy = start_proxy(&backend, "", "").await;
-        // Up to 100 requests share one downstream connection, and so one worker. The first request
-        // goes ahead, so that the upstream's limit is known.
-        let mut first = Client::connect(proxy.address("edge")).await;
-        let mut second = Client::connect(proxy.address("edge")).await;
+        let limit = format!("http2: {{ max_concurrent_streams: {ours} }}");
+        let proxy = start_proxy(&backend, "", &limit).await;
+        // One downstream connection means one worker, and so one pool. The first request goes
+        // ahead, so that the upstream's limit is known.
+        let client = Client::connect(proxy.address("edge")).await;
         let mut responses = Vec::new();
         for n in 0..requests {
-            let client = if n < 100 { &mut first } else { &mut second };
             responses.push(client.start(request_to("GET", "/"), true).await.0);
             if n == 0 {
                 eventually("the first one", || opened.load(Ordering::Relaxed) == 1).await;
@@ -181,12 +182,8 @@ async fn a_connection_is_shared_up_to_the_lower_stream_limit() {
         for response in responses {
             assert_eq!(read_response(response).await.unwrap().text(), "x");
         }
-        // The two clients may be on different workers.
         let seen = opened.load(Ordering::Relaxed);
-        assert!(
-            (connections..=connections + 1).contains(&seen),
-            "{theirs}: {seen}"
-        );
+        assert_eq!(seen, connections, "ours {ours}, theirs {theirs}");
     }
 }
 

@@ -61,7 +61,7 @@ async fn an_endless_response_head_closes_its_connection() {
     let status = [(":status", "200")];
     let started = Frame::new(HEADERS, 0, 1, &block(&status));
     let more = Frame::new(CONTINUATION, 0, 1, &block(&[("a", "b")]));
-    let bomb = [block(&status), packed(1000)].concat();
+    let bomb = [block(&status), packed(12_000)].concat();
     let bomb = Frame::new(HEADERS, END_STREAM | END_HEADERS, 1, &bomb);
     for first in [started, bomb] {
         let (backend, sent) = flooding(first, more.clone()).await;

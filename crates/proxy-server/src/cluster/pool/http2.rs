@@ -1,25 +1,27 @@
 //! One worker's pool of HTTP/2 connections to an endpoint, and the reservation of their streams.
 
 mod driver;
-pub(crate) mod settings;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use proxy_config::compiled::{Caller, Cluster};
+use proxy_config::compiled::{Caller, Cluster, Http2Options};
 use proxy_http2::Client;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
 
 use self::driver::Driver;
-use self::settings::{STREAMS_MAX, config};
 use crate::cluster::pool::client_session::Owner;
-use crate::cluster::pool::service_link::ServiceLink;
+use crate::cluster::pool::service_link::{Fallback, ServiceLink};
 use crate::cluster::pool::{Connection, ConnectionScope, Lifetime};
 use crate::net::io::reunite;
-use crate::protocol::http2::{ResponseLimits, StreamOpener, Transport};
+use crate::protocol::http2::{ResponseLimits, StreamOpener, Transport, settings};
+
+/// A connection is replaced after this many resets. Servers close one that has many, as a defence
+/// against CVE-2023-44487, so one client's cancellations would fail the requests of others.
+const RESETS_MAX: u64 = 100;
 
 /// One worker's HTTP/2 connections to an endpoint.
 #[derive(Debug, Default)]
@@ -48,6 +50,9 @@ pub(crate) struct PendingConnections {
 struct Http2Connection {
     client: Client,
     limits: ResponseLimits,
+    options: Http2Options,
+    /// It carries one request at a time.
+    is_exclusive: bool,
     streams: Cell<usize>,
     served: Cell<bool>,
     lifetime: Cell<Lifetime>,
@@ -66,6 +71,7 @@ impl Http2Connection {
     fn is_for(&self, scope: ConnectionScope<'_>) -> bool {
         self.sni.as_deref() == scope.host
             && self.owner.as_ref() == scope.owner
+            && self.is_exclusive == scope.is_exclusive
             && self.caller() == scope.caller()
     }
 
@@ -85,14 +91,27 @@ impl Http2Connection {
             && !self.lifetime.get().is_expired()
             && !self.is_outdated()
             && self.limits == ResponseLimits::for_cluster(cluster)
+            && self.options == cluster.http2
+            && !self.has_many_resets(cluster)
             && (self.streams.get() > 0 || self.idle_since.get().elapsed() < cluster.idle_timeout)
+    }
+
+    /// A replaced connection stays open for its last request, so a cluster that may have fewer
+    /// connections than requests could run out of them. The service port does not limit resets.
+    fn has_many_resets(&self, cluster: &Cluster) -> bool {
+        self.client.resets_sent() >= RESETS_MAX
+            && self.link.is_none()
+            && cluster.limits.connections >= cluster.limits.requests
     }
 
     /// Only one stream is allowed until the endpoint advertises its limit. Further ones could be
     /// stuck behind a lower limit.
     fn has_capacity(&self) -> bool {
-        let capacity = self.client.stream_limit().unwrap_or(1).min(STREAMS_MAX);
-        self.streams.get() < capacity
+        let own_limit = match self.is_exclusive {
+            true => 1,
+            false => self.options.max_concurrent_streams as usize,
+        };
+        self.streams.get() < self.client.stream_limit().unwrap_or(1).min(own_limit)
     }
 
     fn awaits_settings(&self) -> bool {
@@ -135,6 +154,20 @@ impl StreamSlot {
         self.connection.client.supports_extended_connect()
     }
 
+    /// Whether the connection has ended with an error, which this request may have caused.
+    pub(crate) fn has_connection_failed(&self) -> bool {
+        self.connection.client.has_failed()
+    }
+
+    /// Completes when a service call should stop waiting for its response, because the instance's
+    /// node is silent. Never completes for a Cluster.
+    pub(crate) async fn abandoned(&self, fallback: impl Fn() -> Fallback) {
+        match &self.connection.link {
+            Some(link) => link.abandoned(fallback).await,
+            None => std::future::pending().await,
+        }
+    }
+
     /// The handle that opens the stream.
     pub(crate) fn opener(&self) -> StreamOpener<'_> {
         StreamOpener {
@@ -155,17 +188,22 @@ impl Drop for StreamSlot {
                 link.note_idle();
             }
         }
-        match connection.sni.is_some() || connection.owner.is_some() || connection.link.is_some() {
-            // The next waiter may need another host, client or caller.
-            true => connection.changed.notify_waiters(),
-            false => connection.changed.notify_one(),
+        match connection.is_for(ConnectionScope::default()) {
+            true => connection.changed.notify_one(),
+            // The next waiter may need another scope.
+            false => connection.changed.notify_waiters(),
         }
     }
 }
 
 impl Http2Pool {
     /// Starts HTTP/2 on a connection, pools it and reserves its first stream.
-    pub(crate) fn start(&self, cluster: &Cluster, connection: Connection) -> StreamSlot {
+    pub(crate) fn start(
+        &self,
+        cluster: &Cluster,
+        connection: Connection,
+        is_exclusive: bool,
+    ) -> StreamSlot {
         let Connection {
             reader,
             writer,
@@ -181,7 +219,8 @@ impl Http2Pool {
             lifetime.limit_to(link.lifetime());
         }
         let limits = ResponseLimits::for_cluster(cluster);
-        let (connection, client) = proxy_http2::Connection::client(config(limits.bytes));
+        let config = settings::shared(cluster.http2, limits.bytes);
+        let (connection, client) = proxy_http2::Connection::client(config);
         let settings_received = Rc::<Notify>::default();
         let driver = Driver {
             transport: Transport::new(connection, reunite(reader, writer)),
@@ -196,6 +235,8 @@ impl Http2Pool {
         let open = Rc::new(Http2Connection {
             client,
             limits,
+            options: cluster.http2,
+            is_exclusive,
             streams: Cell::new(0),
             served: Cell::new(false),
             lifetime: Cell::new(lifetime),
@@ -221,7 +262,12 @@ impl Http2Pool {
     ) -> Option<StreamSlot> {
         let mut open = self.open.borrow_mut();
         // An instance may have many callers, whose connections are left to them and to the sweep.
-        open.retain(|open| open.caller() != scope.caller() || open.accepts_streams(cluster));
+        // So are the exclusive ones.
+        open.retain(|open| {
+            open.is_exclusive != scope.is_exclusive
+                || open.caller() != scope.caller()
+                || open.accepts_streams(cluster)
+        });
         let is_available = |open: &Rc<Http2Connection>| open.is_for(scope) && open.has_capacity();
         let index = open.iter().position(is_available)?;
         let (slot, is_reusable) = StreamSlot::new(&open[index]);
@@ -230,6 +276,15 @@ impl Http2Pool {
             open.remove(index);
         }
         Some(slot)
+    }
+
+    /// The endpoint's limit on the size of a header list, if its newest connection announced one.
+    pub(crate) fn header_list_limit(&self) -> Option<usize> {
+        let open = self.open.borrow();
+        open.iter()
+            .rfind(|open| !open.awaits_settings())?
+            .client
+            .header_list_limit()
     }
 
     /// Whether any connection has this scope.
@@ -277,6 +332,7 @@ impl Http2Pool {
             open.sni == pending.sni
                 && open.owner == pending.owner
                 && open.caller() == pending.caller.as_ref()
+                && !open.is_exclusive
                 && open.awaits_settings()
         };
         let unsettled = open.iter().filter(awaits_settings).count();

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use http::HeaderMap;
 use proxy_config::compiled::UpstreamHttp;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -11,10 +12,21 @@ use super::connect::{Reuse, WAIT_TICK, Waiting, connect};
 use super::connect_error::{ConnectDeadline, ConnectError};
 use super::service::wait_for_certificate;
 use crate::cluster::pool::http2::StreamSlot;
-use crate::cluster::pool::http2::settings::STREAMS_MAX;
 use crate::cluster::pool::{Connection, ConnectionScope};
 use crate::net::io::Alpn;
 use crate::net::timer::Timer;
+
+/// The stream limit that an endpoint is assumed to have until it announces one (RFC 9113, 6.5.2).
+const ASSUMED_STREAMS: u32 = 100;
+/// The header list that an endpoint is assumed to accept if it announces no limit. nginx closes the
+/// connection for a larger field.
+const ASSUMED_LIST_BYTES: usize = 8 * 1024;
+/// The same for the number of fields, without the proxy's own. HAProxy accepts 101 in all.
+const ASSUMED_FIELDS: usize = 85;
+/// An allowance for the pseudo-headers and the proxy's own fields.
+const ADDED_BYTES: usize = 768;
+/// RFC 9113, 6.5.2.
+const FIELD_OVERHEAD: usize = 32;
 
 /// Increments a count until it is dropped.
 struct CountGuard<'a>(&'a Cell<usize>);
@@ -52,6 +64,31 @@ pub(crate) enum Negotiated {
 }
 
 impl Upstream {
+    /// Whether the endpoint at this index may close an HTTP/2 connection because of a request head
+    /// with these fields, and `other_bytes` in its target and elsewhere.
+    pub(crate) fn is_oversized(
+        &self,
+        endpoint: usize,
+        fields: &HeaderMap,
+        other_bytes: usize,
+    ) -> bool {
+        let sizes = fields
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len() + FIELD_OVERHEAD);
+        let bytes = sizes.sum::<usize>() + other_bytes + ADDED_BYTES;
+        match self.endpoints[endpoint].http2.header_list_limit() {
+            Some(limit) => bytes > limit,
+            None => bytes > ASSUMED_LIST_BYTES || fields.len() > ASSUMED_FIELDS,
+        }
+    }
+
+    /// How many waiting requests a new connection can take, besides the one that opens it.
+    fn further_streams(&self) -> usize {
+        let cluster = &self.cluster;
+        let streams = cluster.http2.max_concurrent_streams.min(ASSUMED_STREAMS);
+        streams.min(cluster.connections.max_requests.unwrap_or(u32::MAX)) as usize - 1
+    }
+
     /// Reserves a stream on a pooled connection to the endpoint at this index, without waiting.
     pub(crate) fn pooled_stream(&self, endpoint: usize, reuse: Reuse<'_>) -> Option<StreamSlot> {
         let target = &self.endpoints[endpoint];
@@ -82,18 +119,19 @@ pub(crate) async fn acquire_stream(
     if let Some(identity) = scope.identity {
         wait_for_certificate(identity, timer, deadline).await?;
     }
-    let max_requests = upstream.cluster.connections.max_requests;
-    // The request that opens a connection takes its first stream.
-    let streams_each = max_requests.map_or(STREAMS_MAX, |max| STREAMS_MAX.min(max as usize - 1));
     let connect_deadline = Instant::now() + upstream.cluster.connect_timeout;
     let due = || deadline.or(connect_deadline);
     loop {
         if target.speaks_http1.get() {
             let connection = connect(upstream, endpoint, reuse, timer, deadline).await?;
-            return Ok(negotiate(upstream, endpoint, connection));
+            return Ok(negotiate(upstream, endpoint, connection, scope));
         }
         if let Some(slot) = pool.acquire(&upstream.cluster, scope) {
             return Ok(Negotiated::Http2(slot));
+        }
+        if scope.is_exclusive {
+            let connecting = connect(upstream, endpoint, Reuse::Never(scope), timer, deadline);
+            return Ok(negotiate(upstream, endpoint, connecting.await?, scope));
         }
         // At the connection limit, a stream that ends also frees capacity.
         let is_at_limit = || {
@@ -103,7 +141,7 @@ pub(crate) async fn acquire_stream(
                 .is_none()
         };
         let pending = pool.pending_for(scope);
-        let is_connecting = pool.will_have_capacity(&pending, streams_each);
+        let is_connecting = pool.will_have_capacity(&pending, upstream.further_streams());
         let must_wait = is_connecting || (pool.has_connection_for(scope) && is_at_limit());
         if !must_wait {
             // Requests waiting for this connection then get a stream on it, or open another.
@@ -111,7 +149,7 @@ pub(crate) async fn acquire_stream(
             let _opening = CountGuard::new(&pending.opening);
             let connection =
                 connect(upstream, endpoint, Reuse::Never(scope), timer, deadline).await?;
-            return Ok(negotiate(upstream, endpoint, connection));
+            return Ok(negotiate(upstream, endpoint, connection, scope));
         }
         let Some(_pending) = upstream.shared.pending_permit(&upstream.cluster.limits) else {
             upstream.counters().pending_overflows.increment();
@@ -150,7 +188,12 @@ pub(crate) async fn acquire_stream(
 }
 
 /// Starts HTTP/2 on a connection and reserves its first stream, unless the endpoint chose HTTP/1.1.
-fn negotiate(upstream: &Upstream, endpoint: usize, connection: Connection) -> Negotiated {
+fn negotiate(
+    upstream: &Upstream,
+    endpoint: usize,
+    connection: Connection,
+    scope: ConnectionScope<'_>,
+) -> Negotiated {
     let target = &upstream.endpoints[endpoint];
     let is_http1 = upstream.cluster.http == UpstreamHttp::Auto
         && connection.reader.alpn() != Some(Alpn::Http2);
@@ -158,5 +201,9 @@ fn negotiate(upstream: &Upstream, endpoint: usize, connection: Connection) -> Ne
     if is_http1 {
         return Negotiated::Http1(connection);
     }
-    Negotiated::Http2(target.http2.start(&upstream.cluster, connection))
+    Negotiated::Http2(
+        target
+            .http2
+            .start(&upstream.cluster, connection, scope.is_exclusive),
+    )
 }

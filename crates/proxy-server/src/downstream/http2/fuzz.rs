@@ -5,12 +5,11 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use http::{Method, header};
+use proxy_config::compiled::HeadSize;
 use proxy_http2::{Connection, Incoming, PREFACE, RequestLine};
 
-use super::config;
-use crate::cluster::http2_client;
 use crate::protocol::http2::head::request_head;
-use crate::protocol::http2::{Http2ResponseReader, ResponseLimits, StreamOpener};
+use crate::protocol::http2::{Http2ResponseReader, ResponseLimits, StreamOpener, settings};
 use crate::protocol::io::ResponseReader as _;
 use crate::protocol::message::{FIELDS_MAX, RequestHead, ResponseHead};
 
@@ -20,14 +19,18 @@ const READ_BYTES: usize = 700;
 
 /// Calls `check` with the head of each request that would be forwarded.
 pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
-    let connection = Connection::server(config(HEAD_BYTES_MAX));
+    let connection = Connection::server(settings::for_client(Default::default(), HEAD_BYTES_MAX));
     for input in [PREFACE, frames].concat().chunks(READ_BYTES) {
         connection.receive(input, Instant::now);
         while let Some(incoming) = connection.accept() {
             let Incoming::Request(request, stream) = incoming else {
                 continue;
             };
-            let (head, checked) = request_head(request, stream.ended_with_head(), HEAD_BYTES_MAX);
+            let max = HeadSize {
+                bytes: HEAD_BYTES_MAX,
+                fields: FIELDS_MAX,
+            };
+            let (head, checked) = request_head(request, stream.ended_with_head(), max);
             // A request without a host is rejected during routing.
             let is_forwarded = checked.is_ok() && head.headers.contains_key(header::HOST);
             if is_forwarded && head.method != Method::CONNECT {
@@ -40,7 +43,8 @@ pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
 /// Reading the response to a request terminates, whatever frames the upstream sends.
 pub(crate) fn responses(frames: &[u8]) {
     let cx = &mut Context::from_waker(Waker::noop());
-    let (connection, client) = Connection::client(http2_client(HEAD_BYTES_MAX));
+    let (connection, client) =
+        Connection::client(settings::shared(Default::default(), HEAD_BYTES_MAX));
     let opener = StreamOpener {
         client: &client,
         limits: ResponseLimits {

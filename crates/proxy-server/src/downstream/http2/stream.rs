@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::local_reply::send_local_reply;
 use super::{Http2Connection, LINGER_MAX, RAPID_RESET_WINDOW, StreamOutcome};
+use crate::context::Routing;
 use crate::downstream::linger::{DRAIN_IDLE_TIMEOUT, LINGER};
 use crate::http::forward::outcome::Outcome;
 use crate::http::inbound;
@@ -20,12 +21,13 @@ use crate::http::reply::ReplyReason;
 use crate::http::request::client::Client;
 use crate::http::request::context::IncomingRequest;
 use crate::http::request::forwarded::ClientCertPolicy;
+use crate::http::request::origin::identify_client;
 use crate::http::request::record::RequestRecord;
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::protocol::grpc;
 use crate::protocol::http2::head::request_head;
 use crate::protocol::http2::{Http2BodyReader, Http2ResponseWriter};
-use crate::protocol::message::{RequestHead, ResponseHead};
+use crate::protocol::message::{Framing, HeadError, RequestHead, ResponseHead};
 use crate::stats::counters::GaugeGuard;
 use crate::stats::flags::ResponseFlag;
 use crate::stats::rejection::RejectReason;
@@ -94,7 +96,7 @@ async fn serve_request(
     let end_stream = stream.ended_with_head();
     let mut body = body_reader(&request.method, stream.clone());
     let mut writer = Http2ResponseWriter::new(stream);
-    let (head, framing) = request_head(request, end_stream, routing.config.defaults.max_head_bytes);
+    let (head, framing) = read_head(connection, &routing, request, end_stream);
     let outcome = match framing {
         // A request that was cancelled before it was accepted must not reach an upstream.
         Ok(_) if writer.is_reset() => Outcome::Disconnected,
@@ -146,6 +148,20 @@ async fn serve_request(
         true => StreamOutcome::Reset { wasted },
         false => StreamOutcome::Completed,
     }
+}
+
+fn read_head(
+    connection: &Http2Connection,
+    routing: &Routing,
+    request: Request,
+    end_stream: bool,
+) -> (RequestHead, Result<Framing, HeadError>) {
+    let max = connection.info.listener.head_size(&routing.config.defaults);
+    let (mut head, framing) = request_head(request, end_stream, max);
+    if connection.service_peer.is_none() {
+        identify_client(&mut head, &connection.info, routing);
+    }
+    (head, framing)
 }
 
 fn body_reader(method: &Method, stream: Stream) -> Http2BodyReader {

@@ -8,16 +8,17 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Version, header};
 use percent_encoding::percent_decode;
+use proxy_config::compiled::HeadSize;
 use proxy_http2::{Flaw, Request};
 
 use crate::protocol::lookalikes::{is_proxy_controlled, remove_lookalikes};
-use crate::protocol::message::{FIELDS_MAX, Framing, HeadError, RequestHead, check_target};
+use crate::protocol::message::{Framing, HeadError, Origin, RequestHead, check_target};
 
 /// Returns the head, and either the framing of its body or why the head is invalid.
 pub(crate) fn request_head(
     request: Request,
     end_stream: bool,
-    bytes_max: usize,
+    max: HeadSize,
 ) -> (RequestHead, Result<Framing, HeadError>) {
     // The data of a CONNECT stream belongs to the tunnel, not to a body.
     let is_empty = end_stream || request.method == Method::CONNECT;
@@ -30,13 +31,14 @@ pub(crate) fn request_head(
         version: Version::HTTP_2,
         headers: request.headers,
         raw: Bytes::new(),
+        origin: Origin::default(),
     };
     let checked = check_target(head.target())
         .and_then(|()| set_host(&mut head.headers, request.authority))
-        .and_then(|()| check_size(&head, bytes_max))
+        .and_then(|()| check_size(&head, max))
         .and_then(|()| request.flaw.map_or(Ok(()), |flaw| Err(flaw.into())));
     if let Err(error) = checked {
-        if head.target.len() > bytes_max {
+        if head.target.len() > max.bytes {
             // Keep it out of the access log.
             head.target.clear();
         }
@@ -67,11 +69,11 @@ impl From<Flaw> for HeadError {
 }
 
 /// Applies the same byte and field limits as for HTTP/1.
-fn check_size(head: &RequestHead, bytes_max: usize) -> Result<(), HeadError> {
+fn check_size(head: &RequestHead, max: HeadSize) -> Result<(), HeadError> {
     let fields = head.headers.iter();
     let bytes = fields.map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
     let bytes = bytes.sum::<usize>() + head.target.len();
-    if bytes > bytes_max || has_many_fields(&head.headers) {
+    if bytes > max.bytes || has_many_fields(&head.headers, max.fields) {
         return Err(HeadError::TooLarge);
     }
     Ok(())
@@ -79,9 +81,9 @@ fn check_size(head: &RequestHead, bytes_max: usize) -> Result<(), HeadError> {
 
 /// Browsers send each cookie as a separate field. They are joined later, so they count as one field
 /// and are limited only by their size.
-fn has_many_fields(headers: &HeaderMap) -> bool {
+fn has_many_fields(headers: &HeaderMap, max: usize) -> bool {
     let cookies = || headers.get_all(header::COOKIE).iter().count();
-    headers.len() > FIELDS_MAX && headers.len() - cookies().saturating_sub(1) > FIELDS_MAX
+    headers.len() > max && headers.len() - cookies().saturating_sub(1) > max
 }
 
 /// Copies `:authority` to `Host`. If both are present, they must agree (RFC 9113, 8.3.1).
@@ -136,6 +138,14 @@ fn join_cookies(headers: &mut HeaderMap) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::message::FIELDS_MAX;
+
+    fn size(bytes: usize) -> HeadSize {
+        HeadSize {
+            bytes,
+            fields: FIELDS_MAX,
+        }
+    }
 
     fn request(fields: &[(&'static str, &str)]) -> Request {
         let mut request = Request {
@@ -153,7 +163,7 @@ mod tests {
         fields: &[(&'static str, &str)],
         end_stream: bool,
     ) -> (RequestHead, Result<Framing, HeadError>) {
-        request_head(request(fields), end_stream, 1000)
+        request_head(request(fields), end_stream, size(1000))
     }
 
     #[test]
@@ -180,7 +190,7 @@ mod tests {
         let with = |cookies: usize, others: usize| {
             let others = [("a", "")].repeat(others);
             let fields = [[("cookie", "a=1")].repeat(cookies), others].concat();
-            request_head(request(&fields), true, 4000)
+            request_head(request(&fields), true, size(4000))
         };
         // The host counts as a field.
         let (head, framing) = with(200, FIELDS_MAX - 2);
@@ -198,7 +208,7 @@ mod tests {
                 content_length,
                 ..request(&[])
             };
-            request_head(request, false, 1000).1.unwrap()
+            request_head(request, false, size(1000)).1.unwrap()
         };
         assert_eq!(of(None), Framing::Chunked);
         assert_eq!(of(Some(7)), Framing::Length(7));
@@ -227,7 +237,7 @@ mod tests {
             added.ok()
         });
         assert!(names.by_ref().count() > FIELDS_MAX);
-        let (_, checked) = request_head(full, true, usize::MAX);
+        let (_, checked) = request_head(full, true, size(usize::MAX));
         assert_eq!(checked, Err(HeadError::TooLarge));
         let long = "v".repeat(1000);
         assert_eq!(head(&[("a", &long)], true).1, Err(HeadError::TooLarge));

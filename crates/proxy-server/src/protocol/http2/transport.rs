@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-use proxy_http2::Connection;
+use proxy_http2::{Connection, WindowBudget};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::keepalive::IoActivity;
@@ -15,10 +15,13 @@ use crate::net::io::Stream;
 
 /// The size of a read. After this much input, the task lets others run.
 const READ_BYTES: usize = 64 * 1024;
+/// The bytes by which all windows of a worker may grow together.
+const WINDOW_BUDGET_BYTES: usize = 128 << 20;
 
 thread_local! {
     /// A connection copies what it keeps, so one buffer serves all those of a worker.
     static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
+    static WINDOW_BUDGET: WindowBudget = WindowBudget::new(WINDOW_BUDGET_BYTES);
 }
 
 /// A connection and its socket. Its task calls [`Self::read`], then [`Self::poll_write`].
@@ -37,6 +40,7 @@ pub(crate) struct Transport {
 
 impl Transport {
     pub(crate) fn new(connection: Connection, socket: Stream) -> Self {
+        connection.grow_windows(WINDOW_BUDGET.with(Clone::clone), Instant::now());
         Self {
             connection,
             activity: Rc::default(),

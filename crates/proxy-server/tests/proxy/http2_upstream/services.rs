@@ -27,9 +27,11 @@ use crate::harness::{
 };
 
 const SERVICES: &str = "\
-{ kind: Service, name: api }
+{ kind: Service, name: api, balance: round_robin, instance_wait: 0s }
 ---
-{ kind: Service, name: db, protocol: tcp, ports: [15432] }
+{ kind: Service, name: rpc, protocol: http2, instance_wait: 0s }
+---
+{ kind: Service, name: db, protocol: tcp, ports: [15432], instance_wait: 0s }
 ";
 const EDGE: &str = "\
 ---
@@ -44,6 +46,7 @@ routes:
   - match: { path_prefix: /once }
     to: { service: api }
     retry: { when: [connect-failure], times: 0 }
+  - { match: { path_prefix: /rpc }, to: { service: rpc } }
   - to: { service: api }
 ";
 
@@ -69,7 +72,7 @@ impl Callers for NoLocalCallers {
 impl Nodes {
     async fn start() -> Self {
         let (ca, service_port) = (TestCa::generate(), fresh_address());
-        let ids = ["api", "db"].map(|name| ServiceId::service("default", name));
+        let ids = ["api", "db", "rpc"].map(|name| ServiceId::service("default", name));
         let host_certificates = ca.node("host", &ids);
         let caller_certificates = ca.node("caller", &[ServiceId::Edge]);
         let ip = service_port.ip().to_string();
@@ -119,6 +122,7 @@ impl Nodes {
                 node: "host".parse().unwrap(),
                 via: *via,
                 address: Address::Ip(fresh_address()),
+                details: Default::default(),
             };
             Endpoint {
                 address: instance.identity(),
@@ -187,7 +191,7 @@ async fn publish(
     eventually("the endpoints to be published", is_published).await;
 }
 
-/// Passes connections on to a service port, until it is told to drop all data.
+/// Passes connections on to a service port, and holds their data back while it is silent.
 struct Relay {
     listener: Backend,
     connections: Arc<AtomicUsize>,
@@ -233,9 +237,10 @@ async fn pass(
     let mut buffer = vec![0; 16 * 1024];
     loop {
         let count = from.read(&mut buffer).await.ok().filter(|it| *it > 0)?;
-        if !is_silent.load(Ordering::Relaxed) {
-            to.write_all(&buffer[..count]).await.ok()?;
+        while is_silent.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
+        to.write_all(&buffer[..count]).await.ok()?;
     }
 }
 
@@ -352,7 +357,7 @@ async fn a_delivered_call_is_repeated_only_if_it_is_idempotent() {
 }
 
 #[tokio::test]
-async fn a_get_in_flight_at_a_silent_node_is_retried_elsewhere() {
+async fn a_silent_node_loses_a_waiting_get_and_keeps_a_started_response() {
     let (mut nodes, backend) = (Nodes::start().await, Backend::with_body("done").await);
     let (stalling, mut accepted) = accepting().await;
     let relay = Relay::to(nodes.service_port).await;
@@ -361,20 +366,35 @@ async fn a_get_in_flight_at_a_silent_node_is_retried_elsewhere() {
     let instances = [("a", relay.listener.address), ("b", nodes.service_port)];
     nodes.register("api", &instances).await;
 
-    let (mut client, _held): (Client, _) = loop {
-        let mut client = nodes.caller.connect().await;
-        client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-        tokio::select! {
-            held = accepted.recv() => break (client, held),
-            response = client.response() => assert_eq!(response.text(), "done"),
+    let mut reach_stalling = async || -> (Client, TcpStream) {
+        loop {
+            let mut client = nodes.caller.connect().await;
+            client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+            tokio::select! {
+                held = accepted.recv() => break (client, held.unwrap()),
+                response = client.response() => assert_eq!(response.text(), "done"),
+            }
         }
     };
+    let (mut streaming, mut source) = reach_stalling().await;
+    source
+        .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\na")
+        .await
+        .unwrap();
+    timeout(TIMEOUT, streaming.stream.peek(&mut [0]))
+        .await
+        .unwrap()
+        .unwrap();
+    let (mut client, _held) = reach_stalling().await;
     relay.is_silent.store(true, Ordering::Relaxed);
     timeout(3 * TIMEOUT, client.stream.readable())
         .await
         .unwrap()
         .unwrap();
     assert_eq!(client.response().await.text(), "done");
+    relay.is_silent.store(false, Ordering::Relaxed);
+    source.write_all(b"b").await.unwrap();
+    assert_eq!(streaming.response().await.text(), "ab");
     assert_eq!(relay.connections(), 1);
 }
 
@@ -460,4 +480,49 @@ async fn a_denied_connection_is_reset_and_a_revoked_node_loses_open_ones() {
     );
     assert_is_reset(client).await;
     assert_eq!(backend.seen().len(), 1);
+}
+
+#[tokio::test]
+async fn the_mark_of_a_suspect_call_is_not_forwarded() {
+    let (mut nodes, backend) = (Nodes::start().await, Backend::with_body("done").await);
+    nodes.run("api", &[("a", backend.address)]).await;
+    nodes.register("api", &[("a", nodes.service_port)]).await;
+    let mut client = nodes.caller.connect().await;
+    let request = "GET / HTTP/1.1\r\nhost: a\r\nx-skein-isolate: 1\r\n\r\n";
+    client.send(request).await;
+    assert_eq!(client.response().await.text(), "done");
+    assert!(backend.seen()[0].header("x-skein-isolate").is_empty());
+}
+
+#[tokio::test]
+async fn a_call_that_ended_the_connection_to_one_instance_spares_that_to_the_next() {
+    let mut nodes = Nodes::start().await;
+    let backend = super::sharing::fragile(false).await;
+    let other = super::sharing::fragile(false).await;
+    nodes
+        .run("rpc", &[("a", backend.address), ("b", other.address)])
+        .await;
+    let instances = ["a", "b"].map(|id| (id, nodes.service_port));
+    let mut posts = Vec::new();
+    // Each POST can go to only one instance.
+    for instance in instances {
+        nodes.register("rpc", &[instance]).await;
+        let mut post = nodes.caller.connect().await;
+        post.send("POST /rpc HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\n")
+            .await;
+        posts.push(post);
+        nodes
+            .host
+            .wait_for_metric("cluster_upstream_rq_total", "", posts.len() as f64)
+            .await;
+        nodes.register("rpc", &instances).await;
+    }
+    assert_eq!(nodes.caller.get("/rpc/fatal").await.status, 502);
+    let mut statuses = Vec::new();
+    for mut post in posts {
+        post.send("a").await;
+        statuses.push(post.response().await.status);
+    }
+    statuses.sort_unstable();
+    assert_eq!(statuses, [200, 502]);
 }

@@ -9,17 +9,18 @@ use tokio::net::TcpStream;
 
 use crate::harness::{Backend, TestProxy, config, eventually};
 use crate::http2::{
-    ACK, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, HEADERS, RST_STREAM, Raw, SETTINGS,
-    WINDOW_UPDATE, block, cancel, read_all, request_to,
+    ACK, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, GOAWAY, HEADERS, RST_STREAM, Raw,
+    SETTINGS, WINDOW_UPDATE, block, cancel, read_all, read_response, request_to,
 };
 
 /// A proxy with one worker, so that all clients share its connections.
-async fn start_proxy(backend: &Backend) -> TestProxy {
+async fn start_proxy(backend: &Backend, cluster: &str) -> TestProxy {
     let options = ProxyOptions {
         workers: 1,
         ..ProxyOptions::default()
     };
-    TestProxy::start_with(options, &config("", "http: h2", &[backend.address])).await
+    let cluster = format!("http: h2\n{cluster}");
+    TestProxy::start_with(options, &config("", &cluster, &[backend.address])).await
 }
 
 fn ok(stream: u32) -> Frame {
@@ -100,7 +101,8 @@ async fn cancelled_calls_never_end_the_connection() {
         late
     })
     .await;
-    let proxy = start_proxy(&backend).await;
+    // With this limit, resets do not have the connection replaced.
+    let proxy = start_proxy(&backend, "limits: { connections: 10 }").await;
     cancel_calls(&proxy, calls()).await;
     let all = || cancelled.load(Ordering::Relaxed) == calls() as usize;
     eventually("all cancellations", all).await;
@@ -126,7 +128,7 @@ async fn a_connection_with_many_stream_errors_is_replaced_gracefully() {
         }
     })
     .await;
-    let proxy = start_proxy(&backend).await;
+    let proxy = start_proxy(&backend, "limits: { connections: 10 }").await;
     let mut client = proxy.connect().await;
     for _ in 0..4300 {
         // A POST is not retried.
@@ -154,7 +156,7 @@ async fn a_window_of_one_byte_frames_waits_for_a_stalled_client() {
         }
     })
     .await;
-    let proxy = start_proxy(&backend).await;
+    let proxy = start_proxy(&backend, "").await;
     let stalled = Client::connect(proxy.address("edge")).await;
     let (response, _) = stalled.start(request_to("GET", "/"), true).await;
     let mut body = response.await.unwrap().into_body();
@@ -163,4 +165,118 @@ async fn a_window_of_one_byte_frames_waits_for_a_stalled_client() {
     let (read, _) = read_all(&mut body).await.unwrap();
     assert!(read == [&super::pattern(BYTES - 1)[..], b"x"].concat());
     assert_eq!(proxy.metric("cluster_upstream_cx_total", ""), 1.0);
+}
+
+#[tokio::test]
+async fn a_connection_is_replaced_before_its_resets_look_like_an_attack() {
+    let (backend, _) = streaming(|_| Vec::new()).await;
+    let proxy = start_proxy(&backend, "").await;
+    for _ in 0..7 {
+        cancel_calls(&proxy, 40).await;
+    }
+    assert_eq!(proxy.metric("cluster_upstream_cx_total", ""), 3.0);
+}
+
+/// An upstream that responds at the end of each request, and ends the connection for a head that is
+/// large or contains `fatal`. With `disowns`, its GOAWAY claims that no request was processed.
+pub(super) async fn fragile(disowns: bool) -> Backend {
+    Backend::raw(move |stream, _| async move {
+        let mut raw = Raw::accept(stream).await;
+        while let Some(Frame {
+            kind,
+            flags,
+            stream,
+            payload,
+        }) = raw.next().await
+        {
+            if payload.len() > 8192 || payload.windows(5).any(|it| it == b"fatal") {
+                if !disowns {
+                    return;
+                }
+                raw.send(&[Frame::new(GOAWAY, 0, 0, &[0, 0, 0, 0, 0, 0, 0, 9])])
+                    .await;
+            } else if matches!(kind, HEADERS | DATA) && flags & END_STREAM != 0 {
+                raw.send(&[ok(stream), Frame::new(DATA, END_STREAM, stream, b"x")])
+                    .await;
+            }
+        }
+    })
+    .await
+}
+
+/// Sends a failing GET while each of three endpoints has a POST in flight. Returns how many of
+/// those fail.
+async fn posts_failed_by(path: &str, disowns: bool) -> usize {
+    let backends = [
+        fragile(disowns).await,
+        fragile(disowns).await,
+        fragile(disowns).await,
+    ];
+    let endpoints = backends.each_ref().map(|backend| backend.address);
+    let proxy = TestProxy::start(&config("", "http: h2\nbalance: round_robin", &endpoints)).await;
+    // One connection is served by one worker.
+    let client = Client::connect(proxy.address("edge")).await;
+    let mut posts = Vec::new();
+    for _ in 0..3 {
+        posts.push(client.start(request_to("POST", "/"), false).await);
+    }
+    proxy
+        .wait_for_metric("cluster_upstream_rq_total", "", 3.0)
+        .await;
+    assert!(client.get(path).await.status.is_server_error());
+    let mut failed = 0;
+    for (response, mut body) in posts {
+        let _ = body.send_data("a".into(), true);
+        failed += usize::from(read_response(response).await.unwrap().status != 200);
+    }
+    failed
+}
+
+#[tokio::test]
+async fn a_large_head_has_a_connection_to_itself() {
+    assert_eq!(
+        posts_failed_by(&format!("/?{}", "X".repeat(12_000)), false).await,
+        0
+    );
+}
+
+#[tokio::test]
+async fn a_request_that_ended_a_connection_shares_no_other() {
+    assert_eq!(posts_failed_by("/fatal", false).await, 1);
+    // An unprocessed POST is sent again.
+    assert_eq!(posts_failed_by("/fatal", true).await, 0);
+}
+
+#[tokio::test]
+async fn the_resend_after_a_closed_connection_uses_up_a_retry() {
+    let backend = fragile(false).await;
+    let route = "retry: { when: [reset], times: 3 }";
+    let proxy = TestProxy::start(&config(route, "http: h2", &[backend.address])).await;
+    let client = Client::connect(proxy.address("edge")).await;
+    assert_eq!(client.get("/").await.status, 200);
+    assert_eq!(client.get("/fatal").await.status, 502);
+    assert_eq!(proxy.metric("cluster_upstream_rq_total", ""), 1.0 + 4.0);
+}
+
+#[tokio::test]
+async fn the_http2_blocks_limit_the_streams_of_both_sides() {
+    let (backend, _) = streaming(|_| Vec::new()).await;
+    let config = config(
+        "",
+        "http: h2\nhttp2: { max_concurrent_streams: 2 }",
+        &[backend.address],
+    );
+    let listener =
+        "protocol: http\nhttp2: { max_concurrent_streams: 5, max_stream_window_size: 64KiB }";
+    let proxy = TestProxy::start(&config.replace("protocol: http", listener)).await;
+    let mut raw = Raw::connect(proxy.address("edge")).await;
+    let settings = raw.read().await.unwrap().payload;
+    assert!(settings.chunks(6).any(|it| it == [0, 4, 0, 1, 0, 0]));
+    for stream in [1, 3, 5, 7, 9] {
+        raw.get(stream, &GET).await;
+        raw.until(DATA).await.unwrap();
+    }
+    raw.get(11, &GET).await;
+    assert_eq!(raw.next().await.unwrap().code(), h2::Reason::REFUSED_STREAM);
+    assert_eq!(proxy.metric("cluster_upstream_cx_total", ""), 3.0);
 }

@@ -79,7 +79,7 @@ async fn the_limits_of_a_response_head_can_be_raised() {
             .await;
         client.response().await
     };
-    // The last two are above the limits of the decoder, for the stream and for the connection.
+    // The last two are above the size that the decoder keeps.
     let heads = [(120, 1), (1, 70_000), (1, 220_000), (4, 100_000)];
     for head in heads {
         let refused = get(head).await;
