@@ -25,6 +25,7 @@ impl LoadError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Failure {
     Trap,
+    /// It exceeded `cpu_limit`.
     OutOfFuel,
     OutOfMemory,
 }
@@ -56,7 +57,7 @@ impl Failure {
 pub(crate) fn describe(error: &wasmi::Error) -> String {
     match Failure::of(error) {
         Failure::Trap => format!("trapped: {error}"),
-        Failure::OutOfFuel => "ran out of fuel; fix the plugin or raise `fuel`".into(),
+        Failure::OutOfFuel => "ran out of CPU time; fix the plugin or raise `cpu_limit`".into(),
         Failure::OutOfMemory => "ran out of memory; fix the plugin or raise `memory`".into(),
     }
 }

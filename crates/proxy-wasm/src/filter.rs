@@ -1,14 +1,17 @@
-//! The `wasm` filter: one instance per worker, and a context in it for each request.
+//! The `wasm` filter: instances on each worker, and a context in one of them for each request.
 
 mod background;
 mod body;
 mod context;
 mod headers;
 mod instance;
+mod job;
+mod scheduler;
 mod worker;
 
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
 
 use proxy_filters::{Filter, FilterFactory, MetricSink, WorkerContext};
 
@@ -28,8 +31,18 @@ pub(crate) struct Factory {
 impl Factory {
     /// Starts the instances of all workers here, because a start would stall a worker's traffic.
     pub(crate) fn start(plugin: Arc<Plugin>, workers: usize) -> Result<Self, LoadError> {
-        let started = (0..workers).map(|_| Vm::start(&plugin));
-        let started = Mutex::new(started.collect::<Result<_, _>>()?);
+        // In parallel, since one start can take many seconds.
+        let started = thread::scope(|scope| {
+            let spawn = |_| thread::Builder::new().spawn_scoped(scope, || Vm::start(&plugin));
+            let threads: Vec<_> = (0..workers).map(spawn).collect();
+            let started = threads.into_iter().map(|thread| match thread {
+                Ok(thread) => thread
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+                Err(_) => Vm::start(&plugin),
+            });
+            started.collect::<Result<_, _>>().map(Mutex::new)
+        })?;
         Ok(Self { plugin, started })
     }
 }

@@ -1,7 +1,7 @@
 //! A host function's access to the instance that called it.
 //!
-//! Every access is bounds-checked and paid for with fuel, and every change to the instance is
-//! recorded in its journal.
+//! Every access is bounds-checked and consumes fuel, so that the clock is read often enough. Every
+//! change to the instance is recorded in its journal.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -9,15 +9,13 @@ use std::ops::Range;
 use wasmi::{Caller, Memory, TrapCode};
 
 use crate::abi::{Errno, Status};
-use crate::journal::{Event, diverged};
+use crate::journal::{Event, OutputTarget, diverged};
 use crate::state::State;
 
 /// The fuel for any host function. It stands for the time that a typical one takes.
 const CALL_COST: usize = 250;
 /// How many bytes a host function reads or writes for one unit of fuel.
 const BYTES_PER_FUEL: usize = 2;
-/// A larger output buffer is not kept for the next call.
-const OUTPUT_BYTES_KEPT: usize = 64 << 10;
 
 /// The result of a host function.
 pub(crate) type HostResult<T = ()> = Result<T, HostError>;
@@ -27,8 +25,6 @@ pub(crate) enum HostError {
     Code(u32),
     /// An address is out of bounds. The code for that differs between proxy-wasm and WASI.
     Fault,
-    /// Ends the callback.
-    Trap(wasmi::Error),
 }
 
 impl From<Status> for HostError {
@@ -43,11 +39,27 @@ impl From<Errno> for HostError {
     }
 }
 
+/// Suspends a callback when a host function returns, because it has used up the fuel or has output.
+///
+/// Output needs the plugin's allocator, which may collect garbage for a long time. A call to it from
+/// within the host function could not be suspended.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+#[error("a host function cannot be a callback or the target of its tail call")]
+pub(crate) struct Suspension {
+    /// What the host function returns.
+    pub(crate) code: u32,
+    /// Set if [`State::output`] is to be copied into the instance.
+    pub(crate) output: Option<OutputTarget>,
+}
+
+impl wasmi::errors::HostError for Suspension {}
+
 /// The instance that called a host function.
 pub(crate) struct Guest<'a> {
     caller: Caller<'a, State>,
     memory: Memory,
     cost: Cell<usize>,
+    output: Option<OutputTarget>,
 }
 
 /// Reads an instance's memory.
@@ -88,23 +100,23 @@ impl<'a> Guest<'a> {
             memory: caller.data().memory.ok_or(TrapCode::MemoryOutOfBounds)?,
             caller,
             cost: Cell::new(CALL_COST),
+            output: None,
         };
-        if guest.state().journal.is_replaying() {
-            return guest.replay();
-        }
-        let code = match function(&mut guest) {
-            Ok(()) => 0,
-            Err(HostError::Code(code)) => code,
-            Err(HostError::Fault) => fault,
-            Err(HostError::Trap(error)) => return Err(error),
+        let code = match guest.state().journal.is_replaying() {
+            true => guest.replay().ok_or_else(diverged)?,
+            false => match function(&mut guest) {
+                Ok(()) => 0,
+                Err(HostError::Code(code)) => code,
+                Err(HostError::Fault) => fault,
+            },
         };
-        let fuel = guest
-            .caller
-            .get_fuel()?
-            .checked_sub(guest.cost.get() as u64);
-        guest.caller.set_fuel(fuel.ok_or(TrapCode::OutOfFuel)?)?;
         guest.state().journal.record(Event::Return(code));
-        Ok(code)
+        let fuel = (guest.caller.get_fuel()?).saturating_sub(guest.cost.get() as u64);
+        guest.caller.set_fuel(fuel)?;
+        match guest.output {
+            None if fuel > 0 => Ok(code),
+            output => Err(wasmi::Error::host(Suspension { code, output })),
+        }
     }
 
     pub(crate) fn state(&mut self) -> &mut State {
@@ -119,9 +131,9 @@ impl<'a> Guest<'a> {
 
     pub(crate) fn write(&mut self, address: u32, bytes: &[u8]) -> HostResult {
         let (memory, state) = self.memory.data_and_store_mut(&mut self.caller);
-        let target = memory.get_mut(range(address, bytes.len()));
-        target.ok_or(HostError::Fault)?.copy_from_slice(bytes);
-        state.journal.record_write(address, bytes);
+        copy_to(memory, address, bytes).ok_or(HostError::Fault)?;
+        let length = bytes.len() as u32;
+        (state.journal).record_with_data(Event::Write { address, length }, bytes);
         self.cost
             .update(|cost| cost.saturating_add(bytes.len() / BYTES_PER_FUEL));
         Ok(())
@@ -136,7 +148,7 @@ impl<'a> Guest<'a> {
     }
 
     /// Copies what `produce` writes into memory that the plugin allocates, and stores its address
-    /// at `data_out` and its length at `size_out`.
+    /// at `data_out` and its length at `size_out`. That happens once the host function has returned.
     pub(crate) fn return_bytes<T>(
         &mut self,
         data_out: u32,
@@ -146,59 +158,50 @@ impl<'a> Guest<'a> {
         let (reader, state) = self.split();
         let mut output = std::mem::take(&mut state.output);
         output.clear();
-        let result = produce(reader, state, &mut output).and_then(|value| {
-            let address = self.copy_in(&output)?;
-            self.write_u32(data_out, address)?;
-            self.write_u32(size_out, output.len() as u32)?;
-            Ok(value)
-        });
-        if output.capacity() <= OUTPUT_BYTES_KEPT {
-            self.state().output = output;
+        let result = produce(reader, state, &mut output);
+        reader.charge(output.len() / BYTES_PER_FUEL);
+        state.output = output;
+        let value = result?;
+        if state.output.is_empty() {
+            self.write_u32(data_out, 0)?;
+            self.write_u32(size_out, 0)?;
+        } else {
+            let (target, length) = (
+                OutputTarget { data_out, size_out },
+                state.output.len() as u32,
+            );
+            (state.journal).record_with_data(Event::Output { target, length }, &state.output);
+            self.output = Some(target);
         }
-        result
-    }
-
-    fn copy_in(&mut self, bytes: &[u8]) -> HostResult<u32> {
-        if bytes.is_empty() {
-            return Ok(0);
-        }
-        // Charged now, because the bytes have been produced even if there is no memory for them.
-        self.split().0.charge(bytes.len() / BYTES_PER_FUEL);
-        match self.allocate(bytes.len() as u32).map_err(HostError::Trap)? {
-            0 => Err(HostError::Fault),
-            address => self.write(address, bytes).map(|()| address),
-        }
-    }
-
-    /// Returns 0 if there is no memory.
-    fn allocate(&mut self, size: u32) -> Result<u32, wasmi::Error> {
-        let Some(allocator) = self.state().allocator.take() else {
-            return Ok(0);
-        };
-        self.state().journal.record(Event::Allocate(size));
-        let address = allocator.call(&mut self.caller, size);
-        self.state().allocator = Some(allocator);
-        address
+        Ok(value)
     }
 
     #[cold]
-    fn replay(&mut self) -> Result<u32, wasmi::Error> {
+    fn replay(&mut self) -> Option<u32> {
+        let (memory, state) = self.memory.data_and_store_mut(&mut self.caller);
         loop {
-            match self.state().journal.next_event() {
-                Some(Event::Return(code)) => return Ok(code),
-                Some(Event::Allocate(size)) => {
-                    self.allocate(size)?;
+            match state.journal.next_event()? {
+                Event::Return(code) => return Some(code),
+                Event::Output { target, length } => {
+                    state
+                        .journal
+                        .next_data(length)?
+                        .clone_into(&mut state.output);
+                    self.output = Some(target);
                 }
-                Some(Event::Write { address, length }) => {
-                    let (memory, state) = self.memory.data_and_store_mut(&mut self.caller);
-                    let bytes = state.journal.next_data(length).ok_or_else(diverged)?;
-                    let target = memory.get_mut(range(address, bytes.len()));
-                    target.ok_or_else(diverged)?.copy_from_slice(bytes);
+                Event::Write { address, length } => {
+                    copy_to(memory, address, state.journal.next_data(length)?)?
                 }
-                Some(Event::Callback(..)) | None => return Err(diverged()),
+                Event::Callback(..) => return None,
             }
         }
     }
+}
+
+/// `None` if the address is out of bounds.
+pub(crate) fn copy_to(memory: &mut [u8], address: u32, bytes: &[u8]) -> Option<()> {
+    let target = memory.get_mut(range(address, bytes.len()));
+    target.map(|target| target.copy_from_slice(bytes))
 }
 
 fn range(address: u32, length: usize) -> Range<usize> {

@@ -1,8 +1,11 @@
 //! Checks modules, and starts the plugins of one node.
 
+mod recent_checks;
+
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Instant;
 
 use proxy_config::compiled::ResourceName;
 use proxy_config::filter::FilterId;
@@ -10,6 +13,7 @@ use proxy_config::filter::wasm::{MEMORY_BYTES_MAX, Wasm, WasmSettings};
 use proxy_filters::{FilterFactory, NodeContext, StartError};
 use sha2::{Digest as _, Sha256};
 
+use self::recent_checks::{RecentChecks, Subject};
 use crate::error::LoadError;
 use crate::filter::Factory;
 use crate::module::{Module, ModuleInfo};
@@ -43,8 +47,17 @@ pub fn check_configs<'a>(
     module: &[u8],
     filters: impl Iterator<Item = &'a Wasm>,
 ) -> Result<Vec<Result<(), LoadError>>, LoadError> {
+    static RECENT: Mutex<RecentChecks> = Mutex::new(RecentChecks::EMPTY);
+    let digest: [u8; 32] = Sha256::digest(module).into();
     let module = Arc::new(Module::compile(module)?);
-    let check = |filter: &Wasm| Vm::start(&isolated(&module, filter.settings.clone())).map(drop);
+    let check = |filter: &Wasm| {
+        let settings = filter.settings.clone();
+        // Locked during the check, so that a retry waits for its result.
+        let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+        recent.get_or(Subject { digest, settings }, Instant::now(), || {
+            Vm::start(&isolated(&module, filter.settings.clone())).map(drop)
+        })
+    };
     Ok(filters.map(check).collect())
 }
 

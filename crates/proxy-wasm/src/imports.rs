@@ -15,7 +15,7 @@ mod wasi;
 use wasmi::{Caller, Func, FuncType, Store, Val, ValType};
 
 use crate::abi::{Errno, Status};
-use crate::guest::{Guest, HostResult};
+use crate::guest::{Guest, HostError, HostResult};
 use crate::state::State;
 
 /// The function for an import, if there is one. Its type may differ from `expected`.
@@ -123,7 +123,7 @@ impl Binder<'_> {
 
     fn stub(self, signature: FuncType, code: u32) -> Func {
         Func::new(self.store, signature, move |caller, _, results| {
-            Guest::run(caller, self.fault, |_| Ok(()))?;
+            Guest::run(caller, self.fault, |_| Err(HostError::Code(code)))?;
             results.fill(Val::I32(code.cast_signed()));
             Ok(())
         })

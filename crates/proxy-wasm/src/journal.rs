@@ -13,12 +13,19 @@ const BYTES_MAX: usize = 8 << 20;
 pub(crate) enum Event {
     /// The host ran a callback.
     Callback(Callback, Arguments),
-    /// A host function called the plugin's allocator for this many bytes.
-    Allocate(u32),
+    /// A host function returned bytes, which are the next ones in the journal's data.
+    Output { target: OutputTarget, length: u32 },
     /// A host function wrote to memory. The bytes are the next ones in the journal's data.
     Write { address: u32, length: u32 },
     /// A host function returned this status.
     Return(u32),
+}
+
+/// Where a plugin wants the address and the length of the bytes that a host function returns.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OutputTarget {
+    pub(crate) data_out: u32,
+    pub(crate) size_out: u32,
 }
 
 /// A position in the journal.
@@ -70,11 +77,10 @@ impl Journal {
     }
 
     #[inline]
-    pub(crate) fn record_write(&mut self, address: u32, bytes: &[u8]) {
+    pub(crate) fn record_with_data(&mut self, event: Event, bytes: &[u8]) {
         self.is_recording &= self.bytes() + bytes.len() < BYTES_MAX;
         if self.is_recording {
-            let length = bytes.len() as u32;
-            self.events.push(Event::Write { address, length });
+            self.events.push(event);
             self.data.extend_from_slice(bytes);
         }
     }
@@ -98,7 +104,7 @@ impl Journal {
         Some(event)
     }
 
-    /// The bytes of the [`Event::Write`] that was just replayed.
+    /// The bytes of the event that was just replayed.
     pub(crate) fn next_data(&mut self, length: u32) -> Option<&[u8]> {
         let cursor = self.cursor.as_mut()?;
         let start = cursor.data;

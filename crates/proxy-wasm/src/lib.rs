@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `host` | loads modules, and starts a filter on a node |
 //! | `filter` | passes requests, timers and the responses to HTTP calls to an instance |
-//! | `vm` | one instance per filter and worker; undoes a callback that fails |
+//! | `vm` | one instance: runs a callback in time slices, and undoes one that fails |
 //! | `imports` | the host functions, which reach the instance only through `guest` |
 //! | `state` | what the host functions of one instance read and change |
 //! | `shared` | what all instances on a node share: data, queues and metrics |

@@ -74,11 +74,11 @@ impl Module {
 fn engine() -> Engine {
     let mut config = Config::default();
     config
-        // Otherwise the first request would pay for translation, in time and in fuel.
+        // Otherwise the first request would pay for translation.
         .compilation_mode(CompilationMode::Eager)
         .consume_fuel(true)
         .fuel_cost(CustomFuelCosts {
-            // So that a loop of copies takes about as long to stop as any other.
+            // So that a loop of copies is interrupted about as often as any other.
             bytes_copied_per_fuel: 16,
             fuel_per_bytes_translated: 0,
             fuel_per_bytes_validated: 0,

@@ -6,6 +6,7 @@ pub(crate) mod attributes;
 pub(crate) mod buffer;
 pub(crate) mod calls;
 pub(crate) mod fields;
+mod limits;
 pub(crate) mod log;
 pub(crate) mod stream;
 
@@ -15,9 +16,10 @@ use std::time::Duration;
 
 use proxy_filters::PluginProperties;
 use tokio::time::Instant;
-use wasmi::{Memory, StoreLimits, StoreLimitsBuilder, TypedFunc};
+use wasmi::Memory;
 
 use self::calls::{CallResponse, Calls, Ticket};
+use self::limits::Limits;
 use self::log::Log;
 use self::stream::Stream;
 use crate::abi::ROOT_CONTEXT;
@@ -25,22 +27,19 @@ use crate::journal::Journal;
 use crate::plugin::Plugin;
 use crate::shared::queues::Mailbox;
 
-const TABLES_MAX: usize = 4;
-const TABLE_ELEMENTS_MAX: usize = 500_000;
-
 /// The data of an instance's store.
 pub(crate) struct State {
     pub(crate) plugin: Arc<Plugin>,
-    pub(crate) limits: StoreLimits,
+    pub(crate) limits: Limits,
     /// Set once the module has been instantiated.
     pub(crate) memory: Option<Memory>,
-    /// Absent while it runs, so that it cannot recurse through a host function.
-    pub(crate) allocator: Option<TypedFunc<u32, u32>>,
     pub(crate) journal: Journal,
     /// A reusable buffer for the bytes that a host function returns.
     pub(crate) output: Vec<u8>,
     /// The context that host functions apply to.
     pub(crate) effective_context: u32,
+    /// The requests that the running callback has made its effective context.
+    pub(crate) selected: Vec<u32>,
     pub(crate) streams: BTreeMap<u32, Box<Stream>>,
     last_context: u32,
     pub(crate) root_properties: PluginProperties,
@@ -69,24 +68,21 @@ pub(crate) enum Phase {
     /// `proxy_on_done` has been called, and the plugin has until then to call `proxy_done`.
     Finishing(Instant),
     Done,
+    /// `proxy_on_delete` has been queued, and no callback may follow it.
+    Deleted,
 }
 
 impl State {
     pub(crate) fn new(plugin: Arc<Plugin>) -> Self {
-        let limits = StoreLimitsBuilder::new()
-            .memory_size(plugin.settings.memory_bytes)
-            .tables(TABLES_MAX)
-            .table_elements(TABLE_ELEMENTS_MAX)
-            // SDKs abort when they are refused memory. Trapping at once keeps the cause.
-            .trap_on_grow_failure(true);
+        let memory_bytes = plugin.settings.memory_bytes;
         Self {
             plugin,
-            limits: limits.build(),
+            limits: Limits { memory_bytes },
             memory: None,
-            allocator: None,
             journal: Journal::default(),
             output: Vec::new(),
             effective_context: ROOT_CONTEXT,
+            selected: Vec::new(),
             streams: BTreeMap::new(),
             last_context: ROOT_CONTEXT,
             root_properties: PluginProperties::new(),
@@ -114,6 +110,10 @@ impl State {
                 return self.last_context;
             }
         }
+    }
+
+    pub(crate) fn is_tick_due(&self) -> bool {
+        self.timer.is_some_and(|timer| timer.next <= Instant::now())
     }
 
     /// Accounts for the end of an HTTP call.

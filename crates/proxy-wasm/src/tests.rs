@@ -4,4 +4,5 @@ mod background;
 mod http;
 mod isolation;
 mod loading;
+mod scheduling;
 mod support;

@@ -5,27 +5,36 @@
 //! is undone: the last checkpoint is restored, and the journal is replayed up to that callback.
 
 mod checkpoint;
+mod execution;
 mod exports;
+pub(crate) mod time_slice;
 
 use std::fmt::Display;
+use std::mem::take;
 use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::time::Duration;
 
 use tracing::Level;
 use wasmi::Store;
 
 use self::checkpoint::Checkpoint;
+use self::execution::Execution;
 use self::exports::Exports;
+use self::time_slice::TimeSlice;
 use crate::abi::{Arguments, Callback, ROOT_CONTEXT};
 use crate::error::{Failure, LoadError, describe};
 use crate::journal::{Event, Position, diverged};
 use crate::plugin::Plugin;
-use crate::state::State;
+use crate::state::{State, Timer};
 
-/// Starting may consume the fuel of this many callbacks, within the bounds below.
-const START_FUEL_FACTOR: u64 = 20;
-const START_FUEL_MIN: u64 = 500_000_000;
+/// Starting may take the CPU time of this many callbacks, within the bounds below.
+const START_CPU_FACTOR: u32 = 3;
+const START_CPU_MIN: Duration = Duration::from_secs(1);
 /// Admission starts plugins too, and other config changes wait for that.
-const START_FUEL_MAX: u64 = 2_000_000_000;
+const START_CPU_MAX: Duration = Duration::from_secs(60);
+/// A replay may be slower than the first run. Only one that has diverged exceeds `cpu_limit` by this.
+const REPLAY_CPU_MARGIN: Duration = Duration::from_secs(30);
 /// After this many failures without a success, the plugin's own state is the likely cause.
 const FAILURES_IN_A_ROW_MAX: u32 = 3;
 
@@ -33,6 +42,8 @@ pub(crate) struct Vm {
     store: Store<State>,
     exports: Exports,
     checkpoint: Checkpoint,
+    /// The CPU time that is left for starting.
+    start_budget: Duration,
     /// The requests that have failed since one succeeded.
     pub(crate) failed_requests: u32,
     /// The ticks that have failed since one succeeded.
@@ -45,16 +56,44 @@ pub(crate) struct Vm {
     is_lost: bool,
 }
 
+/// A callback, and the rollback or checkpoint after it. No other may begin until it has ended.
+pub(crate) struct Invocation {
+    callback: Callback,
+    execution: Execution,
+    stage: Stage,
+    result: Result<u32, Failure>,
+    journal_before: Position,
+    timer_before: Option<Timer>,
+}
+
+enum Stage {
+    Running,
+    Restoring,
+    Replaying(Option<Execution>),
+    Saving,
+    Ended,
+}
+
+impl Invocation {
+    pub(crate) fn lower_cpu_limit(&mut self, limit: Duration) {
+        self.execution.cpu_limit = self.execution.cpu_limit.min(limit);
+    }
+
+    pub(crate) fn cpu_used(&self) -> Duration {
+        self.execution.cpu_used
+    }
+}
+
 impl Vm {
     /// Instantiates the module, and runs the initialization of its language's runtime.
     pub(crate) fn load(plugin: Arc<Plugin>) -> Result<Self, LoadError> {
-        let fuel = (START_FUEL_FACTOR * plugin.settings.fuel).clamp(START_FUEL_MIN, START_FUEL_MAX);
+        let start_budget = START_CPU_FACTOR * plugin.settings.cpu_limit;
         let mut store = new_store(plugin);
-        store.set_fuel(fuel).map_err(LoadError::new)?;
         let mut vm = Self {
             exports: Exports::instantiate(&mut store)?,
             store,
             checkpoint: Checkpoint::default(),
+            start_budget: start_budget.clamp(START_CPU_MIN, START_CPU_MAX),
             failed_requests: 0,
             failed_ticks: 0,
             has_lost_response: false,
@@ -84,7 +123,8 @@ impl Vm {
                 return Err(vm.start_error(problem, "; see its documentation"));
             }
         }
-        vm.checkpoint.save(&mut vm.store, &vm.exports);
+        vm.state().calls.commit();
+        to_completion(|slice| vm.checkpoint.save(&mut vm.store, &vm.exports, slice));
         Ok(vm)
     }
 
@@ -98,52 +138,68 @@ impl Vm {
         self.is_lost || self.is_full || self.has_lost_response || failures >= FAILURES_IN_A_ROW_MAX
     }
 
-    /// Runs a callback for the context in its first argument. If it fails, the instance is as it
-    /// was before, and the callback's HTTP calls are not sent.
-    pub(crate) fn call(
-        &mut self,
-        callback: Callback,
-        arguments: Arguments,
-    ) -> Result<u32, Failure> {
-        if self.is_lost {
-            return Err(Failure::Trap);
-        }
-        let Some(function) = self.exports.callback(callback) else {
-            return Ok(callback.default_result().unwrap_or(0));
-        };
+    /// Prepares a callback for the context in its first argument.
+    pub(crate) fn begin(&mut self, callback: Callback, arguments: Arguments) -> Invocation {
         let state = self.store.data_mut();
-        let (start, unsent, timer) = (state.journal.end(), state.calls.unsent.len(), state.timer);
-        let fuel = state.plugin.settings.fuel;
+        let journal_before = state.journal.end();
         state.effective_context = arguments[0];
         state.journal.record(Event::Callback(callback, arguments));
+        Invocation {
+            callback,
+            execution: Execution::new(callback, arguments, state.plugin.settings.cpu_limit),
+            stage: if self.is_lost {
+                Stage::Ended
+            } else {
+                Stage::Running
+            },
+            result: Err(Failure::Trap),
+            journal_before,
+            timer_before: state.timer,
+        }
+    }
 
-        let result = self.store.set_fuel(fuel);
-        match result.and_then(|()| function.call(&mut self.store, arguments)) {
-            Ok(result) => {
-                self.checkpoint.fuel_since += fuel - self.store.get_fuel().unwrap_or(0);
-                if self.checkpoint.is_due(self.store.data()) {
-                    self.checkpoint.save(&mut self.store, &self.exports);
+    /// Continues `invocation` until it ends or `slice` expires. If it fails, the instance is as it
+    /// was before, and the callback's HTTP calls are not sent.
+    pub(crate) fn run(
+        &mut self,
+        invocation: &mut Invocation,
+        slice: &mut TimeSlice,
+    ) -> Poll<Result<u32, Failure>> {
+        loop {
+            let next = match &mut invocation.stage {
+                Stage::Running => ready!(self.execute(invocation, slice)),
+                Stage::Restoring => {
+                    let restored = (self.checkpoint).restore(&mut self.store, &self.exports, slice);
+                    ready!(restored).map(|()| Stage::Replaying(None))
                 }
-                Ok(result)
-            }
-            Err(error) => {
-                let state = self.store.data_mut();
-                state.timer = timer;
-                for call in state.calls.unsent.split_off(unsent) {
-                    state.end_call(call.ticket);
+                Stage::Replaying(current) => {
+                    let replayed = ready!(self.replay(current, slice));
+                    let used = self.exports.memory.data_size(&self.store);
+                    let is_leaking = used > self.state().plugin.settings.memory_bytes / 2;
+                    self.is_full |= invocation.result == Err(Failure::OutOfMemory) && is_leaking;
+                    // So that the next failure does not replay the same callbacks.
+                    replayed.map(|()| Stage::Saving)
                 }
-                Err(self.recover(callback, &error, start))
-            }
+                Stage::Saving => {
+                    ready!(self.checkpoint.save(&mut self.store, &self.exports, slice));
+                    Ok(Stage::Ended)
+                }
+                Stage::Ended => return Poll::Ready(invocation.result),
+            };
+            invocation.stage = next.unwrap_or_else(|error| {
+                self.abandon(&error, invocation.result.err().unwrap_or(Failure::Trap));
+                Stage::Ended
+            });
         }
     }
 
     /// Fails the request with this context, if there is one.
-    pub(crate) fn fail_request(&mut self, context: u32, reason: &'static str) {
+    pub(crate) fn fail_request(&mut self, context: u32, reason: &'static str, fail_open: bool) {
         let state = self.store.data_mut();
         if let Some(stream) = state.streams.get_mut(&context)
             && stream.failure.is_none()
         {
-            stream.fail(reason, state.plugin.settings.fail_open);
+            stream.fail(reason, fail_open);
             self.failed_requests = self.failed_requests.saturating_add(1);
         }
     }
@@ -154,59 +210,90 @@ impl Vm {
         (state.log).write(names, Level::ERROR, message.to_string().as_bytes());
     }
 
-    #[cold]
-    fn recover(&mut self, callback: Callback, error: &wasmi::Error, start: Position) -> Failure {
-        let (failure, plugin) = (Failure::of(error), self.state().plugin.clone());
-        plugin.metrics.count_failure(failure);
-        self.log_error(format_args!("{} {}", callback.name(), describe(error)));
-        match self.roll_back(start) {
-            Ok(()) => {
-                let used = self.exports.memory.data_size(&self.store);
-                let is_leaking = used > plugin.settings.memory_bytes / 2;
-                self.is_full |= failure == Failure::OutOfMemory && is_leaking;
-            }
-            Err(error) => {
-                self.is_lost = true;
-                self.log_error(format_args!("the instance cannot be restored: {error}"));
-                for stream in self.state().streams.values_mut() {
-                    stream.fail(failure.name(), plugin.settings.fail_open);
-                }
-            }
+    /// An error means that the callback failed and cannot be undone.
+    fn execute(
+        &mut self,
+        invocation: &mut Invocation,
+        slice: &mut TimeSlice,
+    ) -> Poll<Result<Stage, wasmi::Error>> {
+        let result = (invocation.execution).run(&mut self.store, &self.exports, slice);
+        self.checkpoint.time_since += slice.lap();
+        let result = ready!(result);
+        invocation.result = result.as_ref().copied().map_err(Failure::of);
+        if let Err(error) = result {
+            return Poll::Ready(self.begin_rollback(invocation, &error));
         }
-        failure
+        self.state().calls.commit();
+        Poll::Ready(Ok(match self.checkpoint.is_due(self.store.data()) {
+            true => Stage::Saving,
+            false => Stage::Ended,
+        }))
     }
 
-    /// Rebuilds the instance as it was when its journal ended at `end`. This needs a new store,
-    /// because a memory cannot shrink.
-    fn roll_back(&mut self, end: Position) -> Result<(), wasmi::Error> {
-        let mut store = new_store(self.state().plugin.clone());
-        std::mem::swap(store.data_mut(), self.store.data_mut());
+    /// Moves the state to a new store, because a memory cannot shrink.
+    #[cold]
+    fn begin_rollback(
+        &mut self,
+        failed: &Invocation,
+        error: &wasmi::Error,
+    ) -> Result<Stage, wasmi::Error> {
+        let name = failed.callback.name();
+        self.log_error(format_args!("{name} {}", describe(error)));
+        let state = self.store.data_mut();
+        state.plugin.metrics.count_failure(Failure::of(error));
+        state.timer = failed.timer_before;
+        for call in take(&mut state.calls.unsent) {
+            state.end_call(call.ticket);
+        }
+        state.journal.rewind(failed.journal_before);
+
+        let mut store = new_store(state.plugin.clone());
+        std::mem::swap(store.data_mut(), state);
         self.store = store;
         let exports = Exports::instantiate(&mut self.store);
         self.exports = exports.map_err(|error| wasmi::Error::new(error.to_string()))?;
-        self.checkpoint.restore(&mut self.store, &self.exports)?;
+        Ok(Stage::Restoring)
+    }
 
-        self.state().journal.rewind(end);
-        self.store.set_fuel(self.checkpoint.fuel_since)?;
-        while let Some(event) = self.state().journal.next_event() {
-            let Event::Callback(callback, arguments) = event else {
-                return Err(diverged());
+    /// Repeats the callbacks in the journal.
+    fn replay(
+        &mut self,
+        current: &mut Option<Execution>,
+        slice: &mut TimeSlice,
+    ) -> Poll<Result<(), wasmi::Error>> {
+        let cpu_limit = self.state().plugin.settings.cpu_limit + REPLAY_CPU_MARGIN;
+        while slice.admits_step() {
+            if let Some(execution) = current {
+                ready!(execution.run(&mut self.store, &self.exports, slice))?;
+            }
+            *current = match self.state().journal.next_event() {
+                Some(Event::Callback(callback, arguments)) => {
+                    Some(Execution::new(callback, arguments, cpu_limit))
+                }
+                Some(_) => return Poll::Ready(Err(diverged())),
+                None => return Poll::Ready(Ok(())),
             };
-            let function = self.exports.callback(callback).ok_or_else(diverged)?;
-            function.call(&mut self.store, arguments)?;
         }
-        // So that the next failure does not replay the same callbacks.
-        self.checkpoint.save(&mut self.store, &self.exports);
-        Ok(())
+        Poll::Pending
+    }
+
+    #[cold]
+    fn abandon(&mut self, error: &wasmi::Error, failure: Failure) {
+        self.is_lost = true;
+        self.log_error(format_args!("the instance cannot be restored: {error}"));
+        let state = self.store.data_mut();
+        for stream in state.streams.values_mut() {
+            stream.fail(failure.name(), state.plugin.settings.fail_open);
+        }
     }
 
     fn call_at_start(&mut self, callback: Callback, a: u32, b: u32) -> Result<u32, LoadError> {
-        let Some(function) = self.exports.callback(callback) else {
-            return Ok(callback.default_result().unwrap_or(0));
-        };
         self.state().effective_context = ROOT_CONTEXT;
         self.state().log.last_problem = None;
-        match function.call(&mut self.store, [a, b, 0, 0, 0]) {
+        let mut execution = Execution::new(callback, [a, b, 0, 0, 0], self.start_budget);
+        let result = to_completion(|slice| execution.run(&mut self.store, &self.exports, slice));
+        self.start_budget = self.start_budget.saturating_sub(execution.cpu_used);
+        match result {
             Ok(result) => Ok(result),
             // A WASI command exits when its `main` returns.
             Err(error) if callback == Callback::Start && error.i32_exit_status() == Some(0) => {
@@ -225,6 +312,15 @@ impl Vm {
             Some(message) => format!("{problem}; it logged: {message}"),
             None => format!("{problem}{remedy}"),
         })
+    }
+}
+
+/// Runs time slices back to back, on a thread that may block.
+fn to_completion<T>(mut run: impl FnMut(&mut TimeSlice) -> Poll<T>) -> T {
+    loop {
+        if let Poll::Ready(result) = run(&mut TimeSlice::start()) {
+            return result;
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! The `wasm` filter, with the example plugin that the real Rust SDK builds.
 
+mod held_heads;
+
 use std::io;
 use std::sync::Arc;
 
@@ -14,21 +16,25 @@ const SHOWCASE: &[u8] =
     include_bytes!("../../../../config-examples/plugins/showcase/showcase.wasm");
 const GUIDE: &str = include_str!("../../../../docs/traffic/filters/wasm.md");
 
-struct Showcase;
+struct OneModule(Vec<u8>);
 
-impl ModuleSource for Showcase {
+impl ModuleSource for OneModule {
     fn load(&self, _: &str) -> io::Result<Vec<u8>> {
-        Ok(SHOWCASE.to_vec())
+        Ok(self.0.clone())
     }
 }
 
 /// Applies `yaml` and the Plugin that `skein plugin add` would write.
 async fn start(upstream: Server, yaml: &str) -> Gateway {
+    start_module(SHOWCASE, upstream, yaml).await
+}
+
+async fn start_module(module: &[u8], upstream: Server, yaml: &str) -> Gateway {
     let options = ProxyOptions {
-        modules: Arc::new(Showcase),
+        modules: Arc::new(OneModule(module.to_vec())),
         ..ProxyOptions::default()
     };
-    let (digest, size) = (Sha256::digest(SHOWCASE), SHOWCASE.len());
+    let (digest, size) = (Sha256::digest(module), module.len());
     let plugin = format!("kind: Plugin\nname: showcase\nsha256: \"{digest:x}\"\nsize: {size}B");
     Gateway::start_with(options, upstream, &format!("{plugin}\n---\n{yaml}")).await
 }
@@ -120,14 +126,47 @@ async fn http_call_authorizes_a_request() {
 
 /// A failed callback leaves the SDK's dispatcher borrowed, so only a rollback lets these pass.
 #[tokio::test]
-async fn request_that_runs_out_of_fuel_fails_alone() {
-    let filters = "[{ wasm: { plugin: showcase, config: tag=a, fuel: 30000 } }]";
-    let gateway = start(Server::ok().await, &with_filters(filters)).await;
-    let long_target = format!("/properties?{}", "a".repeat(7000));
+async fn request_that_runs_out_of_memory_fails_alone() {
+    let auth = Server::start(async |_| http::Response::new(body(vec![b'a'; 3 << 20]))).await;
+    let yaml = format!(
+        "{}---\nkind: Cluster\nname: auth\nendpoints: [\"{}\"]",
+        with_filters(
+            "[{ wasm: { plugin: showcase, config: tag=a auth_cluster=auth, memory: 3MiB } }]"
+        ),
+        auth.address()
+    );
+    let gateway = start(Server::ok().await, &yaml).await;
     for protocol in PROTOCOLS {
         let (before, failed, after) = tokio::join!(
             gateway.get(protocol, "/", &[]),
-            gateway.get(protocol, &long_target, &[]),
+            gateway.get(protocol, "/private", &[]),
+            gateway.get(protocol, "/", &[]),
+        );
+        failed.assert_rejected(protocol, 503, 14);
+        let line = gateway.log_line(failed.header("x-request-id")).await;
+        assert_eq!(line["details"], "wasm: out_of_memory");
+        for response in [before, after, gateway.get(protocol, "/", &[]).await] {
+            response.assert_ok();
+            assert_eq!(response.header("x-showcase"), "a");
+        }
+    }
+}
+
+#[tokio::test]
+async fn request_that_loops_fails_alone() {
+    let loops_on_a_body = r#"(module
+        (memory (export "memory") 1)
+        (func (export "proxy_abi_version_0_2_1"))
+        (func (export "malloc") (param i32) (result i32) (i32.const 8))
+        (func (export "proxy_on_request_body") (param i32 i32 i32) (result i32)
+            (loop (br_if 0 (local.get 1))) (i32.const 0)))"#;
+    let module = wat::parse_str(loops_on_a_body).unwrap();
+    let yaml = with_filters("[{ wasm: { plugin: showcase, cpu_limit: 0.05s } }]");
+    let gateway = start_module(&module, Server::ok().await, &yaml).await;
+    for protocol in PROTOCOLS {
+        let (before, failed, after) = tokio::join!(
+            gateway.get(protocol, "/", &[]),
+            gateway.send(protocol, post("/", "a")),
             gateway.get(protocol, "/", &[]),
         );
         failed.assert_rejected(protocol, 503, 14);
@@ -135,7 +174,6 @@ async fn request_that_runs_out_of_fuel_fails_alone() {
         assert_eq!(line["details"], "wasm: out_of_fuel");
         for response in [before, after, gateway.get(protocol, "/", &[]).await] {
             response.assert_ok();
-            assert_eq!(response.header("x-showcase"), "a");
         }
     }
 }

@@ -2,21 +2,22 @@
 
 use std::mem::take;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::StatusCode;
 use proxy_filters::{BodyChunk, BodyFilter, Flag, Reply};
 
 use super::context::HttpContext;
-use crate::abi::{Callback, Direction};
+use super::job::Part;
+use crate::abi::Direction;
 use crate::state::buffer::Buffer;
 use crate::state::fields::Fields;
 
 pub(super) struct PluginBody {
     context: Rc<HttpContext>,
     direction: Direction,
-    /// The `Content-Length`, if the plugin left it in place.
+    /// The `Content-Length` before the plugin saw it.
     length: Option<u64>,
     buffer_bytes_max: usize,
     /// What the plugin has released, and the next chunk of output starts with.
@@ -24,8 +25,6 @@ pub(super) struct PluginBody {
     output_bytes: u64,
     /// Whether the plugin has seen the current chunk.
     is_delivered: bool,
-    /// Whether it made an HTTP call when it did.
-    has_called: bool,
 }
 
 impl BodyFilter for PluginBody {
@@ -34,11 +33,14 @@ impl BodyFilter for PluginBody {
         cx: &mut Context<'_>,
         chunk: &mut BodyChunk,
     ) -> Poll<Result<(), Box<Reply>>> {
+        let (direction, waker) = (self.direction, cx.waker());
         if !self.is_delivered {
+            ready!(self.context.poll_until(direction, waker, |_| true));
             self.deliver(chunk)?;
             self.is_delivered = true;
         }
-        match self.context.poll(self.direction, Some(cx.waker()))? {
+        ready!(self.context.poll_until(direction, waker, |_| true));
+        match self.context.poll(direction, waker, |it| !it.is_paused)? {
             Poll::Ready(()) => self.release(chunk),
             // The sender of a stream may wait for a response, so no next chunk need ever come.
             Poll::Pending if chunk.is_last || self.awaits_call() => return Poll::Pending,
@@ -51,7 +53,7 @@ impl BodyFilter for PluginBody {
     }
 
     fn preserves_length(&self) -> bool {
-        self.length.is_some()
+        self.kept_length().is_some()
     }
 }
 
@@ -70,35 +72,26 @@ impl PluginBody {
             output: Buffer::default(),
             output_bytes: 0,
             is_delivered: false,
-            has_called: false,
         }
     }
 
     /// Moves the chunk into the plugin's buffer, and runs its callbacks.
     fn deliver(&mut self, chunk: &mut BodyChunk) -> Result<(), Box<Reply>> {
-        let (on_body, on_trailers) = match self.direction {
-            Direction::Request => (Callback::RequestBody, Callback::RequestTrailers),
-            Direction::Response => (Callback::ResponseBody, Callback::ResponseTrailers),
-        };
         let trailers = chunk.trailers.as_ref().filter(|it| !it.is_empty());
         let ends_with_data = chunk.is_last && trailers.is_none();
         let has_data = !chunk.data.is_empty();
-        let calls_before = self.context.stream().calls;
-        let size = self.buffer(take(&mut chunk.data), ends_with_data)?;
+        self.buffer(take(&mut chunk.data), ends_with_data)?;
         if has_data || ends_with_data {
-            (self.context).call(self.direction, on_body, size as u32, ends_with_data);
+            (self.context).deliver(self.direction, Part::Body, ends_with_data);
         }
         if let Some(trailers) = trailers.map(Fields::of_trailers) {
-            let count = trailers.count();
-            self.context.stream().message(self.direction).trailers = Some(trailers);
-            self.context.call(self.direction, on_trailers, count, true);
+            (self.context).deliver(self.direction, Part::Trailers(trailers.into()), true);
         }
-        self.has_called = self.context.stream().calls > calls_before;
         Ok(())
     }
 
-    /// Appends to what the plugin has paused, and returns the size of that.
-    fn buffer(&mut self, data: Bytes, ends_message: bool) -> Result<usize, Box<Reply>> {
+    /// Appends to what the plugin has paused.
+    fn buffer(&mut self, data: Bytes, ends_message: bool) -> Result<(), Box<Reply>> {
         let mut stream = self.context.stream();
         let has_failed = stream.failure.is_some();
         let message = stream.message(self.direction);
@@ -118,11 +111,18 @@ impl PluginBody {
             // The plugin may add trailers now.
             message.trailers = Some(Fields::default());
         }
-        Ok(body.bytes().len())
+        Ok(())
     }
 
     fn awaits_call(&self) -> bool {
-        self.has_called && self.context.stream().calls > 0
+        let mut stream = self.context.stream();
+        stream.calls > 0 && stream.message(self.direction).has_called
+    }
+
+    /// The `Content-Length`, if the plugin left it in place.
+    fn kept_length(&self) -> Option<u64> {
+        let kept = self.context.stream().message(self.direction).length();
+        self.length.filter(|length| kept == Some(*length))
     }
 
     fn release(&mut self, chunk: &mut BodyChunk) {
@@ -142,7 +142,7 @@ impl PluginBody {
 
     /// A body that differs from its `Content-Length` would corrupt the connection.
     fn check_length(&self, is_last: bool) -> Result<(), Box<Reply>> {
-        let Some(length) = self.length else {
+        let Some(length) = self.kept_length() else {
             return Ok(());
         };
         let input_bytes = self.context.stream().message(self.direction).body_bytes;

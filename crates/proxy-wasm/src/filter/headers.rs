@@ -3,7 +3,7 @@
 use std::cell::{Cell, OnceCell};
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::Poll;
+use std::task::{Context, Poll, Waker};
 
 use http::{HeaderMap, StatusCode, header};
 use proxy_filters::{
@@ -13,11 +13,12 @@ use proxy_filters::{
 use super::body::PluginBody;
 use super::context::HttpContext;
 use super::instance::Instance;
+use super::job::Part;
 use super::worker::Worker;
-use crate::abi::{Callback, Direction};
+use crate::abi::Direction;
 use crate::state::attributes::Attributes;
 use crate::state::fields::Fields;
-use crate::state::stream::Stream;
+use crate::state::stream::{Message, Stream};
 
 /// The filter for one request.
 pub(super) struct RequestFilter {
@@ -26,15 +27,20 @@ pub(super) struct RequestFilter {
     context: OnceCell<Rc<HttpContext>>,
     /// The response's `Content-Length` before the plugin saw it.
     upstream_length: Cell<Option<u64>>,
+    /// The head that waits while the plugin gets its body. Its hook runs a second time.
+    held: Cell<Option<Direction>>,
 }
 
 impl Filter for RequestFilter {
     fn on_request<'a>(&'a self, request: &'a mut dyn Request) -> Decision<'a> {
-        if let Some(instance) = self.worker.healthy_instance() {
+        if let Some(context) = self.context.get() {
+            return self.finish_request(context, request);
+        }
+        if let Some(instance) = self.worker.idle_instance() {
             return self.start(instance, request);
         }
         Decision::Wait(Box::pin(async move {
-            match self.worker.restart().await {
+            match self.worker.wait_for_instance().await {
                 Some(instance) => self.start(instance, request),
                 None => self.without_instance(request),
             }
@@ -53,25 +59,19 @@ impl Filter for RequestFilter {
         let Some(context) = self.context.get() else {
             return Decision::Continue;
         };
-        self.upstream_length.set(content_length(response.headers));
-        let fields = Fields::of_response(response.status, response.headers);
-        let count = fields.count();
-        {
+        let direction = Direction::Response;
+        if self.held.get() != Some(direction) {
+            self.upstream_length.set(content_length(response.headers));
             let mut stream = context.stream();
-            stream.response.headers = Some(fields);
+            stream.response.headers = Some(Fields::of_response(response.status, response.headers));
             if let Some(attributes) = &mut stream.attributes {
                 attributes.add_response(request, response);
             }
             load_properties(&mut stream, request);
+            drop(stream);
+            context.deliver(direction, Part::Head, !response.has_body);
         }
-        let direction = Direction::Response;
-        context.call(
-            direction,
-            Callback::ResponseHeaders,
-            count,
-            !response.has_body,
-        );
-        when_resumed(context, direction, move || {
+        self.when_resumed(context, direction, move || {
             let stream = context.stream();
             self.record(&stream, request);
             edited(&stream, direction).map_or(Ok(()), |fields| edit_response(fields, response))
@@ -87,6 +87,13 @@ impl Filter for RequestFilter {
         let length = response.endpoint.and_then(|_| self.upstream_length.get());
         self.body(Direction::Response, length)
     }
+
+    fn poll_release(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some((context, direction)) = self.context.get().zip(self.held.get()) else {
+            return Poll::Ready(());
+        };
+        context.poll_until(direction, cx.waker(), |it| !it.is_head_held)
+    }
 }
 
 impl RequestFilter {
@@ -95,22 +102,30 @@ impl RequestFilter {
             worker,
             context: OnceCell::new(),
             upstream_length: Cell::new(None),
+            held: Cell::new(None),
         }
     }
 
     fn start<'a>(&'a self, instance: Rc<Instance>, request: &'a mut dyn Request) -> Decision<'a> {
-        let fields = request_fields(request);
-        let count = fields.count();
         let mut stream = Box::<Stream>::default();
-        stream.request.headers = Some(fields);
+        stream.request.headers = Some(request_fields(request));
         if self.worker.plugin.module.reads_properties {
             stream.attributes = Some(Attributes::of(request));
         }
         load_properties(&mut stream, request);
         let context = (self.context).get_or_init(|| Rc::new(HttpContext::create(instance, stream)));
-        let (direction, is_last) = (Direction::Request, request.body_length() == Some(0));
-        context.call(direction, Callback::RequestHeaders, count, is_last);
-        when_resumed(context, direction, move || {
+        let is_last = request.body_length() == Some(0);
+        context.deliver(Direction::Request, Part::Head, is_last);
+        self.finish_request(context, request)
+    }
+
+    fn finish_request<'a>(
+        &'a self,
+        context: &'a HttpContext,
+        request: &'a mut dyn Request,
+    ) -> Decision<'a> {
+        let direction = Direction::Request;
+        self.when_resumed(context, direction, move || {
             let stream = context.stream();
             self.record(&stream, request);
             edited(&stream, direction).map_or(Ok(()), |fields| edit_request(fields, request))
@@ -142,7 +157,7 @@ impl RequestFilter {
                 .clone_from(&stream.properties);
         }
         let plugin = &self.worker.plugin;
-        if let Some(reason) = stream.failure.filter(|_| plugin.settings.fail_open)
+        if let Some(reason) = stream.failure.filter(|_| stream.has_failed_open)
             && let Some(names) = &plugin.names
         {
             request.log().would_reject.get_or_insert_with(|| Verdict {
@@ -155,39 +170,50 @@ impl RequestFilter {
     /// `length` is that of the body, if it is known.
     fn body(&self, direction: Direction, length: Option<u64>) -> Option<Box<dyn BodyFilter>> {
         let context = self.context.get()?;
-        let mut stream = context.stream();
+        let stream = context.stream();
         if stream.failure.is_some() && stream.reply.is_none() {
             return None;
         }
-        let headers = stream.message(direction).headers.as_ref();
-        let kept = headers.and_then(|fields| fields.get(b"content-length"));
-        let length = length.filter(|length| kept.and_then(number) == Some(*length));
         let buffer_max = self.worker.plugin.settings.buffered_body_bytes;
         let body = PluginBody::new(context.clone(), direction, length, buffer_max);
         Some(Box::new(body))
     }
-}
 
-/// Runs `finish` as soon as the plugin lets the head continue.
-fn when_resumed<'a>(
-    context: &'a HttpContext,
-    direction: Direction,
-    finish: impl FnOnce() -> Result<(), InvalidEdit> + 'a,
-) -> Decision<'a> {
-    let decide = move |resumed| match resumed {
-        Err(reply) => Decision::Reply(reply),
-        Ok(()) if finish().is_ok() => Decision::Continue,
-        Ok(()) => {
+    /// Runs `finish` as soon as the plugin lets the head continue. If it wants the body first, the hook
+    /// continues without that.
+    fn when_resumed<'a>(
+        &'a self,
+        context: &'a HttpContext,
+        direction: Direction,
+        finish: impl FnOnce() -> Result<(), InvalidEdit> + 'a,
+    ) -> Decision<'a> {
+        let condition: fn(&Message) -> bool = match self.held.take() == Some(direction) {
+            true => |it| !it.is_head_held,
+            false => |it| !it.is_paused || it.is_head_held,
+        };
+        let decide = move |resumed| {
+            if let Err(reply) = resumed {
+                return Decision::Reply(reply);
+            }
+            let released = context.poll_until(direction, Waker::noop(), |it| !it.is_head_held);
+            if released.is_pending() {
+                self.held.set(Some(direction));
+                return Decision::Continue;
+            }
+            context.stream().message(direction).finish_head();
+            if finish().is_ok() {
+                return Decision::Continue;
+            }
             let message = "the plugin set an invalid :method, :authority, :path or :status";
             context.fail("invalid_pseudo_header", message);
             (context.stream().reply.take()).map_or(Decision::Continue, Decision::Reply)
+        };
+        match context.poll(direction, Waker::noop(), condition) {
+            Poll::Ready(resumed) => decide(resumed),
+            Poll::Pending => Decision::Wait(Box::pin(async move {
+                decide(poll_fn(|cx| context.poll(direction, cx.waker(), condition)).await)
+            })),
         }
-    };
-    match context.poll(direction, None) {
-        Poll::Ready(resumed) => decide(resumed),
-        Poll::Pending => Decision::Wait(Box::pin(async move {
-            decide(poll_fn(|cx| context.poll(direction, Some(cx.waker()))).await)
-        })),
     }
 }
 
@@ -201,9 +227,21 @@ fn request_fields(request: &dyn Request) -> Fields {
     fields.load(":path", &target.map(str::as_bytes));
     fields.load(":method", &[request.method().as_str().as_bytes()]);
     fields.load(":scheme", &[scheme]);
-    fields.load_all(request.headers(), |name| {
-        !matches!(name, "host" | "x-forwarded-proto" | "x-request-id")
+    let peer = request.unlisted_peer();
+    fields.load_all(request.headers(), |name| match name {
+        "host" | "x-forwarded-proto" | "x-request-id" => false,
+        "x-forwarded-for" => peer.is_none(),
+        _ => true,
     });
+    // Plugins trust the last entry, whatever the edition.
+    if let Some(peer) = peer {
+        let mut parts: Vec<&[u8]> = Vec::new();
+        for list in request.headers().get_all("x-forwarded-for") {
+            parts.extend([list.as_bytes(), b", "]);
+        }
+        parts.push(peer.as_bytes());
+        fields.load("x-forwarded-for", &parts);
+    }
     fields.load("x-forwarded-proto", &[scheme]);
     fields.load("x-request-id", &[request.id().as_bytes()]);
     fields
@@ -248,9 +286,6 @@ fn edit_response(fields: &Fields, response: &mut Response<'_>) -> Result<(), Inv
 }
 
 fn content_length(headers: &HeaderMap) -> Option<u64> {
-    number(headers.get(header::CONTENT_LENGTH)?.as_bytes())
-}
-
-fn number(text: &[u8]) -> Option<u64> {
-    str::from_utf8(text).ok()?.parse().ok()
+    let value = headers.get(header::CONTENT_LENGTH)?;
+    value.to_str().ok()?.parse().ok()
 }

@@ -52,6 +52,7 @@ pub(super) fn http_call(guest: &mut Guest<'_>, arguments: [u32; 10]) -> HostResu
     let ticket = state.calls.admit(state.effective_context, bytes)?;
     if let Some(stream) = state.stream() {
         stream.calls += 1;
+        stream.has_new_call = true;
     }
     state.calls.unsent.push(Call {
         ticket,

@@ -22,6 +22,10 @@ pub(super) fn set_effective_context(guest: &mut Guest<'_>, [context]: [u32; 1]) 
         return Err(Status::BadArgument.into());
     }
     state.effective_context = context;
+    if let Some(stream) = state.stream().filter(|stream| !stream.is_selected) {
+        stream.is_selected = true;
+        state.selected.push(context);
+    }
     Ok(())
 }
 
@@ -38,8 +42,7 @@ pub(super) fn done(guest: &mut Guest<'_>, []: [u32; 0]) -> HostResult {
 pub(super) fn continue_stream(guest: &mut Guest<'_>, [stream_type]: [u32; 1]) -> HostResult {
     let direction = direction(stream_type)?;
     if let Some(stream) = guest.state().stream() {
-        stream.message(direction).is_paused = false;
-        stream.wake();
+        stream.message(direction).resume();
     }
     Ok(())
 }

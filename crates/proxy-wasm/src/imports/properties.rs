@@ -5,6 +5,7 @@
 
 use std::fmt::Display;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 
 use http::Version;
 use tls::PeerIdentity;
@@ -101,6 +102,8 @@ fn stream_attribute(stream: &Stream, path: &[&str]) -> Option<Vec<u8>> {
     let attributes = stream.attributes.as_ref()?;
     match path {
         ["request", rest @ ..] => request_attribute(&stream.request, attributes, rest),
+        ["response", "flags"] => integer(attributes.response_flags.load(Ordering::Relaxed)),
+        ["response", "code_details"] => text(attributes.code_details.as_ref()?),
         ["response", rest @ ..] => response_attribute(&stream.response, rest),
         ["source", part] => address_part(attributes.source, part),
         ["destination", part] => address_part(attributes.destination, part),
@@ -110,11 +113,17 @@ fn stream_attribute(stream: &Stream, path: &[&str]) -> Option<Vec<u8>> {
             integer(port.parse().ok()?)
         }
         ["connection", "mtls"] => Some(vec![attributes.peer.is_some().into()]),
+        ["connection", "id"] | ["connection_id"] => integer(attributes.connection_id?),
+        ["connection", "requested_server_name"] => {
+            text(attributes.server_name.as_deref().unwrap_or_default())
+        }
+        ["connection", "tls_version"] => text(attributes.tls_version?),
         ["connection", name] => certificate_attribute(attributes.peer.as_ref()?, name),
         ["cluster_name"] | ["xds", "cluster_name"] => text(attributes.cluster.as_ref()?),
         ["xds", "virtual_host_name"] => text(&attributes.virtual_host),
-        // Routes have no names.
-        ["route_name"] | ["xds", "route_name"] => text(""),
+        ["route_name"] | ["xds", "route_name"] => {
+            text(attributes.route.as_deref().unwrap_or_default())
+        }
         _ => None,
     }
 }
@@ -145,17 +154,21 @@ fn request_attribute(request: &Message, attributes: &Attributes, path: &[&str]) 
             Version::HTTP_2 => "HTTP/2",
             _ => "HTTP/3",
         }),
-        ["size"] => integer(number(headers, "content-length").unwrap_or(request.body_bytes)),
+        ["size"] => integer(
+            headers
+                .number("content-length")
+                .unwrap_or(request.body_bytes),
+        ),
         _ => message_attribute(request, path),
     }
 }
 
 fn response_attribute(response: &Message, path: &[&str]) -> Option<Vec<u8>> {
     match path {
-        ["code"] => integer(number(response.headers.as_ref()?, ":status")?),
+        ["code"] => integer(response.headers.as_ref()?.number(":status")?),
         ["grpc_status"] => {
             let mut maps = response.trailers.iter().chain(&response.headers);
-            integer(maps.find_map(|fields| number(fields, "grpc-status"))?)
+            integer(maps.find_map(|fields| fields.number("grpc-status"))?)
         }
         ["size"] => integer(response.body_bytes),
         _ => message_attribute(response, path),
@@ -203,13 +216,6 @@ fn address_part(address: SocketAddr, part: &str) -> Option<Vec<u8>> {
         "port" => integer(address.port().into()),
         _ => None,
     }
-}
-
-fn number(fields: &Fields, name: &str) -> Option<u64> {
-    str::from_utf8(fields.get(name.as_bytes())?)
-        .ok()?
-        .parse()
-        .ok()
 }
 
 fn text(value: impl Display) -> Option<Vec<u8>> {

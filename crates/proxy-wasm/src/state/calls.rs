@@ -36,12 +36,19 @@ pub(crate) struct Ticket {
 pub(crate) struct Calls {
     /// Calls wait here until their callback has completed, since it may yet be undone.
     pub(crate) unsent: Vec<Call>,
+    /// The calls of callbacks that have completed.
+    pub(crate) ready: Vec<Call>,
     last_token: u32,
     count: usize,
     bytes: usize,
 }
 
 impl Calls {
+    /// Releases the calls of a callback that has completed.
+    pub(crate) fn commit(&mut self) {
+        self.ready.append(&mut self.unsent);
+    }
+
     pub(crate) fn admit(&mut self, context: u32, bytes: usize) -> Result<Ticket, Status> {
         if self.count >= CALLS_MAX || self.bytes >= REQUEST_BYTES_MAX {
             return Err(Status::InternalFailure);

@@ -109,6 +109,11 @@ impl Fields {
         pairs.find_map(|(own, value)| own.eq_ignore_ascii_case(name).then_some(value))
     }
 
+    pub(crate) fn number(&self, name: &str) -> Option<u64> {
+        let value = self.get(name.as_bytes())?;
+        str::from_utf8(value).ok()?.parse().ok()
+    }
+
     /// Adds a value. A pseudo-header has only one, so that is replaced.
     pub(crate) fn add(&mut self, name: &[u8], value: &[u8]) -> Result<(), Status> {
         self.write(name, value, is_pseudo(name))

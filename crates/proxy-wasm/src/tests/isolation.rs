@@ -42,7 +42,7 @@ const STATEFUL: &str = "
 #[test]
 fn each_kind_of_failure_spares_other_requests_and_the_plugins_state() {
     on_worker(async {
-        let running = Running::start(STATEFUL, "memory: 1MiB");
+        let running = Running::start(STATEFUL, "memory: 1MiB, cpu_limit: 20ms");
         let in_flight = running.send(&[("name", "ada"), ("grow", "")]).await;
         let failures = [
             ("trap", "trap"),
@@ -85,16 +85,35 @@ fn random_failures_never_affect_other_requests() {
 
 #[test]
 fn rollback_is_exact_after_periodic_checkpoints() {
-    // These instructions cost fuel without taking time, so a checkpoint is due every 250 requests.
-    let costly = format!("(on log {})", "(drop #0)".repeat(40_000));
+    // This fills the journal, so a checkpoint is due at least every 130 requests.
+    let costly =
+        "(on log (drop (call $get_buffer_bytes #7 #0 #-1 #0 #4)) (global.set $heap #32768))";
+    let config = format!("config: {}", "a".repeat(4000));
     on_worker(async {
-        let running = Running::start(&format!("{STATEFUL} {costly}"), "");
+        let running = Running::start(&format!("{STATEFUL} {costly}"), &config);
         for _ in 0..456 {
             running.send(&[]).await;
         }
         assert_eq!(running.send(&[("trap", "")]).await.rejection().0, 503);
         assert_eq!(running.send(&[]).await.header("count"), "7");
         assert_eq!(running.count("plugin_failures reason=out_of_fuel"), 0);
+    });
+}
+
+#[test]
+fn rollback_restores_a_large_memory_with_pages_that_were_cleared() {
+    let functions = r#"
+        (data #70000 "\07")
+        (on configure
+            (drop (memory.grow #2100)) (i32.store #70000 #0) (i32.store #137000000 #3) #1)
+        (on request_headers
+            (if (call $has 'trap') (then (i32.store #137000000 #9) unreachable))
+            (call $set #0 'sum' (call $digit (i32.add (i32.load #70000) (i32.load #137000000)))) #0)"#;
+    on_worker(async {
+        let running = Running::start(functions, "");
+        assert_eq!(running.send(&[("trap", "")]).await.rejection().0, 503);
+        assert_eq!(running.send(&[]).await.header("sum"), "3");
+        assert_eq!(running.count("plugin_restarts"), 0);
     });
 }
 
@@ -170,7 +189,7 @@ fn failing_tick_does_not_fail_requests() {
     let ticking = "(on configure (drop (call $set_tick_period_milliseconds #1)) #1)
         (on tick (call $lock) (loop (br 0)))";
     on_worker(async {
-        let running = Running::start(&format!("{STATEFUL} {ticking}"), "");
+        let running = Running::start(&format!("{STATEFUL} {ticking}"), "cpu_limit: 20ms");
         eventually(async || running.count("plugin_failures reason=out_of_fuel") > 0).await;
         assert_eq!(running.send(&[]).await.header("count"), "1");
     });

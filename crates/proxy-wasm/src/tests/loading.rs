@@ -67,10 +67,9 @@ fn imports_and_exports_must_have_the_types_of_the_abi() {
 #[test]
 fn start_that_traps_or_loops_is_rejected() {
     assert_invalid(&plugin("(on _start unreachable)"), "`_start` trapped");
-    // These instructions cost fuel without taking time, which keeps the test quick.
-    let costly = "(drop #0)".repeat(20_000);
-    let looping = format!("(func $spin (loop {costly} (br 0))) (start $spin)");
-    assert_invalid(&plugin(&looping), "ran out of fuel");
+    let looping = plugin("(func $spin (loop (br 0))) (start $spin)");
+    let error = check_config(&looping, &compile(&looping, "cpu_limit: 10ms").1).unwrap_err();
+    assert!(error.to_string().contains("raise `cpu_limit`"), "{error}");
 }
 
 #[test]

@@ -1,10 +1,8 @@
 //! Instantiates a module, and resolves its exports once.
 
-use wasmi::{
-    Extern, Func, FuncType, Global, ImportType, Instance, Memory, Store, TypedFunc, ValType,
-};
+use wasmi::{Extern, Func, FuncType, Global, ImportType, Instance, Memory, Store, ValType};
 
-use crate::abi::{Arguments, Callback};
+use crate::abi::Callback;
 use crate::error::LoadError;
 use crate::imports;
 use crate::module::expose::GLOBAL_EXPORT_PREFIX;
@@ -16,22 +14,11 @@ const ALLOCATORS: [&str; 2] = ["proxy_on_memory_allocate", "malloc"];
 /// The exports of one instance.
 pub(super) struct Exports {
     pub(super) memory: Memory,
+    pub(super) allocator: Func,
     /// The globals whose values can change and can be moved to another instance.
     pub(super) globals: Vec<Global>,
     /// Indexed by [`Callback`].
-    callbacks: Vec<Option<Function>>,
-}
-
-/// A callback with its signature checked.
-#[derive(Clone, Copy)]
-pub(super) enum Function {
-    Procedure0(TypedFunc<(), ()>),
-    Procedure1(TypedFunc<u32, ()>),
-    Procedure2(TypedFunc<(u32, u32), ()>),
-    Procedure5(TypedFunc<(u32, u32, u32, u32, u32), ()>),
-    Returning1(TypedFunc<u32, u32>),
-    Returning2(TypedFunc<(u32, u32), u32>),
-    Returning3(TypedFunc<(u32, u32, u32), u32>),
+    callbacks: Vec<Option<Func>>,
 }
 
 impl Exports {
@@ -53,16 +40,15 @@ impl Exports {
 
         let memory = instance.get_memory(&*store, "memory");
         let memory = memory.ok_or_else(|| LoadError::new("the module does not export `memory`"))?;
-        let allocator =
-            (ALLOCATORS.iter()).find_map(|it| instance.get_typed_func(&*store, it).ok());
-        if allocator.is_none() {
+        let allocator = (ALLOCATORS.iter())
+            .find_map(|it| instance.get_typed_func::<u32, u32>(&*store, it).ok());
+        let Some(allocator) = allocator else {
             return Err(LoadError::new(
                 "the module exports neither `proxy_on_memory_allocate` nor `malloc`; build it with \
                  a proxy-wasm SDK",
             ));
-        }
-        let state = store.data_mut();
-        (state.memory, state.allocator) = (Some(memory), allocator);
+        };
+        store.data_mut().memory = Some(memory);
 
         let store = &*store;
         let globals = (instance.exports(store))
@@ -72,65 +58,35 @@ impl Exports {
                 let global = global.ty(store);
                 global.mutability().is_mut() && !global.content().is_ref()
             });
-        let callbacks = (Callback::ALL.iter()).map(|it| Function::resolve(store, instance, *it));
+        let callbacks = (Callback::ALL.iter()).map(|it| resolve(store, instance, *it));
         Ok(Self {
             memory,
+            allocator: *allocator.func(),
             globals: globals.collect(),
             callbacks: callbacks.collect::<Result<_, _>>()?,
         })
     }
 
-    pub(super) fn callback(&self, callback: Callback) -> Option<Function> {
+    pub(super) fn callback(&self, callback: Callback) -> Option<Func> {
         self.callbacks[callback as usize]
     }
 }
 
-impl Function {
-    /// Returns 0 for a callback without a result.
-    pub(super) fn call(
-        self,
-        store: &mut Store<State>,
-        [a, b, c, d, e]: Arguments,
-    ) -> Result<u32, wasmi::Error> {
-        match self {
-            Self::Procedure0(function) => function.call(store, ()).map(|()| 0),
-            Self::Procedure1(function) => function.call(store, a).map(|()| 0),
-            Self::Procedure2(function) => function.call(store, (a, b)).map(|()| 0),
-            Self::Procedure5(function) => function.call(store, (a, b, c, d, e)).map(|()| 0),
-            Self::Returning1(function) => function.call(store, a),
-            Self::Returning2(function) => function.call(store, (a, b)),
-            Self::Returning3(function) => function.call(store, (a, b, c)),
-        }
-    }
-
-    fn resolve(
-        store: &Store<State>,
-        instance: Instance,
-        callback: Callback,
-    ) -> Result<Option<Self>, LoadError> {
-        let Some(function) = instance.get_func(store, callback.name()) else {
-            return Ok(None);
-        };
-        let result = callback.default_result().map(|_| ValType::I32);
-        let typed = match (callback.parameters(), result) {
-            (0, None) => function.typed(store).map(Self::Procedure0),
-            (1, None) => function.typed(store).map(Self::Procedure1),
-            (2, None) => function.typed(store).map(Self::Procedure2),
-            (_, None) => function.typed(store).map(Self::Procedure5),
-            (1, Some(_)) => function.typed(store).map(Self::Returning1),
-            (2, Some(_)) => function.typed(store).map(Self::Returning2),
-            (_, Some(_)) => function.typed(store).map(Self::Returning3),
-        };
-        if typed.is_ok() || callback == Callback::Main {
-            return Ok(typed.ok());
-        }
-        let expected = FuncType::new(vec![ValType::I32; callback.parameters()], result);
-        Err(mismatch(
-            "exports",
-            callback.name(),
-            &function.ty(store),
-            &expected,
-        ))
+/// Finds a callback, and checks its signature.
+fn resolve(
+    store: &Store<State>,
+    instance: Instance,
+    callback: Callback,
+) -> Result<Option<Func>, LoadError> {
+    let Some(function) = instance.get_func(store, callback.name()) else {
+        return Ok(None);
+    };
+    let result = callback.default_result().map(|_| ValType::I32);
+    let expected = FuncType::new(vec![ValType::I32; callback.parameters()], result);
+    match function.ty(store) {
+        found if found == expected => Ok(Some(function)),
+        _ if callback == Callback::Main => Ok(None),
+        found => Err(mismatch("exports", callback.name(), &found, &expected)),
     }
 }
 

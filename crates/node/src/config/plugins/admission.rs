@@ -113,7 +113,7 @@ struct NewFilter {
 }
 
 /// Loads the modules of the Plugins and `wasm` filters that differ between two configs. It runs
-/// their start-up code, within its fuel and memory limits.
+/// their start-up code, within its CPU and memory limits.
 pub(crate) fn check_config(
     image: &Image,
     before: &Validated,

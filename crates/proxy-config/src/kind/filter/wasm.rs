@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,10 +18,12 @@ use crate::syntax::decode::json::any_value;
 use crate::validation::Validator;
 use crate::value::is_default;
 use crate::value::name::{DEFAULT_NAMESPACE, Reference, ResourceName};
-use crate::value::units::Size;
+use crate::value::units::{Size, Time};
 
-const DEFAULT_FUEL: u64 = 25_000_000;
-const DEFAULT_MEMORY: Size = Size(128 << 20);
+const DEFAULT_CPU_LIMIT: Duration = Duration::from_secs(10);
+/// The least time that `fuel` grants. Any callback may have to run a garbage collection.
+const FUEL_TIME_MIN: Duration = Duration::from_secs(1);
+const DEFAULT_MEMORY: Size = Size(256 << 20);
 const DEFAULT_BUFFERED_BODY: Size = Size(1 << 20);
 /// The highest value of `memory`, in bytes.
 pub const MEMORY_BYTES_MAX: u64 = 1 << 30;
@@ -60,15 +63,22 @@ pub struct WasmSpec {
     /// Default: every cluster in the namespace of this resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clusters: Option<Vec<Reference>>,
-    /// The limit for one callback, in about one unit per WebAssembly instruction: 10000 to
-    /// 1000000000. A worker serves nothing else while a callback runs.
+    /// The CPU time that one callback may use: 10ms to 1m. Starting the plugin may take three times
+    /// as long, but at least 1s and at most 1m.
     ///
-    /// Default: 25000000.
+    /// Default: 10s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub cpu_limit: Option<Time>,
+    /// An older way to set `cpu_limit`, which takes precedence: 10000 to 1000000000. Each unit grants
+    /// a microsecond, and the total is at least 1s and at most 10s.
+    ///
+    /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fuel: Option<u64>,
-    /// The limit for the plugin's memory on each worker: 64KiB to 1GiB.
+    /// The limit for the memory of each instance of the plugin: 64KiB to 1GiB.
     ///
-    /// Default: 128MiB.
+    /// Default: 256MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Size>,
     /// How much of a body is buffered while the plugin pauses it: 1KiB to 256MiB. A longer request
@@ -77,6 +87,13 @@ pub struct WasmSpec {
     /// Default: 1MiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_buffered_body: Option<Size>,
+    /// Passes the body to the plugin while it pauses the headers, so that it can edit them once it has
+    /// seen the body. This is Envoy's `allow_on_headers_stop_iteration`.
+    ///
+    /// Default: false; pausing the headers also holds back the body.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub pause_headers_only: bool,
     /// Lets a request continue without the plugin if the plugin traps or exceeds a limit.
     ///
     /// Default: false; the request gets a 503.
@@ -88,6 +105,8 @@ impl FilterSettings for WasmSpec {
     type Compiled = Wasm;
 
     fn validate(&self, at: Validator<'_>) {
+        let cpu_limits = Time(Duration::from_millis(10))..=Time(Duration::from_secs(60));
+        at.field("cpu_limit").in_range(self.cpu_limit, cpu_limits);
         at.field("fuel").in_range(self.fuel, 10_000..=1_000_000_000);
         at.field("memory")
             .in_range(self.memory, Size(64 << 10)..=Size(MEMORY_BYTES_MAX));
@@ -137,9 +156,16 @@ impl FilterSettings for WasmSpec {
             vm_config: config_text(self.vm_config.as_ref()),
             root_id: self.root_id.clone().unwrap_or_default(),
             environment: self.environment.clone(),
-            fuel: self.fuel.unwrap_or(DEFAULT_FUEL),
+            cpu_limit: match (self.cpu_limit, self.fuel) {
+                (Some(limit), _) => limit.0,
+                (None, Some(fuel)) => {
+                    Duration::from_micros(fuel).clamp(FUEL_TIME_MIN, DEFAULT_CPU_LIMIT)
+                }
+                (None, None) => DEFAULT_CPU_LIMIT,
+            },
             memory_bytes: self.memory.unwrap_or(DEFAULT_MEMORY).0 as usize,
             buffered_body_bytes: buffered_body.0 as usize,
+            pause_headers_only: self.pause_headers_only,
             fail_open: self.fail_open,
             namespace: namespace.clone(),
             clusters: (self.clusters.as_ref()).map(|all| all.iter().map(resolve).collect()),
@@ -178,11 +204,13 @@ pub struct WasmSettings {
     /// The environment variables.
     pub environment: BTreeMap<String, String>,
     /// The limit for one callback.
-    pub fuel: u64,
+    pub cpu_limit: Duration,
     /// The limit for the memory of one instance.
     pub memory_bytes: usize,
     /// The limit for a paused body.
     pub buffered_body_bytes: usize,
+    /// Whether the plugin gets the body while it pauses the headers.
+    pub pause_headers_only: bool,
     /// Whether a request continues when the plugin fails.
     pub fail_open: bool,
     /// The namespace of the filter's resource.
@@ -221,9 +249,10 @@ impl Default for WasmSettings {
             vm_config: String::new(),
             root_id: String::new(),
             environment: BTreeMap::new(),
-            fuel: DEFAULT_FUEL,
+            cpu_limit: DEFAULT_CPU_LIMIT,
             memory_bytes: DEFAULT_MEMORY.0 as usize,
             buffered_body_bytes: DEFAULT_BUFFERED_BODY.0 as usize,
+            pause_headers_only: false,
             fail_open: false,
             namespace: DEFAULT_NAMESPACE.into(),
             clusters: None,

@@ -61,7 +61,7 @@ impl MeshCommand for Add {
             }],
             ..self.change.request()
         };
-        let report = submit::send(session, &request).await?;
+        let report = submit::send(session, &self.change.submission(request), output).await?;
         self.change.finish(report, session, output).await
     }
 }
